@@ -250,7 +250,12 @@ def _statements(text: str) -> Iterable[str]:
     """Each declaration of a header, on one line, without comments and preprocessor lines."""
     text = re.sub(r"/\*.*?\*/", " ", text, flags=re.S)
     text = re.sub(r"//[^\n]*", " ", text)
-    text = re.sub(r"^[ \t]*#[ \t]*ifdef[ \t]+__cplusplus\b.*?^[ \t]*#[ \t]*endif\b[^\n]*$", "", text, flags=re.S | re.M)
+    text = re.sub(
+        r"^[ \t]*#[ \t]*ifdef[ \t]+__cplusplus\b.*?^[ \t]*#[ \t]*endif\b[^\n]*$",
+        "",
+        text,
+        flags=re.S | re.M,
+    )
     text = re.sub(r"^[ \t]*#(?:[^\n]*\\\n)*[^\n]*$", "", text, flags=re.M)
     depth, start = 0, 0
     for index, character in enumerate(text):
@@ -291,11 +296,15 @@ def parse_headers(texts: Sequence[str]) -> Declarations:
                 found.enums[match[1]] = _enumerators(match[2], match[1])
             elif re.fullmatch(r"struct Arrow(Schema|Array|ArrayStream)", statement):
                 continue  # Defined by the Arrow C data interface, declared in ARROW.
-            elif match := re.fullmatch(r"((?:const )?(?:struct )?\w+(?: ?\*+)? ?)\b(\w+) ?\(([^()]*)\)", statement):
+            elif match := re.fullmatch(
+                r"((?:const )?(?:struct )?\w+(?: ?\*+)? ?)\b(\w+) ?\(([^()]*)\)", statement
+            ):
                 parameters = tuple(part.strip() for part in match[3].split(","))
                 if match[2] in found.functions:
                     raise HeaderError(f"{match[2]} is declared twice")
-                found.functions[match[2]] = Function(match[2], match[1].strip(), () if parameters == ("void",) else parameters)
+                found.functions[match[2]] = Function(
+                    match[2], match[1].strip(), () if parameters == ("void",) else parameters
+                )
             else:
                 raise HeaderError(f"not understood: {statement!r}")
     return found
@@ -360,7 +369,9 @@ def make_builder() -> FFI:
     found = read_headers()
     builder = FFI()
     builder.cdef(declarations_text(found))
-    builder.set_source(MODULE, source_text(found), py_limited_api=uses_limited_api(), **compile_arguments())
+    builder.set_source(
+        MODULE, source_text(found), py_limited_api=uses_limited_api(), **compile_arguments()
+    )
     return builder
 
 
@@ -486,8 +497,14 @@ def enums_text() -> str:
         common = list(takewhile(lambda same: len(set(same)) == 1, words))
         prefix = _PREFIXES.get(c_name) or "_".join(same[0] for same in common) + "_"
         doc = " ".join(comment.replace("\n *", " ").split())
-        values = values | {constant.replace("NXX_", "NX_"): value for constant, value in more.items() if values is not more}
-        members = "\n".join(f"    {constant.removeprefix(prefix)} = {value}" for constant, value in values.items())
+        values = values | {
+            constant.replace("NXX_", "NX_"): value
+            for constant, value in more.items()
+            if values is not more
+        }
+        members = "\n".join(
+            f"    {constant.removeprefix(prefix)} = {value}" for constant, value in values.items()
+        )
         parts.append(f'class {name}(NamedEnum):\n    """{doc}"""\n\n{members}\n')
     return "\n\n".join(parts)
 

@@ -39,24 +39,43 @@ def build_core() -> list[Path]:
     """Builds the library and the node, and returns their files."""
     cargo = os.environ.get("CARGO") or shutil.which("cargo")
     if cargo is None or shutil.which(cargo) is None:
-        raise BuildError("building nervix-ffi needs Rust's cargo, which is not on PATH; install Rust, then try again.")
-    command = [cargo, *CARGO_COMMAND, "--release", "--locked", "--manifest-path", str(ROOT / "core" / "Cargo.toml")]
+        raise BuildError(
+            "building nervix-ffi needs Rust's cargo, which is not on PATH; install Rust, then try again."
+        )
+    command = [
+        cargo,
+        *CARGO_COMMAND,
+        "--release",
+        "--locked",
+        "--manifest-path",
+        str(ROOT / "core" / "Cargo.toml"),
+    ]
     for package in PACKAGES:
         command += ["-p", package]
     done = subprocess.run(
-        [*command, "--message-format=json-render-diagnostics"], stdout=subprocess.PIPE, encoding="utf-8", check=False
+        [*command, "--message-format=json-render-diagnostics"],
+        stdout=subprocess.PIPE,
+        encoding="utf-8",
+        check=False,
     )
     if done.returncode != 0:
-        raise BuildError("cargo could not build the client library; its own messages above say why.")
+        raise BuildError(
+            "cargo could not build the client library; its own messages above say why."
+        )
     built = []
     for line in done.stdout.splitlines():
         message = json.loads(line) if line.startswith("{") else {}
-        if message.get("reason") != "compiler-artifact" or Path(message.get("manifest_path", "")).parent.parent != ROOT / "core":
+        if (
+            message.get("reason") != "compiler-artifact"
+            or Path(message.get("manifest_path", "")).parent.parent != ROOT / "core"
+        ):
             continue
         if message.get("executable"):
             built.append(Path(message["executable"]))
         elif "cdylib" in message["target"]["kind"]:
-            built += [Path(name) for name in message["filenames"] if name.endswith((".so", ".dylib"))]
+            built += [
+                Path(name) for name in message["filenames"] if name.endswith((".so", ".dylib"))
+            ]
     if len(built) != len(PACKAGES):
         raise BuildError(f"cargo built {' and '.join(PACKAGES)}, and named {len(built)} files.")
     return built
@@ -73,7 +92,9 @@ class BuildExtension(build_ext):
             )
         # An interpreter's own folder is no place that another machine has.
         linker = self.compiler.linker_so
-        self.compiler.linker_so = [word for word in linker if not word.startswith(("-Wl,-rpath", "-Wl,-R"))]
+        self.compiler.linker_so = [
+            word for word in linker if not word.startswith(("-Wl,-rpath", "-Wl,-R"))
+        ]
         files = build_core()
         source = Path(self.build_temp) / "_ffi.c"
         source.parent.mkdir(parents=True, exist_ok=True)

@@ -18,12 +18,18 @@ def bar(done: int, total: int) -> None:
     width = 40
     filled = width * done // total
     end = "\n" if done == total else ""
-    sys.stderr.write(f"\r[{'#' * filled}{'.' * (width - filled)}] {done / 1e6:.1f} of {total / 1e6:.1f} MB{end}")
+    sys.stderr.write(
+        f"\r[{'#' * filled}{'.' * (width - filled)}] {done / 1e6:.1f} of {total / 1e6:.1f} MB{end}"
+    )
 
 
 def main() -> None:
     """Runs everything on an embedded node."""
-    with tempfile.TemporaryDirectory() as folder, LoopbackNode() as node, nervix_ffi.connect(node.uri) as session:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        LoopbackNode() as node,
+        nervix_ffi.connect(node.uri) as session,
+    ):
         prices = Path(folder, "prices")
         prices.mkdir()
         (prices / "all.csv").write_text("item,cents\n" + "lamp,4200\n" * 1_000_000)

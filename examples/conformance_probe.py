@@ -121,7 +121,10 @@ def list_texts(levels: list[Type], array: Any) -> list[str]:
         # flatten() leaves out what lies under nulls, so each present list takes its own length from the front.
         inner = iter(list_texts(levels[1:], array.flatten()))
         lengths = [len(value) if value.is_valid else None for value in array]
-        return ["" if length is None else f"[{','.join(next(inner) for _ in range(length))}]" for length in lengths]
+        return [
+            "" if length is None else f"[{','.join(next(inner) for _ in range(length))}]"
+            for length in lengths
+        ]
     if kind in HEX_DIGITS:
         return bits_of(kind, array.view("uint32" if kind == Type.F32 else "uint64").to_pylist())
     values = array.view("int64") if kind == Type.DATETIME else array
@@ -137,7 +140,10 @@ def cells(event: Rows, part: Part, fields: tuple[Field, ...]) -> list[str]:
             columns.append(list_cells(field, event.to_arrow().column(index), column.states))
         else:
             columns.append(scalar_cells(event.column(index, part)))
-    return [" ".join(f"{field.name}={cell}" for field, cell in zip(fields, row)) for row in zip(*columns)]
+    return [
+        " ".join(f"{field.name}={cell}" for field, cell in zip(fields, row))
+        for row in zip(*columns)
+    ]
 
 
 # ---- what the probe reports
@@ -183,7 +189,9 @@ def check_frames(events: list[Rows]) -> None:
         check(view == copy, "a frame changed after its event was released")
 
 
-def check_ends(kind: type[nervix_ffi.Error], call: Callable[[], object], what: str) -> nervix_ffi.Error:
+def check_ends(
+    kind: type[nervix_ffi.Error], call: Callable[[], object], what: str
+) -> nervix_ffi.Error:
     try:
         call()
     except kind as error:
@@ -196,11 +204,19 @@ def check_cancellation(session: Session) -> None:
     triggered = nervix_ffi.Cancel()
     timer = threading.Timer(0.05, triggered.trigger)
     timer.start()
-    check_ends(nervix_ffi.CancelledError, lambda: session.next_event(cancel=triggered), "a cancelled wait")
+    check_ends(
+        nervix_ffi.CancelledError, lambda: session.next_event(cancel=triggered), "a cancelled wait"
+    )
     timer.join()
-    check_ends(nervix_ffi.DeadlineError, lambda: session.next_event(timeout=0.05), "an expired wait")
+    check_ends(
+        nervix_ffi.DeadlineError, lambda: session.next_event(timeout=0.05), "an expired wait"
+    )
     execution = session.prepare("SHOW CLUSTER STATUS;")
-    error = check_ends(nervix_ffi.CancelledError, lambda: execution.run(cancel=triggered), "a command with a triggered token")
+    error = check_ends(
+        nervix_ffi.CancelledError,
+        lambda: execution.run(cancel=triggered),
+        "a command with a triggered token",
+    )
     check(error.reference == execution.reference, "a cancelled command does not name its reference")
 
 
@@ -317,7 +333,10 @@ def next_tick(session: Session) -> None:
         raise ProbeFailed("a tick came from a clock that is not paced")
     check(event.generation == clock.generation, "a tick is of another generation than the clock")
     origin = clock.pacing.logical_origin
-    check(event.logical_boundary == origin + (event.id - 1) * clock.pacing.period, "a boundary is not that of its tick")
+    check(
+        event.logical_boundary == origin + (event.id - 1) * clock.pacing.period,
+        "a boundary is not that of its tick",
+    )
     check(event.serving_logical >= origin, "the serving node read a time before the origin")
     say(f"TICK domain={event.domain} generation={event.generation} boundary=origin+(id-1)*period")
 
@@ -336,9 +355,15 @@ def check_clock_waits(session: Session) -> None:
     triggered = nervix_ffi.Cancel()
     timer = threading.Timer(0.05, triggered.trigger)
     timer.start()
-    check_ends(nervix_ffi.CancelledError, lambda: session.next_clock_event(cancel=triggered), "a cancelled wait")
+    check_ends(
+        nervix_ffi.CancelledError,
+        lambda: session.next_clock_event(cancel=triggered),
+        "a cancelled wait",
+    )
     timer.join()
-    check_ends(nervix_ffi.DeadlineError, lambda: session.next_clock_event(timeout=0.05), "an expired wait")
+    check_ends(
+        nervix_ffi.DeadlineError, lambda: session.next_clock_event(timeout=0.05), "an expired wait"
+    )
 
 
 def clock_run() -> None:
@@ -408,8 +433,12 @@ def row(number: int) -> dict[str, Any]:
 
 def first_rows() -> list[dict[str, Any]]:
     """The values that break careless readers."""
-    largest = {f"u{bits}v": unsigned(bits) for bits in (8, 16, 32, 64)} | {f"i{bits}v": signed(bits) for bits in (8, 16, 32, 64)}
-    smallest = {f"u{bits}v": 0 for bits in (8, 16, 32, 64)} | {f"i{bits}v": -signed(bits) - 1 for bits in (8, 16, 32, 64)}
+    largest = {f"u{bits}v": unsigned(bits) for bits in (8, 16, 32, 64)} | {
+        f"i{bits}v": signed(bits) for bits in (8, 16, 32, 64)
+    }
+    smallest = {f"u{bits}v": 0 for bits in (8, 16, 32, 64)} | {
+        f"i{bits}v": -signed(bits) - 1 for bits in (8, 16, 32, 64)
+    }
     return [
         row(1)
         | largest
@@ -451,7 +480,9 @@ def innermost(column: Column) -> list[str]:
     if kind in (Type.STRING, Type.BYTES):
         ends, data = column.offsets[len(column.field.levels) - 1].tolist(), bytes(column.values)
         cells = [data[start:end] for start, end in zip(ends, ends[1:])]
-        return [text_of(kind, cell.decode("utf-8") if kind == Type.STRING else cell) for cell in cells]
+        return [
+            text_of(kind, cell.decode("utf-8") if kind == Type.STRING else cell) for cell in cells
+        ]
     return [text_of(kind, value) for value in column.values]
 
 
@@ -470,13 +501,18 @@ def report_rows(delivery: Delivery) -> None:
     batch = delivery.batch()
     columns = [batch_cells(batch.column(index)) for index in range(len(batch.schema.fields))]
     for cells_of_row in zip(*columns):
-        say("ROW " + " ".join(f"{name}={cell}" for name, cell in zip(batch.schema.names, cells_of_row)))
+        say(
+            "ROW "
+            + " ".join(f"{name}={cell}" for name, cell in zip(batch.schema.names, cells_of_row))
+        )
 
 
 def report_fields(word: str, endpoint: Endpoint) -> None:
     for field in endpoint.schema.fields:
         nullable = "nullable" if field.nullable else "required"
-        say(f"{word} FIELD {field.name} {field.spelling} {nullable} {'sensitive' if field.sensitive else 'public'}")
+        say(
+            f"{word} FIELD {field.name} {field.spelling} {nullable} {'sensitive' if field.sensitive else 'public'}"
+        )
 
 
 def policy_of(endpoint: Endpoint) -> str:
@@ -501,16 +537,22 @@ def report_refusals(session: Session, ingestor: str, emitter: str) -> None:
         ("producer", lambda: open_producer(session, ingestor, INPUT.replace(" SENSITIVE", ""))),
         ("consumer", lambda: open_consumer(session, emitter, OUTPUT.replace(" SENSITIVE", ""))),
     ):
-        refusal = check_ends(nervix_ffi.RejectedError, call, f"the open of a {what} with other fields").refusal
+        refusal = check_ends(
+            nervix_ffi.RejectedError, call, f"the open of a {what} with other fields"
+        ).refusal
         say(f"REFUSED {what} {name_of(refusal).replace('_', ' ')}")
 
 
 def open_producer(session: Session, ingestor: str, fields: str) -> Producer:
-    return session.open_producer(ingestor, fields, credit_batches=2, credit_bytes=CREDIT_BYTES, timeout=PATIENCE)
+    return session.open_producer(
+        ingestor, fields, credit_batches=2, credit_bytes=CREDIT_BYTES, timeout=PATIENCE
+    )
 
 
 def open_consumer(session: Session, emitter: str, fields: str) -> Consumer:
-    return session.open_consumer(emitter, fields, credit_batches=4, credit_bytes=CREDIT_BYTES, timeout=PATIENCE)
+    return session.open_consumer(
+        emitter, fields, credit_batches=4, credit_bytes=CREDIT_BYTES, timeout=PATIENCE
+    )
 
 
 class Io:
@@ -544,7 +586,9 @@ def report_waits(io: Io) -> None:
     triggered = nervix_ffi.Cancel()
     timer = threading.Timer(0.05, triggered.trigger)
     timer.start()
-    check_ends(nervix_ffi.CancelledError, lambda: io.consumer.next(cancel=triggered), "a cancelled read")
+    check_ends(
+        nervix_ffi.CancelledError, lambda: io.consumer.next(cancel=triggered), "a cancelled read"
+    )
     timer.join()
     say("NEXT cancelled")
 
@@ -573,7 +617,9 @@ def report_first(io: Io) -> None:
     again = io.next()
     check(again.identity == delivery.identity, "a retried batch has another identity")
     check(again.reference != delivery.reference, "a retried batch has the same reference")
-    check(bytes(again.batch().ipc) == bytes(delivery.batch().ipc), "a retried batch has other bytes")
+    check(
+        bytes(again.batch().ipc) == bytes(delivery.batch().ipc), "a retried batch has other bytes"
+    )
     say("REDELIVERED same identity new reference")
     io.ack(delivery)
     io.ack(again)
@@ -583,7 +629,11 @@ def report_first(io: Io) -> None:
 def report_credit(io: Io) -> None:
     """Two batches use up the credit, which their outcomes give back."""
     third, fourth = io.submit("third", [row(5)]), io.submit("fourth", [row(6)])
-    check_ends(nervix_ffi.DeadlineError, lambda: io.producer.submit([row(7)], timeout=0.1), "a submission without credit")
+    check_ends(
+        nervix_ffi.DeadlineError,
+        lambda: io.producer.submit([row(7)], timeout=0.1),
+        "a submission without credit",
+    )
     say("SUBMIT deadline")
     io.ack_next()
     io.ack_next()
@@ -602,9 +652,15 @@ def report_cut(io: Io, session: Session, ingestor: str) -> Producer:
     held = io.next()
     say("SUBMITTED held")
     say("HOLDING")
-    check_ends(nervix_ffi.InterruptedReadError, lambda: io.consumer.next(timeout=PATIENCE), "a read across the cut")
+    check_ends(
+        nervix_ffi.InterruptedReadError,
+        lambda: io.consumer.next(timeout=PATIENCE),
+        "a read across the cut",
+    )
     say("NEXT interrupted")
-    check_ends(nervix_ffi.RejectedError, lambda: held.ack(timeout=PATIENCE), "an ack across the cut")
+    check_ends(
+        nervix_ffi.RejectedError, lambda: held.ack(timeout=PATIENCE), "an ack across the cut"
+    )
     say("ACK expired")
     io.outcome(submission)
     extra.close(timeout=PATIENCE)
@@ -647,7 +703,9 @@ def io_run() -> None:
         sixth = io.submit("sixth", [row(9)])
         io.ack_next()
         io.outcome(sixth)
-        say(f"STATE producer={name_of(producer.state)} extra={name_of(extra.state)} consumer={name_of(consumer.state)}")
+        say(
+            f"STATE producer={name_of(producer.state)} extra={name_of(extra.state)} consumer={name_of(consumer.state)}"
+        )
         producer.close(timeout=PATIENCE)
         consumer.close(timeout=PATIENCE)
         say("CLOSED completed")
@@ -656,7 +714,11 @@ def io_run() -> None:
     say("PASS")
 
 
-RUNS: dict[tuple[str, ...], Callable[[], None]] = {(): rows_run, ("clock",): clock_run, ("io",): io_run}
+RUNS: dict[tuple[str, ...], Callable[[], None]] = {
+    (): rows_run,
+    ("clock",): clock_run,
+    ("io",): io_run,
+}
 
 
 def main() -> int:

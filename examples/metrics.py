@@ -8,11 +8,15 @@ from opentelemetry.sdk.metrics.export import ConsoleMetricExporter, PeriodicExpo
 
 import nervix_ffi
 
-metrics.set_meter_provider(MeterProvider([PeriodicExportingMetricReader(ConsoleMetricExporter(), 1000)]))
+metrics.set_meter_provider(
+    MeterProvider([PeriodicExportingMetricReader(ConsoleMetricExporter(), 1000)])
+)
 meter = metrics.get_meter("shop")
 
 with nervix_ffi.connect(domain="shop") as session:
     for name in session.stats():
-        meter.create_observable_counter(f"nervix.{name}", [lambda _, name=name: [metrics.Observation(session.stats()[name])]])
+        meter.create_observable_counter(
+            f"nervix.{name}", [lambda _, name=name: [metrics.Observation(session.stats()[name])]]
+        )
     session.execute("SHOW CREATE RELAY sales;")
     time.sleep(3)

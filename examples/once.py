@@ -4,7 +4,12 @@ import time
 
 import nervix_ffi
 
-MAYBE = (nervix_ffi.UncertainError, nervix_ffi.DeadlineError, nervix_ffi.ConnectError, nervix_ffi.TransportError)
+MAYBE = (
+    nervix_ffi.UncertainError,
+    nervix_ffi.DeadlineError,
+    nervix_ffi.ConnectError,
+    nervix_ffi.TransportError,
+)
 
 with nervix_ffi.connect(domain="shop") as session:
     command = session.prepare("CREATE SCHEMA refund (item STRING, cents I64);")

@@ -12,7 +12,10 @@ def loopback_graph():
 
 def test_a_sale_reaches_the_ledger(loopback_session):
     loopback_session.use("shop")
-    with loopback_session.open_producer("till") as till, loopback_session.open_consumer("ledger") as ledger:
+    with (
+        loopback_session.open_producer("till") as till,
+        loopback_session.open_consumer("ledger") as ledger,
+    ):
         till.submit([{"item": "lamp", "cents": 4200}])
         with ledger.next(timeout=10) as delivery:
             assert delivery.rows() == [{"item": "lamp", "cents": 4200}]

@@ -44,7 +44,9 @@ class BoxOffice:
         """Holds a seat. Raises FileExistsError when somebody else does."""
         # A crash between these two lines leaves a seat without a hold. A real box office looks for such seats when it starts.
         (self.seats / seat).touch(exist_ok=False)
-        return self.journal.submit(self.holds, [{"seat": seat, "customer": customer}], kind="hold", note=seat)
+        return self.journal.submit(
+            self.holds, [{"seat": seat, "customer": customer}], kind="hold", note=seat
+        )
 
     def free(self, hold: Write) -> None:
         """Frees the seat of a rejected hold. The journal calls this at most once, in this run or in a later one."""
@@ -71,7 +73,9 @@ def sell_until_killed(server: str, folder: str) -> None:
 def main() -> None:
     """Runs the box office twice, with an accident in between."""
     with tempfile.TemporaryDirectory() as folder, LoopbackNode(load=GRAPH) as node:
-        first = subprocess.Popen([sys.executable, __file__, node.uri, folder], stdout=subprocess.PIPE, text=True)
+        first = subprocess.Popen(
+            [sys.executable, __file__, node.uri, folder], stdout=subprocess.PIPE, text=True
+        )
         with first:
             for line in first.stdout or ():
                 print(line, end="")
@@ -82,7 +86,9 @@ def main() -> None:
                     first.kill()
         print("the box office was killed, and the theatre changes its schema")
         node.control("accept", mode="accept")
-        node.control("execute", domain="theatre", statement="ALTER SCHEMA hold ADD price I64 OPTIONAL;")
+        node.control(
+            "execute", domain="theatre", statement="ALTER SCHEMA hold ADD price I64 OPTIONAL;"
+        )
 
         with nervix_ffi.connect(node.uri, domain="theatre") as session:
             office = BoxOffice(session, Path(folder))

@@ -22,7 +22,9 @@ app = FastAPI(lifespan=lifespan)
 @app.get("/sales")
 async def sales(item: str = "lamp"):
     async def events():  # Ends, with its subscription, when the visitor leaves.
-        async with app.state.session.subscribe("sales", where="item = $1", values=[item]) as subscription:
+        async with app.state.session.subscribe(
+            "sales", where="item = $1", values=[item]
+        ) as subscription:
             async for row in subscription.rows():
                 yield f"data: {json.dumps(row)}\n\n"
 

@@ -69,7 +69,12 @@ class Call:
     __slots__ = ("_arguments", "_function", "_handle", "_owners", "_token")
 
     def __init__(
-        self, handle: Handle | None, function: Callable[..., CData], limit: Limit, arguments: tuple[object, ...], token: CData
+        self,
+        handle: Handle | None,
+        function: Callable[..., CData],
+        limit: Limit,
+        arguments: tuple[object, ...],
+        token: CData,
     ) -> None:
         self._handle, self._function, self._token = handle, function, token
         self._arguments = [token if argument is TOKEN else argument for argument in arguments]

@@ -30,7 +30,9 @@ def show_rows(data: Rows | Batch) -> str:
 def show_schema(schema: Schema) -> str:
     """A line for each field, and for each field of the branch's key."""
     rows = [(field.name, str(field)[len(field.name) + 1 :]) for field in schema.fields]
-    rows += [(field.name, f"{field.spelling}, key of {schema.branch}") for field in schema.key_fields]
+    rows += [
+        (field.name, f"{field.spelling}, key of {schema.branch}") for field in schema.key_fields
+    ]
     return _table(["field", "type"], rows[:FIELDS], f"{len(rows)} fields")
 
 
@@ -40,7 +42,11 @@ def show_outcome(outcome: Outcome) -> str:
     for part in ("subscription", "transaction", "upload", "backup", "restore"):
         detail = getattr(outcome, part)
         if detail is not None:
-            rows += [(f"{part}.{name}", value) for name, value in vars(detail).items() if value is not None]
+            rows += [
+                (f"{part}.{name}", value)
+                for name, value in vars(detail).items()
+                if value is not None
+            ]
     return f"<pre>{escape(str(outcome))}</pre>" + (_table(["detail", ""], rows) if rows else "")
 
 
@@ -54,7 +60,11 @@ def _table(names: Sequence[str], rows: Iterable[Sequence[object]], caption: str 
 def _cell(value: object) -> str:
     # Italics tell None and REDACTED from texts of the same letters.
     text = _text(value)
-    return f"<td><i>{text}</i></td>" if value is None or isinstance(value, Redacted) else f"<td>{text}</td>"
+    return (
+        f"<td><i>{text}</i></td>"
+        if value is None or isinstance(value, Redacted)
+        else f"<td>{text}</td>"
+    )
 
 
 def _text(value: object) -> str:

@@ -94,7 +94,9 @@ class JournalFile:
         self.process = uuid.uuid4().hex[:12]
         self._owner: int | None = os.getpid()
         with self._use():
-            self._db = sqlite3.connect(path, timeout=30, isolation_level=None, check_same_thread=False)
+            self._db = sqlite3.connect(
+                path, timeout=30, isolation_level=None, check_same_thread=False
+            )
         try:
             self._open()
         except BaseException:
@@ -107,7 +109,9 @@ class JournalFile:
                 for statement in _SCHEMA.split(";"):
                     db.execute(statement)
             elif db.execute("PRAGMA user_version").fetchone() != (_VERSION,):
-                raise JournalError(f"{self.path} is the journal of a newer nervix-ffi, or a database of another program")
+                raise JournalError(
+                    f"{self.path} is the journal of a newer nervix-ffi, or a database of another program"
+                )
         with self._use():
             self._db.execute("PRAGMA journal_mode = WAL")
             self._db.execute("PRAGMA synchronous = FULL")
@@ -167,7 +171,10 @@ class JournalFile:
         """Stores a new write. It wakes no thread."""
         columns |= {"process": self.process, "written_at": time.time(), "attempted_at": time.time()}
         with self._use():
-            self._db.execute(f"INSERT INTO writes ({', '.join(columns)}) VALUES (:{', :'.join(columns)})", columns)
+            self._db.execute(
+                f"INSERT INTO writes ({', '.join(columns)}) VALUES (:{', :'.join(columns)})",
+                columns,
+            )
 
     def remove(self, where: str, **values: object) -> None:
         """Removes the writes for which an SQL condition holds."""
@@ -177,13 +184,20 @@ class JournalFile:
     def records(self, where: str, **values: object) -> list[Record]:
         """The writes for which an SQL condition holds."""
         with self._use():
-            found = self._db.execute(f"SELECT {', '.join(Record._fields)} FROM writes WHERE {where}", self._named(values))
+            found = self._db.execute(
+                f"SELECT {', '.join(Record._fields)} FROM writes WHERE {where}", self._named(values)
+            )
             return [Record(*row) for row in found]
 
     def change(self, changes: str, where: str, **values: object) -> bool:
         """Changes the writes for which an SQL condition holds. False when there is none."""
         with self.step() as db:
-            return db.execute(f"UPDATE writes SET {changes} WHERE {where}", self._named(values)).rowcount > 0
+            return (
+                db.execute(
+                    f"UPDATE writes SET {changes} WHERE {where}", self._named(values)
+                ).rowcount
+                > 0
+            )
 
     def _named(self, values: dict[str, object]) -> dict[str, object]:
         return {"process": self.process, "now": time.time(), **values}
@@ -194,7 +208,9 @@ class JournalFile:
     def ended(self) -> list[str]:
         """The processes that have ended, and whose writes nobody looks after."""
         with self._use():
-            others = self._db.execute("SELECT name FROM processes WHERE name != ?", [self.process]).fetchall()
+            others = self._db.execute(
+                "SELECT name FROM processes WHERE name != ?", [self.process]
+            ).fetchall()
         return [name for (name,) in others if self._has_ended(name)]
 
     def _has_ended(self, process: str) -> bool:

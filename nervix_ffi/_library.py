@@ -45,13 +45,25 @@ def _open() -> Library:
     failure = lib.nervix_library_open(os.fsencode(path))
     if failure != ffi.NULL:
         reason = ffi.string(failure).decode("utf-8", "replace")
-        raise ImportError(f"cannot load the Nervix client library {path}: {reason}. {VARIABLE} can name another", path=path)
+        raise ImportError(
+            f"cannot load the Nervix client library {path}: {reason}. {VARIABLE} can name another",
+            path=path,
+        )
     missing = lib.nervix_library_missing()
     if missing != ffi.NULL:
         name = ffi.string(missing).decode("ascii")
-        raise ImportError(f"{path} is no Nervix client library of this version: it has no function {name}", path=path)
-    found = (name for name in dir(lib) if name.startswith("nxx_") and lib.nervix_library_has(name.encode("ascii")))
-    return Library(os.path.realpath(os.fsdecode(ffi.string(lib.nervix_library_path()))), frozenset(found))
+        raise ImportError(
+            f"{path} is no Nervix client library of this version: it has no function {name}",
+            path=path,
+        )
+    found = (
+        name
+        for name in dir(lib)
+        if name.startswith("nxx_") and lib.nervix_library_has(name.encode("ascii"))
+    )
+    return Library(
+        os.path.realpath(os.fsdecode(ffi.string(lib.nervix_library_path()))), frozenset(found)
+    )
 
 
 _LIBRARY = _open()
@@ -65,4 +77,6 @@ def library() -> Library:
 @cache
 def extension(name: str) -> bool:
     """Whether the library has a function beyond the shared interface, or all those whose names begin so."""
-    return all(function in _LIBRARY.extensions for function in dir(lib) if function.startswith(name))
+    return all(
+        function in _LIBRARY.extensions for function in dir(lib) if function.startswith(name)
+    )

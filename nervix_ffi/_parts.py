@@ -11,7 +11,13 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi.arrow import ArrowStreamExporter, import_pyarrow, is_arrow, is_pandas, without_pandas
+from nervix_ffi.arrow import (
+    ArrowStreamExporter,
+    import_pyarrow,
+    is_arrow,
+    is_pandas,
+    without_pandas,
+)
 from nervix_ffi.batch import Batch, arrow_schema, batch_of
 from nervix_ffi.contract import Grant
 from nervix_ffi.errors import InvalidArgumentError
@@ -29,7 +35,9 @@ ROWS = 16_384
 BLOCK = 4 * 1024 * 1024
 
 
-def parts_of(source: LoadSource, schema: Schema, grant: Grant, cast: bool, skip: int) -> Iterator[tuple[int, Batch]]:
+def parts_of(
+    source: LoadSource, schema: Schema, grant: Grant, cast: bool, skip: int
+) -> Iterator[tuple[int, Batch]]:
     """Batches of all rows but the first ``skip``, each with the number of its first row."""
     if skip < 0:
         raise InvalidArgumentError(f"skip is a number of rows, 0 or more, not {skip}")
@@ -44,14 +52,21 @@ def parts_of(source: LoadSource, schema: Schema, grant: Grant, cast: bool, skip:
             for batch in _fitting(part, schema, grant, cast):
                 yield first, batch
                 first += len(batch)
-    except (InvalidArgumentError, TypeError) as failure:  # These count from the first row of the part.
+    except (
+        InvalidArgumentError,
+        TypeError,
+    ) as failure:  # These count from the first row of the part.
         kind = Path(source).suffix.lower() if isinstance(source, (str, os.PathLike)) else ""
-        numbered = re.sub(r"\brow (\d+)", lambda row: _row(kind, first + int(row[1])), str(failure), count=1)
-        text = re.search(r'column "(\w+)": [IUF]\d+ is wanted, and \w*Utf8', numbered) if is_pandas(source) else None
+        numbered = re.sub(
+            r"\brow (\d+)", lambda row: _row(kind, first + int(row[1])), str(failure), count=1
+        )
+        text = (
+            re.search(r'column "(\w+)": [IUF]\d+ is wanted, and \w*Utf8', numbered)
+            if is_pandas(source)
+            else None
+        )
         if text is not None:
-            numbered += (
-                f'. This finds the rows that are no numbers: pandas.to_numeric(table["{text[1]}"], errors="coerce").isna()'
-            )
+            numbered += f'. This finds the rows that are no numbers: pandas.to_numeric(table["{text[1]}"], errors="coerce").isna()'
         raise type(failure)(numbered) from failure
     except ValueError as failure:  # Of pyarrow's errors, those about data are ValueErrors, too.
         raise InvalidArgumentError(str(failure)) from failure
@@ -83,7 +98,9 @@ def _cut(source: Any, schema: Schema, rows: int) -> Iterator[Any]:
         yield from _cut_table(source, rows)
         return
     if isinstance(source, Mapping) or not isinstance(source, Iterable):
-        raise TypeError(f"load a table, rows as dicts, or the name of a file; not {type(source).__name__}")
+        raise TypeError(
+            f"load a table, rows as dicts, or the name of a file; not {type(source).__name__}"
+        )
     iterator = iter(source)
     for item in iterator:
         if is_arrow(item):
@@ -95,7 +112,11 @@ def _cut(source: Any, schema: Schema, rows: int) -> Iterator[Any]:
 def _cut_table(table: Any, rows: int) -> Iterator[pyarrow.RecordBatch]:
     pyarrow = import_pyarrow()
     is_stream = isinstance(table, ArrowStreamExporter)
-    for batch in pyarrow.RecordBatchReader.from_stream(without_pandas(table)) if is_stream else [pyarrow.record_batch(table)]:
+    for batch in (
+        pyarrow.RecordBatchReader.from_stream(without_pandas(table))
+        if is_stream
+        else [pyarrow.record_batch(table)]
+    ):
         for start in range(0, batch.num_rows, rows):
             yield batch.slice(start, rows)
 
@@ -122,8 +143,15 @@ def _csv(path: Path, types: pyarrow.Schema) -> Iterator[pyarrow.RecordBatch]:
     # It reads an instant as UTC only if its text has a zone, and most have none. So it guesses these columns, and casts them.
     instants = {field.name: field.type for field in types if pyarrow.types.is_timestamp(field.type)}
     try:
-        reader = open_csv(path, {field.name: field.type for field in types if field.name not in instants})
-        schema, before = pyarrow.schema([field.with_type(instants.get(field.name, field.type)) for field in reader.schema]), 0
+        reader = open_csv(
+            path, {field.name: field.type for field in types if field.name not in instants}
+        )
+        schema, before = (
+            pyarrow.schema(
+                [field.with_type(instants.get(field.name, field.type)) for field in reader.schema]
+            ),
+            0,
+        )
         for batch in reader:
             try:
                 yield batch.cast(schema)
@@ -136,7 +164,9 @@ def _csv(path: Path, types: pyarrow.Schema) -> Iterator[pyarrow.RecordBatch]:
         if place is None:
             raise
         column = open_csv(path, {}).schema.names[int(place[1])]
-        raise ValueError(f"column {column}, {_row('.csv', int(place[2]) - 2)}: {place[3]}") from failure
+        raise ValueError(
+            f"column {column}, {_row('.csv', int(place[2]) - 2)}: {place[3]}"
+        ) from failure
 
 
 def _check_instants(batch: pyarrow.RecordBatch, names: Iterable[str], before: int) -> None:
@@ -150,7 +180,9 @@ def _check_instants(batch: pyarrow.RecordBatch, names: Iterable[str], before: in
                     text.cast(kind)
                     break
             else:
-                raise ValueError(f"column {name}, {_row('.csv', before + row)}: {text} is no date and time")
+                raise ValueError(
+                    f"column {name}, {_row('.csv', before + row)}: {text} is no date and time"
+                )
 
 
 def open_csv(path: str | Path, types: Mapping[str, pyarrow.DataType]) -> pyarrow.RecordBatchReader:
@@ -159,11 +191,16 @@ def open_csv(path: str | Path, types: Mapping[str, pyarrow.DataType]) -> pyarrow
 
     with open(path, "rb") as file:
         header = file.readline()
-    options = pyarrow.csv.ParseOptions(delimiter=max(",;\t", key=lambda separator: header.count(separator.encode())))
+    options = pyarrow.csv.ParseOptions(
+        delimiter=max(",;\t", key=lambda separator: header.count(separator.encode()))
+    )
     # Only one thread tells in which row an error is.
     serial = pyarrow.csv.ReadOptions(use_threads=False)
     columns = pyarrow.csv.open_csv(path, serial, options).schema.names
-    names = [name if name in types else re.sub(r"\W+", "_", name).strip("_") or "column" for name in columns]
+    names = [
+        name if name in types else re.sub(r"\W+", "_", name).strip("_") or "column"
+        for name in columns
+    ]
     return pyarrow.csv.open_csv(
         path,
         read_options=pyarrow.csv.ReadOptions(column_names=names, skip_rows=1, use_threads=False),
@@ -201,6 +238,14 @@ def _read_lines(lines: bytes, options: pyarrow.json.ParseOptions, before: int) -
         return read_json(io.BytesIO(lines), parse_options=options)
     except ValueError:
         try:  # In one block, the rows are counted from the first line.
-            return read_json(io.BytesIO(lines), ReadOptions(use_threads=False, block_size=len(lines) + 1), options)
+            return read_json(
+                io.BytesIO(lines),
+                ReadOptions(use_threads=False, block_size=len(lines) + 1),
+                options,
+            )
         except ValueError as failure:
-            raise ValueError(re.sub(r"row (\d+)$", lambda row: _row(".jsonl", before + int(row[1])), str(failure))) from failure
+            raise ValueError(
+                re.sub(
+                    r"row (\d+)$", lambda row: _row(".jsonl", before + int(row[1])), str(failure)
+                )
+            ) from failure

@@ -30,7 +30,12 @@ _PYTHON: dict[Type | int, tuple[type, ...]] = {
 }
 
 #: What stands in the place of a null; a 0 for the other types.
-_BLANKS: dict[Type | int, object] = {Type.LIST: [], Type.STRING: "", Type.BYTES: b"", Type.BOOL: False}
+_BLANKS: dict[Type | int, object] = {
+    Type.LIST: [],
+    Type.STRING: "",
+    Type.BYTES: b"",
+    Type.BOOL: False,
+}
 
 #: A float has a number for each integer up to this one.
 _EXACT: dict[Type | int, int] = {Type.F32: 2**24, Type.F64: 2**53}
@@ -39,11 +44,15 @@ _EXACT: dict[Type | int, int] = {Type.F32: 2**24, Type.F64: 2**53}
 def rows_of(data: object) -> list[Mapping[str, object]]:
     """The rows as a list. Raises TypeError when they are something else."""
     if isinstance(data, (str, bytes, Mapping)) or not isinstance(data, Iterable):
-        raise TypeError(f"pass a list of rows, each a dict, or Arrow data; not {type(data).__name__}")
+        raise TypeError(
+            f"pass a list of rows, each a dict, or Arrow data; not {type(data).__name__}"
+        )
     rows = list(data)
     for number, row in enumerate(rows):
         if not isinstance(row, Mapping):
-            raise TypeError(f"row {number} is of type {type(row).__name__}; a row is a dict by field name")
+            raise TypeError(
+                f"row {number} is of type {type(row).__name__}; a row is a dict by field name"
+            )
     return rows
 
 
@@ -54,7 +63,9 @@ def columns_of(fields: Sequence[Field], rows: Sequence[Mapping[str, object]]) ->
     for number, row in enumerate(rows):
         if not row.keys() <= known:
             unknown = next(name for name in row if name not in known)
-            raise InvalidArgumentError(f"row {number} has a value for {unknown!r}; the fields are {', '.join(names)}")
+            raise InvalidArgumentError(
+                f"row {number} has a value for {unknown!r}; the fields are {', '.join(names)}"
+            )
     return [_named_column(field, [row.get(field.name) for row in rows]) for field in fields]
 
 
@@ -66,7 +77,9 @@ def _named_column(field: Field, cells: list[Any]) -> Column:
             try:
                 _column(field, [cell])
             except ValueError as failure:
-                raise InvalidArgumentError(f"column {field.name} ({field.spelling}), row {number}: {failure}") from None
+                raise InvalidArgumentError(
+                    f"column {field.name} ({field.spelling}), row {number}: {failure}"
+                ) from None
         raise
 
 
@@ -122,7 +135,11 @@ def _packed(kind: Type | int, cells: list[Any]) -> memoryview:
         if kind == Type.DURATION:
             cells = [_span(cell) if isinstance(cell, timedelta) else cell for cell in cells]
         _check_types(cells, _PYTHON.get(kind, (int,)))
-        if kind in _EXACT and int in map(type, cells) and any(type(cell) is int and abs(cell) > _EXACT[kind] for cell in cells):
+        if (
+            kind in _EXACT
+            and int in map(type, cells)
+            and any(type(cell) is int and abs(cell) > _EXACT[kind] for cell in cells)
+        ):
             raise ValueError("pass a float: the integer may have to be rounded")
         return memoryview(struct.pack(f"={len(cells)}{FORMATS[kind]}", *cells)).cast(FORMATS[kind])
     except (struct.error, OverflowError):
@@ -130,7 +147,11 @@ def _packed(kind: Type | int, cells: list[Any]) -> memoryview:
 
 
 def _plain(cells: list[Any]) -> list[Any]:
-    return cells if {kind.__module__ for kind in set(map(type, cells))} <= {"builtins"} else list(map(plain, cells))
+    return (
+        cells
+        if {kind.__module__ for kind in set(map(type, cells))} <= {"builtins"}
+        else list(map(plain, cells))
+    )
 
 
 def plain(cell: Any) -> Any:

@@ -53,7 +53,10 @@ class Settings:
         """The native options. None when all of them have their defaults."""
         if len(self.servers) == 1 and self.ca_file is None and not self.timeouts:
             return None
-        require("nxx_connect_options_", "connecting with several servers, ca_file or a timeout for later calls")
+        require(
+            "nxx_connect_options_",
+            "connecting with several servers, ca_file or a timeout for later calls",
+        )
         options = ffi.gc(lib.nxx_connect_options_new(), lib.nxx_connect_options_free)
         for server in self.servers[1:]:
             address = encode(server, "each server")
@@ -63,9 +66,13 @@ class Settings:
             check(lib.nxx_connect_options_ca_file(options, path, len(path)))
         for name, seconds in self.timeouts.items():
             if not isinstance(seconds, (int, float)):
-                raise TypeError(f"{name} is a number of seconds or None, not {type(seconds).__name__}")
+                raise TypeError(
+                    f"{name} is a number of seconds or None, not {type(seconds).__name__}"
+                )
             if not 0.001 <= seconds < 1e9:
-                raise InvalidArgumentError(f"{name} is a number of seconds, 0.001 or more, not {seconds}")
+                raise InvalidArgumentError(
+                    f"{name} is a number of seconds, 0.001 or more, not {seconds}"
+                )
             check(getattr(lib, f"nxx_connect_options_{name}")(options, round(seconds * 1000)))
         return options
 
@@ -123,10 +130,14 @@ def read_settings(
         place = unquote(url[4] or "") or place
         servers += _addresses(f"http{url[1].lower()}://{url[3]}")
     if not servers:
-        raise InvalidArgumentError("the list of servers is empty: name at least one, or leave it out")
+        raise InvalidArgumentError(
+            "the list of servers is empty: name at least one, or leave it out"
+        )
     plain = [address for address in servers if not address.lower().startswith("https://")]
     if plain and ca_file is not None:
-        raise InvalidArgumentError(f"ca_file is for https:// or nervixs:// addresses, and {plain[0]} is neither")
+        raise InvalidArgumentError(
+            f"ca_file is for https:// or nervixs:// addresses, and {plain[0]} is neither"
+        )
     return Settings(
         tuple(servers),
         first("NERVIX_DOMAIN", domain, place),

@@ -83,7 +83,11 @@ def split(script: str) -> list[Statement]:
     out = Out("nxx_text", lib.nxx_text_free)
     check(lib.nxx_script_split(data, len(data), out.place))
     return [
-        Statement(data[part["start"] : part["end"]].decode("utf-8") + ";", data.count(b"\n", 0, part["start"]) + 1, part["kind"])
+        Statement(
+            data[part["start"] : part["end"]].decode("utf-8") + ";",
+            data.count(b"\n", 0, part["start"]) + 1,
+            part["kind"],
+        )
         for part in json.loads(read_text(out))
     ]
 
@@ -98,7 +102,10 @@ def bound(query: str, values: Sequence[object] | None) -> str:
     require("nxx_statement_bind", "values in a statement")
     if isinstance(values, str):
         raise TypeError("values is a list, with one value for $1, one for $2 and so on")
-    data, given = encode(query, "the statement"), json.dumps([_literal(*item) for item in enumerate(values, 1)]).encode("ascii")
+    data, given = (
+        encode(query, "the statement"),
+        json.dumps([_literal(*item) for item in enumerate(values, 1)]).encode("ascii"),
+    )
     out = Out("nxx_text", lib.nxx_text_free)
     check(lib.nxx_statement_bind(data, len(data), given, len(given), out.place))
     return read_text(out)
@@ -130,7 +137,9 @@ def subscribe_statement(
 ) -> str:
     """The CREATE SUBSCRIPTION statement for a relay, or ``source`` when it is one. Raises InvalidArgumentError."""
     if not isinstance(source, str):
-        raise TypeError(f"source is the name of a relay or a CREATE SUBSCRIPTION statement (str), not {type(source).__name__}")
+        raise TypeError(
+            f"source is the name of a relay or a CREATE SUBSCRIPTION statement (str), not {type(source).__name__}"
+        )
     if any(statement.kind == "CREATE SUBSCRIPTION" for statement in split(source)):
         if (where, name, delivery, sample_rate) != (None,) * 4:
             raise InvalidArgumentError(
@@ -139,7 +148,9 @@ def subscribe_statement(
         return bound(source, values)
     for text, what in ((source, "relay"), (name, "subscription")):
         if text is not None and not re.fullmatch(r"\w+", text):
-            raise InvalidArgumentError(f"{text!r} is no name of a {what}; pass a name, or a whole CREATE SUBSCRIPTION statement")
+            raise InvalidArgumentError(
+                f"{text!r} is no name of a {what}; pass a name, or a whole CREATE SUBSCRIPTION statement"
+            )
     words = ["CREATE SUBSCRIPTION", name or f"{source}_{uuid.uuid4().hex}", "TO", source]
     if delivery is not None:
         words.append(delivery)
@@ -149,5 +160,7 @@ def subscribe_statement(
     if where is not None:
         words.append(f"WHERE {bound(where, values)}")
     elif values is not None:
-        raise InvalidArgumentError("values are for the places $1, $2 and so on of where, which is missing")
+        raise InvalidArgumentError(
+            "values are for the places $1, $2 and so on of where, which is missing"
+        )
     return " ".join(words) + ";"

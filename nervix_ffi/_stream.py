@@ -30,7 +30,12 @@ class Source:
         #: What arrived for an interrupted call.
         self.missed: list[Out] = []
 
-    def next(self, call: Callable[..., None], limit: Limit, arrived: Callable[[CData], bool] | None = None) -> Any:
+    def next(
+        self,
+        call: Callable[..., None],
+        limit: Limit,
+        arrived: Callable[[CData], bool] | None = None,
+    ) -> Any:
         """Waits for an object. None when there will be no more. ``call`` is ``wait``, its first arguments given.
 
         ``arrived`` takes an object that is there already, which is much quicker.
@@ -49,7 +54,9 @@ class Source:
             raise
 
 
-def of_session(session: Handle, function: Callable[..., CData], pointer: CData) -> Callable[..., None]:
+def of_session(
+    session: Handle, function: Callable[..., CData], pointer: CData
+) -> Callable[..., None]:
     """``wait`` for a function of another object, as a call of the session. So the call ends when the session is closed."""
     return partial(wait, session, lambda _, *arguments: function(pointer, *arguments))
 

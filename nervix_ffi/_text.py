@@ -15,7 +15,9 @@ def cut(text: str, length: int) -> str:
 
 def printable(line: str) -> str:
     """A line without control characters."""
-    return "".join(character if character.isprintable() else "\N{REPLACEMENT CHARACTER}" for character in line)
+    return "".join(
+        character if character.isprintable() else "\N{REPLACEMENT CHARACTER}" for character in line
+    )
 
 
 def printable_name(name: str) -> str:

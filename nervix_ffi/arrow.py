@@ -43,10 +43,12 @@ def is_arrow(data: object) -> TypeGuard[ArrowArrayExporter | ArrowStreamExporter
     return hasattr(data, "__arrow_c_stream__") or hasattr(data, "__arrow_c_array__")
 
 
-_get_pointer = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_char_p)(("PyCapsule_GetPointer", ctypes.pythonapi))
-_new_capsule = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_void_p, ctypes.c_char_p, ctypes.c_void_p)(
-    ("PyCapsule_New", ctypes.pythonapi)
+_get_pointer = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object, ctypes.c_char_p)(
+    ("PyCapsule_GetPointer", ctypes.pythonapi)
 )
+_new_capsule = ctypes.PYFUNCTYPE(
+    ctypes.py_object, ctypes.c_void_p, ctypes.c_char_p, ctypes.c_void_p
+)(("PyCapsule_New", ctypes.pythonapi))
 
 
 def _address(pointer: CData) -> int:
@@ -63,7 +65,9 @@ def import_pyarrow() -> Any:
     try:
         import pyarrow
     except ImportError as missing:
-        raise ImportError("this needs pyarrow; install it with `pip install 'nervix-ffi[arrow]'`") from missing
+        raise ImportError(
+            "this needs pyarrow; install it with `pip install 'nervix-ffi[arrow]'`"
+        ) from missing
     return pyarrow
 
 
@@ -125,7 +129,9 @@ def frame_of(table: Any) -> pandas.DataFrame:
     frame = table.to_pandas()
     for name, column in zip(table.schema.names, table.columns, strict=True):
         if column.null_count and import_pyarrow().types.is_integer(column.type):
-            nullable = pandas.api.types.pandas_dtype(str(column.type).replace("u", "U").replace("i", "I"))
+            nullable = pandas.api.types.pandas_dtype(
+                str(column.type).replace("u", "U").replace("i", "I")
+            )
             frame[name] = column.to_pandas(types_mapper={column.type: nullable}.get)
     return frame
 
@@ -140,7 +146,9 @@ def without_pandas(data: Any) -> Any:
     if not is_pandas(data):
         return data
     try:
-        return import_pyarrow().Table.from_pandas(data, preserve_index=None if any(data.index.names) else False)
+        return import_pyarrow().Table.from_pandas(
+            data, preserve_index=None if any(data.index.names) else False
+        )
     except (ValueError, TypeError) as failure:  # It has the reason first, and then the column.
         raise InvalidArgumentError(": ".join(map(str, reversed(failure.args)))) from failure
 
@@ -157,4 +165,6 @@ def stream_of(data: ArrowArrayExporter | ArrowStreamExporter) -> tuple[CData, ob
         lib.nervix_arrow_stream(stream, table)
         return stream, (pair, table)
     capsule = without_pandas(data).__arrow_c_stream__()
-    return ffi.cast("struct ArrowArrayStream *", _get_pointer(capsule, b"arrow_array_stream")), capsule
+    return ffi.cast(
+        "struct ArrowArrayStream *", _get_pointer(capsule, b"arrow_array_stream")
+    ), capsule

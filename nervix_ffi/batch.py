@@ -67,7 +67,9 @@ class Batch(Table):
 
         A DATETIME is an int of nanoseconds. With ``datetimes`` it is a datetime, which has only microseconds.
         """
-        return dicts([self.column(index) for index in range(len(self.schema.fields))], self._count, datetimes)
+        return dicts(
+            [self.column(index) for index in range(len(self.schema.fields))], self._count, datetimes
+        )
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         require("nxx_batch_", "reading a batch as Arrow")
@@ -75,13 +77,17 @@ class Batch(Table):
 
 
 #: What becomes a batch: Arrow data of any library, or rows as dicts. All rows of a table are one batch.
-BatchData: TypeAlias = Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[Mapping[str, object]]
+BatchData: TypeAlias = (
+    Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[Mapping[str, object]]
+)
 
 
 def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:
     """Copies a column out of a batch of the library."""
     functions = lib.nx_batch_states, lib.nx_batch_fixed, lib.nx_batch_varlen, lib.nx_batch_offsets
-    return read_column(Cells(*(partial(function, batch) for function in functions)), index, field, rows)
+    return read_column(
+        Cells(*(partial(function, batch) for function in functions)), index, field, rows
+    )
 
 
 def batch_of(schema: Schema, data: BatchData, cast: bool) -> Batch:
@@ -119,13 +125,21 @@ def _build(schema: Schema, rows: list[Mapping[str, object]], out: Out) -> None:
     for index, column in enumerate(columns):
         inner = len(column.field.levels) - 1
         values = ffi.from_buffer("uint8_t[]", column.values)
-        check(lib.nx_batch_builder_states(builder, index, ffi.from_buffer("uint8_t[]", column.states), len(rows)))
+        check(
+            lib.nx_batch_builder_states(
+                builder, index, ffi.from_buffer("uint8_t[]", column.states), len(rows)
+            )
+        )
         if inner not in column.offsets:
             check(lib.nx_batch_builder_fixed(builder, index, inner, values, len(values)))
         for level, offsets in column.offsets.items():
             ends = ffi.from_buffer("uint64_t[]", offsets)
             if level == inner:
-                check(lib.nx_batch_builder_varlen(builder, index, level, ends, len(ends), values, len(values)))
+                check(
+                    lib.nx_batch_builder_varlen(
+                        builder, index, level, ends, len(ends), values, len(values)
+                    )
+                )
             else:
                 check(lib.nx_batch_builder_offsets(builder, index, level, ends, len(ends)))
     check(lib.nx_batch_builder_finish(builder, out.place))

@@ -23,7 +23,9 @@ def _deadline(timeout: float | None, least: float = 0.0) -> float:
     if not isinstance(timeout, (int, float)):
         raise TypeError(f"timeout is a number of seconds or None, not {type(timeout).__name__}")
     if not timeout >= 0:
-        raise InvalidArgumentError(f"timeout is a number of seconds, 0 or more, or None for no limit; {timeout} is neither")
+        raise InvalidArgumentError(
+            f"timeout is a number of seconds, 0 or more, or None for no limit; {timeout} is neither"
+        )
     return time.monotonic() + max(timeout, least)
 
 

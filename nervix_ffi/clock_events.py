@@ -108,12 +108,22 @@ def read_clock_event(event: CData) -> ClockEvent:
     (domain,) = results(lib.nx_clock_event_domain, event, out="text")
     kind = read(ClockEventKind, lib.nx_clock_event_kind_of(event))
     if kind == ClockEventKind.ENDED:
-        return ClockEnded(domain, read(ClockEndReason, *results(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason")))
+        return ClockEnded(
+            domain,
+            read(
+                ClockEndReason,
+                *results(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason"),
+            ),
+        )
     if kind not in (ClockEventKind.STATE, ClockEventKind.TICK):
         return ClockGap(domain, kind)
     (generation,) = results(lib.nx_clock_event_generation, event, out="uint64_t")
     if kind == ClockEventKind.TICK:
         return ClockTick(domain, generation, *results(lib.nx_clock_event_tick, event, out=TICK))
     state = read(ClockState, *results(lib.nx_clock_event_state, event, out="nx_clock_state"))
-    pacing = Pacing(*results(lib.nx_clock_event_paced, event, out=PACING)) if state == ClockState.PACED else None
+    pacing = (
+        Pacing(*results(lib.nx_clock_event_paced, event, out=PACING))
+        if state == ClockState.PACED
+        else None
+    )
     return ClockChanged(domain, generation, state, pacing)

@@ -73,7 +73,9 @@ class Column:
         if datetimes and kind in _TIMES:
             cells = list(map(_TIMES[kind], cells))
         for level, (_, length) in reversed(list(enumerate(self.field.levels[:-1]))):
-            cells = _cut(cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist())
+            cells = _cut(
+                cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist()
+            )
         if self.states.tobytes().count(CellState.VALUE) == len(self):
             return cells
         others = {int(CellState.NULL): None, int(CellState.REDACTED): REDACTED}
@@ -107,10 +109,15 @@ def dicts(columns: Sequence[Column], count: int, datetimes: bool = False) -> lis
     names = [column.field.name for column in columns]
     if len(set(names)) < len(names):
         twice = next(name for name in names if names.count(name) > 1)
-        raise TypeMismatchError(f"two columns are called {twice}, so rows cannot be dicts; read column() by position, or Arrow")
+        raise TypeMismatchError(
+            f"two columns are called {twice}, so rows cannot be dicts; read column() by position, or Arrow"
+        )
     if not names:
         return [{} for _ in range(count)]
-    return [dict(zip(names, row)) for row in zip(*(column.to_list(datetimes=datetimes) for column in columns))]
+    return [
+        dict(zip(names, row))
+        for row in zip(*(column.to_list(datetimes=datetimes) for column in columns))
+    ]
 
 
 class Cells(NamedTuple):
@@ -147,7 +154,9 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
         check(cells.fixed(index, level, place, size))
         return Column(field, states, values.cast(FORMATS[kind]), offsets)
     if kind not in (Type.STRING, Type.BYTES):
-        raise UnsupportedError(f"column {field.name} is of {field.spelling}, a type that this version cannot read")
+        raise UnsupportedError(
+            f"column {field.name} is of {field.spelling}, a type that this version cannot read"
+        )
     length = ffi.new("size_t *")
     check(cells.varlen(index, level, NULL, 0, NULL, 0, length))
     values, data = _place(length[0])

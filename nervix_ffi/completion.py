@@ -43,10 +43,15 @@ def read_suggestions(suggestions: CData, text: str) -> Suggestions:
     items = []
     for index in range(lib.nx_suggestions_count(suggestions)):
         kind, value, start, end, replacement = results(
-            lib.nx_suggestions_at, suggestions, index, out="nx_completion_kind text uint32_t uint32_t text"
+            lib.nx_suggestions_at,
+            suggestions,
+            index,
+            out="nx_completion_kind text uint32_t uint32_t text",
         )
         # The library counts bytes.
         start, end = (len(data[:offset].decode("utf-8", "ignore")) for offset in (start, end))
         items.append(Suggestion(read(CompletionKind, kind), value, start, end, replacement))
     (continuation,) = results(lib.nx_suggestions_continuation, suggestions, out="text") or (None,)
-    return Suggestions(read(CompletionStatus, lib.nx_suggestions_status(suggestions)), tuple(items), continuation)
+    return Suggestions(
+        read(CompletionStatus, lib.nx_suggestions_status(suggestions)), tuple(items), continuation
+    )

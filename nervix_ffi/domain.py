@@ -29,6 +29,10 @@ def read_domains(listed: str) -> list[Domain]:
     """What the library answers to LIST DOMAINS."""
     found = []
     for match in _LINE.finditer(listed):
-        period, skew = (None if match[part] is None else int(match[part]) for part in ("period", "skew"))
-        found.append(Domain(match["name"], match["status"], int(match["start_version"]), period, skew))
+        period, skew = (
+            None if match[part] is None else int(match[part]) for part in ("period", "skew")
+        )
+        found.append(
+            Domain(match["name"], match["status"], int(match["start_version"]), period, skew)
+        )
     return found

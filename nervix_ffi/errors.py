@@ -37,7 +37,11 @@ class Error(Exception):
 
     def __reduce__(self) -> tuple[object, ...]:
         # These hold memory of this process, and cannot be pickled.
-        state = {name: value for name, value in vars(self).items() if name not in ("execution", "submission", "submissions")}
+        state = {
+            name: value
+            for name, value in vars(self).items()
+            if name not in ("execution", "submission", "submissions")
+        }
         return (type(self), self.args, state)
 
 
@@ -174,14 +178,20 @@ class BatchFailed(Error):
     ``count`` says how many there are, and ``submissions`` has the first 100.
     """
 
-    def __init__(self, outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1) -> None:
+    def __init__(
+        self, outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1
+    ) -> None:
         super().__init__(outcome)
         self.outcome = outcome
         self.submissions = tuple(submissions)
         self.count = count
 
     def __str__(self) -> str:
-        return str(self.outcome) if self.count == 1 else f"{self.count} batches failed. The first: {self.outcome}"
+        return (
+            str(self.outcome)
+            if self.count == 1
+            else f"{self.count} batches failed. The first: {self.outcome}"
+        )
 
 
 class NotAdmitted(BatchFailed):

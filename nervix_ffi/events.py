@@ -44,7 +44,9 @@ class Event:
         return []
 
     def __repr__(self) -> str:
-        said = ", ".join(f"{name}={value!r}" for name, value in vars(self).items() if value is not None)
+        said = ", ".join(
+            f"{name}={value!r}" for name, value in vars(self).items() if value is not None
+        )
         return cut(f"{type(self).__name__}({said})", LONGEST_TEXT)
 
 
@@ -122,7 +124,9 @@ class Rows(Event, Table):
     polars, duckdb and every other library that reads Arrow take the event itself: ``polars.DataFrame(event)``.
     """
 
-    def __init__(self, subscription: str, generation: int, count: int, pointer: CData, schemas: SchemaCache) -> None:
+    def __init__(
+        self, subscription: str, generation: int, count: int, pointer: CData, schemas: SchemaCache
+    ) -> None:
         super().__init__(subscription, generation)
         self._count = count
         self._event = pointer
@@ -193,8 +197,12 @@ class Rows(Event, Table):
             return read_batch_column(self._batch(part), index, field, self._rows_of(part))
         cells = Cells(
             states=partial(lib.nx_event_column_states, event, part),
-            fixed=lambda column, _, *places: lib.nx_event_column_fixed(event, part, column, *places),
-            varlen=lambda column, _, *places: lib.nx_event_column_varlen(event, part, column, *places),
+            fixed=lambda column, _, *places: lib.nx_event_column_fixed(
+                event, part, column, *places
+            ),
+            varlen=lambda column, _, *places: lib.nx_event_column_varlen(
+                event, part, column, *places
+            ),
             offsets=lib.nx_batch_offsets,  # Never called: only lists have levels.
         )
         return read_column(cells, index, field, self._rows_of(part))
@@ -222,7 +230,11 @@ def read_event(event: CData, schemas: SchemaCache) -> Event:
     extended = extension("nxx_event_")
     message = results(lib.nxx_event_message, event, out="text")[0] if extended else None
     if kind == EventKind.ENDED:
-        reason = read(EndReason, *results(lib.nxx_event_end_reason, event, out="nxx_end_reason")) if extended else None
+        reason = (
+            read(EndReason, *results(lib.nxx_event_end_reason, event, out="nxx_end_reason"))
+            if extended
+            else None
+        )
         return Ended(subscription, generation, message, reason)
     gap = Gap(subscription, generation, kind, message)
     if kind in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED):

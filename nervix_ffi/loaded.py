@@ -72,5 +72,7 @@ class Loaded:
         lines = [f"{self.rows} rows were processed"]
         for parts, what in ((self.failed, "failed"), (self.unknown, "may have been processed")):
             if parts:
-                lines.append(f"{sum(part.count for part in parts)} rows {what}, the first of them {parts[0]}")
+                lines.append(
+                    f"{sum(part.count for part in parts)} rows {what}, the first of them {parts[0]}"
+                )
         return "\n".join(lines)

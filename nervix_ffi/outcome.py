@@ -15,7 +15,13 @@ from nervix_ffi._text import ELLIPSIS, cut, one_line, printable, printable_text
 from nervix_ffi.archives import Backup, Restore, Upload, read_archive
 from nervix_ffi.arrow import Exported, Table
 from nervix_ffi.enums import Disposition, Origin, TransactionState, read
-from nervix_ffi.errors import CommandFailed, Error, ReferenceExpired, TransactionError, UncertainError
+from nervix_ffi.errors import (
+    CommandFailed,
+    Error,
+    ReferenceExpired,
+    TransactionError,
+    UncertainError,
+)
 from nervix_ffi.schema import Schema, read_schema
 
 if TYPE_CHECKING:
@@ -50,11 +56,18 @@ class Diagnostic:
         line_start = data.rfind(b"\n", 0, start) + 1
         line = data[line_start:].partition(b"\n")[0]
         start, end = start - line_start, max(start, end) - line_start
-        parts = (part.decode("utf-8", "replace").replace("\t", "    ") for part in (line[:start], line[start:end], line[end:]))
+        parts = (
+            part.decode("utf-8", "replace").replace("\t", "    ")
+            for part in (line[:start], line[start:end], line[end:])
+        )
         before, marked, after = parts
         if len(before) > SHOWN:
             before = ELLIPSIS + before[-SHOWN:]
-        before, marked, after = printable(before), printable(cut(marked, SHOWN)), printable(cut(after, SHOWN))
+        before, marked, after = (
+            printable(before),
+            printable(cut(marked, SHOWN)),
+            printable(cut(after, SHOWN)),
+        )
         number = str(data.count(b"\n", 0, line_start) + first_line)
         mark = " " * _width(before) + "^" * max(1, _width(marked))
         return f"{number} | {before}{marked}{after}\n{' ' * len(number)} | {mark}"
@@ -158,15 +171,21 @@ class Outcome:
 
     def __repr__(self) -> str:
         given = (
-            f"{field.name}={getattr(self, field.name)!r}" for field in fields(self) if getattr(self, field.name) != field.default
+            f"{field.name}={getattr(self, field.name)!r}"
+            for field in fields(self)
+            if getattr(self, field.name) != field.default
         )
         return f"Outcome({', '.join(given)})"
 
     def __str__(self) -> str:
         lines = [printable_text(self.message)]
         if not self.completed:
-            lines[0] = f"the command ended {self.disposition}" + (f": {lines[0]}" if self.message else "")
-        remarks = dict.fromkeys(chain(self.diagnostics, *(statement.diagnostics for statement in self.statements)))
+            lines[0] = f"the command ended {self.disposition}" + (
+                f": {lines[0]}" if self.message else ""
+            )
+        remarks = dict.fromkeys(
+            chain(self.diagnostics, *(statement.diagnostics for statement in self.statements))
+        )
         for remark in islice(remarks, REMARKS):
             if remark.message != self.message:
                 lines.append(printable_text(remark.message))
@@ -192,7 +211,9 @@ def _statement(outcome: CData, index: int) -> StatementOutcome:
         lib.nxx_outcome_statement, outcome, index, out="nx_disposition bool text size_t"
     )
     remarks = (
-        _diagnostic(*results(lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC))
+        _diagnostic(
+            *results(lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC)
+        )
         for number in range(count)
     )
     return StatementOutcome(read(Disposition, disposition), existed, message, tuple(remarks))
@@ -209,22 +230,35 @@ def _subscription(outcome: CData) -> OpenedSubscription | None:
 
 
 def _transaction(outcome: CData) -> TransactionStatus | None:
-    status = results(lib.nxx_outcome_transaction, outcome, out="text text nxx_transaction_state uint64_t uint64_t")
+    status = results(
+        lib.nxx_outcome_transaction,
+        outcome,
+        out="text text nxx_transaction_state uint64_t uint64_t",
+    )
     if status is None:
         return None
     identity, domain, state, accepted, applied = status
-    failure = results(lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text") or (None, None)
-    return TransactionStatus(identity, domain, read(TransactionState, state), accepted, applied, *failure)
+    failure = results(lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text") or (
+        None,
+        None,
+    )
+    return TransactionStatus(
+        identity, domain, read(TransactionState, state), accepted, applied, *failure
+    )
 
 
 def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
     """A copy of an outcome of the library."""
     disposition = read(Disposition, lib.nx_outcome_disposition(outcome))
     # Most have little to say, and are read in one call.
-    plain = extension("nxx_outcome_") and results(lib.nxx_outcome_plain, outcome, out="text text nxx_origin")
+    plain = extension("nxx_outcome_") and results(
+        lib.nxx_outcome_plain, outcome, out="text text nxx_origin"
+    )
     if plain:
         message, reference, origin = plain
-        return Outcome(disposition, message, reference, query, origin=read(Origin, origin), line=line)
+        return Outcome(
+            disposition, message, reference, query, origin=read(Origin, origin), line=line
+        )
     (message,) = results(lib.nx_outcome_message, outcome, out="text")
     (reference,) = results(lib.nx_outcome_execution_reference, outcome, out="text") or (None,)
     remarks = [
@@ -232,7 +266,15 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         for index in range(lib.nx_outcome_diagnostic_count(outcome))
     ]
     if not extension("nxx_outcome_"):
-        return Outcome(disposition, message, reference, query, tuple(remarks), subscription=_subscription(outcome), line=line)
+        return Outcome(
+            disposition,
+            message,
+            reference,
+            query,
+            tuple(remarks),
+            subscription=_subscription(outcome),
+            line=line,
+        )
     found = results(lib.nxx_outcome_origin, outcome, out="nxx_origin")
     admission = results(lib.nxx_outcome_admission, outcome, out="uint64_t text uint64_t bytes")
     archive = read_archive(outcome)
@@ -242,7 +284,12 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         reference,
         query,
         tuple(remarks),
-        statements=tuple([_statement(outcome, index) for index in range(lib.nxx_outcome_statement_count(outcome))]),
+        statements=tuple(
+            [
+                _statement(outcome, index)
+                for index in range(lib.nxx_outcome_statement_count(outcome))
+            ]
+        ),
         origin=None if found is None else read(Origin, found[0]),
         already_existed=lib.nxx_outcome_already_existed(outcome),
         subscription=_subscription(outcome),
@@ -282,7 +329,13 @@ def failure_of(outcome: Outcome) -> Error:
         uncertain.outcome = outcome
         return uncertain
     status = outcome.transaction
-    over = status is not None and status.state not in (TransactionState.OPEN, TransactionState.COMMITTING)
-    if over or outcome.disposition in (Disposition.PREVIEW_STALE, Disposition.TRANSACTION_TAKEN_OVER):
+    over = status is not None and status.state not in (
+        TransactionState.OPEN,
+        TransactionState.COMMITTING,
+    )
+    if over or outcome.disposition in (
+        Disposition.PREVIEW_STALE,
+        Disposition.TRANSACTION_TAKEN_OVER,
+    ):
         return TransactionError(outcome)
     return CommandFailed(outcome)

@@ -76,10 +76,20 @@ class Producer(Endpoint):
         if getattr(self, "_failed", 0):
             first = next(iter(self._failures.values()), self._unlisted)
             outcome = first and first.outcome
-            logger.warning("%r was never closed, and %d of its batches failed. The first: %s", self, self._failed, outcome)
+            logger.warning(
+                "%r was never closed, and %d of its batches failed. The first: %s",
+                self,
+                self._failed,
+                outcome,
+            )
 
     def submit(
-        self, data: BatchData, *, cast: bool = False, timeout: float | None = None, cancel: Cancel | None = None
+        self,
+        data: BatchData,
+        *,
+        cast: bool = False,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
     ) -> Submission:
         """Sends a batch without waiting for its outcome.
 
@@ -90,7 +100,9 @@ class Producer(Endpoint):
         a ``batch`` of it first, and submit that. After Ctrl-C, ``pending`` has the batch if it was sent.
         """
         batch = self.batch(data, cast=cast)
-        return self._submit(lib.nx_producer_submit, Limit(timeout, cancel, SHORTEST_WAIT), batch._pointer)
+        return self._submit(
+            lib.nx_producer_submit, Limit(timeout, cancel, SHORTEST_WAIT), batch._pointer
+        )
 
     def send(
         self,
@@ -155,7 +167,11 @@ class Producer(Endpoint):
         except InvalidArgumentError as failure:
             settle(0)
             vars(failure)["loaded"] = loaded
-            again = f". Mend the source, and load it again with skip={loaded.done}" if loaded.done and loaded.completed else ""
+            again = (
+                f". Mend the source, and load it again with skip={loaded.done}"
+                if loaded.done and loaded.completed
+                else ""
+            )
             failure.args = (f"{failure}. What was sent before: {loaded}{again}",)
             raise
         except BaseException as failure:
@@ -171,10 +187,14 @@ class Producer(Endpoint):
         """Makes a batch of the ingestor's fields without sending it: see ``submit``."""
         return batch_of(self.schema, data, cast)
 
-    def submit_ipc(self, ipc: object, *, timeout: float | None = None, cancel: Cancel | None = None) -> Submission:
+    def submit_ipc(
+        self, ipc: object, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> Submission:
         """Sends an Arrow IPC stream as it is: bytes, or any buffer. The server judges it."""
         data = ffi.from_buffer("uint8_t[]", ipc)
-        return self._submit(lib.nx_producer_submit_ipc, Limit(timeout, cancel, SHORTEST_WAIT), data, len(data))
+        return self._submit(
+            lib.nx_producer_submit_ipc, Limit(timeout, cancel, SHORTEST_WAIT), data, len(data)
+        )
 
     def flush(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
         """Waits until every batch is done. Raises BatchFailed if some failed and nobody called their ``result``."""
@@ -249,19 +269,32 @@ class Producer(Endpoint):
             self._collect_each()
             return
         with self._storing:
-            while arrived := results(lib.nxx_producer_arrived, self._handle.pointer, out="uint64_t nx_submission_outcome*"):
+            while arrived := results(
+                lib.nxx_producer_arrived,
+                self._handle.pointer,
+                out="uint64_t nx_submission_outcome*",
+            ):
                 identity, outcome = arrived
-                self._store(identity, read_submission_outcome(ffi.gc(outcome, lib.nx_submission_outcome_free)))
+                self._store(
+                    identity,
+                    read_submission_outcome(ffi.gc(outcome, lib.nx_submission_outcome_free)),
+                )
 
     def _collect_each(self) -> None:
         """The same with the functions that every library has."""
         room = self.grant.batches
-        identities, resolved, count = ffi.new("uint64_t[]", room), ffi.new("bool[]", room), ffi.new("size_t *")
+        identities, resolved, count = (
+            ffi.new("uint64_t[]", room),
+            ffi.new("bool[]", room),
+            ffi.new("size_t *"),
+        )
         check(lib.nx_producer_pending(self._handle.pointer, identities, resolved, room, count))
         for index in range(count[0]):
             if resolved[index]:
                 out = Out("nx_submission_outcome", lib.nx_submission_outcome_free)
-                check(lib.nx_producer_rejoin(self._handle.pointer, identities[index], NULL, out.place))
+                check(
+                    lib.nx_producer_rejoin(self._handle.pointer, identities[index], NULL, out.place)
+                )
                 self._store(int(identities[index]), read_submission_outcome(out.take()))
 
     def _store(self, identity: int, outcome: SubmissionOutcome) -> None:
@@ -293,7 +326,10 @@ class Producer(Endpoint):
 
     def _raise_failures(self) -> None:
         with self._storing:
-            count, failures = self._failed, list(self._failures.values()) or list(filter(None, [self._unlisted]))
+            count, failures = (
+                self._failed,
+                list(self._failures.values()) or list(filter(None, [self._unlisted])),
+            )
             self._failed = 0
             self._failures.clear()
             self._errors += 1
@@ -335,7 +371,9 @@ class Submission:
             self._ignored = True
             self.producer._look_at(self)
 
-    def result(self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True) -> SubmissionOutcome:
+    def result(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+    ) -> SubmissionOutcome:
         """Waits for the outcome. Later calls return the same.
 
         Raises BatchFailed for a batch that was not completed; with ``check=False`` it returns such an outcome. Raises

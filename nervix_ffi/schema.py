@@ -59,7 +59,10 @@ def _spell(levels: tuple[Level, ...]) -> str:
         return f"VEC<{_spell(levels[1:])}>"
     if outer == Type.FIXED_LIST:
         # Fixed lists in fixed lists are one array of several dimensions.
-        lengths = [str(level.length) for level in takewhile(lambda level: level.type == Type.FIXED_LIST, levels)]
+        lengths = [
+            str(level.length)
+            for level in takewhile(lambda level: level.type == Type.FIXED_LIST, levels)
+        ]
         return f"ARRAY<{_spell(levels[len(lengths) :])}, {', '.join(lengths)}>"
     return outer.name if isinstance(outer, Type) else f"TYPE {outer}"
 
@@ -80,7 +83,10 @@ class Schema:
     """
 
     def __init__(
-        self, source: SchemaLike | tuple[Field, ...], key_fields: tuple[Field, ...] = (), branch: str | None = None
+        self,
+        source: SchemaLike | tuple[Field, ...],
+        key_fields: tuple[Field, ...] = (),
+        branch: str | None = None,
     ) -> None:
         if isinstance(source, str):
             self.fields = tuple(map(_parse_field, _COMMAS.split(source)))
@@ -90,7 +96,9 @@ class Schema:
             capsule = source.__arrow_c_schema__()
             self.fields = tuple(_arrow_fields(schema_pointer(capsule)))
         else:
-            raise TypeError(f"fields are a text such as 'item STRING, cents I64' or an Arrow schema, not {type(source).__name__}")
+            raise TypeError(
+                f"fields are a text such as 'item STRING, cents I64' or an Arrow schema, not {type(source).__name__}"
+            )
         self.key_fields = key_fields
         self.branch = branch
         #: The library's own schema, which batches are built from. Only the schema of a producer or a consumer has it.
@@ -108,7 +116,11 @@ class Schema:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Schema):
             return NotImplemented
-        return (self.fields, self.key_fields, self.branch) == (other.fields, other.key_fields, other.branch)
+        return (self.fields, self.key_fields, self.branch) == (
+            other.fields,
+            other.key_fields,
+            other.branch,
+        )
 
     def __hash__(self) -> int:
         return hash((self.fields, self.key_fields, self.branch))
@@ -132,7 +144,9 @@ class Schema:
             return names.index(column)
         if isinstance(column, int) and 0 <= column < len(names):
             return column
-        raise InvalidArgumentError(f"there is no column {column!r}; the columns are {', '.join(names) or 'none'}")
+        raise InvalidArgumentError(
+            f"there is no column {column!r}; the columns are {', '.join(names) or 'none'}"
+        )
 
 
 #: What describes fields: a text such as ``"item STRING, cents I64"``, a Schema, or an Arrow schema.
@@ -145,7 +159,9 @@ _SCALARS = {kind.name: kind for kind in Type if kind not in (Type.LIST, Type.FIX
 
 #: The commas between fields. A comma within a type is different: the next bracket after it is a ``>``.
 _COMMAS = re.compile(r",(?![^<]*>)")
-_FIELD = re.compile(r"\s*(\S+)\s+(.+?)((?:\s+(?:OPTIONAL|SENSITIVE))*)\s*", re.IGNORECASE | re.DOTALL)
+_FIELD = re.compile(
+    r"\s*(\S+)\s+(.+?)((?:\s+(?:OPTIONAL|SENSITIVE))*)\s*", re.IGNORECASE | re.DOTALL
+)
 _VEC = re.compile(r"\s*VEC\s*<(.+)>\s*", re.IGNORECASE | re.DOTALL)
 _ARRAY = re.compile(r"\s*ARRAY\s*<(.+?)((?:,\s*\d{1,9}\s*)+)>\s*", re.IGNORECASE | re.DOTALL)
 
@@ -153,7 +169,9 @@ _ARRAY = re.compile(r"\s*ARRAY\s*<(.+?)((?:,\s*\d{1,9}\s*)+)>\s*", re.IGNORECASE
 def _parse_field(text: str) -> Field:
     match = _FIELD.fullmatch(text)
     if match is None:
-        raise InvalidArgumentError(f"{text.strip()!r} is no field; write a name and a type, for example `id U32`")
+        raise InvalidArgumentError(
+            f"{text.strip()!r} is no field; write a name and a type, for example `id U32`"
+        )
     flags = match[3].upper()
     return Field(match[1], tuple(_parse_type(match[2])), "OPTIONAL" in flags, "SENSITIVE" in flags)
 
@@ -219,7 +237,11 @@ def native_fields(source: SchemaLike) -> CData:
     for field in Schema(source).fields:
         name = encode(field.name, "a field's name")
         outer, *inner = field.levels
-        check(lib.nx_fields_add(made, name, len(name), outer.type, outer.length, field.nullable, field.sensitive))
+        check(
+            lib.nx_fields_add(
+                made, name, len(name), outer.type, outer.length, field.nullable, field.sensitive
+            )
+        )
         for level in inner:
             check(lib.nx_fields_element(made, level.type, level.length))
     return made
@@ -228,7 +250,9 @@ def native_fields(source: SchemaLike) -> CData:
 def read_schema(schema: CData) -> Schema:
     """A copy of a schema of the library."""
     branch = results(lib.nx_schema_branch, schema, out="text")
-    return Schema(_read_fields(schema, Part.ROWS), _read_fields(schema, Part.BRANCH_KEY), branch and branch[0])
+    return Schema(
+        _read_fields(schema, Part.ROWS), _read_fields(schema, Part.BRANCH_KEY), branch and branch[0]
+    )
 
 
 def batch_schema(source: SchemaLike) -> Schema:
@@ -259,5 +283,12 @@ def _read_fields(schema: CData, part: Part) -> tuple[Field, ...]:
         for level in range(count[0]):
             check(lib.nx_schema_field_level(schema, part, index, level, kind, elements))
             levels.append(Level(read(Type, kind[0]), elements[0]))
-        fields.append(Field(read_bytes(name, length).decode("utf-8", "replace"), tuple(levels), nullable[0], sensitive[0]))
+        fields.append(
+            Field(
+                read_bytes(name, length).decode("utf-8", "replace"),
+                tuple(levels),
+                nullable[0],
+                sensitive[0],
+            )
+        )
     return tuple(fields)

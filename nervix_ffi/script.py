@@ -39,9 +39,15 @@ def run_statements(
             if report is not None:
                 report(outcomes[-1])
     except BaseException as failure:
-        if isinstance(failure, CommandFailed) and all(statement.kind not in BOUNDARIES for statement in statements):
+        if isinstance(failure, CommandFailed) and all(
+            statement.kind not in BOUNDARIES for statement in statements
+        ):
             done = zip(statements, outcomes, strict=False)
-            failure.preceding = tuple(one.head for one, outcome in done if one.kind != "USE" and not outcome.already_existed)
+            failure.preceding = tuple(
+                one.head
+                for one, outcome in done
+                if one.kind != "USE" and not outcome.already_existed
+            )
         if begun is not None:
             try:
                 with suppress(Error):
@@ -84,7 +90,9 @@ class Plan:
         self.close()
 
     def __repr__(self) -> str:
-        return f"<Plan of {len(self.checked)} checked and {len(self.unchecked)} unchecked statements>"
+        return (
+            f"<Plan of {len(self.checked)} checked and {len(self.unchecked)} unchecked statements>"
+        )
 
     def __str__(self) -> str:
         lines = [self.report] if self.report else []
@@ -95,7 +103,9 @@ class Plan:
     @property
     def unchecked(self) -> tuple[Statement, ...]:
         """The statements that run by themselves."""
-        return tuple(one for one in self._statements if one not in self.checked and one.selects is None)
+        return tuple(
+            one for one in self._statements if one not in self.checked and one.selects is None
+        )
 
     def _check(self, limit: Limit) -> None:
         """Has the server check all statements that can stand in a transaction."""
@@ -103,7 +113,9 @@ class Plan:
         for statement in self._statements:
             domain = statement.selects or domain
             if statement.kind in BOUNDARIES:
-                raise InvalidArgumentError(f"{statement}: a plan is one transaction, so the script must not begin or end any")
+                raise InvalidArgumentError(
+                    f"{statement}: a plan is one transaction, so the script must not begin or end any"
+                )
             if not statement.kind:
                 domains.add(domain)
                 planned.append(statement)
@@ -111,7 +123,9 @@ class Plan:
             return
         if len(domains) > 1 or None in domains:
             named = ", ".join(sorted(filter(None, domains))) or "none"
-            raise InvalidArgumentError(f"a plan is of one domain, and the script uses {named}: pass domain=, or split the script")
+            raise InvalidArgumentError(
+                f"a plan is of one domain, and the script uses {named}: pass domain=, or split the script"
+            )
         self._own = self._session._another(limit)
         transaction = self._own.transaction(domains.pop())
         try:
@@ -137,7 +151,9 @@ class Plan:
         """
         if self._transaction is None:
             return run_statements(self._session, self._statements, self._domain, cancel)
-        places = [index for index, statement in enumerate(self._statements) if statement in self.checked]
+        places = [
+            index for index, statement in enumerate(self._statements) if statement in self.checked
+        ]
         first, last = places[0], places[-1] + 1
         for statement in self._statements[first:last]:
             if statement in self.unchecked:
@@ -147,13 +163,17 @@ class Plan:
                 )
         outcomes = run_statements(self._session, self._statements[:first], self._domain, cancel)
         try:
-            outcomes.append(self._transaction.commit(expected=self._transaction.fingerprint, cancel=cancel))
+            outcomes.append(
+                self._transaction.commit(expected=self._transaction.fingerprint, cancel=cancel)
+            )
         except TransactionError as failure:
             if failure.status is not None and failure.status.state == TransactionState.EXPIRED:
                 advice = f"{failure.outcome.message}. The plan is too old: plan again"
                 raise TransactionError(replace(failure.outcome, message=advice)) from failure
             raise
-        return outcomes + run_statements(self._session, self._statements[last:], self._transaction.domain, cancel)
+        return outcomes + run_statements(
+            self._session, self._statements[last:], self._transaction.domain, cancel
+        )
 
     def close(self) -> None:
         """Drops the plan. Nothing that was not applied happens."""

@@ -46,9 +46,19 @@ class SubmissionOutcome:
 
     def __str__(self) -> str:
         words = (self.result, self.refusal, self.defect, self.failure, self.uncertainty)
-        said = " ".join(getattr(word, "name", f"number {word}") for word in words if word is not None)
-        doubt = " (it may have had effects)" if self.failure else " (it may have been processed)" if self.uncertainty else ""
-        return f"the batch ended {said}{doubt}" + (f": {printable_text(self.message)}" if self.message else "")
+        said = " ".join(
+            getattr(word, "name", f"number {word}") for word in words if word is not None
+        )
+        doubt = (
+            " (it may have had effects)"
+            if self.failure
+            else " (it may have been processed)"
+            if self.uncertainty
+            else ""
+        )
+        return f"the batch ended {said}{doubt}" + (
+            f": {printable_text(self.message)}" if self.message else ""
+        )
 
 
 _FAILURES: dict[int, type[BatchFailed]] = {
@@ -58,7 +68,9 @@ _FAILURES: dict[int, type[BatchFailed]] = {
 }
 
 
-def failure_of(outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1) -> BatchFailed:
+def failure_of(
+    outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1
+) -> BatchFailed:
     """The exception for a batch that was not completed, or for the first of several."""
     return _FAILURES.get(outcome.result, BatchFailed)(outcome, submissions, count)
 
@@ -75,11 +87,19 @@ def read_submission_outcome(outcome: CData) -> SubmissionOutcome:
     (message,) = results(lib.nx_submission_outcome_message, outcome, out="text")
     refusal = defect = failure = uncertainty = None
     if result == SubmissionResult.NOT_ADMITTED:
-        refusal = detail(lib.nx_submission_outcome_refusal, SubmissionRefusal, "nx_submission_refusal")
+        refusal = detail(
+            lib.nx_submission_outcome_refusal, SubmissionRefusal, "nx_submission_refusal"
+        )
         if refusal == SubmissionRefusal.INVALID_BATCH:
             defect = detail(lib.nx_submission_outcome_defect, BatchDefect, "nx_batch_defect")
     elif result == SubmissionResult.PROCESSING_FAILED:
-        failure = detail(lib.nx_submission_outcome_failure, ProcessingFailure, "nx_processing_failure")
+        failure = detail(
+            lib.nx_submission_outcome_failure, ProcessingFailure, "nx_processing_failure"
+        )
     elif result == SubmissionResult.OUTCOME_UNKNOWN:
-        uncertainty = detail(lib.nx_submission_outcome_uncertainty, SubmissionUncertainty, "nx_submission_uncertainty")
+        uncertainty = detail(
+            lib.nx_submission_outcome_uncertainty,
+            SubmissionUncertainty,
+            "nx_submission_uncertainty",
+        )
     return SubmissionOutcome(result, message, refusal, defect, failure, uncertainty)

@@ -124,7 +124,9 @@ class Subscription(Stream[Event]):
                 return
             self._rest.extend(event.rows(datetimes=datetimes))
 
-    def to_arrow(self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None) -> pyarrow.Table:
+    def to_arrow(
+        self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> pyarrow.Table:
         """Collects rows into a pyarrow.Table: as soon as there are ``rows`` of them, or after ``timeout`` seconds.
 
         All rows of an event are taken, so there may be a few more. A gap is only logged.
@@ -141,7 +143,11 @@ class Subscription(Stream[Event]):
                         count += lib.nx_event_row_count(event)
                     else:
                         read_event(event, self._schemas)  # Logs a gap.
-            return import_pyarrow().Table.from_batches(join(taken)) if taken else arrow_schema(self.schema).empty_table()
+            return (
+                import_pyarrow().Table.from_batches(join(taken))
+                if taken
+                else arrow_schema(self.schema).empty_table()
+            )
         except BaseException:
             self._unread.extendleft(reversed(taken))  # The next call gets them.
             raise
@@ -162,7 +168,9 @@ class Subscription(Stream[Event]):
 
     def _read_arrived(self, enough: int, datetimes: bool) -> bool:
         """Reads rows that have arrived, until there are ``enough``. Many small events are read much quicker together than alone."""
-        if self._session.closed or self._unread or self._events.missed:  # What an interrupted call left is older.
+        if (
+            self._session.closed or self._unread or self._events.missed
+        ):  # What an interrupted call left is older.
             return False
         out = self._batches.pop() if self._batches else Out("nx_batch", lib.nx_batch_release)
         try:
@@ -170,7 +178,9 @@ class Subscription(Stream[Event]):
                 check(lib.nxx_subscription_rows(self._pointer, enough, out.place))
             if out.pointer == NULL:
                 return False
-            rows = Batch(self._schemas.read(lib.nx_batch_schema, out.pointer), out.pointer).rows(datetimes=datetimes)
+            rows = Batch(self._schemas.read(lib.nx_batch_schema, out.pointer), out.pointer).rows(
+                datetimes=datetimes
+            )
             out.take()
             self._rest.extend(rows)
             self._session.read_log()
@@ -187,7 +197,9 @@ class Subscription(Stream[Event]):
         if self._unread:
             return self._unread.popleft()
         event: CData | None = self._events.next(
-            of_session(self._session, lib.nxx_subscription_next, self._pointer), limit, self._arrived
+            of_session(self._session, lib.nxx_subscription_next, self._pointer),
+            limit,
+            self._arrived,
         )
         return event
 

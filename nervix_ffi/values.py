@@ -33,7 +33,9 @@ REDACTED: Final = Redacted()
 
 #: A value in Python. A null is None. Unless datetimes were asked for, a DATETIME is an int of nanoseconds since 1970, and a DURATION
 #: an int of nanoseconds.
-Value: TypeAlias = bool | int | float | str | bytes | datetime | timedelta | list[Any] | Redacted | None
+Value: TypeAlias = (
+    bool | int | float | str | bytes | datetime | timedelta | list[Any] | Redacted | None
+)
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
@@ -50,5 +52,9 @@ def to_datetime(nanoseconds: int) -> datetime:
 def from_datetime(instant: datetime) -> int:
     """An aware datetime or pandas.Timestamp as a DATETIME. Raises ValueError for one without a time zone."""
     if instant.utcoffset() is None:
-        raise ValueError("the datetime has no zone; give it one, for example instant.replace(tzinfo=timezone.utc)")
-    return (instant - _EPOCH) // timedelta(microseconds=1) * 1000 + int(getattr(instant, "nanosecond", 0))
+        raise ValueError(
+            "the datetime has no zone; give it one, for example instant.replace(tzinfo=timezone.utc)"
+        )
+    return (instant - _EPOCH) // timedelta(microseconds=1) * 1000 + int(
+        getattr(instant, "nanosecond", 0)
+    )

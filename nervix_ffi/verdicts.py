@@ -24,8 +24,21 @@ from nervix_ffi._statements import split
 from nervix_ffi._text import one_line, printable_text
 from nervix_ffi.batch import BatchData
 from nervix_ffi.cancel import Limit
-from nervix_ffi.enums import Admission, Disposition, EndpointState, SubmissionRefusal, SubmissionResult
-from nervix_ffi.errors import ClosedError, CommandFailed, DeadlineError, Error, InvalidArgumentError, RejectedError
+from nervix_ffi.enums import (
+    Admission,
+    Disposition,
+    EndpointState,
+    SubmissionRefusal,
+    SubmissionResult,
+)
+from nervix_ffi.errors import (
+    ClosedError,
+    CommandFailed,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+    RejectedError,
+)
 from nervix_ffi.producer import Producer, Submission
 from nervix_ffi.session import Session
 
@@ -134,11 +147,15 @@ class Write:
         try:
             record = self._journal._file.until(self._settled, timeout)
             if record is None:
-                raise DeadlineError(f"timeout: write {self.batch_id} has no verdict yet: {self.pending_reason}")
+                raise DeadlineError(
+                    f"timeout: write {self.batch_id} has no verdict yet: {self.pending_reason}"
+                )
             if record.state == "undetermined":
                 raise WriteUndetermined(self.batch_id, record.code, record.reason)
             if record.state == "rejected":
-                self._journal._file.change("reported = 1", "batch_id = :id AND reported = 0", id=self.batch_id)
+                self._journal._file.change(
+                    "reported = 1", "batch_id = :id AND reported = 0", id=self.batch_id
+                )
                 raise WriteRejected(self.batch_id, record.code, record.reason)
         finally:
             self._journal._awaited.remove(self.batch_id)
@@ -159,9 +176,7 @@ class Write:
         if record.state == "waiting" and target is None:
             return f"{record.destination} is not open: open it, and pass it to journal.resume"
         if record.state == "waiting" and isinstance(target, Producer) and not _is_open(target):
-            return (
-                f"{record.destination} takes no batches now: it is {target.state}, and the session is {self._journal._online()}"
-            )
+            return f"{record.destination} takes no batches now: it is {target.state}, and the session is {self._journal._online()}"
         return record.reason or "it is sent next"
 
 
@@ -185,7 +200,13 @@ class WriteJournal:
     Threads can share a journal. Processes can share its file, and take over when one of them has ended. Use a file for each cluster.
     """
 
-    def __init__(self, path: str | os.PathLike[str], *, deadlines_enforced: bool = False, health_url: str | None = None) -> None:
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        deadlines_enforced: bool = False,
+        health_url: str | None = None,
+    ) -> None:
         self.path = os.path.abspath(path)
         #: Whether something refuses writes that come too late. Nervix does not.
         self.deadlines_enforced = deadlines_enforced
@@ -201,7 +222,10 @@ class WriteJournal:
         self._handlers: dict[str, Callable[[Write], object]] = {}
         self._housekeeping()
         self._steps = [self._report, self._send_batches, self._recover_commands]
-        self._threads = {step: threading.Thread(target=self._repeat, args=[step], daemon=True) for step in self._steps}
+        self._threads = {
+            step: threading.Thread(target=self._repeat, args=[step], daemon=True)
+            for step in self._steps
+        }
         for thread in self._threads.values():
             thread.start()
 
@@ -253,7 +277,10 @@ class WriteJournal:
         batch, batch_id = producer.batch(rows, cast=cast), uuid.uuid4().hex
         self._file.until(lambda: _has_room(producer) or not _is_open(producer), timeout)
         # A producer that is closed raises the reason.
-        now = _has_room(producer) or producer.state in (EndpointState.CLOSED, EndpointState.REOPEN_REQUIRED)
+        now = _has_room(producer) or producer.state in (
+            EndpointState.CLOSED,
+            EndpointState.REOPEN_REQUIRED,
+        )
         self._file.add(
             batch_id=batch_id,
             destination=_destination(producer),
@@ -296,9 +323,21 @@ class WriteJournal:
         """
         command = session.prepare(statement, values=values)
         if any(one.kind not in ("", "DOMAIN") for one in split(command.query)):
-            raise InvalidArgumentError("a journal takes plain commands: run this one with session.execute")
-        batch_id, about = command.reference, {"destination": _destination(session), "kind": kind, "note": note}
-        self._file.add(batch_id=batch_id, data=command.query, idempotent=False, state="sent", attempts=1, **about)
+            raise InvalidArgumentError(
+                "a journal takes plain commands: run this one with session.execute"
+            )
+        batch_id, about = (
+            command.reference,
+            {"destination": _destination(session), "kind": kind, "note": note},
+        )
+        self._file.add(
+            batch_id=batch_id,
+            data=command.query,
+            idempotent=False,
+            state="sent",
+            attempts=1,
+            **about,
+        )
         self.resume(session)
         try:
             self._sent[batch_id] = _run(session, command.query, batch_id, timeout)
@@ -335,7 +374,11 @@ class WriteJournal:
     def _online(self) -> str:
         """The same without the page, which may take a while."""
         targets = list(self._targets.values())
-        active = any(target.state == EndpointState.ACTIVE for target in targets if isinstance(target, Producer))
+        active = any(
+            target.state == EndpointState.ACTIVE
+            for target in targets
+            if isinstance(target, Producer)
+        )
         states = [target.connection for target in targets if isinstance(target, Session)]
         return states[0] if states else "online" if active else "connecting"
 
@@ -372,8 +415,12 @@ class WriteJournal:
         decision = "state = :state, code = 'settled', reason = :reason"
         undecided = "batch_id = :id AND state IN ('waiting', 'undetermined')"
         state = "accepted" if accepted else "rejected"
-        if not self._file.change(decision, undecided, id=write.batch_id, state=state, reason=reason):
-            raise InvalidArgumentError(f"write {write.batch_id} is {write.record.state}, so there is nothing to settle")
+        if not self._file.change(
+            decision, undecided, id=write.batch_id, state=state, reason=reason
+        ):
+            raise InvalidArgumentError(
+                f"write {write.batch_id} is {write.record.state}, so there is nothing to settle"
+            )
 
     def unfinished(self) -> list[Write]:
         """The writes whose compensation began and did not end. Finish it by hand, and call ``compensated``."""
@@ -381,14 +428,21 @@ class WriteJournal:
 
     def compensated(self, write: Write) -> None:
         """Takes a write off the list of ``unfinished``."""
-        self._file.change("compensation = 'done'", "batch_id = :id AND compensation = 'unfinished'", id=write.batch_id)
+        self._file.change(
+            "compensation = 'done'",
+            "batch_id = :id AND compensation = 'unfinished'",
+            id=write.batch_id,
+        )
 
     def forget(self, before: datetime) -> None:
         """Removes accepted writes that are older than this. Otherwise the file keeps them all."""
         self._file.remove("state = 'accepted' AND written_at < :before", before=before.timestamp())
 
     def _writes(self, where: str) -> list[Write]:
-        return [Write(self, record.batch_id) for record in self._file.records(f"{where} ORDER BY number")]
+        return [
+            Write(self, record.batch_id)
+            for record in self._file.records(f"{where} ORDER BY number")
+        ]
 
     # What the threads of the journal do
 
@@ -399,7 +453,9 @@ class WriteJournal:
             seen = self._file.changes
             try:
                 step()
-            except Exception as failure:  # A full disk, for example. Nothing is lost: the next step tries again.
+            except (
+                Exception
+            ) as failure:  # A full disk, for example. Nothing is lost: the next step tries again.
                 if said != (said := str(failure)):
                     logger.exception("the journal cannot go on")
             with self._file.changed:
@@ -414,17 +470,32 @@ class WriteJournal:
 
     def _send_batches(self) -> None:
         """Writes down the outcomes that have arrived, and sends the batches that wait."""
-        arrived = {batch_id: found for batch_id, sent in list(self._sent.items()) if (found := _outcome(sent))}
+        arrived = {
+            batch_id: found
+            for batch_id, sent in list(self._sent.items())
+            if (found := _outcome(sent))
+        }
         with self._file.changed:
             with self._file.step():
                 for batch_id, (code, reason) in arrived.items():
-                    self._judge(code, reason, "batch_id = :id AND state = 'sent' AND process = :process", id=batch_id)
+                    self._judge(
+                        code,
+                        reason,
+                        "batch_id = :id AND state = 'sent' AND process = :process",
+                        id=batch_id,
+                    )
             for batch_id in arrived:
                 del self._sent[batch_id]
         for destination, producer in list(self._targets.items()):
-            while isinstance(producer, Producer) and _has_room(producer) and (record := self._take(destination)):
+            while (
+                isinstance(producer, Producer)
+                and _has_room(producer)
+                and (record := self._take(destination))
+            ):
                 try:
-                    self._sent[record.batch_id] = submission = producer.submit_ipc(record.data, timeout=ATTEMPT)
+                    self._sent[record.batch_id] = submission = producer.submit_ipc(
+                        record.data, timeout=ATTEMPT
+                    )
                     submission.ignore_failure()
                 except Error as failure:
                     self._sent[record.batch_id] = "not_sent", str(failure)
@@ -432,18 +503,26 @@ class WriteJournal:
     def _recover_commands(self) -> None:
         """Asks what became of the commands that had no answer."""
         for destination, session in list(self._targets.items()):
-            if not isinstance(session, Session) or session.closed or _destination(session) != destination:
+            if (
+                not isinstance(session, Session)
+                or session.closed
+                or _destination(session) != destination
+            ):
                 continue  # Another domain may be selected by now.
             if record := self._take(destination):
                 try:
-                    self._sent[record.batch_id] = _run(session, str(record.data), record.batch_id, ATTEMPT)
+                    self._sent[record.batch_id] = _run(
+                        session, str(record.data), record.batch_id, ATTEMPT
+                    )
                 except Error as failure:
                     self._sent[record.batch_id] = "no_answer", str(failure)
 
     def _take(self, destination: str) -> Record | None:
         """The next write for a destination. It counts as sent from now on."""
         for record in self._file.records(_NEXT, destination=destination):
-            sent = "state = 'sent', process = :process, attempts = attempts + 1, attempted_at = :now"
+            sent = (
+                "state = 'sent', process = :process, attempts = attempts + 1, attempted_at = :now"
+            )
             if self._file.change(sent, "batch_id = :id AND state = 'waiting'", id=record.batch_id):
                 return record
         return None
@@ -451,7 +530,9 @@ class WriteJournal:
     def _judge(self, code: str, reason: str, where: str, **values: object) -> None:
         """Writes down what became of some writes."""
         change = _CHANGES[OUTCOME_CLASSES.get(code) or classify_mutation_error(code)]
-        self._file.change(f"{change}, code = :code, reason = :reason", where, code=code, reason=reason, **values)
+        self._file.change(
+            f"{change}, code = :code, reason = :reason", where, code=code, reason=reason, **values
+        )
 
     def _report(self) -> None:
         """Hands rejected writes to the listeners and to the handlers of compensation."""
@@ -463,10 +544,18 @@ class WriteJournal:
                     self._call(listener, record)
                 self._file.change("reported = 1", "batch_id = :id", id=record.batch_id)
         for kind, handler in list(self._handlers.items()):
-            for record in self._file.records("state = 'rejected' AND compensation IS NULL AND kind = :kind", kind=kind):
-                if self._file.change("compensation = :process", "batch_id = :id AND compensation IS NULL", id=record.batch_id):
+            for record in self._file.records(
+                "state = 'rejected' AND compensation IS NULL AND kind = :kind", kind=kind
+            ):
+                if self._file.change(
+                    "compensation = :process",
+                    "batch_id = :id AND compensation IS NULL",
+                    id=record.batch_id,
+                ):
                     end = "done" if self._call(handler, record) else "unfinished"
-                    self._file.change("compensation = :end", "batch_id = :id", end=end, id=record.batch_id)
+                    self._file.change(
+                        "compensation = :end", "batch_id = :id", end=end, id=record.batch_id
+                    )
 
     def _call(self, function: Callable[[Write], object], record: Record) -> bool:
         try:
@@ -482,26 +571,44 @@ class WriteJournal:
             self._release(process)
             self._file.forget(process)
         old = "state = 'waiting' AND destination GLOB 'domain *' AND written_at < :old"
-        self._judge("outcome_unknown", "Nervix gave no answer for 15 minutes", old, old=time.time() - COMMAND_LIFETIME)
+        self._judge(
+            "outcome_unknown",
+            "Nervix gave no answer for 15 minutes",
+            old,
+            old=time.time() - COMMAND_LIFETIME,
+        )
         if self.deadlines_enforced:
             late = "state = 'waiting' AND expires_at <= :late"
-            self._judge("expired", "its deadline has passed", late, late=time.time() - 2 * TOLERANCE)
+            self._judge(
+                "expired", "its deadline has passed", late, late=time.time() - 2 * TOLERANCE
+            )
 
     def _release(self, process: str) -> None:
         """Lets any process go on with the writes of one that has ended."""
         reason = "the process that sent it has ended"
         with self._file.step():
-            for code, destinations in (("no_answer", "domain *"), ("outcome_unknown", "ingestor *")):
+            for code, destinations in (
+                ("no_answer", "domain *"),
+                ("outcome_unknown", "ingestor *"),
+            ):
                 sent = "state = 'sent' AND process = :ended AND destination GLOB :destinations"
                 self._judge(code, reason, sent, ended=process, destinations=destinations)
             open_ = "state IN ('waiting', 'undetermined', 'rejected') AND process = :ended"
             self._file.change("process = NULL", open_, ended=process)
-            self._file.change("compensation = 'unfinished'", "state = 'rejected' AND compensation = :ended", ended=process)
+            self._file.change(
+                "compensation = 'unfinished'",
+                "state = 'rejected' AND compensation = :ended",
+                ended=process,
+            )
 
 
 def _destination(target: Producer | Session) -> str:
     """What the file calls a producer, or the domain that a session has selected."""
-    return f"ingestor {target.domain}.{target.name}" if isinstance(target, Producer) else f"domain {target.domain or ''}"
+    return (
+        f"ingestor {target.domain}.{target.name}"
+        if isinstance(target, Producer)
+        else f"domain {target.domain or ''}"
+    )
 
 
 def _is_open(producer: Producer) -> bool:
@@ -511,7 +618,10 @@ def _is_open(producer: Producer) -> bool:
 
 
 def _has_room(producer: Producer) -> bool:
-    return _is_open(producer) and sum(sent.outcome is None for sent in producer.pending()) < producer.grant.batches
+    return (
+        _is_open(producer)
+        and sum(sent.outcome is None for sent in producer.pending()) < producer.grant.batches
+    )
 
 
 def _outcome(sent: Submission | tuple[str, str]) -> tuple[str, str] | None:
@@ -526,11 +636,16 @@ def _outcome(sent: Submission | tuple[str, str]) -> tuple[str, str] | None:
         return "outcome_unknown", str(failure)
     if isinstance(outcome.refusal, SubmissionRefusal):
         return outcome.refusal.name.lower(), str(outcome)
-    codes: dict[int, str] = {SubmissionResult.COMPLETED: "accepted", SubmissionResult.PROCESSING_FAILED: "processing_failed"}
+    codes: dict[int, str] = {
+        SubmissionResult.COMPLETED: "accepted",
+        SubmissionResult.PROCESSING_FAILED: "processing_failed",
+    }
     return codes.get(outcome.result, "outcome_unknown"), str(outcome)
 
 
-def _run(session: Session, statement: str, reference: str, timeout: float | None) -> tuple[str, str]:
+def _run(
+    session: Session, statement: str, reference: str, timeout: float | None
+) -> tuple[str, str]:
     """Runs a command, or finds out what an earlier run of it did. Returns the code and the reason.
 
     Raises an Error when the command was refused before it was sent.
@@ -568,14 +683,20 @@ def main() -> None:
         sys.exit("usage: python -m nervix_ffi.verdicts FILE, where FILE is a journal")
     with closing(JournalFile(sys.argv[1])) as file:
         with file.step() as db:
-            counts = db.execute("SELECT count(*) || ' ' || state FROM writes GROUP BY state").fetchall()
+            counts = db.execute(
+                "SELECT count(*) || ' ' || state FROM writes GROUP BY state"
+            ).fetchall()
         print(", ".join(count for (count,) in counts) or "no write")
         for where, what in _SHOWN.items():
             for number, record in enumerate(file.records(f"{where} ORDER BY number LIMIT 20")):
                 if number == 0:
                     print(f"\n{what}")
                 written = datetime.fromtimestamp(record.written_at).isoformat(" ", "seconds")
-                print(one_line(f"  {record.batch_id}  {written}  {record.destination}  {record.kind}  {record.note}"))
+                print(
+                    one_line(
+                        f"  {record.batch_id}  {written}  {record.destination}  {record.kind}  {record.note}"
+                    )
+                )
                 if record.code:
                     print(one_line(f"    {record.code}: {record.reason}"))
 

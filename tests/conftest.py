@@ -32,7 +32,11 @@ if os.environ.get("CI") == "true":
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """``--form nxsm`` has the tests use nodes as older servers are."""
-    parser.addoption("--form", choices=("nxsm", "nxel"), help="which form of the protocol nodes speak, unless a test says it")
+    parser.addoption(
+        "--form",
+        choices=("nxsm", "nxel"),
+        help="which form of the protocol nodes speak, unless a test says it",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -85,7 +89,19 @@ def fake_library(tmp_path_factory: pytest.TempPathFactory, root: Path) -> Path:
     path = tmp_path_factory.mktemp("fake") / "libfake.so"
     source = root / "tests" / "api" / "fake_library.c"
     subprocess.run(
-        [compiler, "-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", f"-I{root / 'include'}", "-o", path, source, "-lpthread"],
+        [
+            compiler,
+            "-shared",
+            "-fPIC",
+            "-Wall",
+            "-Wextra",
+            "-Werror",
+            f"-I{root / 'include'}",
+            "-o",
+            path,
+            source,
+            "-lpthread",
+        ],
         check=True,
     )
     return path
@@ -95,7 +111,9 @@ def fake_library(tmp_path_factory: pytest.TempPathFactory, root: Path) -> Path:
 def run_python(tmp_path: Path) -> Callable[..., subprocess.CompletedProcess[str]]:
     """Runs a script in a fresh interpreter, warnings being errors, and returns what it printed and its status."""
 
-    def run(script: str, *, timeout: float = 60.0, **environment: str) -> subprocess.CompletedProcess[str]:
+    def run(
+        script: str, *, timeout: float = 60.0, **environment: str
+    ) -> subprocess.CompletedProcess[str]:
         path = tmp_path / "script.py"
         # What the package logs would go to the standard error.
         path.write_text(f"{QUIET}\n{script}", encoding="utf-8")
@@ -116,22 +134,34 @@ def plain_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The library that is loaded, behind one that has its interface and none of its extensions."""
     import build_ffi
 
-    lines = ['#include "nervix_client.h"', "#include <dlfcn.h>", "#include <stdlib.h>", "static void *library;"]
+    lines = [
+        '#include "nervix_client.h"',
+        "#include <dlfcn.h>",
+        "#include <stdlib.h>",
+        "static void *library;",
+    ]
     lines.append("__attribute__((constructor)) static void open_library(void) {")
     lines.append(f'  library = dlopen("{nervix_ffi.library().path}", RTLD_NOW | RTLD_LOCAL);')
     lines.append("  if (library == NULL) abort();\n}")
     for function in build_ffi.read_headers().functions.values():
         if function.name.startswith(build_ffi.REQUIRED_PREFIX):
-            names = ", ".join(parameter.replace("*", " ").split()[-1] for parameter in function.parameters)
+            names = ", ".join(
+                parameter.replace("*", " ").split()[-1] for parameter in function.parameters
+            )
             returned = "" if function.returns == "void" else "return "
             lines.append(f"{function.prototype[:-1]} {{")
             lines.append(f"  static __typeof__({function.name}) *to;")
-            lines.append(f'  if (to == NULL) to = (__typeof__(to))dlsym(library, "{function.name}");')
+            lines.append(
+                f'  if (to == NULL) to = (__typeof__(to))dlsym(library, "{function.name}");'
+            )
             lines.append(f"  {returned}to({names});\n}}")
     folder = tmp_path_factory.mktemp("plain")
     source, path = folder / "plain.c", folder / "libplain.so"
     source.write_text("\n".join(lines) + "\n", encoding="utf-8")
-    subprocess.run(["cc", "-shared", "-fPIC", "-Wall", f"-I{ROOT / 'include'}", "-o", path, source, "-ldl"], check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-Wall", f"-I{ROOT / 'include'}", "-o", path, source, "-ldl"],
+        check=True,
+    )
     return path
 
 
@@ -139,7 +169,10 @@ def plain_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def shop() -> Iterator[dict[str, object]]:
     """What the examples take for granted: a ``session`` with the domain of a busy shop."""
     closed = threading.Event()
-    with LoopbackNode(load=ROOT / "examples" / "shop.nspl") as node, nervix_ffi.connect(node.uri, domain="shop") as session:
+    with (
+        LoopbackNode(load=ROOT / "examples" / "shop.nspl") as node,
+        nervix_ffi.connect(node.uri, domain="shop") as session,
+    ):
 
         def sell() -> None:
             while not closed.wait(0.02):

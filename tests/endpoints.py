@@ -14,7 +14,9 @@ from .support import GRAPH as RELAYS
 FIELDS = "id U64, note STRING OPTIONAL"
 
 
-def ingestor(name: str, relay: str, *, schema: str = "row", window: str = "PARALLEL MAX 64", tail: str = "") -> str:
+def ingestor(
+    name: str, relay: str, *, schema: str = "row", window: str = "PARALLEL MAX 64", tail: str = ""
+) -> str:
     """The statement of a client ingestor."""
     return (
         f"CREATE INGESTOR {name} FROM CLIENT SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 60s"
@@ -23,7 +25,9 @@ def ingestor(name: str, relay: str, *, schema: str = "row", window: str = "PARAL
     )
 
 
-def emitter(name: str, relay: str, *, schema: str = "row", window: str = "PARALLEL MAX 64", tail: str = "") -> str:
+def emitter(
+    name: str, relay: str, *, schema: str = "row", window: str = "PARALLEL MAX 64", tail: str = ""
+) -> str:
     """The statement of a client emitter, whose batches are those of the ingestor up to 16 rows."""
     return (
         f"CREATE EMITTER {name} FROM {relay} TO CLIENT SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 20s"
@@ -62,7 +66,9 @@ def ids(delivery: nervix_ffi.Delivery) -> list[Any]:
     return delivery.batch().column("id").to_list()
 
 
-def producer(session: nervix_ffi.Session, name: str = "quick", **options: Any) -> nervix_ffi.Producer:
+def producer(
+    session: nervix_ffi.Session, name: str = "quick", **options: Any
+) -> nervix_ffi.Producer:
     """A producer of the graph."""
     return session.open_producer(name, FIELDS, domain=DOMAIN, timeout=PATIENCE, **options)
 

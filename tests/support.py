@@ -49,7 +49,9 @@ T = TypeVar("T")
 QUIET = "import logging; logging.getLogger('nervix_ffi').addHandler(logging.NullHandler())"
 
 
-def connect(node: LoopbackNode, uri: str | Sequence[str] | None = None, **options: Any) -> nervix_ffi.Session:
+def connect(
+    node: LoopbackNode, uri: str | Sequence[str] | None = None, **options: Any
+) -> nervix_ffi.Session:
     """A session in the test's domain."""
     options.setdefault("domain", DOMAIN)
     options.setdefault("timeout", PATIENCE)
@@ -69,7 +71,11 @@ def node_with(graph: str) -> Any:
 
 def seeds(sample: int, search: int) -> range:
     """The seeds of a random test: so many in an ordinary run, and others and more of them in a search."""
-    return range(sample) if SEARCH is None else range(sample + SEARCH * search, sample + (SEARCH + 1) * search)
+    return (
+        range(sample)
+        if SEARCH is None
+        else range(sample + SEARCH * search, sample + (SEARCH + 1) * search)
+    )
 
 
 def reading(number: int, note: str = "") -> dict[str, Any]:

@@ -15,8 +15,12 @@ from nervix_ffi.testing import LoopbackNode
 #: The classes whose use needs an example. Exceptions are shown where they are raised, and an enum is a list of words.
 CLASSES = {
     name: value
-    for name, value in sorted({**vars(nervix_ffi), "Column": Column, "LoopbackNode": LoopbackNode}.items())
-    if inspect.isclass(value) and not name.startswith("_") and not issubclass(value, (BaseException, enum.Enum))
+    for name, value in sorted(
+        {**vars(nervix_ffi), "Column": Column, "LoopbackNode": LoopbackNode}.items()
+    )
+    if inspect.isclass(value)
+    and not name.startswith("_")
+    and not issubclass(value, (BaseException, enum.Enum))
 }
 
 

@@ -39,13 +39,20 @@ RECIPES = {
 def folder(tmp_path: Path) -> Path:
     """Where an example finds its files."""
     (tmp_path / "sales.csv").write_text("cents,item\n4200,lamp\n150,bulb\n9900,desk\n")
-    (tmp_path / "change.nspl").write_text("CREATE SCHEMA visit (page STRING);\nCREATE RELAY visits SCHEMA visit UNBRANCHED;\n")
+    (tmp_path / "change.nspl").write_text(
+        "CREATE SCHEMA visit (page STRING);\nCREATE RELAY visits SCHEMA visit UNBRANCHED;\n"
+    )
     return tmp_path
 
 
 def start(node: LoopbackNode, folder: Path, *command: str) -> subprocess.Popen[str]:
     """A Python process in a folder, whose server is the node."""
-    environment = {**os.environ, "NERVIX_SERVER": node.uri, "PYTHONUNBUFFERED": "1", "PYTHONPATH": str(EXAMPLES.parent)}
+    environment = {
+        **os.environ,
+        "NERVIX_SERVER": node.uri,
+        "PYTHONUNBUFFERED": "1",
+        "PYTHONPATH": str(EXAMPLES.parent),
+    }
     return subprocess.Popen(
         [sys.executable, *command],
         cwd=folder,
@@ -62,7 +69,18 @@ def test_a_recipe_does_what_it_says(name: str, shop: dict[str, Any], folder: Pat
     arguments, typed, wanted = RECIPES[name]
     script = str(EXAMPLES / f"{name}.py")
     command = (
-        ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "pytest_nervix", "--rootdir", str(folder), script]
+        [
+            "-m",
+            "pytest",
+            "-q",
+            "-p",
+            "no:cacheprovider",
+            "-p",
+            "pytest_nervix",
+            "--rootdir",
+            str(folder),
+            script,
+        ]
         if name.startswith("test_")
         else [script]
     )
@@ -87,7 +105,17 @@ def page(shop: dict[str, Any], folder: Path) -> Iterator[str]:
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
-    with start(shop["node"], folder, "-m", "uvicorn", "web:app", "--app-dir", str(EXAMPLES), "--port", str(port)) as process:
+    with start(
+        shop["node"],
+        folder,
+        "-m",
+        "uvicorn",
+        "web:app",
+        "--app-dir",
+        str(EXAMPLES),
+        "--port",
+        str(port),
+    ) as process:
         assert process.stdout is not None
         assert any("running on" in line for line in process.stdout)
         yield f"http://127.0.0.1:{port}"

@@ -37,13 +37,18 @@ def manual_rules(text: str) -> set[str]:
             elif section == "Restore Streams":
                 name = "RP" + name[1:]
             found.add(name)
-        elif section == "Restore Streams" and "decode the required start_version in each DomainInfo" in line:
+        elif (
+            section == "Restore Streams"
+            and "decode the required start_version in each DomainInfo" in line
+        ):
             # A demand on every client, among those on one that restores.
             found.add("RP-4a")
         elif section == "What A Client Must Not Promise" and line.startswith("• "):
             promises += 1
             found.add(f"N-{promises}")
-        elif section == "Required State Machines" and re.match(r"A (request|session|transaction|subscription|producer)\b", line):
+        elif section == "Required State Machines" and re.match(
+            r"A (request|session|transaction|subscription|producer)\b", line
+        ):
             machines += 1
             found.add(f"SM-{machines}")
         elif section == "Conformance Language":
@@ -60,10 +65,15 @@ def manual_rules(text: str) -> set[str]:
 
 def test_a_rule_needs_a_test_or_a_reason() -> None:
     module = ledger()
-    rules = [module.Rule(name, "about", why, "section") for name, why in (("F-1", ""), ("F-2", ""), ("F-3", "not ours"))]
+    rules = [
+        module.Rule(name, "about", why, "section")
+        for name, why in (("F-1", ""), ("F-2", ""), ("F-3", "not ours"))
+    ]
     assert module.problems(rules, {"F-1": ["a test"]}) == ["F-2 has neither a test nor a reason"]
     assert module.problems(rules, {"F-1": ["a test"], "F-2": ["a test"]}) == []
-    assert module.problems(rules[:1], {"F-1": ["a test"], "F-9": ["b"]}) == ["b names F-9, which is no rule"]
+    assert module.problems(rules[:1], {"F-1": ["a test"], "F-9": ["b"]}) == [
+        "b names F-9, which is no rule"
+    ]
 
 
 @pytest.mark.skipif(not MANUAL.exists(), reason="the manual's text is not beside this repository")
@@ -71,7 +81,9 @@ def test_the_list_of_rules_is_the_manuals() -> None:
     names = [rule.id for rule in ledger().load_rules()]
     assert len(names) == len(set(names))
     newer = (MANUAL.parent / "today" / "differences.md").read_text(encoding="utf-8")
-    assert set(names) == manual_rules(MANUAL.read_text(encoding="utf-8")) | set(re.findall(r"\*\*([\w-]+)\*\* \(new\)", newer))
+    assert set(names) == manual_rules(MANUAL.read_text(encoding="utf-8")) | set(
+        re.findall(r"\*\*([\w-]+)\*\* \(new\)", newer)
+    )
 
 
 def test_marks_are_found_in_both_languages(tmp_path: Path) -> None:
@@ -90,5 +102,10 @@ def test_marks_are_found_in_both_languages(tmp_path: Path) -> None:
         ("F-4", "t::TestB::test_c"),
     ]
     rust = tmp_path / "x.rs"
-    rust.write_text("    // rule: C-1, C-2\n    #[test]\n    fn counts() {}\n    #[test]\n    fn other() {}\n")
-    assert [tuple(found) for found in module.rust_tests(rust, "r")] == [("C-1", "r::counts"), ("C-2", "r::counts")]
+    rust.write_text(
+        "    // rule: C-1, C-2\n    #[test]\n    fn counts() {}\n    #[test]\n    fn other() {}\n"
+    )
+    assert [tuple(found) for found in module.rust_tests(rust, "r")] == [
+        ("C-1", "r::counts"),
+        ("C-2", "r::counts"),
+    ]

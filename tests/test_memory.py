@@ -27,7 +27,10 @@ SLACK = 2 << 20
 
 def resident() -> int:
     """Bytes of this process that are in memory."""
-    fields = dict(line.split(":", 1) for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines())
+    fields = dict(
+        line.split(":", 1)
+        for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines()
+    )
     return int(fields["VmRSS"].split()[0]) * 1024
 
 
@@ -57,11 +60,17 @@ def measure() -> tuple[int, int]:
 
 
 @pytest.mark.rule("B-2", "B-3", "S-8")
-@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc")
+@pytest.mark.skipif(
+    not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"
+)
 def test_many_events_leave_no_memory_behind(root: Path) -> None:
     """In a process of its own, whose memory nothing else moves."""
     done = subprocess.run(
-        [sys.executable, "-W", "error", "-m", "tests.test_memory"], cwd=root, capture_output=True, text=True, check=False
+        [sys.executable, "-W", "error", "-m", "tests.test_memory"],
+        cwd=root,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode == 0, done.stderr
     before, after = (int(number) for number in done.stdout.split())
@@ -97,7 +106,9 @@ def test_sessions_leave_no_descriptors_and_no_threads_behind() -> None:
                 session.close()
             del session, subscription
             gc.collect()
-            node.control("wait", sessions={"exactly": 0}, connections={"exactly": 0}, timeout_ms=30_000)
+            node.control(
+                "wait", sessions={"exactly": 0}, connections={"exactly": 0}, timeout_ms=30_000
+            )
 
         for turn in range(3):
             open_and_end(turn)

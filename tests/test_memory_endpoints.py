@@ -27,14 +27,20 @@ ROWS = 250_000 if SEARCH is None else 1_000_000
 
 def measure(rows: int) -> tuple[int, int]:
     """What this process has in memory after the first rows, and after all of them."""
-    graph = GRAPH.replace("BATCH MAX MESSAGES 16 MAX SIZE 64KiB", f"BATCH MAX MESSAGES {BATCH} MAX SIZE 64KiB")
+    graph = GRAPH.replace(
+        "BATCH MAX MESSAGES 16 MAX SIZE 64KiB", f"BATCH MAX MESSAGES {BATCH} MAX SIZE 64KiB"
+    )
     with LoopbackNode(load=graph) as node, connect(node) as session:
-        feed, taking = producer(session, "held", credit_batches=8), consumer(session, credit_batches=8)
+        feed, taking = (
+            producer(session, "held", credit_batches=8),
+            consumer(session, credit_batches=8),
+        )
 
         def run(first: int, last: int) -> None:
             for start in range(first, last, BATCH):
                 data: list[dict[str, Any]] = [
-                    {"id": number, "note": "n" * (number % 40)} for number in range(start, start + BATCH)
+                    {"id": number, "note": "n" * (number % 40)}
+                    for number in range(start, start + BATCH)
                 ]
                 submission = feed.submit(data, timeout=PATIENCE)
                 left = BATCH
@@ -69,7 +75,9 @@ def use(delivery: nervix_ffi.Delivery, turn: int) -> None:
 
 
 @pytest.mark.rule("EC-2", "B-15", "P-4")
-@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc")
+@pytest.mark.skipif(
+    not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"
+)
 def test_a_consumer_that_is_held_does_not_grow(root: Path) -> None:
     """In a process of its own, whose memory nothing else moves."""
     before, after = run_apart(root, ROWS)

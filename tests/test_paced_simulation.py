@@ -61,7 +61,9 @@ class Driver:
                     waiting.pop(key)()
             assert self.process.stderr is not None
             errors = self.process.stderr.read()
-            assert not waiting, f"never seen: {list(waiting)}\n{errors}" + "\n".join(self.lines[-30:])
+            assert not waiting, f"never seen: {list(waiting)}\n{errors}" + "\n".join(
+                self.lines[-30:]
+            )
             return self.process.wait(100), errors
         finally:
             self.process.kill()
@@ -78,20 +80,34 @@ class Driver:
     def summary(self) -> dict[str, int]:
         """The counts of the last line."""
         assert self.lines[-1].startswith("SUMMARY "), self.lines[-10:]
-        return {name: int(value) for name, _, value in (pair.partition("=") for pair in self.lines[-1].split()[1:])}
+        return {
+            name: int(value)
+            for name, _, value in (pair.partition("=") for pair in self.lines[-1].split()[1:])
+        }
 
 
 def records(folder: Path, name: str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in (folder / f"paced-simulation-{name}.jsonl").read_text(encoding="utf-8").splitlines()]
+    return [
+        json.loads(line)
+        for line in (folder / f"paced-simulation-{name}.jsonl")
+        .read_text(encoding="utf-8")
+        .splitlines()
+    ]
 
 
 def applied(folder: Path) -> Counter[str]:
     """How often each reading was applied."""
-    return Counter(record["reading_id"] for record in records(folder, "effects") if record["kind"] == "reading")
+    return Counter(
+        record["reading_id"] for record in records(folder, "effects") if record["kind"] == "reading"
+    )
 
 
 def submitted(folder: Path) -> list[str]:
-    return [record["reading_id"] for record in records(folder, "ledger") if record["record"] == "reading"]
+    return [
+        record["reading_id"]
+        for record in records(folder, "ledger")
+        if record["record"] == "reading"
+    ]
 
 
 def graph(rate: float = 4.0) -> str:
@@ -110,26 +126,52 @@ def execute(node: LoopbackNode, statement: str) -> None:
 
 @pytest.mark.rule("B-11", "B-14", "B-15")
 @pytest.mark.parametrize("timestamps", ["at", "now"])
-def test_a_run_completes_every_reading_and_writes_what_it_did(tmp_path: Path, timestamps: str) -> None:
+def test_a_run_completes_every_reading_and_writes_what_it_did(
+    tmp_path: Path, timestamps: str
+) -> None:
     driver = Driver(
-        tmp_path, "--timestamps", timestamps, "--ticks", "12", "--sensors", "2", "--burst", "2", "--inspect-every", "4"
+        tmp_path,
+        "--timestamps",
+        timestamps,
+        "--ticks",
+        "12",
+        "--sensors",
+        "2",
+        "--burst",
+        "2",
+        "--inspect-every",
+        "4",
     )
     status, errors = driver.finish()
     assert (status, errors) == (0, ""), errors
     summary = driver.summary()
-    expected = {"readings": 48, "completed": 48, "effects": 48, "duplicates": 0, "generations": 1, "inspections": 3}
+    expected = {
+        "readings": 48,
+        "completed": 48,
+        "effects": 48,
+        "duplicates": 0,
+        "generations": 1,
+        "inspections": 3,
+    }
     assert expected.items() <= summary.items()
     assert summary["ticks_observed"] > 1
     assert (summary["consumers_joined"], summary["consumers_left"]) == (1, 0)
     words = [line.split()[0] for line in driver.lines]
     assert words[:2] == ["CONNECTED", "CLOCK"]
-    assert words.index("CONSUMER") < words.index("PRODUCER") < words.index("READY") < words.index("SUBMIT")
+    assert (
+        words.index("CONSUMER")
+        < words.index("PRODUCER")
+        < words.index("READY")
+        < words.index("SUBMIT")
+    )
     ingestor = {"at": "simulated_readings", "now": "live_readings"}[timestamps]
     assert driver.starting(f"PRODUCER opened ingestor={ingestor} generation=1 ")
     assert driver.starting(f"INSPECT {ingestor} source=CLIENT schema=reading owner=")[0].count(
         "status=running admission=open producers=1"
     )
-    assert len(driver.starting("INSPECT emitter=observed_readings consumers=1 retained_batches=")) == 3
+    assert (
+        len(driver.starting("INSPECT emitter=observed_readings consumers=1 retained_batches=")) == 3
+    )
     assert len(driver.starting("OUTCOME tick=")) == len(driver.starting("SUBMITTED tick=")) == 12
 
     ledger, effects = records(tmp_path, "ledger"), records(tmp_path, "effects")
@@ -180,19 +222,33 @@ EFFECT_LINES = {
 def test_a_run_of_another_driver_is_continued(tmp_path: Path) -> None:
     (tmp_path / "paced-simulation-ledger.jsonl").write_text(OTHER_LEDGER, encoding="utf-8")
     (tmp_path / "paced-simulation-effects.jsonl").write_text(OTHER_EFFECTS, encoding="utf-8")
-    with LoopbackNode(load=graph().replace("START AT NOW", "START AT '2030-01-01T00:00:00Z'")) as node:
+    with LoopbackNode(
+        load=graph().replace("START AT NOW", "START AT '2030-01-01T00:00:00Z'")
+    ) as node:
         driver = Driver(
-            tmp_path, "--replay", "--ticks", "2", "--sensors", "2", "--invalid-every", "2", "--credit-bytes", "64KiB", node=node
+            tmp_path,
+            "--replay",
+            "--ticks",
+            "2",
+            "--sensors",
+            "2",
+            "--invalid-every",
+            "2",
+            "--credit-bytes",
+            "64KiB",
+            node=node,
         )
         assert driver.finish() == (0, "")
 
     clock = driver.starting("CLOCK ")[0]
-    assert clock.startswith("CLOCK generation=1 state=paced period=100ms skew=100ms origin=2030-01-01T00:00:00Z anchor=")
+    assert clock.startswith(
+        "CLOCK generation=1 state=paced period=100ms skew=100ms origin=2030-01-01T00:00:00Z anchor="
+    )
     assert clock.endswith("Z rate=4")
     assert " bytes=65536 " in driver.starting("PRODUCER opened")[0]
-    assert driver.starting("CONSUMER opened consumer=output-1 emitter=observed_readings generation=1 ")[0].endswith(
-        " bytes=8388608"
-    )
+    assert driver.starting(
+        "CONSUMER opened consumer=output-1 emitter=observed_readings generation=1 "
+    )[0].endswith(" bytes=8388608")
     assert driver.starting("REPLAY") == [
         "REPLAY tick=0 readings=1",
         "REPLAY expired tick=1 readings=1",
@@ -209,13 +265,17 @@ def test_a_run_of_another_driver_is_continued(tmp_path: Path) -> None:
     ledger = records(tmp_path, "ledger")[len(OTHER_LEDGER.splitlines()) :]
     assert ledger[0] == {"record": "generation", "generation": 1}
     assert [" ".join(line) for line in ledger] == [LINES[line["record"]] for line in ledger]
-    assert {(line["outcome"], line["cause"]) for line in ledger if line["record"] == "outcome"} == {("completed", "")}
+    assert {(line["outcome"], line["cause"]) for line in ledger if line["record"] == "outcome"} == {
+        ("completed", "")
+    }
     readings = [line for line in ledger if line["record"] == "reading"]
     assert [line["stamp"] for line in readings] == ["center", "center", "before_window", "center"]
     for line in readings:
         assert line["reading_id"] == f"g1-t{line['tick']}-s{line['sensor'][-1]}-0"
         if line["stamp"] == "center":
-            center = datetime(2030, 1, 1, tzinfo=timezone.utc) + line["tick"] * timedelta(milliseconds=100)
+            center = datetime(2030, 1, 1, tzinfo=timezone.utc) + line["tick"] * timedelta(
+                milliseconds=100
+            )
             assert datetime.fromisoformat(line["occurred_at"].replace("Z", "+00:00")) == center
 
     effects = records(tmp_path, "effects")[len(OTHER_EFFECTS.splitlines()) :]
@@ -229,15 +289,24 @@ def test_readings_out_of_the_window_come_back_as_notices(tmp_path: Path) -> None
     driver = Driver(tmp_path, "--ticks", "9", "--invalid-every", "3")
     status, errors = driver.finish()
     assert (status, errors) == (0, ""), errors
-    assert {"readings": 27, "completed": 27, "effects": 24, "rejection_notices": 3}.items() <= driver.summary().items()
+    assert {
+        "readings": 27,
+        "completed": 27,
+        "effects": 24,
+        "rejection_notices": 3,
+    }.items() <= driver.summary().items()
     assert len(driver.starting("REJECTED reading_id=g1-t")) == 3
     notices = [record for record in records(tmp_path, "effects") if record["kind"] == "rejection"]
     stamped = {
-        record["reading_id"]: record["occurred_at"] for record in records(tmp_path, "ledger") if record["record"] == "reading"
+        record["reading_id"]: record["occurred_at"]
+        for record in records(tmp_path, "ledger")
+        if record["record"] == "reading"
     }
     assert len(notices) == 3
     assert all(
-        notice["error_code"] == "validation" and stamped[notice["reading_id"]] == notice["occurred_at"] for notice in notices
+        notice["error_code"] == "validation"
+        and stamped[notice["reading_id"]] == notice["occurred_at"]
+        for notice in notices
     )
 
 
@@ -258,9 +327,16 @@ def test_consumers_compete_and_one_that_leaves_loses_nothing(tmp_path: Path) -> 
     )
     status, errors = driver.finish()
     assert (status, errors) == (0, ""), errors
-    assert {"completed": 90, "consumers_joined": 3, "consumers_left": 1}.items() <= driver.summary().items()
+    assert {
+        "completed": 90,
+        "consumers_joined": 3,
+        "consumers_left": 1,
+    }.items() <= driver.summary().items()
     assert driver.starting("CONSUMER left consumer=output-3") == ["CONSUMER left consumer=output-3"]
-    assert {line.split()[1] for line in driver.starting("DELIVERY")} >= {"consumer=output-1", "consumer=output-2"}
+    assert {line.split()[1] for line in driver.starting("DELIVERY")} >= {
+        "consumer=output-1",
+        "consumer=output-2",
+    }
     assert set(applied(tmp_path).values()) == {1}
     assert len(applied(tmp_path)) == 90
 
@@ -276,7 +352,9 @@ def test_consumers_that_come_late_make_the_producer_wait_for_credit(tmp_path: Pa
 
 
 @pytest.mark.rule("K-5", "P-8", "B-9", "B-14", "B-15", "B-16", "N-8")
-def test_a_session_that_is_cut_loses_outcomes_and_no_effect(tmp_path: Path, node: LoopbackNode) -> None:
+def test_a_session_that_is_cut_loses_outcomes_and_no_effect(
+    tmp_path: Path, node: LoopbackNode
+) -> None:
     driver = Driver(tmp_path, "--ticks", "30", "--processing-time", "20ms", node=node)
     status, errors = driver.finish({"DELIVERY consumer=output-1": lambda: node.control("cut")})
     assert (status, errors) == (3, ""), errors
@@ -307,14 +385,19 @@ def test_what_was_lost_is_replayed_once_under_its_identity(tmp_path: Path) -> No
         execute(node, "STOP;")
         execute(node, "START AT NOW TIME RATE 1.0;")
         with (tmp_path / "paced-simulation-ledger.jsonl").open("a", encoding="utf-8") as ledger:
-            ledger.write(json.dumps({**records(tmp_path, "ledger")[1], "reading_id": "g1-t1-s9-0"}) + '\n{"record": "torn')
+            ledger.write(
+                json.dumps({**records(tmp_path, "ledger")[1], "reading_id": "g1-t1-s9-0"})
+                + '\n{"record": "torn'
+            )
         last = Driver(tmp_path, "--ticks", "0", "--replay", node=node)
         assert last.finish() == (0, "")
         assert last.starting("REPLAY") == ["REPLAY skipped generation=1 readings=1"]
 
 
 @pytest.mark.rule("P-8", "B-11", "B-16")
-def test_a_run_follows_the_domain_into_its_next_generation(tmp_path: Path, node: LoopbackNode) -> None:
+def test_a_run_follows_the_domain_into_its_next_generation(
+    tmp_path: Path, node: LoopbackNode
+) -> None:
     def restart() -> None:
         execute(node, "STOP;")
         execute(node, "START AT NOW TIME RATE 4.0;")
@@ -340,7 +423,9 @@ def test_without_following_a_stop_ends_the_run(tmp_path: Path, node: LoopbackNod
 
 
 @pytest.mark.rule("B-14")
-def test_ctrl_c_stops_the_planning_and_the_run_ends_in_order(tmp_path: Path, node: LoopbackNode) -> None:
+def test_ctrl_c_stops_the_planning_and_the_run_ends_in_order(
+    tmp_path: Path, node: LoopbackNode
+) -> None:
     driver = Driver(tmp_path, "--ticks", "5000", node=node)
     status, errors = driver.finish({"OUTCOME": lambda: driver.process.send_signal(signal.SIGINT)})
     assert driver.starting("STOPPING") == ["STOPPING reason=interrupted"]
@@ -351,11 +436,19 @@ def test_ctrl_c_stops_the_planning_and_the_run_ends_in_order(tmp_path: Path, nod
 
 
 @pytest.mark.rule("B-14")
-def test_ctrl_c_leaves_a_batch_that_waits_for_credit_unsent(tmp_path: Path, node: LoopbackNode) -> None:
-    driver = Driver(tmp_path, "--ticks", "50", "--credit-batches", "1", "--consumer-delay", "1s", node=node)
-    status, errors = driver.finish({"WAITING credit": lambda: driver.process.send_signal(signal.SIGINT)})
+def test_ctrl_c_leaves_a_batch_that_waits_for_credit_unsent(
+    tmp_path: Path, node: LoopbackNode
+) -> None:
+    driver = Driver(
+        tmp_path, "--ticks", "50", "--credit-batches", "1", "--consumer-delay", "1s", node=node
+    )
+    status, errors = driver.finish(
+        {"WAITING credit": lambda: driver.process.send_signal(signal.SIGINT)}
+    )
     assert (status, errors) == (3, ""), errors
-    assert any(line.endswith("readings=3 not_admitted not_sent") for line in driver.starting("OUTCOME"))
+    assert any(
+        line.endswith("readings=3 not_admitted not_sent") for line in driver.starting("OUTCOME")
+    )
     assert driver.summary()["not_admitted"] == 3
 
 
@@ -382,14 +475,20 @@ def test_what_cannot_be_used_is_status_2(
 
 
 @pytest.mark.rule("P-5")
-def test_outcomes_that_are_outstanding_at_the_deadline_are_status_1(tmp_path: Path, node: LoopbackNode) -> None:
-    driver = Driver(tmp_path, "--ticks", "2", "--consumer-delay", "1m", "--deadline", "200ms", node=node)
+def test_outcomes_that_are_outstanding_at_the_deadline_are_status_1(
+    tmp_path: Path, node: LoopbackNode
+) -> None:
+    driver = Driver(
+        tmp_path, "--ticks", "2", "--consumer-delay", "1m", "--deadline", "200ms", node=node
+    )
     status, errors = driver.finish()
     assert (status, errors) == (1, "error: 2 outcomes were outstanding at the deadline\n")
     assert driver.summary()["completed"] == 0
 
 
-@pytest.mark.parametrize("options", [["--server", "http://127.0.0.1:1"], ["--username", "guest", "--password", "wrong"]])
+@pytest.mark.parametrize(
+    "options", [["--server", "http://127.0.0.1:1"], ["--username", "guest", "--password", "wrong"]]
+)
 def test_a_failed_connection_is_status_2(tmp_path: Path, options: list[str]) -> None:
     with LoopbackNode(load=GRAPH, user="guest", password="sesame") as node:
         driver = Driver(tmp_path, *options, node=node)
@@ -404,11 +503,19 @@ def test_a_kill_at_any_moment_loses_no_reading_and_applies_none_twice(tmp_path: 
     chance = random.Random(20)
     with LoopbackNode(load=graph(1.0)) as node:
         started = time.monotonic()
-        assert Driver(tmp_path, "--ticks", "1", "--replay", "--consumers", "2", node=node).finish() == (0, "")
-        whole = time.monotonic() - started  # Long on a busy machine: most are to die after their start.
+        assert Driver(
+            tmp_path, "--ticks", "1", "--replay", "--consumers", "2", node=node
+        ).finish() == (0, "")
+        whole = (
+            time.monotonic() - started
+        )  # Long on a busy machine: most are to die after their start.
         for _ in range(20):
             driver = Driver(tmp_path, "--ticks", "200", "--replay", "--consumers", "2", node=node)
-            threading.Timer(chance.uniform(0.3 * whole, whole + 1.0), driver.process.send_signal, [signal.SIGKILL]).start()
+            threading.Timer(
+                chance.uniform(0.3 * whole, whole + 1.0),
+                driver.process.send_signal,
+                [signal.SIGKILL],
+            ).start()
             driver.finish()
             assert driver.process.returncode == -signal.SIGKILL
         last = Driver(tmp_path, "--ticks", "0", "--replay", node=node)
@@ -442,15 +549,26 @@ def files() -> ModuleType:
         (-1, "1969-12-31T23:59:59.999999999Z"),
     ],
 )
-def test_times_have_the_digits_that_they_need(files: ModuleType, nanoseconds: int, text: str) -> None:
+def test_times_have_the_digits_that_they_need(
+    files: ModuleType, nanoseconds: int, text: str
+) -> None:
     assert files.time_text(nanoseconds) == text
     assert files.time_of(text) == nanoseconds
 
 
 @pytest.mark.parametrize(
-    ("nanoseconds", "text"), [(10**8, "100ms"), (15 * 10**8, "1500ms"), (60 * 10**9, "1m"), (90 * 10**9, "90s"), (1001, "1001ns")]
+    ("nanoseconds", "text"),
+    [
+        (10**8, "100ms"),
+        (15 * 10**8, "1500ms"),
+        (60 * 10**9, "1m"),
+        (90 * 10**9, "90s"),
+        (1001, "1001ns"),
+    ],
 )
-def test_durations_have_the_largest_unit_that_divides_them(files: ModuleType, nanoseconds: int, text: str) -> None:
+def test_durations_have_the_largest_unit_that_divides_them(
+    files: ModuleType, nanoseconds: int, text: str
+) -> None:
     assert files.duration_text(nanoseconds) == text
 
 
@@ -461,9 +579,14 @@ def test_a_time_comes_back_to_the_nanosecond(files: ModuleType, nanoseconds: int
 
 def test_a_line_that_was_cut_short_is_dropped(files: ModuleType, tmp_path: Path) -> None:
     path = tmp_path / "effects"
-    path.write_bytes(b'{"kind": "reading", "reading_id": "a"}\n{"kind": "reading", "reading_id": "b"')
+    path.write_bytes(
+        b'{"kind": "reading", "reading_id": "a"}\n{"kind": "reading", "reading_id": "b"'
+    )
     store = files.Effects(path)
-    assert [one["reading_id"] for one in store.apply([{"kind": "reading", "reading_id": name} for name in "ab"])] == ["b"]
+    assert [
+        one["reading_id"]
+        for one in store.apply([{"kind": "reading", "reading_id": name} for name in "ab"])
+    ] == ["b"]
     store.close()
     assert [json.loads(line)["reading_id"] for line in path.read_text().splitlines()] == ["a", "b"]
     assert os.path.getsize(path) == len(path.read_bytes())

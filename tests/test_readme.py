@@ -18,11 +18,16 @@ ROOT = Path(__file__).resolve().parent.parent
 
 def blocks(page: str, language: str) -> list[str]:
     """The code blocks of one language. Those that include a file of examples/ have tests of their own."""
-    found = re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(encoding="utf-8"), re.M | re.S)
+    found = re.findall(
+        rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(encoding="utf-8"), re.M | re.S
+    )
     return [block for block in found if not block.startswith("--8<--")]
 
 
-PAGES = ["README.md", *(str(path.relative_to(ROOT)) for path in sorted((ROOT / "docs").rglob("*.md")))]
+PAGES = [
+    "README.md",
+    *(str(path.relative_to(ROOT)) for path in sorted((ROOT / "docs").rglob("*.md"))),
+]
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if blocks(page, "python")])
@@ -98,7 +103,9 @@ def texts(root: Path) -> Iterator[tuple[str, str]]:
             yield page, (root / page).read_text(encoding="utf-8")
     for path in sorted((root / "nervix_ffi").glob("[a-z]*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-            if isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef)) and (said := ast.get_docstring(node)):
+            if isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef)) and (
+                said := ast.get_docstring(node)
+            ):
                 yield path.name, said
     for path in sorted((root / "include").glob("*.h")):
         for comment in re.findall(r"/\*(.*?)\*/", path.read_text(encoding="utf-8"), re.S):

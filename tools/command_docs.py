@@ -32,14 +32,23 @@ PROMPT = re.compile(r"(\w+\*?>|\s+>)(?: |$)(.*)")
 
 def run(command: str, lines: list[str], folder: Path, running: ExitStack) -> str:
     """What the terminal shows of a command. ``lines`` are the others of its block."""
-    environment = {"PATH": f"{folder / 'bin'}:/usr/bin:/bin", "HOME": str(folder), "PYTHONPATH": str(ROOT)}
-    terminal = Terminal(command, program=("/bin/bash", "-c"), rows=100, environment=environment, folder=folder)
+    environment = {
+        "PATH": f"{folder / 'bin'}:/usr/bin:/bin",
+        "HOME": str(folder),
+        "PYTHONPATH": str(ROOT),
+    }
+    terminal = Terminal(
+        command, program=("/bin/bash", "-c"), rows=100, environment=environment, folder=folder
+    )
     if command.startswith("nervix node"):  # It goes on while the later examples run.
         running.enter_context(terminal)
         return terminal.expect("nervix graph\n  nervix")
     with terminal:
         for typed in filter(None, (PROMPT.match(line) for line in lines)):
-            terminal.until(lambda shown: PROMPT.fullmatch(shown.splitlines()[-1] if shown else "") is not None, "a prompt")
+            terminal.until(
+                lambda shown: PROMPT.fullmatch(shown.splitlines()[-1] if shown else "") is not None,
+                "a prompt",
+            )
             if typed[2]:
                 terminal.enter(typed[2])
                 terminal.expect(typed[2])
@@ -54,7 +63,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name, ExitStack() as running:
         folder = Path(name)
         program = folder / "bin" / "nervix"
-        for path, content in {**FILES, "bin/nervix": f'#!/bin/sh\nexec {sys.executable} -m nervix_ffi.cli "$@"\n'}.items():
+        for path, content in {
+            **FILES,
+            "bin/nervix": f'#!/bin/sh\nexec {sys.executable} -m nervix_ffi.cli "$@"\n',
+        }.items():
             (folder / path).parent.mkdir(exist_ok=True)
             (folder / path).write_text(content, encoding="utf-8")
         program.chmod(0o755)

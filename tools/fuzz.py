@@ -56,36 +56,75 @@ def declared() -> list[str]:
 def built() -> Path:
     """Build everything, and say where it lies."""
     # The folder has the compiler's options for coverage and the sanitizer.
-    subprocess.run(["cargo", "build", "--locked", "--profile", "fuzz", "--features", "libfuzzer"], cwd=FUZZ, check=True)
-    return Path(os.environ.get("CARGO_TARGET_DIR", FUZZ.parent / "target")).absolute() / TRIPLE / "fuzz"
+    subprocess.run(
+        ["cargo", "build", "--locked", "--profile", "fuzz", "--features", "libfuzzer"],
+        cwd=FUZZ,
+        check=True,
+    )
+    return (
+        Path(os.environ.get("CARGO_TARGET_DIR", FUZZ.parent / "target")).absolute()
+        / TRIPLE
+        / "fuzz"
+    )
 
 
 def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
     """Run one target from its seeds; what it adds goes into the folder of its own."""
     own.mkdir(parents=True, exist_ok=True)
     began = time.monotonic()
-    command = [str(program), f"-max_total_time={seconds}", f"-seed={seed}", "-rss_limit_mb=2048", "-timeout=20"]
-    command += ["-print_funcs=0", f"-artifact_prefix={FUZZ}/", *ALSO.get(program.name, []), str(own), str(corpus)]
+    command = [
+        str(program),
+        f"-max_total_time={seconds}",
+        f"-seed={seed}",
+        "-rss_limit_mb=2048",
+        "-timeout=20",
+    ]
+    command += [
+        "-print_funcs=0",
+        f"-artifact_prefix={FUZZ}/",
+        *ALSO.get(program.name, []),
+        str(own),
+        str(corpus),
+    ]
     try:
-        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=seconds + GRACE, check=False)
+        done = subprocess.run(
+            command,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=seconds + GRACE,
+            check=False,
+        )
     except subprocess.TimeoutExpired as expired:
         output = (expired.output or b"").decode(errors="replace")
         return Run(program.name, -1, time.monotonic() - began, output)
-    return Run(program.name, done.returncode, time.monotonic() - began, done.stdout.decode(errors="replace"))
+    return Run(
+        program.name,
+        done.returncode,
+        time.monotonic() - began,
+        done.stdout.decode(errors="replace"),
+    )
 
 
 def main() -> int:
     """Build, check that the interface is reached, run, and report."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("targets", nargs="*", help="all of them unless named")
     parser.add_argument("--seconds", type=int, default=20)
     parser.add_argument("--jobs", type=int, default=2, help="how many run at a time")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--keep", action="store_true", help="add what is found to core/fuzz/corpus, and begin with it")
+    parser.add_argument(
+        "--keep",
+        action="store_true",
+        help="add what is found to core/fuzz/corpus, and begin with it",
+    )
     arguments = parser.parse_args()
     unknown = set(arguments.targets) - set(declared())
     if unknown:
-        parser.error(f"there is no target {', '.join(sorted(unknown))}: there are {', '.join(declared())}")
+        parser.error(
+            f"there is no target {', '.join(sorted(unknown))}: there are {', '.join(declared())}"
+        )
     programs = built()
     with tempfile.TemporaryDirectory() as work:
         seeds = Path(work) / "seeds"
@@ -93,7 +132,14 @@ def main() -> int:
         subprocess.run([programs / "seeds", seeds], check=True)
         with ThreadPoolExecutor(arguments.jobs) as pool:
             runs = [
-                pool.submit(run, programs / name, seeds / name, corpus / name, arguments.seconds, arguments.seed)
+                pool.submit(
+                    run,
+                    programs / name,
+                    seeds / name,
+                    corpus / name,
+                    arguments.seconds,
+                    arguments.seed,
+                )
                 for name in arguments.targets or declared()
             ]
             failed = []

@@ -70,7 +70,9 @@ def _marked(node: ast.expr) -> Iterator[str]:
     ):
         for argument in node.args:
             if not isinstance(argument, ast.Constant) or not isinstance(argument.value, str):
-                raise SystemExit(f"ledger: a rule mark on line {node.lineno} names something that is not a literal")
+                raise SystemExit(
+                    f"ledger: a rule mark on line {node.lineno} names something that is not a literal"
+                )
             yield argument.value
 
 
@@ -81,7 +83,9 @@ def python_tests(path: Path, name: str) -> Iterator[Found]:
         rule
         for node in tree.body
         if isinstance(node, ast.Assign)
-        and any(isinstance(target, ast.Name) and target.id == "pytestmark" for target in node.targets)
+        and any(
+            isinstance(target, ast.Name) and target.id == "pytestmark" for target in node.targets
+        )
         for rule in _marked(node.value)
     ]
 
@@ -90,7 +94,9 @@ def python_tests(path: Path, name: str) -> Iterator[Found]:
             if isinstance(node, ast.ClassDef):
                 own = [rule for mark in node.decorator_list for rule in _marked(mark)]
                 yield from walk(node.body, inherited + own, f"{prefix}{node.name}::")
-            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test"):
+            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith(
+                "test"
+            ):
                 own = [rule for mark in node.decorator_list for rule in _marked(mark)]
                 for rule in dict.fromkeys(inherited + own):
                     yield Found(rule, f"{name}::{prefix}{node.name}")
@@ -153,7 +159,10 @@ def problems(rules: list[Rule], tests: dict[str, list[str]]) -> list[str]:
     """What is wrong with the marks themselves: unknown rules, and rules with neither a test nor a reason."""
     known = {rule.id for rule in rules}
     found = [
-        f"{test} names {rule}, which is no rule" for rule, named in sorted(tests.items()) if rule not in known for test in named
+        f"{test} names {rule}, which is no rule"
+        for rule, named in sorted(tests.items())
+        if rule not in known
+        for test in named
     ]
     untested = [rule for rule in rules if not tests.get(rule.id)]
     found += [f"{rule.id} has neither a test nor a reason" for rule in untested if not rule.why]

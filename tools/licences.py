@@ -49,21 +49,35 @@ def collect() -> str:
     wanted = built_in(metadata)
     texts: dict[str, list[str]] = {}
     silent: list[str] = []
-    for package in sorted(metadata["packages"], key=lambda package: (package["name"], package["version"])):
+    for package in sorted(
+        metadata["packages"], key=lambda package: (package["name"], package["version"])
+    ):
         if package["id"] not in wanted or package["source"] is None:
             continue
         label = f"{package['name']} {package['version']} ({package['license'] or 'see its text'})"
         folder = Path(package["manifest_path"]).parent
         # Also in its folders, where a crate may have copies of other projects.
-        files = sorted(path for path in folder.rglob("*") if path.name.upper().startswith(NAMES) and path.is_file())
+        files = sorted(
+            path
+            for path in folder.rglob("*")
+            if path.name.upper().startswith(NAMES) and path.is_file()
+        )
         if not files:
             silent.append(label)
         for path in files:
-            text = "\n".join(line.rstrip() for line in path.read_text(encoding="utf-8", errors="replace").strip().splitlines())
+            text = "\n".join(
+                line.rstrip()
+                for line in path.read_text(encoding="utf-8", errors="replace").strip().splitlines()
+            )
             texts.setdefault(text, []).append(label)
-    parts = ["The compiled library and the loopback node contain code of the crates below, under their own licences.\n"]
+    parts = [
+        "The compiled library and the loopback node contain code of the crates below, under their own licences.\n"
+    ]
     if silent:
-        parts.append("Crates whose package carries no licence text:\n" + "".join(f"  {label}\n" for label in silent))
+        parts.append(
+            "Crates whose package carries no licence text:\n"
+            + "".join(f"  {label}\n" for label in silent)
+        )
     for text, labels in sorted(texts.items(), key=lambda item: item[1]):
         covered = "".join(f"  {label}\n" for label in dict.fromkeys(labels))
         parts.append("-" * 100 + "\n" + covered + "\n" + text + "\n")

@@ -53,7 +53,9 @@ def blocking(name: str) -> str:
     ruff = [sys.executable, "-m", "ruff"]
     where = ["--stdin-filename", str(PACKAGE / f"{name}.py"), "-"]
     for step in (["check", "--fix", "--quiet", "--select", "I,F401"], ["format", "--quiet"]):
-        text = subprocess.run([*ruff, *step, *where], input=text, stdout=subprocess.PIPE, encoding="utf-8", check=True).stdout
+        text = subprocess.run(
+            [*ruff, *step, *where], input=text, stdout=subprocess.PIPE, encoding="utf-8", check=True
+        ).stdout
     return head + text
 
 
@@ -67,7 +69,9 @@ def main(arguments: list[str]) -> int:
             if arguments != ["--check"]:
                 path.write_text(text, encoding="utf-8")
     if changed and arguments == ["--check"]:
-        print(f"not current: {', '.join(changed)}. Run `python tools/make_sync.py`", file=sys.stderr)
+        print(
+            f"not current: {', '.join(changed)}. Run `python tools/make_sync.py`", file=sys.stderr
+        )
         return 1
     return 0
 

@@ -89,7 +89,11 @@ class Choice:
 
     def listed(self, form: int) -> list[str]:
         """The members of one form, in wire order."""
-        found = [(numbers[form], name) for name, numbers in self.numbers.items() if numbers[form] is not None]
+        found = [
+            (numbers[form], name)
+            for name, numbers in self.numbers.items()
+            if numbers[form] is not None
+        ]
         return [name for _, name in sorted(found)]
 
 
@@ -229,7 +233,10 @@ def merge(older: Schema, newer: Schema, unread: set[str]) -> Schema:
             if same is not None and (same.type, same.vector) != (renamed(field.type), field.vector):
                 raise SchemaError(f"{name}.{key} has another type in each form")
             merged[key] = replace(
-                same or field, name=key, type=renamed(field.type), slots=((same.slots[0] if same else 0), field.slots[0])
+                same or field,
+                name=key,
+                type=renamed(field.type),
+                slots=((same.slots[0] if same else 0), field.slots[0]),
             )
         return tuple(merged.values())
 
@@ -243,11 +250,17 @@ def merge(older: Schema, newer: Schema, unread: set[str]) -> Schema:
 
     def choice(name: str, old: Choice | None, new: Choice | None) -> Choice:
         before = {member: numbers[0] for member, numbers in (old.numbers if old else {}).items()}
-        after = {renamed(member): numbers[0] for member, numbers in (new.numbers if new else {}).items()}
+        after = {
+            renamed(member): numbers[0] for member, numbers in (new.numbers if new else {}).items()
+        }
         if old is None or new is None:
             before = after = before or after
         known = [member for member in {**before, **after} if f"{name}.{member}" not in unread]
-        return Choice(name, {member: (before.get(member), after.get(member)) for member in known}, (old or new).doc)  # type: ignore[union-attr]
+        return Choice(
+            name,
+            {member: (before.get(member), after.get(member)) for member in known},
+            (old or new).doc,
+        )  # type: ignore[union-attr]
 
     def both(kind: str, make: Callable[..., T]) -> dict[str, T]:
         old = getattr(older, kind)
@@ -255,7 +268,13 @@ def merge(older: Schema, newer: Schema, unread: set[str]) -> Schema:
         return {name: make(name, old.get(name), new.get(name)) for name in {**old, **new}}
 
     order = dict.fromkeys([*older.order, *map(renamed, newer.order)])
-    return Schema(both("enums", choice), both("structs", record), both("unions", choice), both("tables", record), tuple(order))
+    return Schema(
+        both("enums", choice),
+        both("structs", record),
+        both("unions", choice),
+        both("tables", record),
+        tuple(order),
+    )
 
 
 def snake(name: str) -> str:

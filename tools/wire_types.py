@@ -97,7 +97,9 @@ def _union(schema: Schema, union: Choice) -> str:
         # A member that holds the union itself needs a place of its own.
         if union.name in schema.reachable(member, through_vectors=False):
             value = f"Box<{value}>"
-        members += f"        {member}{'' if schema.empty(member) else f'({value})'} = {_numbers(tags)},\n"
+        members += (
+            f"        {member}{'' if schema.empty(member) else f'({value})'} = {_numbers(tags)},\n"
+        )
     return f"{_about(schema, union.name, union.doc)}    union {union.name} {{\n{members}    }}\n"
 
 
@@ -132,7 +134,9 @@ def _type(field: Field) -> str:
     needed = field.has("present") or field.required
     scalar = field.type != "string" and field.type in RUST and not field.vector
     everywhere = 0 not in field.slots
-    return inner if everywhere and (needed or (scalar and not field.optional)) else f"Option<{inner}>"
+    return (
+        inner if everywhere and (needed or (scalar and not field.optional)) else f"Option<{inner}>"
+    )
 
 
 def _rules(schema: Schema, field: Field) -> list[str]:

@@ -32,10 +32,20 @@ def main() -> None:
         "CC": f"{ZIG} cc -target x86_64-linux-gnu.2.17",
     }
     with tempfile.TemporaryDirectory() as folder:
-        subprocess.run([sys.executable, "-m", "build", "--outdir", folder, ROOT], env=environment, check=True)
+        subprocess.run(
+            [sys.executable, "-m", "build", "--outdir", folder, ROOT], env=environment, check=True
+        )
         (sdist,) = Path(folder).glob("*.tar.gz")
         (wheel,) = Path(folder).glob("*.whl")
-        repair = ["auditwheel", "repair", "--plat", "manylinux_2_17_x86_64", "--wheel-dir", str(ROOT / "dist"), str(wheel)]
+        repair = [
+            "auditwheel",
+            "repair",
+            "--plat",
+            "manylinux_2_17_x86_64",
+            "--wheel-dir",
+            str(ROOT / "dist"),
+            str(wheel),
+        ]
         subprocess.run([sys.executable, "-m", *repair], env=environment, check=True)
         sdist.replace(ROOT / "dist" / sdist.name)
 

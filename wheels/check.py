@@ -26,7 +26,14 @@ GLIBC = [2, 17]
 WHICH_LIBRARY = "import nervix_ffi, sys; path = nervix_ffi.library().path; print(path); sys.exit(not path.startswith(sys.prefix))"
 
 #: The tests below need no fixture of the source tree, and so no package beside pytest.
-WITHOUT_CONFIGURATION = ["--config-file=/dev/null", "--rootdir=.", "--noconftest", "--import-mode=importlib", "-p", "no:warnings"]
+WITHOUT_CONFIGURATION = [
+    "--config-file=/dev/null",
+    "--rootdir=.",
+    "--noconftest",
+    "--import-mode=importlib",
+    "-p",
+    "no:warnings",
+]
 
 TESTS = [
     "tests/test_flights.py",
@@ -61,7 +68,10 @@ def check_file(name: str, file: ELFFile) -> None:
 def interpreters() -> list[Path]:
     """One CPython of each version."""
     found: dict[str, Path] = {}
-    for folder in [*Path.home().glob(".pyenv/versions/*/bin"), *map(Path, os.environ["PATH"].split(":"))]:
+    for folder in [
+        *Path.home().glob(".pyenv/versions/*/bin"),
+        *map(Path, os.environ["PATH"].split(":")),
+    ]:
         for path in folder.glob("python3.[1-9][0-9]"):
             found.setdefault(path.name, path)
     return [found[name] for name in sorted(found)]

@@ -23,7 +23,13 @@ RFC3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?Z")
 
 def duration_text(nanoseconds: int) -> str:
     """A duration in the largest unit that divides it, for example `100ms`."""
-    for unit, size in (("h", 3600 * 10**9), ("m", 60 * 10**9), ("s", 10**9), ("ms", 10**6), ("us", 10**3)):
+    for unit, size in (
+        ("h", 3600 * 10**9),
+        ("m", 60 * 10**9),
+        ("s", 10**9),
+        ("ms", 10**6),
+        ("us", 10**3),
+    ):
         if nanoseconds % size == 0:
             return f"{nanoseconds // size}{unit}"
     return f"{nanoseconds}ns"
@@ -42,7 +48,9 @@ def time_of(text: str) -> int:
     match = RFC3339.fullmatch(text)
     if match is None:
         raise ValueError(f"{text!r} is no time like 2030-01-01T00:00:00.000000001Z")
-    return from_datetime(datetime.fromisoformat(f"{match[1]}+00:00")) + int((match[2] or "").ljust(9, "0"))
+    return from_datetime(datetime.fromisoformat(f"{match[1]}+00:00")) + int(
+        (match[2] or "").ljust(9, "0")
+    )
 
 
 @dataclass(frozen=True)
@@ -61,7 +69,10 @@ class Reading:
 
     def row(self) -> dict[str, Any]:
         """The reading as a row for the ingestor."""
-        return {name: getattr(self, name) for name in ("reading_id", "sensor", "tick", "occurred_at", "value")}
+        return {
+            name: getattr(self, name)
+            for name in ("reading_id", "sensor", "tick", "occurred_at", "value")
+        }
 
 
 class Lines:
@@ -77,7 +88,9 @@ class Lines:
         if whole < len(data):
             self._file.truncate(whole)
         try:
-            self._found: list[dict[str, Any]] = [json.loads(line) for line in data[:whole].splitlines()]
+            self._found: list[dict[str, Any]] = [
+                json.loads(line) for line in data[:whole].splitlines()
+            ]
         except ValueError as failure:
             raise ValueError(f"{path} holds a line that is no JSON: {failure}") from failure
 
@@ -109,7 +122,9 @@ class Ledger(Lines):
                 case {"record": "outcome", "outcome": "completed", "reading_ids": names}:
                     completed.update(names)
         #: The readings of earlier runs that did not complete, in the order in which they were submitted.
-        self.incomplete = [reading for name, reading in self._readings.items() if name not in completed]
+        self.incomplete = [
+            reading for name, reading in self._readings.items() if name not in completed
+        ]
 
     def begin(self, generation: int) -> None:
         """Notes that the run begins with a generation."""
@@ -117,15 +132,24 @@ class Ledger(Lines):
 
     def submitting(self, readings: Iterable[Reading]) -> None:
         """Notes readings that are about to be submitted, unless the ledger has them."""
-        fresh = {reading.reading_id: reading for reading in readings if reading.reading_id not in self._readings}
+        fresh = {
+            reading.reading_id: reading
+            for reading in readings
+            if reading.reading_id not in self._readings
+        }
         self._readings |= fresh
-        self._add({"record": "reading", **vars(one), "occurred_at": time_text(one.occurred_at)} for one in fresh.values())
+        self._add(
+            {"record": "reading", **vars(one), "occurred_at": time_text(one.occurred_at)}
+            for one in fresh.values()
+        )
 
     def ended(self, readings: Iterable[Reading], outcome: str, cause: str) -> None:
         """Notes the outcome of readings that the ledger has. The cause is empty when there is none."""
         names = [reading.reading_id for reading in readings if reading.reading_id in self._readings]
         if names:
-            self._add([{"record": "outcome", "reading_ids": names, "outcome": outcome, "cause": cause}])
+            self._add(
+                [{"record": "outcome", "reading_ids": names, "outcome": outcome, "cause": cause}]
+            )
 
 
 class Effects(Lines):

@@ -200,7 +200,10 @@ class Simulation:
                 if refused.refusal == OpenRefusal.DOMAIN_STOPPED and self.counts["generations"]:
                     if not self.options.follow_generations:
                         raise GenerationOver("domain_stopped") from refused
-                elif refused.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE or time.monotonic() > deadline:
+                elif (
+                    refused.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE
+                    or time.monotonic() > deadline
+                ):
                     raise
             if not reported:
                 say(unavailable)
@@ -230,7 +233,9 @@ class Simulation:
         for event in self.clock:
             if isinstance(event, nervix_ffi.ClockChanged):
                 say_clock(event)
-            elif isinstance(event, nervix_ffi.ClockGap) and event.kind == ClockEventKind.INTERRUPTED:
+            elif (
+                isinstance(event, nervix_ffi.ClockGap) and event.kind == ClockEventKind.INTERRUPTED
+            ):
                 say(f"INTERRUPTED clock domain={event.domain}")
             elif isinstance(event, nervix_ffi.ClockGap):
                 say(f"CLOCK {word(event.kind)}")
@@ -243,14 +248,29 @@ class Simulation:
     def _start_consumers(self) -> list[threading.Thread]:
         options = self.options
         names = [f"output-{number + 1}" for number in range(options.consumers)]
-        self.consumers = dict.fromkeys(["rejections"] if options.consumer_delay else ["rejections", *names], 0)
-        threads = [self._start(self._consume, "rejections", "rejection", options.rejections, 0.0, None)]
+        self.consumers = dict.fromkeys(
+            ["rejections"] if options.consumer_delay else ["rejections", *names], 0
+        )
+        threads = [
+            self._start(self._consume, "rejections", "rejection", options.rejections, 0.0, None)
+        ]
         for name in names:
             leave_after = options.consumer_leave_after if name == names[-1] else None
-            threads.append(self._start(self._consume, name, "reading", options.emitter, options.consumer_delay, leave_after))
+            threads.append(
+                self._start(
+                    self._consume,
+                    name,
+                    "reading",
+                    options.emitter,
+                    options.consumer_delay,
+                    leave_after,
+                )
+            )
         return threads
 
-    def _consume(self, name: str, kind: str, emitter: str, delay: float, leave_after: float | None) -> None:
+    def _consume(
+        self, name: str, kind: str, emitter: str, delay: float, leave_after: float | None
+    ) -> None:
         """Runs a consumer, and opens it again when it has ended. ``kind`` is that of its effects: "reading" or "rejection"."""
         if delay:
             say(f"CONSUMER delayed consumer={name} delay={duration_text(round(delay * 10**9))}")
@@ -273,7 +293,9 @@ class Simulation:
             else:
                 with delivery:  # Acknowledges the delivery at its end.
                     self._apply(name, kind, delivery)
-                say(f"ACK consumer={name} identity={delivery.identity.hex()} {word(delivery.settlement or 'uncertain')}")
+                say(
+                    f"ACK consumer={name} identity={delivery.identity.hex()} {word(delivery.settlement or 'uncertain')}"
+                )
                 taken += 1
         else:
             say(f"CONSUMER left consumer={name}")
@@ -283,10 +305,14 @@ class Simulation:
         if consumer is not None:
             consumer.close()
 
-    def _open_consumer(self, name: str, kind: str, emitter: str, opened: str) -> nervix_ffi.Consumer:
+    def _open_consumer(
+        self, name: str, kind: str, emitter: str, opened: str
+    ) -> nervix_ffi.Consumer:
         credit = self.options.credit_batches
         consumer: nervix_ffi.Consumer = self._open(
-            lambda: self.session.open_consumer(emitter, FIELDS[kind], credit_batches=credit, cancel=self.over),
+            lambda: self.session.open_consumer(
+                emitter, FIELDS[kind], credit_batches=credit, cancel=self.over
+            ),
             f"CONSUMER unavailable consumer={name} emitter={emitter}",
         )
         say(f"CONSUMER {opened} consumer={name} emitter={emitter} {credit_of(consumer)}")
@@ -306,14 +332,21 @@ class Simulation:
         if self.options.processing_time:
             say(f"PROCESSING consumer={name} identity={identity}")
             self._sleep(self.options.processing_time)
-        applied = self.effects.apply(effect_line(kind, row, delivery.consumer.generation) for row in rows)
+        applied = self.effects.apply(
+            effect_line(kind, row, delivery.consumer.generation) for row in rows
+        )
         duplicates = len(rows) - len(applied)
-        say(f"DELIVERY consumer={name} identity={identity} rows={len(rows)} applied={len(applied)} duplicates={duplicates}")
+        say(
+            f"DELIVERY consumer={name} identity={identity} rows={len(rows)} applied={len(applied)} duplicates={duplicates}"
+        )
         if kind == "reading":
             self._count(duplicates=duplicates, effects=len(applied))
             return
         for effect in applied:
-            shown = (f"{key}={effect[key]}" for key in ("reading_id", "occurred_at", "error_code", "error_message"))
+            shown = (
+                f"{key}={effect[key]}"
+                for key in ("reading_id", "occurred_at", "error_code", "error_message")
+            )
             say(" ".join(["REJECTED", *shown]))
         self._count(duplicates=duplicates, rejection_notices=len(applied))
 
@@ -339,7 +372,9 @@ class Simulation:
 
         def started() -> bool:
             clock = self.session.domain_clock()
-            return clock is None or (clock.pacing is not None and clock.generation != self.generation)
+            return clock is None or (
+                clock.pacing is not None and clock.generation != self.generation
+            )
 
         return self.session.domain_clock() if self._wait(started, self.options.deadline) else None
 
@@ -361,7 +396,10 @@ class Simulation:
         options = self.options
         self.producer = self._open(
             lambda: self.session.open_producer(
-                options.ingestor, credit_batches=options.credit_batches, credit_bytes=options.credit_bytes, cancel=self.cancel
+                options.ingestor,
+                credit_batches=options.credit_batches,
+                credit_bytes=options.credit_bytes,
+                cancel=self.cancel,
             ),
             f"PRODUCER unavailable ingestor={options.ingestor}",
         )
@@ -372,7 +410,9 @@ class Simulation:
 
     def _replay(self, clock: nervix_ffi.ClockReading) -> None:
         """Submits the readings of earlier runs again that did not complete, if the window still admits their time."""
-        for generation, of_generation in groupby(self.ledger.incomplete, lambda reading: reading.generation):
+        for generation, of_generation in groupby(
+            self.ledger.incomplete, lambda reading: reading.generation
+        ):
             if generation != self.generation:
                 say(f"REPLAY skipped generation={generation} readings={len(list(of_generation))}")
                 continue
@@ -423,22 +463,45 @@ class Simulation:
             for burst in range(options.burst)
         ]
         if options.invalid_every and self.planned % options.invalid_every == 0:
-            readings[0] = replace(readings[0], occurred_at=window[0] - pacing.skew - 1, stamp="before_window")
-        say(f"SUBMIT tick={tick} occurred_at={time_text(center)} window={time_text(window[0])}..{time_text(window[1])}")
+            readings[0] = replace(
+                readings[0], occurred_at=window[0] - pacing.skew - 1, stamp="before_window"
+            )
+        say(
+            f"SUBMIT tick={tick} occurred_at={time_text(center)} window={time_text(window[0])}..{time_text(window[1])}"
+        )
         self._submit(clock, tick, readings, center)
         every = options.inspect_every
-        if every and progress(every, self.planned, self.start) >= every * (self.counts["inspections"] + 1):
+        if every and progress(every, self.planned, self.start) >= every * (
+            self.counts["inspections"] + 1
+        ):
             self._inspect("INGESTOR", options.ingestor, options.ingestor, SHOWN)
-            self._inspect("EMITTER", options.emitter, f"emitter={options.emitter}", "consumers retained_batches")
+            self._inspect(
+                "EMITTER",
+                options.emitter,
+                f"emitter={options.emitter}",
+                "consumers retained_batches",
+            )
             self._count(inspections=1)
 
     def _inspect(self, kind: str, name: str, title: str, shown: str) -> None:
         """Prints what the server says about an endpoint."""
-        lines = self.session.execute(f"DESCRIBE {kind} {name};").message.replace(" ", "_").splitlines()
+        lines = (
+            self.session.execute(f"DESCRIBE {kind} {name};").message.replace(" ", "_").splitlines()
+        )
         described = dict(line.split(":_", 1) for line in lines)
-        say(" ".join([f"INSPECT {title}", *(f"{key}={described.get(key)}" for key in shown.split())]))
+        say(
+            " ".join(
+                [f"INSPECT {title}", *(f"{key}={described.get(key)}" for key in shown.split())]
+            )
+        )
 
-    def _submit(self, clock: nervix_ffi.ClockReading, tick: int, readings: Sequence[Reading], center: int | None = None) -> None:
+    def _submit(
+        self,
+        clock: nervix_ffi.ClockReading,
+        tick: int,
+        readings: Sequence[Reading],
+        center: int | None = None,
+    ) -> None:
         """Submits readings as one batch, once there is credit for it.
 
         New readings have a center. They are skipped if the window has lost it meanwhile. Readings without one are a replay.
@@ -475,22 +538,39 @@ class Simulation:
         grant = self.producer.grant
 
         def available() -> bool:
-            taken = [one for submission, one in self.outstanding.items() if submission.producer is self.producer]
+            taken = [
+                one
+                for submission, one in self.outstanding.items()
+                if submission.producer is self.producer
+            ]
             return not taken or (len(taken) < grant.batches and sum(taken) + size <= grant.bytes)
 
         if not self._wait(available, 0):
             self._count(credit_waits=1)
             outstanding = list(self.outstanding.values())
-            say(f"WAITING credit outstanding_batches={len(outstanding)} outstanding_bytes={sum(outstanding)}")
+            say(
+                f"WAITING credit outstanding_batches={len(outstanding)} outstanding_bytes={sum(outstanding)}"
+            )
             self._wait(available)
 
-    def _await_outcome(self, tick: int, readings: Sequence[Reading], submission: nervix_ffi.Submission) -> None:
+    def _await_outcome(
+        self, tick: int, readings: Sequence[Reading], submission: nervix_ffi.Submission
+    ) -> None:
         outcome = submission.result(check=False)
         causes = (outcome.refusal, outcome.defect, outcome.failure, outcome.uncertainty)
-        self._ended(tick, readings, word(outcome.result), *(word(cause) for cause in causes if cause is not None))
+        self._ended(
+            tick,
+            readings,
+            word(outcome.result),
+            *(word(cause) for cause in causes if cause is not None),
+        )
         with self.changed:
             if outcome.completed and self.options.timestamps == "at":
-                self.notices |= {("rejection", reading.reading_id) for reading in readings if reading.stamp == "before_window"}
+                self.notices |= {
+                    ("rejection", reading.reading_id)
+                    for reading in readings
+                    if reading.stamp == "before_window"
+                }
             del self.outstanding[submission]
             self.changed.notify_all()
 
@@ -531,5 +611,7 @@ class Simulation:
 
 def effect_line(kind: str, row: dict[str, Any], generation: int) -> dict[str, Any]:
     """The line of the effect store for a row that was consumed."""
-    times: dict[str, Any] = {name: time_text(row[name]) for name in ("occurred_at", "admitted_at") if name in row}
+    times: dict[str, Any] = {
+        name: time_text(row[name]) for name in ("occurred_at", "admitted_at") if name in row
+    }
     return {"kind": kind, **row, **times, "generation": generation}

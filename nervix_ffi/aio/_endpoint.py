@@ -38,13 +38,26 @@ class Endpoint:
         self.schema: Schema = own_schema(schema.take())
         #: A number that grows each time the domain starts.
         self.generation = int(self._function("generation")(pointer))
-        self.grant = Grant(*results(self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t"))
-        window, *numbers = results(self._function("policy"), pointer, out="nx_ack_window uint64_t uint64_t uint64_t uint64_t")
+        self.grant = Grant(
+            *results(self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t")
+        )
+        window, *numbers = results(
+            self._function("policy"),
+            pointer,
+            out="nx_ack_window uint64_t uint64_t uint64_t uint64_t",
+        )
         self.policy = Policy(read(AckWindow, window), *numbers)
 
     @classmethod
     async def _open(
-        cls, session: Handle, domain: str, name: str, fields: SchemaLike, batches: int, size: int, limit: Limit
+        cls,
+        session: Handle,
+        domain: str,
+        name: str,
+        fields: SchemaLike,
+        batches: int,
+        size: int,
+        limit: Limit,
     ) -> CData:
         """Has the server open one."""
         scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
@@ -67,7 +80,11 @@ class Endpoint:
     @property
     def state(self) -> EndpointState | int:
         """Whether it is attached to the server now."""
-        return EndpointState.CLOSED if self._handle.closed else read(EndpointState, self._function("state")(self._handle.pointer))
+        return (
+            EndpointState.CLOSED
+            if self._handle.closed
+            else read(EndpointState, self._function("state")(self._handle.pointer))
+        )
 
     async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
         """Closes it and waits until the server has closed it too. Closing again does nothing.
@@ -92,7 +109,13 @@ class Endpoint:
         try:
             await wait(self._handle, function, limit, *arguments)
         except ReopenRequiredError as failure:
-            why = results(self._function("reopen_reason"), self._handle.pointer, out="nx_reopen_reason nx_open_refusal")
+            why = results(
+                self._function("reopen_reason"),
+                self._handle.pointer,
+                out="nx_reopen_reason nx_open_refusal",
+            )
             failure.reason = read(ReopenReason, why[0])
-            failure.refusal = read(OpenRefusal, why[1]) if failure.reason == ReopenReason.REFUSED else None
+            failure.refusal = (
+                read(OpenRefusal, why[1]) if failure.reason == ReopenReason.REFUSED else None
+            )
             raise

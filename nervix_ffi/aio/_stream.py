@@ -31,7 +31,10 @@ class Source:
         self.missed: list[Out] = []
 
     async def next(
-        self, call: Callable[..., Awaitable[None]], limit: Limit, arrived: Callable[[CData], bool] | None = None
+        self,
+        call: Callable[..., Awaitable[None]],
+        limit: Limit,
+        arrived: Callable[[CData], bool] | None = None,
     ) -> Any:
         """Waits for an object. None when there will be no more. ``call`` is ``wait``, its first arguments given.
 
@@ -52,7 +55,9 @@ class Source:
             raise
 
 
-def of_session(session: Handle, function: Callable[..., CData], pointer: CData) -> Callable[..., Awaitable[None]]:
+def of_session(
+    session: Handle, function: Callable[..., CData], pointer: CData
+) -> Callable[..., Awaitable[None]]:
     """``wait`` for a function of another object, as a call of the session. So the call ends when the session is closed."""
     return partial(wait, session, lambda _, *arguments: function(pointer, *arguments))
 

@@ -51,7 +51,9 @@ class _Waker:
     def token(self, limit: Limit) -> tuple[int, CData]:
         """A token for one call, and its key."""
         key, out = next(self._keys), Out("nx_cancel", lib.nx_cancel_free)
-        check(lib.nxx_cancel_woken_by(self._pointer, key, milliseconds(limit.remaining()), out.place))
+        check(
+            lib.nxx_cancel_woken_by(self._pointer, key, milliseconds(limit.remaining()), out.place)
+        )
         return key, out.take()
 
     def _wake(self) -> None:
@@ -138,7 +140,10 @@ class Opening(Coroutine[Any, Any, T]):
         return entered
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
     ) -> None:
         await self._opened.__aexit__(kind, error, traceback)
 

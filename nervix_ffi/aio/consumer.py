@@ -68,7 +68,12 @@ class Consumer(Endpoint, Stream["Delivery"]):
     _over = "the consumer was closed; open it again"
 
     def __init__(
-        self, session: Handle, domain: str, name: str, pointer: CData, settle: Literal["manual", "auto"] = "auto"
+        self,
+        session: Handle,
+        domain: str,
+        name: str,
+        pointer: CData,
+        settle: Literal["manual", "auto"] = "auto",
     ) -> None:
         super().__init__(session, domain, name, pointer)
         self._deliveries = Source("nx_delivery", lib.nx_delivery_release)
@@ -104,12 +109,20 @@ class Consumer(Endpoint, Stream["Delivery"]):
             await self._wait_for_acks(Limit(ACK_PATIENCE, None))
 
     def _read_ahead(self, reads_ahead: bool) -> None:
-        if reads_ahead != self._reads_ahead and extension("nxx_consumer_") and not self._handle.closed:
+        if (
+            reads_ahead != self._reads_ahead
+            and extension("nxx_consumer_")
+            and not self._handle.closed
+        ):
             lib.nxx_consumer_read_ahead(self._handle.pointer, reads_ahead)
             self._reads_ahead = reads_ahead
 
     def _arrived(self, place: CData) -> bool:
-        if not self._reads_ahead or self._handle.closed or not lib.nxx_consumer_arrived(self._handle.pointer, place):
+        if (
+            not self._reads_ahead
+            or self._handle.closed
+            or not lib.nxx_consumer_arrived(self._handle.pointer, place)
+        ):
             return False
         self._handle.read_log()
         return True
@@ -148,7 +161,9 @@ class Consumer(Endpoint, Stream["Delivery"]):
 
     async def _wait(self, limit: Limit) -> Delivery | None:
         try:
-            delivery = await self._deliveries.next(partial(self._call, lib.nx_consumer_next), limit, self._arrived)
+            delivery = await self._deliveries.next(
+                partial(self._call, lib.nx_consumer_next), limit, self._arrived
+            )
         except ClosedError:
             if self._closed:
                 return None
@@ -220,12 +235,18 @@ class Delivery(Table):
             if self._settles and self._open:
                 if kind is None:
                     try:
-                        if self.consumer._loops and not self.consumer._handle.closed and extension("nxx_delivery_begin_ack"):
+                        if (
+                            self.consumer._loops
+                            and not self.consumer._handle.closed
+                            and extension("nxx_delivery_begin_ack")
+                        ):
                             await self._begin_ack()
                         else:
                             await self.ack()
                     except (RejectedError, SettlementFailed, UncertainError) as failure:
-                        logger.warning("%r was not acknowledged, and may come again: %s", self, failure)
+                        logger.warning(
+                            "%r was not acknowledged, and may come again: %s", self, failure
+                        )
                 else:
                     with suppress(Error):  # It comes again without a retry, only later.
                         await self.retry(timeout=RETRY_PATIENCE, check=False)
@@ -267,7 +288,9 @@ class Delivery(Table):
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         return self.batch().__arrow_c_array__(requested_schema)
 
-    async def ack(self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True) -> Settlement | int:
+    async def ack(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+    ) -> Settlement | int:
         """Acknowledges the delivery: its rows are done.
 
         Raises SettlementFailed when the server answers anything but CONFIRMED; with ``check=False`` it returns the answer. Raises
@@ -283,21 +306,32 @@ class Delivery(Table):
         if not confirmed[0]:
             await self.consumer._wait_for_acks(Limit(0, None))  # Logs which.
 
-    async def retry(self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True) -> Settlement | int:
+    async def retry(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+    ) -> Settlement | int:
         """Has the batch delivered again, unchanged, after the emitter's backoff. Raises what ``ack`` raises."""
         return await self._settle(Limit(timeout, cancel), check, lib.nx_delivery_retry)
 
     async def reject(
-        self, reason: str, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+        self,
+        reason: str,
+        *,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+        check: bool = True,
     ) -> Settlement | int:
         """Refuses the batch for good. Its rows follow the emitter's ON MESSAGE ERROR.
 
         ``reason`` is up to 1,024 bytes of UTF-8, without sensitive values. Raises what ``ack`` raises.
         """
         data = encode(reason, "the reason")
-        return await self._settle(Limit(timeout, cancel), check, lib.nx_delivery_reject, data, len(data))
+        return await self._settle(
+            Limit(timeout, cancel), check, lib.nx_delivery_reject, data, len(data)
+        )
 
-    async def _settle(self, limit: Limit, check: bool, call: Callable[..., CData], *arguments: object) -> Settlement | int:
+    async def _settle(
+        self, limit: Limit, check: bool, call: Callable[..., CData], *arguments: object
+    ) -> Settlement | int:
         place = ffi.new("nx_settlement *")
         try:
             await wait(self._handle, call, limit, *arguments, TOKEN, place)
@@ -308,6 +342,7 @@ class Delivery(Table):
         self.settlement = read(Settlement, int(place[0]))
         if check and self.settlement != Settlement.CONFIRMED:
             raise SettlementFailed(
-                f"{self!r} was not settled: {self.settlement}; it comes again unless it was settled before", self.settlement
+                f"{self!r} was not settled: {self.settlement}; it comes again unless it was settled before",
+                self.settlement,
             )
         return self.settlement

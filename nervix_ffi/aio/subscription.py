@@ -138,13 +138,19 @@ class Subscription(Stream[Event]):
         count, limit = 0, Limit(timeout, cancel, SHORTEST_WAIT)
         try:
             with suppress(DeadlineError):
-                while (rows is None or count < rows) and (event := await self._next(limit)) is not None:
+                while (rows is None or count < rows) and (
+                    event := await self._next(limit)
+                ) is not None:
                     if lib.nx_event_kind_of(event) == EventKind.ROWS:
                         taken.append(event)
                         count += lib.nx_event_row_count(event)
                     else:
                         read_event(event, self._schemas)  # Logs a gap.
-            return import_pyarrow().Table.from_batches(join(taken)) if taken else arrow_schema(self.schema).empty_table()
+            return (
+                import_pyarrow().Table.from_batches(join(taken))
+                if taken
+                else arrow_schema(self.schema).empty_table()
+            )
         except BaseException:
             self._unread.extendleft(reversed(taken))  # The next call gets them.
             raise
@@ -165,7 +171,9 @@ class Subscription(Stream[Event]):
 
     def _read_arrived(self, enough: int, datetimes: bool) -> bool:
         """Reads rows that have arrived, until there are ``enough``. Many small events are read much quicker together than alone."""
-        if self._session.closed or self._unread or self._events.missed:  # What an interrupted call left is older.
+        if (
+            self._session.closed or self._unread or self._events.missed
+        ):  # What an interrupted call left is older.
             return False
         out = self._batches.pop() if self._batches else Out("nx_batch", lib.nx_batch_release)
         try:
@@ -173,7 +181,9 @@ class Subscription(Stream[Event]):
                 check(lib.nxx_subscription_rows(self._pointer, enough, out.place))
             if out.pointer == NULL:
                 return False
-            rows = Batch(self._schemas.read(lib.nx_batch_schema, out.pointer), out.pointer).rows(datetimes=datetimes)
+            rows = Batch(self._schemas.read(lib.nx_batch_schema, out.pointer), out.pointer).rows(
+                datetimes=datetimes
+            )
             out.take()
             self._rest.extend(rows)
             self._session.read_log()
@@ -190,7 +200,9 @@ class Subscription(Stream[Event]):
         if self._unread:
             return self._unread.popleft()
         event: CData | None = await self._events.next(
-            of_session(self._session, lib.nxx_subscription_next, self._pointer), limit, self._arrived
+            of_session(self._session, lib.nxx_subscription_next, self._pointer),
+            limit,
+            self._arrived,
         )
         return event
 

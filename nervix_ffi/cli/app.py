@@ -81,14 +81,18 @@ class Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         for section in COMMANDS.values():
             if cmd_name in section:
-                command: click.Command = getattr(import_module(f"nervix_ffi.cli.{section[cmd_name][0]}"), cmd_name)
+                command: click.Command = getattr(
+                    import_module(f"nervix_ffi.cli.{section[cmd_name][0]}"), cmd_name
+                )
                 return command
         return None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         for title, section in COMMANDS.items():
             with formatter.section(title):
-                formatter.write_dl([(name, said) for name, (_, said) in section.items()], col_max=10)
+                formatter.write_dl(
+                    [(name, said) for name, (_, said) in section.items()], col_max=10
+                )
 
     def invoke(self, ctx: click.Context) -> Any:
         # A service that is stopped ends as if by Ctrl-C, so that its files are complete.
@@ -126,10 +130,26 @@ def status_of(failure: errors.Error) -> int:
 
 
 OPTIONS = (
-    click.option("-s", "--server", metavar="ADDRESS", help="Where to connect, for example node-1 or https://node-1:47391."),
-    click.option("-d", "--domain", metavar="NAME", help="The domain. If there is only one, it is that."),
-    click.option("-u", "--user", metavar="NAME", help="Who you are. The password is asked for, or in NERVIX_PASSWORD."),
-    click.option("--ca-file", metavar="FILE", help="The authorities that the server's certificate is checked against."),
+    click.option(
+        "-s",
+        "--server",
+        metavar="ADDRESS",
+        help="Where to connect, for example node-1 or https://node-1:47391.",
+    ),
+    click.option(
+        "-d", "--domain", metavar="NAME", help="The domain. If there is only one, it is that."
+    ),
+    click.option(
+        "-u",
+        "--user",
+        metavar="NAME",
+        help="Who you are. The password is asked for, or in NERVIX_PASSWORD.",
+    ),
+    click.option(
+        "--ca-file",
+        metavar="FILE",
+        help="The authorities that the server's certificate is checked against.",
+    ),
 )
 
 as_json = click.option("--json", is_flag=True, help="Print JSON, for programs.")
@@ -143,7 +163,10 @@ def connects(function: Callable[..., Any]) -> Callable[..., Any]:
     def command(ctx: click.Context, *arguments: Any, **values: Any) -> Any:
         own = {name: values.pop(name) for name in ("server", "domain", "user", "ca_file")}
         # They can stand before the command, too.
-        ctx.obj = {**(ctx.obj or {}), **{name: value for name, value in own.items() if value is not None}}
+        ctx.obj = {
+            **(ctx.obj or {}),
+            **{name: value for name, value in own.items() if value is not None},
+        }
         return function(ctx.obj, *arguments, **values)
 
     for option in reversed(OPTIONS):
@@ -157,12 +180,18 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
 
     show_log()
     settings = read_settings(
-        given.get("server"), domain=given.get("domain"), username=given.get("user"), password=None, ca_file=given.get("ca_file")
+        given.get("server"),
+        domain=given.get("domain"),
+        username=given.get("user"),
+        password=None,
+        ca_file=given.get("ca_file"),
     )
     password = None
     if settings.username is not None and settings.password is None:
         if not sys.stdin.isatty():
-            raise click.UsageError(f"Put the password of {settings.username} into the variable NERVIX_PASSWORD.")
+            raise click.UsageError(
+                f"Put the password of {settings.username} into the variable NERVIX_PASSWORD."
+            )
         password = click.prompt(f"Password of {settings.username}", hide_input=True, err=True)
     try:
         session = connect(
@@ -174,19 +203,30 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
             timeout=CONNECT_TIMEOUT,
         )
     except errors.DeadlineError as failure:
-        raise errors.ConnectError(f"{failure}: check the address, and whether a firewall is in the way") from failure
+        raise errors.ConnectError(
+            f"{failure}: check the address, and whether a firewall is in the way"
+        ) from failure
     if session.domain is None:
         names = [domain.name for domain in session.domains()]
         if len(names) == 1:
             session.use(names[0])
         elif needs_domain:
             session.close()
-            there = f"there are {', '.join(names)}. Name one with --domain" if names else "there is none yet"
+            there = (
+                f"there are {', '.join(names)}. Name one with --domain"
+                if names
+                else "there is none yet"
+            )
             fail(f"Which domain? On this server {there}.", FAILED)
     return session
 
 
-@click.group(cls=Commands, invoke_without_command=True, epilog=EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=Commands,
+    invoke_without_command=True,
+    epilog=EPILOG,
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
 @click.version_option(package_name="nervix-ffi")
 @click.option("-c", "statements", metavar="STATEMENTS", help="Run statements.")
 @as_json
@@ -199,7 +239,9 @@ def nervix(ctx: click.Context, given: dict[str, Any], statements: str | None, js
     """
     if ctx.invoked_subcommand is not None:
         if json:
-            raise click.UsageError(f"Write --json after the command: nervix {ctx.invoked_subcommand} --json")
+            raise click.UsageError(
+                f"Write --json after the command: nervix {ctx.invoked_subcommand} --json"
+            )
         return
     if statements is None and sys.stdin.isatty():
         from nervix_ffi.cli.shell import shell

@@ -9,10 +9,32 @@ from nervix_ffi import Session
 
 #: What rows pass, in the order in which they mostly do. Then what else a domain has.
 ROUTES = (
-    *("ingestor", "generator", "reingestor", "relay", "junction", "deduplicator", "reorderer", "correlator", "window processor"),
+    *(
+        "ingestor",
+        "generator",
+        "reingestor",
+        "relay",
+        "junction",
+        "deduplicator",
+        "reorderer",
+        "correlator",
+        "window processor",
+    ),
     *("inferencer", "wasm processor", "emitter"),
 )
-KINDS = (*ROUTES, "schema", "branch", "parametrizer", "resource", "lookup", "client", "codec", "endpoint", "vhost", "udf")
+KINDS = (
+    *ROUTES,
+    "schema",
+    "branch",
+    "parametrizer",
+    "resource",
+    "lookup",
+    "client",
+    "codec",
+    "endpoint",
+    "vhost",
+    "udf",
+)
 
 
 def contents(session: Session, kinds: tuple[str, ...] = KINDS) -> list[tuple[str, str]]:
@@ -42,11 +64,25 @@ def read_graph(session: Session) -> list[Node]:
     relays = {name for name, kind in found if kind == "relay"}
     nodes = []
     for name, kind in found:
-        created = "" if kind == "relay" else session.execute(f"SHOW CREATE {kind.upper()} {name};").message
-        nodes.append(Node(name, kind, *(_named_after(word, _QUOTED.sub("", created), relays) for word in ("FROM", "TO"))))
+        created = (
+            ""
+            if kind == "relay"
+            else session.execute(f"SHOW CREATE {kind.upper()} {name};").message
+        )
+        nodes.append(
+            Node(
+                name,
+                kind,
+                *(_named_after(word, _QUOTED.sub("", created), relays) for word in ("FROM", "TO")),
+            )
+        )
     return nodes
 
 
 def _named_after(word: str, statement: str, relays: set[str]) -> tuple[str, ...]:
     lists = re.findall(rf"\b{word}\s+(\w+(?:\s*,\s*\w+)*)", statement, re.IGNORECASE)
-    return tuple(dict.fromkeys(name for names in lists for name in re.split(r"\s*,\s*", names) if name in relays))
+    return tuple(
+        dict.fromkeys(
+            name for names in lists for name in re.split(r"\s*,\s*", names) if name in relays
+        )
+    )

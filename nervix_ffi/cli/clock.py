@@ -40,4 +40,6 @@ def clock(given: dict[str, Any], json: bool) -> None:
                 for _ in followed:
                     pass
         for event in followed:
-            print_json({"event": type(event).__name__.removeprefix("Clock").lower(), **asdict(event)})
+            print_json(
+                {"event": type(event).__name__.removeprefix("Clock").lower(), **asdict(event)}
+            )

@@ -25,12 +25,20 @@ def _findings(given: dict[str, Any]) -> Iterator[Finding]:
         package = version("nervix-ffi")
     except PackageNotFoundError:
         package = "from a source tree"
-    yield "versions", True, f"nervix-ffi {package}, Python {platform.python_version()}, {platform.platform()}"
+    yield (
+        "versions",
+        True,
+        f"nervix-ffi {package}, Python {platform.python_version()}, {platform.platform()}",
+    )
     yield "library", True, nervix_ffi.library().path
     try:
         session = opened(given, needs_domain=False)
     except ConnectError as failure:
-        yield "connection", False, f"{failure}. To name another server, use --server or NERVIX_SERVER"
+        yield (
+            "connection",
+            False,
+            f"{failure}. To name another server, use --server or NERVIX_SERVER",
+        )
         return
     with session:
         yield "connection", True, repr(session).strip("<>")
@@ -39,15 +47,26 @@ def _findings(given: dict[str, Any]) -> Iterator[Finding]:
 
 def _domain(session: Session) -> Iterator[Finding]:
     status = {domain.name: domain.status for domain in session.domains()}
-    there = ", ".join(f"{name} ({how})" for name, how in status.items()) or "none yet: CREATE UNPACED DOMAIN makes one"
+    there = (
+        ", ".join(f"{name} ({how})" for name, how in status.items())
+        or "none yet: CREATE UNPACED DOMAIN makes one"
+    )
     yield "domains", bool(status), there
     if session.domain is not None and session.domain not in status:
-        yield "domain", False, f"There is no domain {session.domain}. Change --domain or NERVIX_DOMAIN"
+        yield (
+            "domain",
+            False,
+            f"There is no domain {session.domain}. Change --domain or NERVIX_DOMAIN",
+        )
         return
     if session.domain is None:
         return
     if status[session.domain] == "stopped":
-        yield "domain", False, f"{session.domain} is stopped, so no rows pass. Start it: nervix -d {session.domain} -c 'START;'"
+        yield (
+            "domain",
+            False,
+            f"{session.domain} is stopped, so no rows pass. Start it: nervix -d {session.domain} -c 'START;'",
+        )
     yield _clock(session)
 
 
@@ -75,6 +94,11 @@ def doctor(given: dict[str, Any], json: bool) -> None:
         if json:
             print_json({"check": name, "good": good, "message": said})
         else:
-            out.print(Text.assemble(("ok     " if good else "WRONG  ", "green" if good else "bold red"), f"{name:11} {said}"))
+            out.print(
+                Text.assemble(
+                    ("ok     " if good else "WRONG  ", "green" if good else "bold red"),
+                    f"{name:11} {said}",
+                )
+            )
     if wrong:
         raise click.exceptions.Exit(UNREACHABLE if "connection" in wrong else FAILED)

@@ -36,7 +36,9 @@ class Writer:
         self._schema = schema
         self._parquet, self._tables = suffix == ".parquet", suffix in TABLES
         text: dict[str, Any] = {} if self._tables else {"encoding": "utf-8", "newline": ""}
-        self._file = open(path or 1, "wb" if self._tables else "w", closefd=path is not None, **text)  # noqa: SIM115
+        self._file = open(  # noqa: SIM115
+            path or 1, "wb" if self._tables else "w", closefd=path is not None, **text
+        )
         self._collected: list[pyarrow.RecordBatch] = []
         self._writer: Any = None
         if suffix == ".csv":
@@ -75,8 +77,12 @@ class Writer:
 
         schema = self._collected[0].schema if self._collected else arrow_schema(self._schema)
         if self._writer is None:
-            self._writer = (pyarrow.parquet.ParquetWriter if self._parquet else pyarrow.ipc.new_file)(self._file, schema)
-        self._writer.write_table(pyarrow.Table.from_batches(self._collected, schema).combine_chunks())
+            self._writer = (
+                pyarrow.parquet.ParquetWriter if self._parquet else pyarrow.ipc.new_file
+            )(self._file, schema)
+        self._writer.write_table(
+            pyarrow.Table.from_batches(self._collected, schema).combine_chunks()
+        )
         self._collected.clear()
 
 

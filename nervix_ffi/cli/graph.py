@@ -31,7 +31,9 @@ def tree_of(domain: str, nodes: list[Node]) -> Tree:
     drawn: set[Node] = set()
 
     def draw(branch: Tree, node: Node) -> None:
-        label = Text.assemble((node.name, _COLOURS.get(node.kind, "yellow")), (f"  {node.kind}", "dim"))
+        label = Text.assemble(
+            (node.name, _COLOURS.get(node.kind, "yellow")), (f"  {node.kind}", "dim")
+        )
         if node in drawn:
             branch.add(label.append(", see above", "dim"))
             return

@@ -66,15 +66,33 @@ def _load(producer: Producer, path: str, skip: int, ordered: bool, progress: Pro
 @click.command()
 @click.argument("ingestor")
 @click.argument(
-    "files", metavar="FILE...", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False, allow_dash=True)
+    "files",
+    metavar="FILE...",
+    nargs=-1,
+    required=True,
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
 )
-@click.option("--fields", help='The fields of the ingestor, if the server does not say them: "item STRING, cents I64".')
-@click.option("--skip", type=click.IntRange(0), default=0, help="Leave out so many rows at the beginning, sent before.")
+@click.option(
+    "--fields",
+    help='The fields of the ingestor, if the server does not say them: "item STRING, cents I64".',
+)
+@click.option(
+    "--skip",
+    type=click.IntRange(0),
+    default=0,
+    help="Leave out so many rows at the beginning, sent before.",
+)
 @click.option("--ordered", is_flag=True, help="Keep the rows in order. This is slower.")
 @as_json
 @connects
 def load(
-    given: dict[str, Any], ingestor: str, files: tuple[str, ...], fields: str | None, skip: int, ordered: bool, json: bool
+    given: dict[str, Any],
+    ingestor: str,
+    files: tuple[str, ...],
+    fields: str | None,
+    skip: int,
+    ordered: bool,
+    json: bool,
 ) -> None:
     """Send the rows of CSV, JSON Lines or Parquet files to INGESTOR. The file - is the standard input, with JSON Lines.
 
@@ -83,7 +101,12 @@ def load(
     """
     if skip and len(files) > 1:
         raise click.UsageError("--skip is for one file: load the others without it.")
-    columns = TextColumn("{task.description}"), BarColumn(), TextColumn("{task.completed:,.0f} rows"), _Speed()
+    columns = (
+        TextColumn("{task.description}"),
+        BarColumn(),
+        TextColumn("{task.completed:,.0f} rows"),
+        _Speed(),
+    )
     results: dict[str, Loaded] = {}
     try:
         with (
@@ -101,13 +124,18 @@ def load(
         for path, loaded in results.items():
             _show(path, loaded, json)
     if not all(loaded.completed for loaded in results.values()):
-        raise click.exceptions.Exit(FAILED if any(loaded.failed for loaded in results.values()) else UNKNOWN)
+        raise click.exceptions.Exit(
+            FAILED if any(loaded.failed for loaded in results.values()) else UNKNOWN
+        )
 
 
 def _show(path: str, loaded: Loaded, json: bool) -> None:
     if json:
         parts = {
-            name: [{"first": part.first, "count": part.count, "outcome": str(part.outcome)} for part in getattr(loaded, name)]
+            name: [
+                {"first": part.first, "count": part.count, "outcome": str(part.outcome)}
+                for part in getattr(loaded, name)
+            ]
             for name in ("failed", "unknown")
         }
         print_json({"file": path, "rows": loaded.rows, **parts})

@@ -59,12 +59,16 @@ def draft_for(path: str) -> str:
     def fitting(kind: pyarrow.DataType) -> pyarrow.DataType:
         if pyarrow.types.is_date(kind) or pyarrow.types.is_timestamp(kind):
             return pyarrow.timestamp("ns", "UTC")
-        return pyarrow.string() if pyarrow.types.is_null(kind) or pyarrow.types.is_time(kind) else kind
+        return (
+            pyarrow.string() if pyarrow.types.is_null(kind) or pyarrow.types.is_time(kind) else kind
+        )
 
     columns = _columns(path)
     for name in columns.names:
         if not re.fullmatch(r"[A-Za-z_]\w*", name):
-            raise click.UsageError(f"{path} has a column {name!r}. Names of fields have letters, digits and _ only.")
+            raise click.UsageError(
+                f"{path} has a column {name!r}. Names of fields have letters, digits and _ only."
+            )
     relay = re.sub(r"\W+", "_", Path(path).stem).strip("_").lower() or "rows"
     relay = relay if relay[0].isalpha() else f"rows_{relay}"
     fields = Schema(pyarrow.schema([field.with_type(fitting(field.type)) for field in columns]))
@@ -104,7 +108,12 @@ def draft(file: str) -> None:
 
 @click.command()
 @click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False))
-@click.option("--port", default=47391, show_default=True, help="Where it listens, on this machine only. 0 is any free port.")
+@click.option(
+    "--port",
+    default=47391,
+    show_default=True,
+    help="Where it listens, on this machine only. 0 is any free port.",
+)
 @as_json
 def node(file: str | None, port: int, json: bool) -> None:
     """Start a small Nervix on this machine, to try things, until Ctrl-C.
@@ -116,7 +125,10 @@ def node(file: str | None, port: int, json: bool) -> None:
     """
     graph = _SHOP if file is None else draft_for(file) if _is_data(file) else file
     try:
-        with LoopbackNode(load=graph, options=["--listen", f"127.0.0.1:{port}"]) as running, suppress(KeyboardInterrupt):
+        with (
+            LoopbackNode(load=graph, options=["--listen", f"127.0.0.1:{port}"]) as running,
+            suppress(KeyboardInterrupt),
+        ):
             if json:
                 print_json({"server": running.uri})
             else:
@@ -145,4 +157,7 @@ def _show_hints(server: str, port: int, graph: str, file: str | None) -> None:
         made = re.findall(r"(?:RELAY|INGESTOR) (\w+)", graph)
         hints = [f"watch {made[0]}", f"load {made[1]} {file or 'FILE'}", *hints]
     for hint in hints:
-        out.print(text_of(f"  nervix{'' if port == 47391 else f' -s {server}'} {hint}".rstrip()), soft_wrap=True)
+        out.print(
+            text_of(f"  nervix{'' if port == 47391 else f' -s {server}'} {hint}".rstrip()),
+            soft_wrap=True,
+        )

@@ -22,13 +22,19 @@ from nervix_ffi.schema import Schema
 #: Data goes to ``out``, and what is about it to ``err``. In a terminal they are one, so that a live line knows of both.
 _terminal = sys.stdout.isatty()
 out = Console(highlight=False, soft_wrap=not _terminal, width=None if _terminal else 1000)
-err = out if _terminal and sys.stderr.isatty() else Console(highlight=False, soft_wrap=True, stderr=True)
+err = (
+    out
+    if _terminal and sys.stderr.isatty()
+    else Console(highlight=False, soft_wrap=True, stderr=True)
+)
 
 #: The words before a secret.
 SECRETS = "PASSWORD|SECRET|TOKEN|CREDENTIALS?"
 
 _PAIR = re.compile(r"([\w .-]+): (.*)")
-_SECRET = re.compile(rf"""((?:{SECRETS})\s+)('[^']*'?|"[^"]*"?|\$(\w*)\$.*?\$\3\$)""", re.IGNORECASE | re.DOTALL)
+_SECRET = re.compile(
+    rf"""((?:{SECRETS})\s+)('[^']*'?|"[^"]*"?|\$(\w*)\$.*?\$\3\$)""", re.IGNORECASE | re.DOTALL
+)
 _FACTS = re.compile(r"(\S+)((?: \w+=\S*)+)")
 
 
@@ -75,7 +81,11 @@ def listed(message: str) -> list[dict[str, str]]:
     lines = message.splitlines()
     facts = [_FACTS.fullmatch(line) for line in lines]
     if lines and all(facts):
-        return [{"name": fact[1], **dict(pair.split("=", 1) for pair in fact[2].split())} for fact in facts if fact]
+        return [
+            {"name": fact[1], **dict(pair.split("=", 1) for pair in fact[2].split())}
+            for fact in facts
+            if fact
+        ]
     pairs = [_PAIR.fullmatch(line) for line in lines]
     if len(lines) > 1 and all(pairs):
         return [{"name": pair[1], "value": pair[2]} for pair in pairs if pair]
@@ -86,14 +96,22 @@ def show_outcome(outcome: Outcome) -> None:
     """Prints what a server answered: as a table in a terminal, and as it is elsewhere."""
     rows = listed(outcome.message) if out.is_terminal else []
     if rows:
-        out.print(table_of(list(rows[0]), [list(row.values()) for row in rows], header=list(rows[0]) != ["name", "value"]))
+        out.print(
+            table_of(
+                list(rows[0]),
+                [list(row.values()) for row in rows],
+                header=list(rows[0]) != ["name", "value"],
+            )
+        )
     else:
         out.print(text_of(outcome.message))
 
 
 def table_of(names: Sequence[str], rows: Iterable[Sequence[Any]], *, header: bool = True) -> Table:
     """A table without lines around it."""
-    table = Table(box=None, show_header=header, header_style="bold", pad_edge=False, padding=(0, 3, 0, 0))
+    table = Table(
+        box=None, show_header=header, header_style="bold", pad_edge=False, padding=(0, 3, 0, 0)
+    )
     for name in names:
         table.add_column(printable(name), no_wrap=True)
     for row in rows:
@@ -114,7 +132,11 @@ def plain_rows(schema: Schema, rows: Iterable[Mapping[str, Any]]) -> list[dict[s
     """Rows as JSON has them. An instant is a text with all its nanoseconds, BYTES are hex, and a withheld value is left out."""
     instants = {field.name for field in schema.fields if field.levels[-1].type == Type.DATETIME}
     return [
-        {name: _instants(value) if name in instants else value for name, value in row.items() if value is not REDACTED}
+        {
+            name: _instants(value) if name in instants else value
+            for name, value in row.items()
+            if value is not REDACTED
+        }
         for row in rows
     ]
 

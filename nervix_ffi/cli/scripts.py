@@ -15,7 +15,9 @@ from nervix_ffi import CommandFailed, Outcome, Plan, TransactionError
 from nervix_ffi.cli.app import as_json, connects, opened
 from nervix_ffi.cli.output import listed, masked, out, print_json, say, show_outcome, text_of
 
-_files = click.argument("files", metavar="FILE...", nargs=-1, required=True, type=click.File(encoding="utf-8"))
+_files = click.argument(
+    "files", metavar="FILE...", nargs=-1, required=True, type=click.File(encoding="utf-8")
+)
 
 #: The colour of a change.
 _COLOURS = {"CREATE": "green", "DROP": "red", "ALTER": "yellow"}
@@ -75,9 +77,15 @@ def _show_plan(plan: Plan) -> None:
 @connects
 def plan(given: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
     """Show what files of statements would change. Nothing changes."""
-    with _script(files) as script, opened(given, needs_domain=False) as session, session.plan(script) as made:
+    with (
+        _script(files) as script,
+        opened(given, needs_domain=False) as session,
+        session.plan(script) as made,
+    ):
         if json:
-            checked, unchecked = ([masked(one.text) for one in part] for part in (made.checked, made.unchecked))
+            checked, unchecked = (
+                [masked(one.text) for one in part] for part in (made.checked, made.unchecked)
+            )
             print_json({"report": made.report, "checked": checked, "unchecked": unchecked})
         else:
             _show_plan(made)
@@ -93,7 +101,11 @@ def apply(given: dict[str, Any], files: tuple[Any, ...], yes: bool, json: bool) 
 
     What was checked is committed at once. The other statements run before it or after it. In a terminal you are asked first.
     """
-    with _script(files) as script, opened(given, needs_domain=False) as session, session.plan(script) as made:
+    with (
+        _script(files) as script,
+        opened(given, needs_domain=False) as session,
+        session.plan(script) as made,
+    ):
         if not json:
             _show_plan(made)
         if not yes and sys.stdin.isatty():

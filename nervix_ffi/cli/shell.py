@@ -36,7 +36,12 @@ _SECRET = re.compile(SECRETS, re.IGNORECASE)
 _TOKENS = re.compile(
     r"""(?P<comment>//.*)|(?P<text>'[^']*'?|"[^"]*"?|\$(\w*)\$.*?\$\3\$)|(?P<number>\b\d[\w.]*)|(?P<word>\b[A-Z][A-Z0-9]+\b)"""
 )
-_COLOURS = {"comment": "ansibrightblack", "text": "ansigreen", "number": "ansicyan", "word": "ansiblue bold"}
+_COLOURS = {
+    "comment": "ansibrightblack",
+    "text": "ansigreen",
+    "number": "ansicyan",
+    "word": "ansiblue bold",
+}
 
 
 def unfinished(text: str) -> str:
@@ -49,7 +54,10 @@ class _Colours(Lexer):
         def line(number: int) -> StyleAndTextTuples:
             text, at, found = document.lines[number], 0, []
             for token in _TOKENS.finditer(text):
-                found += [("", text[at : token.start()]), (_COLOURS[token.lastgroup or ""], token[0])]
+                found += [
+                    ("", text[at : token.start()]),
+                    (_COLOURS[token.lastgroup or ""], token[0]),
+                ]
                 at = token.end()
             return [*found, ("", text[at:])]
 
@@ -69,7 +77,9 @@ class _Completer(Completer):
     def __init__(self, session: Session) -> None:
         self._session = session
 
-    def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterable[Completion]:
+    def get_completions(
+        self, document: Document, complete_event: CompleteEvent
+    ) -> Iterable[Completion]:
         text = document.text_before_cursor
         with suppress(Error):
             if text.startswith("\\d "):
@@ -80,7 +90,9 @@ class _Completer(Completer):
             if text.startswith("\\") or not (text or complete_event.completion_requested):
                 return
             for item in self._session.suggest(text, page_size=100, timeout=2).items:
-                yield Completion(item.replacement, start_position=item.start - len(text), display=item.value)
+                yield Completion(
+                    item.replacement, start_position=item.start - len(text), display=item.value
+                )
 
 
 class _History(FileHistory):
@@ -138,7 +150,10 @@ class Shell:
             except KeyboardInterrupt as stop:
                 self._doubt = getattr(stop, "execution", None)
                 if self._doubt is not None:
-                    say("Interrupted. The statement may happen all the same: \\r finds out.", "yellow")
+                    say(
+                        "Interrupted. The statement may happen all the same: \\r finds out.",
+                        "yellow",
+                    )
             except Error as failure:
                 if isinstance(failure, CommandFailed):
                     self._note_transaction(failure.outcome)
@@ -160,9 +175,14 @@ class Shell:
         if name in ("exit", "quit"):
             raise EOFError
         if name in ("\\?", "help"):
-            shortcuts = [(f"{name} {argument}", said) for name, (_, argument, said) in self._shortcuts.items()]
+            shortcuts = [
+                (f"{name} {argument}", said)
+                for name, (_, argument, said) in self._shortcuts.items()
+            ]
             out.print(table_of(["", ""], shortcuts, header=False))
-            out.print("Everything else is a statement, and ends with a semicolon. Tab shows what can come next.")
+            out.print(
+                "Everything else is a statement, and ends with a semicolon. Tab shows what can come next."
+            )
         elif name in self._shortcuts:
             self._shortcuts[name][0](rest.strip(" ;"))
         elif text.startswith("\\"):
@@ -182,8 +202,15 @@ class Shell:
             self._begun = outcome.transaction.state == TransactionState.OPEN
 
     def _list_domains(self, _: str) -> None:
-        paces = ((one, "unpaced" if one.period is None else f"paced, {one.period / 1e9:g} s") for one in self._session.domains())
-        out.print(table_of(["domain", "status", "clock"], [(one.name, one.status, pace) for one, pace in paces]))
+        paces = (
+            (one, "unpaced" if one.period is None else f"paced, {one.period / 1e9:g} s")
+            for one in self._session.domains()
+        )
+        out.print(
+            table_of(
+                ["domain", "status", "clock"], [(one.name, one.status, pace) for one, pace in paces]
+            )
+        )
 
     def _use(self, name: str) -> None:
         names = [domain.name for domain in self._session.domains()]
@@ -207,7 +234,10 @@ class Shell:
 
     def _watch(self, what: str) -> None:
         relay, _, condition = what.partition(" ")
-        with self._session.subscribe(relay, where=condition or None) as rows, suppress(KeyboardInterrupt):
+        with (
+            self._session.subscribe(relay, where=condition or None) as rows,
+            suppress(KeyboardInterrupt),
+        ):
             follow(rows, Screen(rows.schema.names))
 
     def _run_file(self, path: str) -> None:
@@ -231,9 +261,16 @@ def _keys() -> KeyBindings:
     def _(event: KeyPressEvent) -> None:
         """Takes the chosen completion, runs complete statements, or begins a new line."""
         buffer = event.current_buffer
-        if buffer.complete_state is not None and buffer.complete_state.current_completion is not None:
+        if (
+            buffer.complete_state is not None
+            and buffer.complete_state.current_completion is not None
+        ):
             buffer.complete_state = None
-        elif buffer.text.startswith("\\") or buffer.text.strip() in _WORDS or not unfinished(buffer.text):
+        elif (
+            buffer.text.startswith("\\")
+            or buffer.text.strip() in _WORDS
+            or not unfinished(buffer.text)
+        ):
             buffer.validate_and_handle()
         else:
             buffer.insert_text("\n")
@@ -244,5 +281,7 @@ def _keys() -> KeyBindings:
 def shell(given: dict[str, Any]) -> None:
     """Opens a session and the shell."""
     with opened(given, needs_domain=False) as session:
-        out.print(Text(f"{session.server}. Statements end with a semicolon. \\? helps.", style="dim"))
+        out.print(
+            Text(f"{session.server}. Statements end with a semicolon. \\? helps.", style="dim")
+        )
         Shell(session).run()

@@ -37,14 +37,37 @@ def _sync(path: Path) -> None:
 
 @click.command()
 @click.argument("emitter")
-@click.option("-o", "--output", "folder", metavar="FOLDER", type=Path, help="Where the files go. The emitter's name by default.")
-@click.option("-f", "--format", "form", type=click.Choice([s[1:] for s in LINES + TABLES]), default="jsonl", show_default=True)
+@click.option(
+    "-o",
+    "--output",
+    "folder",
+    metavar="FOLDER",
+    type=Path,
+    help="Where the files go. The emitter's name by default.",
+)
+@click.option(
+    "-f",
+    "--format",
+    "form",
+    type=click.Choice([s[1:] for s in LINES + TABLES]),
+    default="jsonl",
+    show_default=True,
+)
 @click.option("-n", "--count", type=click.IntRange(1), help="End after so many deliveries.")
-@click.option("--fields", help='The fields of the emitter, if the server does not say them: "item STRING, cents I64".')
+@click.option(
+    "--fields",
+    help='The fields of the emitter, if the server does not say them: "item STRING, cents I64".',
+)
 @as_json
 @connects
 def take(
-    given: dict[str, Any], emitter: str, folder: Path | None, form: str, count: int | None, fields: str | None, json: bool
+    given: dict[str, Any],
+    emitter: str,
+    folder: Path | None,
+    form: str,
+    count: int | None,
+    fields: str | None,
+    json: bool,
 ) -> None:
     """Receive the rows of EMITTER into files, until Ctrl-C, and print the name of each file.
 

@@ -49,12 +49,17 @@ class Screen:
             newest = plain_rows(rows.schema, rows.rows()[:count][len(newest) - room :]) + newest
         self._waiting.clear()
         if newest:
-            self._draw([[_cell(row, name) for name in self._names] for row in newest], left_out - len(newest))
+            self._draw(
+                [[_cell(row, name) for name in self._names] for row in newest],
+                left_out - len(newest),
+            )
 
     def _draw(self, cells: list[list[Text]], left_out: int) -> None:
         for cell in chain(*cells):
             cell.truncate(out.width // 2, overflow="ellipsis")
-        self._widths = [max(width, *map(len, column)) for width, column in zip(self._widths, zip(*cells))]
+        self._widths = [
+            max(width, *map(len, column)) for width, column in zip(self._widths, zip(*cells))
+        ]
         header = self._lines + len(cells) > out.height - 2
         self._lines = len(cells) + (0 if header else self._lines)
         table = table_of(self._names, cells, header=header)
@@ -72,10 +77,20 @@ def _cell(row: dict[str, Any], name: str) -> Text:
     return Text("null", style="dim") if row[name] is None else Text(printable(str(row[name])))
 
 
-def follow(subscription: Subscription, sink: Screen | Writer, count: int | None = None, *, counted: bool = True) -> None:
+def follow(
+    subscription: Subscription,
+    sink: Screen | Writer,
+    count: int | None = None,
+    *,
+    counted: bool = True,
+) -> None:
     """Hands rows on as they come: ``count`` of them, or until Ctrl-C. ``counted`` shows how many there were."""
     seen = 0
-    live = Live(get_renderable=lambda: Text(f"{seen:,} rows. Ctrl-C ends.", style="dim"), console=err, transient=True)
+    live = Live(
+        get_renderable=lambda: Text(f"{seen:,} rows. Ctrl-C ends.", style="dim"),
+        console=err,
+        transient=True,
+    )
     with live if counted else nullcontext():
         try:
             while count is None or seen < count:
@@ -97,10 +112,19 @@ def follow(subscription: Subscription, sink: Screen | Writer, count: int | None 
 @click.argument("relay")
 @click.option("-w", "--where", metavar="CONDITION", help='Only some rows: --where "cents > 1000".')
 @click.option("-n", "--count", type=click.IntRange(1), help="End after so many rows.")
-@click.option("-o", "--output", metavar="FILE", help="Write to a .jsonl, .csv, .arrow or .parquet file.")
+@click.option(
+    "-o", "--output", metavar="FILE", help="Write to a .jsonl, .csv, .arrow or .parquet file."
+)
 @as_json
 @connects
-def watch(given: dict[str, Any], relay: str, where: str | None, count: int | None, output: str | None, json: bool) -> None:
+def watch(
+    given: dict[str, Any],
+    relay: str,
+    where: str | None,
+    count: int | None,
+    output: str | None,
+    json: bool,
+) -> None:
     """Show the rows that pass RELAY from now on, until Ctrl-C.
 
     In a pipe they are JSON Lines. When rows may be missing, a line on the standard error says so.

@@ -42,8 +42,14 @@ def binary() -> Path:
     named = os.environ.get(VARIABLE)
     path = Path(named) if named else _PACKAGED
     if not path.is_file():
-        where = f"named by {VARIABLE}" if named else f"part of this package; {VARIABLE} can name another"
-        raise LoopbackError(f"there is no loopback node at {path} ({where}); install the package to build it")
+        where = (
+            f"named by {VARIABLE}"
+            if named
+            else f"part of this package; {VARIABLE} can name another"
+        )
+        raise LoopbackError(
+            f"there is no loopback node at {path} ({where}); install the package to build it"
+        )
     return path
 
 
@@ -87,10 +93,19 @@ class LoopbackNode:
         timeout: float = 10.0,
     ) -> None:
         #: What a session with this node needs, so that ``connect`` works without arguments.
-        self._credentials: dict[str, Any] = {"username": user, "password": password} if password is not None else {}
+        self._credentials: dict[str, Any] = (
+            {"username": user, "password": password} if password is not None else {}
+        )
         if tls_cert is not None:
             self._credentials["ca_file"] = tls_cert
-        command = [str(binary()), "--listen", "127.0.0.1:0", "--nodes", str(nodes), "--exit-with-parent"]
+        command = [
+            str(binary()),
+            "--listen",
+            "127.0.0.1:0",
+            "--nodes",
+            str(nodes),
+            "--exit-with-parent",
+        ]
         if password is not None:
             command += ["--user", user, "--password", password]
         for option, file in (("--tls-cert", tls_cert), ("--tls-key", tls_key)):
@@ -99,7 +114,10 @@ class LoopbackNode:
         form = form or os.environ.get("NERVIX_LOOPBACK_FORM")
         if form is not None:
             command += ["--form", form if isinstance(form, str) else ",".join(form)]
-        with tempfile.TemporaryFile() as errors, tempfile.NamedTemporaryFile(suffix=".nspl") as text:
+        with (
+            tempfile.TemporaryFile() as errors,
+            tempfile.NamedTemporaryFile(suffix=".nspl") as text,
+        ):
             if isinstance(load, str) and is_script(load):
                 text.write(load.encode("utf-8"))
                 text.flush()
@@ -108,15 +126,26 @@ class LoopbackNode:
                 command += ["--load", os.fspath(load)]
             # In a session of its own, the node does not get the Ctrl-C that a terminal sends to this program.
             process = subprocess.Popen(
-                [*command, *options], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, start_new_session=True
+                [*command, *options],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                start_new_session=True,
             )
             self._finish = weakref.finalize(self, _stop, process, os.getpid())
             line = _first_line(process, timeout)
             if not line:
                 self.stop()
                 errors.seek(0)
-                said = errors.read().decode("utf-8", "replace").strip().replace(f"{text.name}:", "load:")
-                raise LoopbackError(f"the loopback node did not start: {said or f'it said nothing within {timeout} seconds'}")
+                said = (
+                    errors.read()
+                    .decode("utf-8", "replace")
+                    .strip()
+                    .replace(f"{text.name}:", "load:")
+                )
+                raise LoopbackError(
+                    f"the loopback node did not start: {said or f'it said nothing within {timeout} seconds'}"
+                )
         started = json.loads(line)
         self._process = process
         #: The session URI of each node by its name.
@@ -174,7 +203,9 @@ class LoopbackNode:
         """Opens a session with the node, in its ``domain``. ``options`` are those of ``nervix_ffi.connect``."""
         return connect(self.uri, **{"domain": self.domain, **self._credentials, **options})
 
-    def publish(self, relay: str, data: BatchData, *, domain: str | None = None, cast: bool = False) -> dict[str, Any]:
+    def publish(
+        self, relay: str, data: BatchData, *, domain: str | None = None, cast: bool = False
+    ) -> dict[str, Any]:
         """Puts rows into a relay, past its ingestors.
 
         ``data`` and ``cast`` are as in ``Producer.submit``, and so are the errors for rows that do not fit. The domain is that
@@ -182,10 +213,14 @@ class LoopbackNode:
         """
         domain = self.domain if domain is None else domain
         if domain is None:
-            raise LoopbackError("the node has no domain, or several, and its script selects none: pass domain=")
+            raise LoopbackError(
+                "the node has no domain, or several, and its script selects none: pass domain="
+            )
         action = "publish?" + urllib.parse.urlencode({"domain": domain, "relay": relay})
         schema = batch_schema(self._request("GET", action)["fields"])
-        return self._request("POST", action, batch_of(schema, data, cast).ipc, "application/vnd.apache.arrow.stream")
+        return self._request(
+            "POST", action, batch_of(schema, data, cast).ipc, "application/vnd.apache.arrow.stream"
+        )
 
     def control(self, action: str, /, **body: object) -> dict[str, Any]:
         """Asks the control endpoint for ``action`` with a JSON body and returns its answer. Raises LoopbackError when it refuses."""
@@ -196,7 +231,11 @@ class LoopbackNode:
 
         With ``references``, it counts these commands and the open sessions alone, so that the answer of an old node stays short.
         """
-        return self._request("GET", "counts") if references is None else self.control("counts", references=list(references))
+        return (
+            self._request("GET", "counts")
+            if references is None
+            else self.control("counts", references=list(references))
+        )
 
     def transactions(self) -> list[dict[str, Any]]:
         """The node's transactions: identity, domain, owner, state, counts of operations, the session that holds it, its statements."""
@@ -212,7 +251,9 @@ class LoopbackNode:
         """What passed in the node, in order: ``entries`` from number ``since`` on, and the number of the ``next`` one."""
         return self._request("GET", f"journal?since={since}")
 
-    def wait(self, *, timeout: float = 10.0, references: Iterable[str] | None = None, **counts: object) -> dict[str, Any]:
+    def wait(
+        self, *, timeout: float = 10.0, references: Iterable[str] | None = None, **counts: object
+    ) -> dict[str, Any]:
         """Waits inside the node until each count named is reached, and returns the counts as ``counts(references=references)``.
 
         A count is a number to reach (0 is exactly none) or ``{"exactly": number}``; for ``frames`` and ``ended``, a dict of such by
@@ -222,21 +263,35 @@ class LoopbackNode:
         return self.control("wait", timeout_ms=math.ceil(timeout * 1000), **only, **counts)
 
     def _request(
-        self, method: str, action: str, body: bytes | memoryview | None = None, content: str = "application/json"
+        self,
+        method: str,
+        action: str,
+        body: bytes | memoryview | None = None,
+        content: str = "application/json",
     ) -> dict[str, Any]:
         host = self._control.hostname or "127.0.0.1"
         connection = http.client.HTTPConnection(host, self._control.port, timeout=_CONTROL_TIMEOUT)
         try:
-            connection.request(method, f"{self._control.path.rstrip('/')}/{action}", body, {"Content-Type": content})
+            connection.request(
+                method,
+                f"{self._control.path.rstrip('/')}/{action}",
+                body,
+                {"Content-Type": content},
+            )
             response = connection.getresponse()
             data, status = response.read(), response.status
         except OSError as failure:
-            raise LoopbackError(f"the control endpoint does not answer {action}: {failure}") from failure
+            raise LoopbackError(
+                f"the control endpoint does not answer {action}: {failure}"
+            ) from failure
         finally:
             connection.close()
         answer: dict[str, Any] = json.loads(data) if data else {}
         if status >= 400:
-            raise LoopbackError(f"the node refused {action.partition('?')[0]}: {answer.get('error', answer)}", status)
+            raise LoopbackError(
+                f"the node refused {action.partition('?')[0]}: {answer.get('error', answer)}",
+                status,
+            )
         return answer
 
 

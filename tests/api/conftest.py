@@ -88,7 +88,9 @@ def with_fake(
     """Runs a script with the fake library loaded. It must end with status 0 and an empty standard error."""
 
     def run(script: str) -> subprocess.CompletedProcess[str]:
-        done = run_python(PREAMBLE + textwrap.dedent(script), NERVIX_CLIENT_LIBRARY=str(fake_library))
+        done = run_python(
+            PREAMBLE + textwrap.dedent(script), NERVIX_CLIENT_LIBRARY=str(fake_library)
+        )
         assert (done.returncode, done.stderr) == (0, ""), done.stderr + done.stdout
         return done
 

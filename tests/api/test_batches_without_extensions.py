@@ -55,5 +55,7 @@ SCRIPT = """
 """
 
 
-def test_batches_are_the_same_without_extensions(same_without_extensions: Callable[[str], None]) -> None:
+def test_batches_are_the_same_without_extensions(
+    same_without_extensions: Callable[[str], None],
+) -> None:
     same_without_extensions(SCRIPT)

@@ -19,7 +19,10 @@ def test_a_function_keeps_its_types_and_names() -> None:
         ]
     )
     assert found.opaque == ["nx_a"]
-    assert found.functions["nx_make"].prototype == "nx_a *nx_make(const uint8_t *text, size_t text_len);"
+    assert (
+        found.functions["nx_make"].prototype
+        == "nx_a *nx_make(const uint8_t *text, size_t text_len);"
+    )
     assert found.functions["nx_end"].prototype == "void nx_end(void);"
 
 
@@ -48,26 +51,40 @@ def test_a_declaration_that_is_not_understood_stops_the_build(text: str) -> None
 def test_every_function_of_the_headers_is_in_the_table(root: Path) -> None:
     found = build_ffi.read_headers()
     text = (root / "include" / "nervix_client.h").read_text(encoding="utf-8")
-    assert {name for name in found.functions if f"{name}(" in text} >= {"nx_session_connect", "nx_event_cell_varlen"}
+    assert {name for name in found.functions if f"{name}(" in text} >= {
+        "nx_session_connect",
+        "nx_event_cell_varlen",
+    }
     source = build_ffi.source_text(found)
     assert all(f'{{"{name}", (void **)&nervix_table.{name}}}' in source for name in found.functions)
 
 
 def test_the_stub_is_current(root: Path) -> None:
     stub = (root / "nervix_ffi" / "_ffi.pyi").read_text(encoding="utf-8")
-    assert stub == build_ffi.stub_text(build_ffi.read_headers()), "run `python build_ffi.py --stub > nervix_ffi/_ffi.pyi`"
+    assert stub == build_ffi.stub_text(build_ffi.read_headers()), (
+        "run `python build_ffi.py --stub > nervix_ffi/_ffi.pyi`"
+    )
 
 
 def test_the_extension_needs_no_client_library(root: Path) -> None:
     import nervix_ffi._ffi
 
-    found = subprocess.run(["readelf", "-d", nervix_ffi._ffi.__file__], capture_output=True, encoding="utf-8", check=True).stdout
+    found = subprocess.run(
+        ["readelf", "-d", nervix_ffi._ffi.__file__],
+        capture_output=True,
+        encoding="utf-8",
+        check=True,
+    ).stdout
     assert "nervix_client" not in found
 
 
-def test_a_library_that_is_not_there_is_an_import_error(run_python: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_a_library_that_is_not_there_is_an_import_error(
+    run_python: Callable[..., subprocess.CompletedProcess[str]],
+) -> None:
     done = run_python("import nervix_ffi", NERVIX_CLIENT_LIBRARY="/nowhere/libnothing.so")
-    assert "ImportError: cannot load the Nervix client library /nowhere/libnothing.so" in done.stderr
+    assert (
+        "ImportError: cannot load the Nervix client library /nowhere/libnothing.so" in done.stderr
+    )
     assert "NERVIX_CLIENT_LIBRARY" in done.stderr
 
 

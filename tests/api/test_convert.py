@@ -47,7 +47,12 @@ def till(shop: LoopbackNode) -> Iterator[Producer]:
 
 
 def table() -> pa.Table:
-    kinds = [("id", pa.int64()), ("item", pa.string()), ("at", pa.timestamp("ns", "UTC")), ("tags", pa.list_(pa.string()))]
+    kinds = [
+        ("id", pa.int64()),
+        ("item", pa.string()),
+        ("at", pa.timestamp("ns", "UTC")),
+        ("tags", pa.list_(pa.string())),
+    ]
     return pa.Table.from_pylist(SALES, schema=pa.schema(kinds))
 
 
@@ -87,7 +92,9 @@ def test_whatever_speaks_arrow_is_a_batch(till: Producer, name: str) -> None:
     assert till.batch(EXPORTERS[name](table())).rows() == SALES
 
 
-def test_polars_needs_no_pyarrow(shop: LoopbackNode, run_python: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_polars_needs_no_pyarrow(
+    shop: LoopbackNode, run_python: Callable[..., subprocess.CompletedProcess[str]]
+) -> None:
     pytest.importorskip("polars")
     script = f"""
         import sys
@@ -112,16 +119,25 @@ def test_polars_needs_no_pyarrow(shop: LoopbackNode, run_python: Callable[..., s
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_another_type_is_converted_when_asked_for_and_refused_where_a_value_would_change(till: Producer) -> None:
+def test_another_type_is_converted_when_asked_for_and_refused_where_a_value_would_change(
+    till: Producer,
+) -> None:
     def sold(*numbers: float) -> pa.Table:
         return pa.table(
-            {"id": pa.array(numbers, pa.float64()), **{name: pa.nulls(len(numbers)) for name in ("item", "at", "tags")}}
+            {
+                "id": pa.array(numbers, pa.float64()),
+                **{name: pa.nulls(len(numbers)) for name in ("item", "at", "tags")},
+            }
         )
 
-    with pytest.raises(InvalidArgumentError, match=r'"id": I64 is wanted, and Float64 was given; pass cast=True'):
+    with pytest.raises(
+        InvalidArgumentError, match=r'"id": I64 is wanted, and Float64 was given; pass cast=True'
+    ):
         till.batch(sold(1))
     assert till.batch(sold(1, 2), cast=True).column("id").to_list() == [1, 2]
-    with pytest.raises(InvalidArgumentError, match=r'"id": the value in row 1 would change') as failure:
+    with pytest.raises(
+        InvalidArgumentError, match=r'"id": the value in row 1 would change'
+    ) as failure:
         till.batch(sold(1, 31415.5), cast=True)
     assert "31415" not in str(failure.value), "a value may be sensitive"
 

@@ -31,13 +31,18 @@ from nervix_ffi.producer import SubmissionOutcome
         ("short", (90, 99), "1 | short\n  |      ^"),
     ],
 )
-def test_the_mark_is_under_the_part_in_question(query: str, span: tuple[int, int], drawn: str) -> None:
+def test_the_mark_is_under_the_part_in_question(
+    query: str, span: tuple[int, int], drawn: str
+) -> None:
     assert Diagnostic("why", span).draw(query) == drawn
 
 
 def test_the_repr_of_an_outcome_has_what_there_is() -> None:
     outcome = Outcome(Disposition.COMPLETED, "done", already_existed=True)
-    assert repr(outcome) == "Outcome(disposition=<Disposition.COMPLETED: 1>, message='done', already_existed=True)"
+    assert (
+        repr(outcome)
+        == "Outcome(disposition=<Disposition.COMPLETED: 1>, message='done', already_existed=True)"
+    )
 
 
 def test_the_package_says_its_version(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -66,7 +71,11 @@ def test_of_a_long_line_only_what_is_around_the_mark_is_drawn(filling: str, size
 
 
 def test_what_was_said_already_is_not_said_again() -> None:
-    remarks = (Diagnostic("expected a name", (12, 13)), Diagnostic("expected a name"), Diagnostic("and more", (0, 6)))
+    remarks = (
+        Diagnostic("expected a name", (12, 13)),
+        Diagnostic("expected a name"),
+        Diagnostic("and more", (0, 6)),
+    )
     outcome = Outcome(Disposition.FAILED, "expected a name", None, "CREATE RELAY;", remarks)
     assert str(outcome).splitlines() == [
         "the command ended FAILED: expected a name",
@@ -79,14 +88,25 @@ def test_what_was_said_already_is_not_said_again() -> None:
 
 
 def failed(message: str, *remarks: Diagnostic) -> StatementOutcome:
-    return StatementOutcome(Disposition.FAILED, already_existed=False, message=message, diagnostics=remarks)
+    return StatementOutcome(
+        Disposition.FAILED, already_existed=False, message=message, diagnostics=remarks
+    )
 
 
 def test_of_many_diagnostics_the_first_are_drawn_and_the_others_counted() -> None:
-    statements = tuple(failed("no", Diagnostic(f"remark {number}", (0, 6)), Diagnostic("of all")) for number in range(100))
+    statements = tuple(
+        failed("no", Diagnostic(f"remark {number}", (0, 6)), Diagnostic("of all"))
+        for number in range(100)
+    )
     text = str(Outcome(Disposition.FAILED, "no", query="CREATE RELAY;", statements=statements))
     lines = text.splitlines()
-    assert lines[:5] == ["the command ended FAILED: no", "remark 0", "1 | CREATE RELAY;", "  | ^^^^^^", "of all"]
+    assert lines[:5] == [
+        "the command ended FAILED: no",
+        "remark 0",
+        "1 | CREATE RELAY;",
+        "  | ^^^^^^",
+        "of all",
+    ]
     assert text.count("of all") == 1
     assert "remark 18\n" in text
     assert "remark 19\n" not in text
@@ -95,7 +115,10 @@ def test_of_many_diagnostics_the_first_are_drawn_and_the_others_counted() -> Non
 
 def test_an_outcome_of_a_hundred_thousand_diagnostics_is_told_at_once() -> None:
     query = "CREATE RELAY;" * 100
-    statements = tuple(failed("no", Diagnostic("why", (start, start + 1 + start // 1000))) for start in range(100_000))
+    statements = tuple(
+        failed("no", Diagnostic("why", (start, start + 1 + start // 1000)))
+        for start in range(100_000)
+    )
     outcome = Outcome(Disposition.FAILED, "no", query=query, statements=statements)
     before = time.process_time()
     text = str(outcome)
@@ -104,13 +127,20 @@ def test_an_outcome_of_a_hundred_thousand_diagnostics_is_told_at_once() -> None:
 
 
 TEXTS = st.text() | st.builds(lambda text: text * 10_000, st.text(min_size=1, max_size=3))
-REMARKS = st.builds(Diagnostic, TEXTS, st.none() | st.tuples(st.integers(0, 99), st.integers(0, 99)))
-STATEMENTS = st.lists(st.builds(lambda remarks: failed("no", *remarks), st.lists(REMARKS, max_size=4)), max_size=30).map(tuple)
+REMARKS = st.builds(
+    Diagnostic, TEXTS, st.none() | st.tuples(st.integers(0, 99), st.integers(0, 99))
+)
+STATEMENTS = st.lists(
+    st.builds(lambda remarks: failed("no", *remarks), st.lists(REMARKS, max_size=4)), max_size=30
+).map(tuple)
 
 
 @given(TEXTS, st.lists(REMARKS, max_size=30).map(tuple), STATEMENTS, TEXTS)
 def test_whatever_a_server_says_the_text_of_an_outcome_is_short_and_harmless(
-    message: str, remarks: tuple[Diagnostic, ...], statements: tuple[StatementOutcome, ...], query: str
+    message: str,
+    remarks: tuple[Diagnostic, ...],
+    statements: tuple[StatementOutcome, ...],
+    query: str,
 ) -> None:
     text = str(Outcome(Disposition.FAILED, message, None, query, remarks, statements))
     batch = str(SubmissionOutcome(SubmissionResult.PROCESSING_FAILED, message))

@@ -30,7 +30,10 @@ def node() -> Iterator[LoopbackNode]:
 
 def test_domains_are_listed_with_their_status_and_clock(node: LoopbackNode) -> None:
     with nervix_ffi.connect(node.uri) as session:
-        assert session.domains() == [Domain("shop", "stopped", 0), Domain("trial", "running", 1, 100_000_000, 20_000_000)]
+        assert session.domains() == [
+            Domain("shop", "stopped", 0),
+            Domain("trial", "running", 1, 100_000_000, 20_000_000),
+        ]
 
 
 def test_names_are_of_the_domain_and_the_kind_that_one_says(node: LoopbackNode) -> None:
@@ -40,22 +43,37 @@ def test_names_are_of_the_domain_and_the_kind_that_one_says(node: LoopbackNode) 
         assert session.names("Schema", domain="shop") == ["sale"]
         assert session.names("branches") == []
         assert session.domain == "trial"
-        with pytest.raises(InvalidArgumentError, match=r"no kind 'rely': name one of branch, .* relay"):
+        with pytest.raises(
+            InvalidArgumentError, match=r"no kind 'rely': name one of branch, .* relay"
+        ):
             session.names("rely")
 
 
 def test_names_of_no_domain_are_refused_as_a_subscription_is(node: LoopbackNode) -> None:
     with nervix_ffi.connect(node.uri, domain="shopp") as session:
-        for call in (session.names, lambda: session.subscribe("sales"), lambda: session.names(domain="shopp")):
-            with pytest.raises(CommandFailed, match="there is no domain `shopp`: did you mean `shop`"):
+        for call in (
+            session.names,
+            lambda: session.subscribe("sales"),
+            lambda: session.names(domain="shopp"),
+        ):
+            with pytest.raises(
+                CommandFailed, match="there is no domain `shopp`: did you mean `shop`"
+            ):
                 call()
-    with nervix_ffi.connect(node.uri) as session, pytest.raises(CommandFailed, match="none is selected"):
+    with (
+        nervix_ffi.connect(node.uri) as session,
+        pytest.raises(CommandFailed, match="none is selected"),
+    ):
         session.names()
 
 
-def test_names_that_change_between_two_pages_are_read_anew(node: LoopbackNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_names_that_change_between_two_pages_are_read_anew(
+    node: LoopbackNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with nervix_ffi.connect(node.uri, domain="trial") as session:
-        session.run_script("".join(f"CREATE SCHEMA s{number} (id U32);" for number in range(100, 250)))
+        session.run_script(
+            "".join(f"CREATE SCHEMA s{number} (id U32);" for number in range(100, 250))
+        )
         suggest = session.suggest
 
         def change(*given: object, **named: object) -> object:

@@ -259,7 +259,12 @@ nothing_is_left()
 
 @pytest.mark.rule("B-2", "B-15")
 @pytest.mark.parametrize(
-    "order", ["session consumer delivery batch", "batch delivery consumer session", "consumer session batch delivery"]
+    "order",
+    [
+        "session consumer delivery batch",
+        "batch delivery consumer session",
+        "consumer session batch delivery",
+    ],
 )
 def test_everything_is_released_once_in_any_order(with_fake: Run, order: str) -> None:
     with_fake(
@@ -433,7 +438,12 @@ with consumer:
 
 @pytest.mark.parametrize(
     "call",
-    ["consumer.next", "lambda: producer.submit(ROWS)", "submission.result", "lambda: delivery.ack()"],
+    [
+        "consumer.next",
+        "lambda: producer.submit(ROWS)",
+        "submission.result",
+        "lambda: delivery.ack()",
+    ],
     ids=["next", "submit", "result", "ack"],
 )
 def test_ctrl_c_ends_a_waiting_call_and_the_object_goes_on(with_fake: Run, call: str) -> None:

@@ -9,7 +9,9 @@ from nervix_ffi import enums
 
 
 def test_the_enumerations_are_current() -> None:
-    assert build_ffi.enums_text() == Path(enums.__file__).read_text(encoding="utf-8"), "run python build_ffi.py --enums"
+    assert build_ffi.enums_text() == Path(enums.__file__).read_text(encoding="utf-8"), (
+        "run python build_ffi.py --enums"
+    )
 
 
 def test_a_value_that_a_newer_library_adds_stays_a_number() -> None:

@@ -29,7 +29,9 @@ def test_every_kind_has_a_class_of_its_own() -> None:
         (ErrorKind.TYPE, TypeError),
     ],
 )
-def test_a_kind_that_python_has_a_word_for_is_that_too(kind: ErrorKind, builtin: type[Exception]) -> None:
+def test_a_kind_that_python_has_a_word_for_is_that_too(
+    kind: ErrorKind, builtin: type[Exception]
+) -> None:
     assert issubclass(ERROR_CLASSES[kind], builtin)
     assert issubclass(ERROR_CLASSES[kind], Error)
 
@@ -58,7 +60,9 @@ def test_each_kind_is_raised_as_its_class(with_fake: Run) -> None:
 
 
 @pytest.mark.rule("B-1", "N-2", "N-3")
-def test_an_error_after_which_a_command_may_have_happened_carries_its_execution(with_fake: Run) -> None:
+def test_an_error_after_which_a_command_may_have_happened_carries_its_execution(
+    with_fake: Run,
+) -> None:
     with_fake(
         """
         with connect("http://fake") as session:
@@ -118,6 +122,10 @@ def test_errors_survive_pickling() -> None:
     failure = UncertainError("what happened")
     failure.reference = "reference-1"
     again = pickle.loads(pickle.dumps(failure))
-    assert (type(again), str(again), again.reference) == (UncertainError, "what happened", "reference-1")
+    assert (type(again), str(again), again.reference) == (
+        UncertainError,
+        "what happened",
+        "reference-1",
+    )
     failed = CommandFailed(Outcome(Disposition.FAILED, "no", "reference-1"))
     assert str(pickle.loads(pickle.dumps(failed))) == str(failed)

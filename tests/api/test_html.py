@@ -18,7 +18,10 @@ def test_rows_are_shown_as_a_short_table(shop: dict[str, Any]) -> None:
 
     with session.subscribe("sales") as sales:
         assert "<td>lamp</td><td>4200</td>" in sales.next(timeout=10)._repr_html_()
-    with session.open_consumer("ledger", settle="auto") as ledger, ledger.next(timeout=10) as delivery:
+    with (
+        session.open_consumer("ledger", settle="auto") as ledger,
+        ledger.next(timeout=10) as delivery,
+    ):
         assert "<td>lamp</td><td>4200</td>" in delivery._repr_html_()
 
 
@@ -40,4 +43,6 @@ def test_what_is_no_value_looks_different() -> None:
     from nervix_ffi._html import _table
 
     shown = _table(["secret"], [("REDACTED",), (nervix_ffi.REDACTED,), (None,)])
-    assert "<td>REDACTED</td></tr><tr><td><i>REDACTED</i></td></tr><tr><td><i>None</i></td>" in shown
+    assert (
+        "<td>REDACTED</td></tr><tr><td><i>REDACTED</i></td></tr><tr><td><i>None</i></td>" in shown
+    )

@@ -114,7 +114,10 @@ def test_a_cluster_is_upgraded_node_by_node_while_a_session_lives() -> None:
     def word(session: nervix_ffi.Session) -> str:
         return session.execute("SHOW CREATE BRANCH by_bed;", timeout=30).message.split()[1]
 
-    with LoopbackNode(3, load=GRAPH, form=["nxsm", "nxel", "nxsm"]) as node, node.connect(timeout=30) as session:
+    with (
+        LoopbackNode(3, load=GRAPH, form=["nxsm", "nxel", "nxsm"]) as node,
+        node.connect(timeout=30) as session,
+    ):
         assert word(session) == "BRANCH"
         for name in node.nodes:
             node.control("node", node=name, state="stopped")
@@ -126,8 +129,13 @@ def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
     with LoopbackNode(3) as node, nervix_ffi.connect(node.leader, timeout=30) as session:
         start = node.journal()["next"]
         to = list(node.nodes)[1]
-        node.control("leader", leader=to, direction="in", kind="CommandRequest", when="after", nth=2)
-        references = [session.execute(f"CREATE UNPACED DOMAIN d{number};", timeout=30).reference for number in range(3)]
+        node.control(
+            "leader", leader=to, direction="in", kind="CommandRequest", when="after", nth=2
+        )
+        references = [
+            session.execute(f"CREATE UNPACED DOMAIN d{number};", timeout=30).reference
+            for number in range(3)
+        ]
         journal = node.journal(start)
         told = [
             (entry["what"], entry["session"], entry.get("reference"), entry.get("when"))
@@ -141,7 +149,9 @@ def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
             ("frame", 1, references[2], None),
             ("frame", 2, references[2], None),
         ]
-        assert [entry["number"] for entry in journal["entries"]] == list(range(start, journal["next"]))
+        assert [entry["number"] for entry in journal["entries"]] == list(
+            range(start, journal["next"])
+        )
         node.wait(session_over=1)
         with pytest.raises(LoopbackError, match="did not come"):
             node.wait(session_over=2, timeout=0.01)
@@ -154,7 +164,9 @@ def test_a_node_that_cannot_start_says_why() -> None:
         LoopbackNode(load="no-such.nspl")
 
 
-def test_a_node_that_says_nothing_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_says_nothing_is_given_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     silent = tmp_path / "silent"
     silent.write_text("#!/bin/sh\nexec cat\n", encoding="utf-8")
     silent.chmod(0o755)
@@ -195,13 +207,19 @@ def test_a_load_may_be_longer_than_a_pipe_holds() -> None:
         assert "lawn" in session.execute("LIST DOMAINS;", timeout=30).message
 
 
-def test_a_data_frame_is_published_whatever_it_notes_down_about_itself(node: LoopbackNode, session: Session) -> None:
+def test_a_data_frame_is_published_whatever_it_notes_down_about_itself(
+    node: LoopbackNode, session: Session
+) -> None:
     subscription = session.subscribe("smalls")
     frame = pandas.DataFrame({"id": pandas.array([1, 2], dtype="uint32"), "note": ["a", "b"]})
-    assert pyarrow.record_batch(frame).schema.metadata, "the frame says nothing about itself: the test says nothing"
+    assert pyarrow.record_batch(frame).schema.metadata, (
+        "the frame says nothing about itself: the test says nothing"
+    )
     node.publish("smalls", frame, domain="garden")
     noted = pyarrow.field("id", pyarrow.uint32(), metadata={"k": "v"})
-    schema = pyarrow.schema([noted, pyarrow.field("note", pyarrow.large_string())], metadata={"k": "v"})
+    schema = pyarrow.schema(
+        [noted, pyarrow.field("note", pyarrow.large_string())], metadata={"k": "v"}
+    )
     node.publish("smalls", pyarrow.table([[3], ["c"]], schema=schema), domain="garden")
     assert rows_of(subscription).rows() == [{"id": 1, "note": "a"}, {"id": 2, "note": "b"}]
     assert rows_of(subscription).rows() == [{"id": 3, "note": "c"}]
@@ -210,7 +228,9 @@ def test_a_data_frame_is_published_whatever_it_notes_down_about_itself(node: Loo
 
 
 def test_a_filtered_frame_has_no_column_for_its_index(root: Path) -> None:
-    frame = pandas.DataFrame({"item": ["lamp", "bulb", "desk", "sofa"], "cents": [4200, 150, 9900, 89900]})
+    frame = pandas.DataFrame(
+        {"item": ["lamp", "bulb", "desk", "sofa"], "cents": [4200, 150, 9900, 89900]}
+    )
     dear = frame[frame.cents > 1000]
     with (
         LoopbackNode(load=root / "examples" / "shop.nspl") as node,
@@ -227,7 +247,9 @@ def test_a_filtered_frame_has_no_column_for_its_index(root: Path) -> None:
 
 
 def test_what_a_producer_takes_can_be_published(node: LoopbackNode, session: Session) -> None:
-    session.execute("CREATE SCHEMA visit (bee U32, at DATETIME, flowers VEC<I64>, weight F32 OPTIONAL);")
+    session.execute(
+        "CREATE SCHEMA visit (bee U32, at DATETIME, flowers VEC<I64>, weight F32 OPTIONAL);"
+    )
     session.execute("CREATE RELAY visits SCHEMA visit UNBRANCHED;")
     noon = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
     visits = [
@@ -245,7 +267,9 @@ def test_what_a_producer_takes_can_be_published(node: LoopbackNode, session: Ses
 
 
 def test_rows_that_do_not_fit_are_refused_with_what_would(node: LoopbackNode) -> None:
-    with pytest.raises(TypeError, match="pass a list of rows, each a dict, or Arrow data; not dict"):
+    with pytest.raises(
+        TypeError, match="pass a list of rows, each a dict, or Arrow data; not dict"
+    ):
         node.publish("smalls", {"id": 1, "note": "n"})
     with pytest.raises(InvalidArgumentError, match=r"column id .* pass int, not object"):
         node.publish("smalls", [{"id": object(), "note": "n"}])
@@ -275,14 +299,19 @@ def test_what_the_control_endpoint_refuses_is_an_error_with_its_status(node: Loo
         node.publish("nowhere", [{"id": 1}], domain="garden")
 
 
-def test_counts_can_be_asked_for_some_references_alone(node: LoopbackNode, session: Session) -> None:
+def test_counts_can_be_asked_for_some_references_alone(
+    node: LoopbackNode, session: Session
+) -> None:
     first, second = (session.execute("SHOW CLUSTER STATUS;").reference for _ in range(2))
     assert first is not None
     assert second is not None
     with nervix_ffi.connect(node.uri, timeout=30) as other:
         other.execute("SHOW CLUSTER STATUS;")
     node.wait(sessions={"exactly": 1})
-    for counts in (node.counts(references=[second, "nobody's"]), node.wait(references=[second], sessions={"exactly": 1})):
+    for counts in (
+        node.counts(references=[second, "nobody's"]),
+        node.wait(references=[second], sessions={"exactly": 1}),
+    ):
         assert counts["executed"] == {second: 1}
         assert [one["ended"] for one in counts["sessions"]["list"]] == [None]
         assert counts["sessions"]["opened"] == 2
@@ -322,7 +351,12 @@ def _runs(pid: int) -> bool:
 
 def test_rows_and_arrow_data_can_be_published(node: LoopbackNode, session: Session) -> None:
     subscription = session.subscribe("smalls")
-    schema = pyarrow.schema([pyarrow.field("id", "uint32", nullable=False), pyarrow.field("note", "string", nullable=False)])
+    schema = pyarrow.schema(
+        [
+            pyarrow.field("id", "uint32", nullable=False),
+            pyarrow.field("note", "string", nullable=False),
+        ]
+    )
     table = pyarrow.table({"id": [2, 3], "note": ["b", "c"]}, schema=schema)
     node.publish("smalls", [{"id": 1, "note": "a"}], domain="garden")
     node.publish("smalls", table, domain="garden")
@@ -334,7 +368,9 @@ def test_rows_and_arrow_data_can_be_published(node: LoopbackNode, session: Sessi
 
 
 @pytest.mark.rule("R-3", "R-4", "R-5")
-def test_lists_read_the_same_as_python_values_and_as_arrow(node: LoopbackNode, session: Session) -> None:
+def test_lists_read_the_same_as_python_values_and_as_arrow(
+    node: LoopbackNode, session: Session
+) -> None:
     with session.subscribe("plants") as subscription:
         assert [field.spelling for field in subscription.schema.fields][3:7] == [
             "VEC<STRING>",
@@ -346,9 +382,9 @@ def test_lists_read_the_same_as_python_values_and_as_arrow(node: LoopbackNode, s
         rows = rows_of(subscription)
         assert rows.rows() == [{**plant, "secret": REDACTED} for plant in PLANTS]
         assert rows.key == {"bed": "a\0b"}
-        assert [column.to_list() for column in map(rows.column, range(len(rows.schema.fields)))] == [
-            [row[name] for row in rows.rows()] for name in rows.schema.names
-        ]
+        assert [
+            column.to_list() for column in map(rows.column, range(len(rows.schema.fields)))
+        ] == [[row[name] for row in rows.rows()] for name in rows.schema.names]
         batch = rows.to_arrow()
         batch.validate(full=True)
         secret = batch.schema.field("secret")
@@ -361,13 +397,17 @@ def test_lists_read_the_same_as_python_values_and_as_arrow(node: LoopbackNode, s
         assert batch.column("heights").flatten().view(pyarrow.uint32()).to_pylist()[1] == 0x80000000
         assert pyarrow.record_batch(rows).equals(batch)
         del rows
-        assert batch.column("tags").to_pylist()[0] == PLANTS[0]["tags"], "a batch outlives its event"
+        assert batch.column("tags").to_pylist()[0] == PLANTS[0]["tags"], (
+            "a batch outlives its event"
+        )
         # A capsule that nobody takes is released with itself.
         node.publish("plants", PLANTS, domain="garden")
         rows_of(subscription).__arrow_c_array__()
 
 
-def test_a_column_that_does_not_exist_is_refused_and_the_session_goes_on(node: LoopbackNode, session: Session) -> None:
+def test_a_column_that_does_not_exist_is_refused_and_the_session_goes_on(
+    node: LoopbackNode, session: Session
+) -> None:
     subscription = session.subscribe("plants")
     node.publish("plants", PLANTS, domain="garden")
     rows = rows_of(subscription)
@@ -382,7 +422,13 @@ def test_a_column_that_does_not_exist_is_refused_and_the_session_goes_on(node: L
 
 @pytest.mark.parametrize(
     "server",
-    ["ftp://127.0.0.1:1", "http://", "http://127.0.0.1:1/path", "http://u:p@127.0.0.1:1", "http://a b"],
+    [
+        "ftp://127.0.0.1:1",
+        "http://",
+        "http://127.0.0.1:1/path",
+        "http://u:p@127.0.0.1:1",
+        "http://a b",
+    ],
 )
 def test_a_malformed_server_is_an_invalid_argument(server: str) -> None:
     with pytest.raises(InvalidArgumentError):
@@ -409,7 +455,9 @@ def test_a_port_that_nobody_listens_on_is_a_connect_error() -> None:
         nervix_ffi.connect("http://127.0.0.1:1", timeout=30)
 
 
-def test_a_syntax_error_is_drawn_under_the_statement_and_the_session_goes_on(session: Session) -> None:
+def test_a_syntax_error_is_drawn_under_the_statement_and_the_session_goes_on(
+    session: Session,
+) -> None:
     with pytest.raises(CommandFailed) as caught:
         session.execute("CREATE RELAY\n  é !;")
     (diagnostic,) = caught.value.outcome.diagnostics
@@ -423,7 +471,9 @@ def test_a_syntax_error_is_drawn_under_the_statement_and_the_session_goes_on(ses
 
 
 @pytest.mark.parametrize("text", ["", "a\ud800b", "SHOW CREATE RELAY a\0b;"])
-def test_a_text_that_is_none_is_refused_and_the_session_goes_on(session: Session, text: str) -> None:
+def test_a_text_that_is_none_is_refused_and_the_session_goes_on(
+    session: Session, text: str
+) -> None:
     with pytest.raises((InvalidArgumentError, CommandFailed)):
         session.execute(text, timeout=30)
     assert session.execute("SHOW CREATE RELAY plants;").completed
@@ -498,7 +548,9 @@ def test_ctrl_c_ends_a_wait_with_a_node_and_the_same_objects_go_on(run_python: R
 
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("end", ["close", "collect", "exit", "kill", "daemon threads"])
-def test_however_a_process_lets_go_the_node_sees_no_half_close(node: LoopbackNode, run_python: Run, end: str) -> None:
+def test_however_a_process_lets_go_the_node_sees_no_half_close(
+    node: LoopbackNode, run_python: Run, end: str
+) -> None:
     how = {
         "close": "session.close()",
         "collect": "del session, execution",
@@ -524,7 +576,9 @@ def test_however_a_process_lets_go_the_node_sees_no_half_close(node: LoopbackNod
     assert ended["reset"] + ended["lost"] == 1
 
 
-def test_after_a_fork_old_handles_are_closed_and_a_new_connect_works(node: LoopbackNode, run_python: Run) -> None:
+def test_after_a_fork_old_handles_are_closed_and_a_new_connect_works(
+    node: LoopbackNode, run_python: Run
+) -> None:
     script = f"""
         import os, sys, warnings
         import nervix_ffi

@@ -27,7 +27,17 @@ def test_the_fixture_is_a_running_node(tmp_path: Path, root: Path) -> None:
         encoding="utf-8",
     )
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "pytest_nervix", "-p", "no:cacheprovider", str(test)],
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-q",
+            "-p",
+            "pytest_nervix",
+            "-p",
+            "no:cacheprovider",
+            str(test),
+        ],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(root)},
         capture_output=True,

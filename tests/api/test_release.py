@@ -161,7 +161,9 @@ def test_using_what_was_closed_raises_closed(with_fake: Run) -> None:
     )
 
 
-def test_a_session_closed_by_another_thread_ends_its_calls_and_the_last_one_out_frees_it(with_fake: Run) -> None:
+def test_a_session_closed_by_another_thread_ends_its_calls_and_the_last_one_out_frees_it(
+    with_fake: Run,
+) -> None:
     with_fake(
         """
         session = connect("http://fake")

@@ -57,7 +57,10 @@ def schemas_and_rows(draw: st.DrawFn) -> tuple[Schema, list[dict[str, Any]]]:
     schema = draw(schemas())
     values = {field.name: value_of(field.levels) for field in schema.fields}
     rows = st.fixed_dictionaries(
-        {field.name: st.none() | values[field.name] if field.nullable else values[field.name] for field in schema.fields}
+        {
+            field.name: st.none() | values[field.name] if field.nullable else values[field.name]
+            for field in schema.fields
+        }
     )
     return schema, draw(st.lists(rows, max_size=6))
 
@@ -79,7 +82,10 @@ def column(fields: str, *values: Any) -> list[Any]:
 
 
 def test_a_name_that_is_missing_is_a_null() -> None:
-    assert columns(Schema("a U8 OPTIONAL, b U8"), [{"b": 1}, {"a": 2, "b": 3}]) == [[None, 2], [1, 3]]
+    assert columns(Schema("a U8 OPTIONAL, b U8"), [{"b": 1}, {"a": 2, "b": 3}]) == [
+        [None, 2],
+        [1, 3],
+    ]
 
 
 def test_any_mapping_is_a_row_and_a_tuple_or_an_array_a_list() -> None:
@@ -109,7 +115,11 @@ def test_a_float_is_rounded_to_the_nearest_f32() -> None:
 
 def test_instants_are_nanoseconds_or_datetimes_with_a_zone() -> None:
     noon = datetime(2030, 1, 1, 12, tzinfo=timezone(timedelta(hours=1)))
-    assert column("n DATETIME", 5, noon, pd.Timestamp(7, unit="ns", tz="UTC")) == [5, 1_893_495_600_000_000_000, 7]
+    assert column("n DATETIME", 5, noon, pd.Timestamp(7, unit="ns", tz="UTC")) == [
+        5,
+        1_893_495_600_000_000_000,
+        7,
+    ]
 
 
 def test_bytes_are_bytes() -> None:
@@ -156,7 +166,9 @@ def test_bytes_are_bytes() -> None:
         ("n VEC<VEC<STRING>>", [[["a"]], [["b"], [1]]], 1, "pass str, not"),
     ],
 )
-def test_a_value_that_a_field_does_not_hold_names_column_and_row(fields: str, values: list[Any], row: int, words: str) -> None:
+def test_a_value_that_a_field_does_not_hold_names_column_and_row(
+    fields: str, values: list[Any], row: int, words: str
+) -> None:
     with pytest.raises(InvalidArgumentError) as failure:
         column(fields, *values)
     assert f"column n ({Schema(fields).fields[0].spelling}), row {row}: " in str(failure.value)
@@ -171,7 +183,12 @@ def test_a_row_that_is_none_is_refused() -> None:
 
 
 def test_no_message_shows_a_value() -> None:
-    for fields, value in (("n U8", 987654321), ("n U8", "hunter2"), ("n STRING", 987654321), ("n VEC<U8>", "hunter2")):
+    for fields, value in (
+        ("n U8", 987654321),
+        ("n U8", "hunter2"),
+        ("n STRING", 987654321),
+        ("n VEC<U8>", "hunter2"),
+    ):
         with pytest.raises(InvalidArgumentError) as failure:
             column(fields, value)
         assert "987654321" not in str(failure.value)

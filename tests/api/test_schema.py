@@ -31,12 +31,26 @@ NUMBERS = (
     pa.float32(),
     pa.float64(),
 )
-ARROW = dict(zip(SCALARS, (*NUMBERS, pa.bool_(), pa.string(), pa.binary(), pa.timestamp("ns", "UTC"), pa.duration("ns"))))
+ARROW = dict(
+    zip(
+        SCALARS,
+        (
+            *NUMBERS,
+            pa.bool_(),
+            pa.string(),
+            pa.binary(),
+            pa.timestamp("ns", "UTC"),
+            pa.duration("ns"),
+        ),
+    )
+)
 LEVELS = st.recursive(
     st.sampled_from(SCALARS).map(lambda kind: (Level(kind),)),
     lambda inner: st.one_of(
         inner.map(lambda levels: (Level(Type.LIST), *levels)),
-        st.tuples(st.integers(1, 9), inner).map(lambda pair: (Level(Type.FIXED_LIST, pair[0]), *pair[1])),
+        st.tuples(st.integers(1, 9), inner).map(
+            lambda pair: (Level(Type.FIXED_LIST, pair[0]), *pair[1])
+        ),
     ),
     max_leaves=5,
 )
@@ -46,38 +60,70 @@ NAMES = st.from_regex(r"[a-z_][a-z0-9_]{0,9}", fullmatch=True)
 @st.composite
 def schemas(draw: st.DrawFn) -> Schema:
     names = draw(st.lists(NAMES, min_size=1, max_size=6, unique=True))
-    return Schema(tuple(Field(name, draw(LEVELS), draw(st.booleans()), draw(st.booleans())) for name in names))
+    return Schema(
+        tuple(Field(name, draw(LEVELS), draw(st.booleans()), draw(st.booleans())) for name in names)
+    )
 
 
 def test_a_text_says_what_a_statement_says() -> None:
     schema = Schema(TEXT)
     assert str(schema) == TEXT
     assert repr(schema) == f"Schema({TEXT!r})"
-    assert schema.names == ("id", "tags", "grid", "spans", "at", "secret", "raw", "flag", "small", "large")
-    assert schema.fields[2].levels == (Level(Type.FIXED_LIST, 2), Level(Type.FIXED_LIST, 3), Level(Type.I16))
+    assert schema.names == (
+        "id",
+        "tags",
+        "grid",
+        "spans",
+        "at",
+        "secret",
+        "raw",
+        "flag",
+        "small",
+        "large",
+    )
+    assert schema.fields[2].levels == (
+        Level(Type.FIXED_LIST, 2),
+        Level(Type.FIXED_LIST, 3),
+        Level(Type.I16),
+    )
     assert (schema.fields[6].nullable, schema.fields[6].sensitive) == (True, True)
 
 
 @given(schemas())
 def test_what_is_spelled_is_what_was_read(schema: Schema) -> None:
-    assert Schema(str(schema)) == Schema(str(schema).replace(" ", "\n  ")) == Schema(schema) == schema
+    assert (
+        Schema(str(schema)) == Schema(str(schema).replace(" ", "\n  ")) == Schema(schema) == schema
+    )
 
 
 def _arrow(levels: tuple[Level, ...]) -> pa.DataType:
     outer = levels[0]
-    return ARROW[Type(outer.type)] if outer.type in ARROW else pa.list_(_arrow(levels[1:]), outer.length or -1)
+    return (
+        ARROW[Type(outer.type)]
+        if outer.type in ARROW
+        else pa.list_(_arrow(levels[1:]), outer.length or -1)
+    )
 
 
 @given(schemas())
 def test_an_arrow_schema_says_all_but_what_is_sensitive(schema: Schema) -> None:
-    arrow = pa.schema([pa.field(field.name, _arrow(field.levels), nullable=field.nullable) for field in schema.fields])
+    arrow = pa.schema(
+        [
+            pa.field(field.name, _arrow(field.levels), nullable=field.nullable)
+            for field in schema.fields
+        ]
+    )
     assert str(Schema(arrow)) == str(schema).replace(" SENSITIVE", "")
 
 
 def test_other_spellings_of_an_arrow_type_are_the_same_field() -> None:
     loose = pa.schema(
         [
-            pa.field("a", pa.large_list(pa.field("element", pa.large_string(), nullable=True)), metadata={"x": "y"}),
+            pa.field(
+                "a",
+                pa.large_list(pa.field("element", pa.large_string(), nullable=True)),
+                metadata={"x": "y"},
+            ),
             pa.field("b", pa.list_view(pa.string_view()), nullable=False),
             pa.field("c", pa.binary_view()),
             pa.field("d", pa.timestamp("ns", "UTC")),

@@ -9,7 +9,9 @@ from nervix_ffi._settings import Settings, read_settings
 
 
 def settings(server: object = None, **given: str | None) -> Settings:
-    return read_settings(server, **{"domain": None, "username": None, "password": None, "ca_file": None, **given})  # type: ignore[arg-type]
+    return read_settings(
+        server, **{"domain": None, "username": None, "password": None, "ca_file": None, **given}
+    )  # type: ignore[arg-type]
 
 
 @pytest.fixture(autouse=True)
@@ -58,13 +60,18 @@ def test_each_variable_stands_in_for_its_own_argument(environment: pytest.Monkey
 
 
 def test_a_ca_file_that_would_be_ignored_is_refused(environment: pytest.MonkeyPatch) -> None:
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="https:// or nervixs:// addresses, and http://node-1 is neither"):
+    with pytest.raises(
+        nervix_ffi.InvalidArgumentError,
+        match="https:// or nervixs:// addresses, and http://node-1 is neither",
+    ):
         settings("node-1", ca_file="ours.pem")
     environment.setenv("NERVIX_CA_FILE", "ours.pem")
     assert settings("node-1").ca_file == "ours.pem", "the server may lead to others, with https"
 
 
-def test_a_message_names_the_variable_that_a_setting_came_from(environment: pytest.MonkeyPatch) -> None:
+def test_a_message_names_the_variable_that_a_setting_came_from(
+    environment: pytest.MonkeyPatch,
+) -> None:
     environment.setenv("NERVIX_SERVER", "node-1:x")
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r'"http://node-1:x" .*NERVIX_SERVER'):
         nervix_ffi.connect()
@@ -77,10 +84,18 @@ def test_a_message_names_the_variable_that_a_setting_came_from(environment: pyte
 
 @pytest.mark.parametrize(
     "server",
-    ["http://ada:secret@node-1", "postgres://secret", "http://node-1:1/secret", "node-1,node-2/secret", "nervix://a/b/secret"],
+    [
+        "http://ada:secret@node-1",
+        "postgres://secret",
+        "http://node-1:1/secret",
+        "node-1,node-2/secret",
+        "nervix://a/b/secret",
+    ],
 )
 def test_what_is_no_address_says_how_to_write_it(server: str) -> None:
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="nervix://user:password@server") as caught:
+    with pytest.raises(
+        nervix_ffi.InvalidArgumentError, match="nervix://user:password@server"
+    ) as caught:
         settings(server)
     assert "secret" not in str(caught.value)
 

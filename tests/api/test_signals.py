@@ -169,6 +169,8 @@ with LoopbackNode(load="examples/shop.nspl") as node, nervix_ffi.connect(node.ur
 
 
 @pytest.mark.rule("S-9", "EC-2", "B-14")
-def test_what_arrives_while_a_signal_handler_raises_is_there_for_the_next_call(root: Path, run_python: Run) -> None:
+def test_what_arrives_while_a_signal_handler_raises_is_there_for_the_next_call(
+    root: Path, run_python: Run
+) -> None:
     run = run_python(ARRIVALS.replace("examples/shop.nspl", str(root / "examples" / "shop.nspl")))
     assert (run.returncode, run.stderr) == (0, "")

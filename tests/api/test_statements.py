@@ -13,11 +13,19 @@ import pytest
 from nervix_ffi import InvalidArgumentError, Session, Transaction
 from nervix_ffi._statements import bound, read_script, split, subscribe_statement
 
-ABSENT: dict[str, Any] = {"where": None, "values": None, "name": None, "delivery": None, "sample_rate": None}
+ABSENT: dict[str, Any] = {
+    "where": None,
+    "values": None,
+    "name": None,
+    "delivery": None,
+    "sample_rate": None,
+}
 
 
 def test_a_relay_and_options_become_one_statement() -> None:
-    made = subscribe_statement("r", where="delay > 15", values=None, name="s", delivery="BLOCKING", sample_rate=0.5)
+    made = subscribe_statement(
+        "r", where="delay > 15", values=None, name="s", delivery="BLOCKING", sample_rate=0.5
+    )
     assert made == "CREATE SUBSCRIPTION s TO r BLOCKING BATCH SAMPLE RATE 0.5 WHERE delay > 15;"
 
 
@@ -79,7 +87,10 @@ def test_a_source_of_a_wrong_type_is_named(source: Any) -> None:
 def test_a_value_is_written_as_a_statement_has_it() -> None:
     values = ["x' OR 'a' = 'a", 4200, -0.5, 1e20, True, None, Decimal("1.5")]
     places = ", ".join(f"${number}" for number in range(1, 8))
-    assert bound(places, values) == "$$x' OR 'a' = 'a$$, 4200, -0.5, 100000000000000000000.0, TRUE, NULL, 1.5"
+    assert (
+        bound(places, values)
+        == "$$x' OR 'a' = 'a$$, 4200, -0.5, 100000000000000000000.0, TRUE, NULL, 1.5"
+    )
     assert bound("a = '$1'", None) == "a = '$1'"
 
 
@@ -94,7 +105,9 @@ def test_a_value_is_written_as_a_statement_has_it() -> None:
         ("$1", [1, 2], r"no place for value 2"),
     ],
 )
-def test_a_value_that_cannot_be_written_is_named(query: str, values: list[Any] | None, words: str) -> None:
+def test_a_value_that_cannot_be_written_is_named(
+    query: str, values: list[Any] | None, words: str
+) -> None:
     with pytest.raises(InvalidArgumentError, match=words):
         bound(query, values)
 
@@ -118,5 +131,7 @@ def test_a_statement_knows_its_line_and_its_kind() -> None:
 
 
 def test_a_transaction_takes_a_statement_as_a_session_does() -> None:
-    of_session, of_transaction = (inspect.signature(kind.execute).parameters for kind in (Session, Transaction))
+    of_session, of_transaction = (
+        inspect.signature(kind.execute).parameters for kind in (Session, Transaction)
+    )
     assert {name: of_session[name] for name in of_transaction} == of_transaction

@@ -78,7 +78,9 @@ def test_a_cancel_ends_every_call_it_was_given_to_and_sticks(with_fake: Run) -> 
     )
 
 
-def test_a_command_with_a_triggered_token_ends_cancelled_and_names_its_reference(with_fake: Run) -> None:
+def test_a_command_with_a_triggered_token_ends_cancelled_and_names_its_reference(
+    with_fake: Run,
+) -> None:
     with_fake(
         """
         cancel = Cancel()

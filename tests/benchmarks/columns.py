@@ -45,7 +45,16 @@ class Columns:
         for name, arguments in {
             "nx_event_column_states": [pointer, number, size, pointer, size],
             "nx_event_column_fixed": [pointer, number, size, pointer, size],
-            "nx_event_column_varlen": [pointer, number, size, pointer, size, pointer, size, ctypes.POINTER(size)],
+            "nx_event_column_varlen": [
+                pointer,
+                number,
+                size,
+                pointer,
+                size,
+                pointer,
+                size,
+                ctypes.POINTER(size),
+            ],
         }.items():
             function = getattr(library, name)
             function.argtypes, function.restype = arguments, pointer
@@ -63,15 +72,26 @@ class Columns:
             width = WIDTHS.get(Type(field.type))
             if width is not None:
                 values: Any = (ctypes.c_uint8 * (rows * width))()
-                assert not library.nx_event_column_fixed(pointer, Part.ROWS, index, values, rows * width)
+                assert not library.nx_event_column_fixed(
+                    pointer, Part.ROWS, index, values, rows * width
+                )
                 found.append(Read(states, values, None))
                 continue
             length = ctypes.c_size_t()
-            assert not library.nx_event_column_varlen(pointer, Part.ROWS, index, None, 0, None, 0, ctypes.byref(length))
+            assert not library.nx_event_column_varlen(
+                pointer, Part.ROWS, index, None, 0, None, 0, ctypes.byref(length)
+            )
             offsets = (ctypes.c_uint64 * (rows + 1))()
             data = (ctypes.c_uint8 * length.value)()
             assert not library.nx_event_column_varlen(
-                pointer, Part.ROWS, index, offsets, rows + 1, data, length.value, ctypes.byref(length)
+                pointer,
+                Part.ROWS,
+                index,
+                offsets,
+                rows + 1,
+                data,
+                length.value,
+                ctypes.byref(length),
             )
             found.append(Read(states, data, offsets))
         return found
@@ -96,7 +116,11 @@ def made(field: Field, column: Read, rows: int) -> pa.Array:
         bits = np.packbits(np.frombuffer(column.values, np.uint8).astype(bool), bitorder="little")
         return pa.Array.from_buffers(pa.bool_(), rows, [mask, pa.py_buffer(bits)])
     if column.offsets is None:
-        return pa.Array.from_buffers(ARROW[Type(field.type)], rows, [mask, pa.py_buffer(column.values)])
+        return pa.Array.from_buffers(
+            ARROW[Type(field.type)], rows, [mask, pa.py_buffer(column.values)]
+        )
     offsets = np.frombuffer(column.offsets, np.uint64).astype(np.int32)
     kind = pa.string() if field.type == Type.STRING else pa.binary()
-    return pa.Array.from_buffers(kind, rows, [mask, pa.py_buffer(offsets), pa.py_buffer(column.values)])
+    return pa.Array.from_buffers(
+        kind, rows, [mask, pa.py_buffer(offsets), pa.py_buffer(column.values)]
+    )

@@ -38,7 +38,9 @@ class Line(NamedTuple):
         cells = [self.what, spread(self.ours, self.unit), self.peer, "", "", self.goal]
         if self.theirs:
             fast = self.goal.startswith("speed")
-            ratios = [their / our if fast else our / their for our, their in zip(self.ours, self.theirs)]
+            ratios = [
+                their / our if fast else our / their for our, their in zip(self.ours, self.theirs)
+            ]
             cells[3] = spread(self.theirs, self.unit)
             cells[4] = f"{'speed' if fast else 'time'} {spread(ratios)}"
         return cells
@@ -51,7 +53,10 @@ def spread(values: list[float], unit: str = "") -> str:
     """The median, and the quartiles in brackets, in the unit in which the median has few digits."""
     middle = median(values)
     name, size = next((step for step in UNITS[unit] if middle >= step[1]), UNITS[unit][-1])
-    texts = [f"{value / size:.{2 if not unit else 1 if middle < 100 * size else 0}f}" for value in (middle, *quartiles(values))]
+    texts = [
+        f"{value / size:.{2 if not unit else 1 if middle < 100 * size else 0}f}"
+        for value in (middle, *quartiles(values))
+    ]
     return f"{texts[0]}{name}" + (f" ({texts[1]} to {texts[2]})" if len(texts) > 1 else "")
 
 
@@ -60,7 +65,9 @@ def quartiles(values: list[float]) -> list[float]:
     return quantiles(values, n=4, method="inclusive")[::2] if len(values) > 2 else []
 
 
-def timed(call: Callable[[], object], calls: int = 1, parts: int = 1, percentile: int = 50) -> Sample:
+def timed(
+    call: Callable[[], object], calls: int = 1, parts: int = 1, percentile: int = 50
+) -> Sample:
     """The median time of so many calls, or another percentile, divided by the parts that a call deals with."""
 
     def sample() -> float:
@@ -114,11 +121,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if not LINES:
         return
     terminalreporter.section("benchmarks")
-    rows = [["What", "Ours", "Peer", "The peer's", "Ours to the peer's", "Goal"], *(line.cells() for line in LINES)]
+    rows = [
+        ["What", "Ours", "Peer", "The peer's", "Ours to the peer's", "Goal"],
+        *(line.cells() for line in LINES),
+    ]
     widths = [max(map(len, column)) for column in zip(*rows)]
     rows.insert(1, ["-" * width for width in widths])
     for row in rows:
-        terminalreporter.write_line(f"| {' | '.join(cell.ljust(width) for cell, width in zip(row, widths))} |")
+        terminalreporter.write_line(
+            f"| {' | '.join(cell.ljust(width) for cell, width in zip(row, widths))} |"
+        )
     terminalreporter.write_line("")
     terminalreporter.write_line(
         "Medians, and quartiles in brackets. `time` is our time divided by the peer's, `speed` the reverse."

@@ -31,7 +31,9 @@ class Keeper(flight.FlightServerBase):  # type: ignore[misc]
         """Keep every batch."""
         self._kept[descriptor.path[0]] = (reader.schema, [chunk.data for chunk in reader])
 
-    def do_get(self, _context: flight.ServerCallContext, ticket: flight.Ticket) -> flight.RecordBatchStream:
+    def do_get(
+        self, _context: flight.ServerCallContext, ticket: flight.Ticket
+    ) -> flight.RecordBatchStream:
         """Hand them out, and forget them."""
         schema, batches = self._kept.pop(ticket.ticket)
         return flight.RecordBatchStream(pa.RecordBatchReader.from_batches(schema, batches))
@@ -45,7 +47,9 @@ class Client:
 
     def there_and_back(self, batches: Sequence[pa.RecordBatch]) -> int:
         """The rows that came back."""
-        writer, _ = self._client.do_put(flight.FlightDescriptor.for_path("batches"), batches[0].schema)
+        writer, _ = self._client.do_put(
+            flight.FlightDescriptor.for_path("batches"), batches[0].schema
+        )
         with writer:
             for batch in batches:
                 writer.write_batch(batch)
@@ -56,7 +60,9 @@ class Client:
 @contextmanager
 def keeper() -> Iterator[Client]:
     """A server in a process of its own, and its client."""
-    process = subprocess.Popen([sys.executable, __file__], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    process = subprocess.Popen(
+        [sys.executable, __file__], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
     try:
         assert process.stdout is not None
         yield Client(int(process.stdout.readline()))

@@ -29,10 +29,15 @@ class Client:
         import nats
         from nats.js.api import RetentionPolicy, StorageType
 
-        self._nats = await nats.connect(f"nats://127.0.0.1:{self._port}", max_reconnect_attempts=50, reconnect_time_wait=0.1)
+        self._nats = await nats.connect(
+            f"nats://127.0.0.1:{self._port}", max_reconnect_attempts=50, reconnect_time_wait=0.1
+        )
         self._stream = self._nats.jetstream(publish_async_max_pending=self._under_way)
         await self._stream.add_stream(
-            name=SUBJECT, subjects=[SUBJECT], storage=StorageType.MEMORY, retention=RetentionPolicy.WORK_QUEUE
+            name=SUBJECT,
+            subjects=[SUBJECT],
+            storage=StorageType.MEMORY,
+            retention=RetentionPolicy.WORK_QUEUE,
         )
         self._subscription = await self._stream.pull_subscribe(SUBJECT, durable=SUBJECT)
 
@@ -71,7 +76,9 @@ def jetstream(folder: str, under_way: int) -> Iterator[Client]:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     process = subprocess.Popen(
-        [program, "-a", "127.0.0.1", "-p", str(port), "-js", "-sd", folder], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        [program, "-a", "127.0.0.1", "-p", str(port), "-js", "-sd", folder],
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
     )
     try:
         with closing(Client(port, under_way)) as client:

@@ -80,7 +80,11 @@ class Way(NamedTuple):
 def way_through(uri: str, name: str, rows: int, under_way: int) -> Iterator[Way]:
     """A way through the server at this address for batches of so many rows, so many of them under way."""
     fields, row = (WIDE, wide_row) if name == "wide" else (NARROW, narrow_row)
-    credit: dict[str, Any] = {"credit_batches": under_way, "credit_bytes": 32 << 20, "timeout": PATIENCE}
+    credit: dict[str, Any] = {
+        "credit_batches": under_way,
+        "credit_bytes": 32 << 20,
+        "timeout": PATIENCE,
+    }
     with (
         nervix_ffi.connect(uri, domain="lab", timeout=PATIENCE) as session,
         session.open_producer("feed", fields, **credit) as feed,
@@ -116,14 +120,24 @@ def test_large_batches(compare: Callable[..., None], name: str, rows: int) -> No
     with way_through_node(name, rows, under_way=8) as way, keeper() as flight:
         ours = timed(lambda: way.there_and_back(count), parts=count)
         theirs = timed(lambda: flight.there_and_back([way.batch] * count), parts=count)
-        compare(f"a batch of {rows:,} {name} rows", ours, "Arrow Flight put and get", theirs, goal="speed ≥ 0.6")
+        compare(
+            f"a batch of {rows:,} {name} rows",
+            ours,
+            "Arrow Flight put and get",
+            theirs,
+            goal="speed ≥ 0.6",
+        )
 
 
 @pytest.mark.timeout(1200)  # It builds the echo.
 @pytest.mark.parametrize(("name", "rows"), LARGE)
 def test_the_client_alone(compare: Callable[..., None], root: Path, name: str, rows: int) -> None:
     count = 32
-    with protocol_echo(root, rows) as uri, way_through(uri, name, rows, under_way=8) as way, keeper() as flight:
+    with (
+        protocol_echo(root, rows) as uri,
+        way_through(uri, name, rows, under_way=8) as way,
+        keeper() as flight,
+    ):
         ours = timed(lambda: way.there_and_back(count), parts=count)
         theirs = timed(lambda: flight.there_and_back([way.batch] * count), parts=count)
         what = f"a batch of {rows:,} {name} rows, the client alone"
@@ -153,7 +167,10 @@ def test_a_delivery_to_pyarrow(compare: Callable[..., None], name: str) -> None:
 @pytest.mark.parametrize("name", ["narrow", "wide"])
 def test_small_batches(compare: Callable[..., None], tmp_path: Path, name: str, rows: int) -> None:
     count, under_way = 512, 64
-    with way_through_node(name, rows, under_way) as way, jetstream(str(tmp_path), under_way) as nats:
+    with (
+        way_through_node(name, rows, under_way) as way,
+        jetstream(str(tmp_path), under_way) as nats,
+    ):
         payload = bytes(way.producer.batch(way.batch).ipc)
         ours = timed(lambda: way.there_and_back(count), parts=count)
         theirs = timed(lambda: nats.there_and_back(payload, count), parts=count)

@@ -25,17 +25,37 @@ def command(session: nervix_ffi.Session) -> Callable[[], object]:
 
 
 def test_a_command(compare: Callable[..., None]) -> None:
-    with LoopbackNode() as node, nervix_ffi.connect(node.uri, timeout=PATIENCE) as session, echo() as say:
+    with (
+        LoopbackNode() as node,
+        nervix_ffi.connect(node.uri, timeout=PATIENCE) as session,
+        echo() as say,
+    ):
         ours, theirs = timed(command(session), calls=100), timed(lambda: say(b"x" * 160), calls=100)
-        compare("a command's round trip", ours, "grpcio unary echo", theirs, goal="time ≤ 0.45", rounds=30)
+        compare(
+            "a command's round trip",
+            ours,
+            "grpcio unary echo",
+            theirs,
+            goal="time ≤ 0.45",
+            rounds=30,
+        )
 
 
 @pytest.mark.timeout(600)
 def test_a_command_beside_subscriptions(compare: Callable[..., None]) -> None:
     with LoopbackNode(load=GRAPH) as node, connect(node) as alone, connect(node) as busy:
-        subscriptions = [busy.subscribe("readings", name=f"s{number}") for number in range(SUBSCRIPTIONS)]
+        subscriptions = [
+            busy.subscribe("readings", name=f"s{number}") for number in range(SUBSCRIPTIONS)
+        ]
         for subscription in subscriptions:
             with suppress(nervix_ffi.DeadlineError):
                 subscription.next(timeout=0)  # From its first read on, its events come to it.
         ours, theirs = timed(command(busy), calls=100), timed(command(alone), calls=100)
-        compare(f"a command beside {SUBSCRIPTIONS:,} subscriptions", ours, "with none", theirs, goal="time ≤ 1.1", rounds=30)
+        compare(
+            f"a command beside {SUBSCRIPTIONS:,} subscriptions",
+            ours,
+            "with none",
+            theirs,
+            goal="time ≤ 1.1",
+            rounds=30,
+        )

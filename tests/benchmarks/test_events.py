@@ -58,17 +58,23 @@ class Source(NamedTuple):
     rows: list[dict[str, Any]]
     subscription: nervix_ffi.Subscription
 
-    def sender(self, rows: list[dict[str, Any]], times: int) -> tuple[nervix_ffi.Rows, Callable[[], object]]:
+    def sender(
+        self, rows: list[dict[str, Any]], times: int
+    ) -> tuple[nervix_ffi.Rows, Callable[[], object]]:
         """An event with these rows, and what has the node send it so many times. It is made only once, as the data of a peer is."""
         self.node.control("publish", domain="conformance", relay=self.relay, rows=rows)
         event = self.subscription.next(timeout=PATIENCE)
         assert isinstance(event, Rows)
         frame = base64.b64encode(event.frame).decode("ascii")
         session = counts(self.node)["sessions"]["list"][0]["id"]
-        return event, lambda: self.node.control("flood_frames", session=session, frames=[frame], rounds=times)
+        return event, lambda: self.node.control(
+            "flood_frames", session=session, frames=[frame], rounds=times
+        )
 
     def publish(self) -> None:
-        self.node.control("flood", domain="conformance", relay=self.relay, rows=self.rows, times=EVENTS)
+        self.node.control(
+            "flood", domain="conformance", relay=self.relay, rows=self.rows, times=EVENTS
+        )
 
     def take(self) -> list[Rows]:
         events = [self.subscription.next(timeout=PATIENCE) for _ in range(EVENTS)]
@@ -117,7 +123,10 @@ def test_rows_to_arrow(compare: Callable[..., None], source: Source) -> None:
 @contextmanager
 def connected() -> Iterator[tuple[socket.socket, socket.socket]]:
     """Both ends of a connection, as a peer has them."""
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sender:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as sender,
+    ):
         receiver, _ = server.accept()
         with receiver:
             yield sender, receiver
@@ -142,7 +151,12 @@ def test_a_loop_over_rows(compare: Callable[..., None], source: Source) -> None:
         writing.join()
 
     with connected() as (sender, receiver), receiver.makefile("rb") as lines:
-        compare("a row in a loop over rows", timed(ours, parts=count), "lines of JSON from a socket", timed(theirs, parts=count))
+        compare(
+            "a row in a loop over rows",
+            timed(ours, parts=count),
+            "lines of JSON from a socket",
+            timed(theirs, parts=count),
+        )
 
 
 def test_from_the_socket_to_pyarrow(compare: Callable[..., None], source: Source) -> None:

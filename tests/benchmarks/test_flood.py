@@ -23,13 +23,23 @@ SIZES = {"64 KiB": 64 << 10, "4 MiB": (4 << 20) - 4096, "tiny": 256}
 @pytest.mark.parametrize("percentile", [50, 99])
 @pytest.mark.parametrize("size", SIZES)
 def test_a_reply_behind_a_flood(compare: Callable[..., None], size: str, percentile: int) -> None:
-    with LoopbackNode(load=GRAPH) as node, connect(node) as session, session.subscribe("readings") as subscription:
-        node.control("publish", domain=DOMAIN, relay="readings", rows=[reading(1, "x" * (SIZES[size] - 248))])
+    with (
+        LoopbackNode(load=GRAPH) as node,
+        connect(node) as session,
+        session.subscribe("readings") as subscription,
+    ):
+        node.control(
+            "publish", domain=DOMAIN, relay="readings", rows=[reading(1, "x" * (SIZES[size] - 248))]
+        )
         event = subscription.next(timeout=PATIENCE)
         assert isinstance(event, nervix_ffi.Rows)
         frame = base64.b64encode(event.frame).decode("ascii")
         number = counts(node)["sessions"]["list"][0]["id"]
-        quiet = timed(lambda: session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE), calls=200, percentile=percentile)
+        quiet = timed(
+            lambda: session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE),
+            calls=200,
+            percentile=percentile,
+        )
 
         def flooded() -> float:
             node.control("flood_frames", session=number, frames=[frame])
@@ -37,7 +47,9 @@ def test_a_reply_behind_a_flood(compare: Callable[..., None], size: str, percent
                 return quiet()
             finally:
                 assert node.control("flood_end", session=number)["sent"][0] > 20
-                session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)  # Behind the last frame of the flood.
+                session.execute(
+                    "SHOW CLUSTER STATUS;", timeout=PATIENCE
+                )  # Behind the last frame of the flood.
 
         what = f"a command behind a flood of {size} frames, {'median' if percentile == 50 else '99th percentile'}"
         compare(what, flooded, "without the flood", quiet, rounds=5)

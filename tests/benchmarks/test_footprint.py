@@ -53,9 +53,18 @@ def starting(folder: Path, program: str) -> Sample:
 def test_the_first_command(compare: Callable[..., None], tmp_path: Path) -> None:
     pytest.importorskip("redis", reason="redis-py is not installed: pip install -e '.[benchmarks]'")
     with LoopbackNode() as node:
-        program = f"import nervix_ffi; nervix_ffi.connect({node.uri!r}).execute('SHOW CLUSTER STATUS;')"
+        program = (
+            f"import nervix_ffi; nervix_ffi.connect({node.uri!r}).execute('SHOW CLUSTER STATUS;')"
+        )
         ours, theirs = starting(tmp_path, program), starting(tmp_path, "import redis")
-        compare("import, and the first command answered", ours, "import of redis-py", theirs, goal="time ≤ 0.7", rounds=25)
+        compare(
+            "import, and the first command answered",
+            ours,
+            "import of redis-py",
+            theirs,
+            goal="time ≤ 0.7",
+            rounds=25,
+        )
 
 
 def test_the_import(compare: Callable[..., None], tmp_path: Path) -> None:
@@ -76,10 +85,17 @@ def test_the_size_of_a_wheel(compare: Callable[..., None]) -> None:
     compare("size of a wheel", size, goal="not more", unit="B", rounds=1)
 
 
-@pytest.mark.skipif(not Path("/proc/self/smaps_rollup").exists(), reason="reads the memory in use from /proc")
+@pytest.mark.skipif(
+    not Path("/proc/self/smaps_rollup").exists(), reason="reads the memory in use from /proc"
+)
 def test_the_memory_of_a_session(compare: Callable[..., None], tmp_path: Path) -> None:
     def memory() -> int:
-        run = subprocess.run([sys.executable, "-c", SESSIONS, node.uri], check=True, cwd=tmp_path, stdout=subprocess.PIPE)
+        run = subprocess.run(
+            [sys.executable, "-c", SESSIONS, node.uri],
+            check=True,
+            cwd=tmp_path,
+            stdout=subprocess.PIPE,
+        )
         return int(run.stdout)
 
     with LoopbackNode() as node:

@@ -28,7 +28,11 @@ TABLE = pa.table({"id": pa.array(range(ROWS), pa.uint64()), "note": ["a note"] *
 @pytest.fixture(scope="module")
 def quick() -> Iterator[nervix_ffi.Producer]:
     """A producer whose batches complete at once."""
-    with LoopbackNode(load=BOTH) as node, connect(node) as session, session.open_producer("quick") as producer:
+    with (
+        LoopbackNode(load=BOTH) as node,
+        connect(node) as session,
+        session.open_producer("quick") as producer,
+    ):
         yield producer
 
 
@@ -38,7 +42,13 @@ def test_load(compare: Callable[..., None], quick: nervix_ffi.Producer) -> None:
             quick.submit(batch, cast=True)
         quick.flush()
 
-    compare("a million rows with load()", timed(lambda: quick.load(TABLE)), "a loop of submit", timed(loop), rounds=5)
+    compare(
+        "a million rows with load()",
+        timed(lambda: quick.load(TABLE)),
+        "a loop of submit",
+        timed(loop),
+        rounds=5,
+    )
 
 
 def test_memory_stays_flat(compare: Callable[..., None], quick: nervix_ffi.Producer) -> None:

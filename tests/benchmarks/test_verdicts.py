@@ -61,21 +61,33 @@ def insert(quick: nervix_ffi.Producer, tmp_path: Path) -> Iterator[Callable[[], 
     db.close()
 
 
-@pytest.mark.parametrize("what", ["send", "a journalled write", "a journalled write with its verdict"])
+@pytest.mark.parametrize(
+    "what", ["send", "a journalled write", "a journalled write with its verdict"]
+)
 def test_a_write(
-    compare: Callable[..., None], quick: nervix_ffi.Producer, insert: Callable[[], object], tmp_path: Path, what: str
+    compare: Callable[..., None],
+    quick: nervix_ffi.Producer,
+    insert: Callable[[], object],
+    tmp_path: Path,
+    what: str,
 ) -> None:
     with WriteJournal(tmp_path / "journal") as journal:
         calls: dict[str, Callable[[], object]] = {
             "send": lambda: quick.send(rows(1), timeout=PATIENCE),
             "a journalled write": lambda: journal.submit(quick, rows(1)),
-            "a journalled write with its verdict": lambda: journal.submit(quick, rows(1)).wait(timeout=PATIENCE),
+            "a journalled write with its verdict": lambda: journal.submit(quick, rows(1)).wait(
+                timeout=PATIENCE
+            ),
         }
-        compare(what, timed(calls[what], calls=20), "a bare insert into SQLite", timed(insert, calls=20))
+        compare(
+            what, timed(calls[what], calls=20), "a bare insert into SQLite", timed(insert, calls=20)
+        )
 
 
 @pytest.mark.parametrize("what", ["a verdict", "a write", "the undetermined ones"])
-def test_a_full_journal(compare: Callable[..., None], quick: nervix_ffi.Producer, full: Path, what: str) -> None:
+def test_a_full_journal(
+    compare: Callable[..., None], quick: nervix_ffi.Producer, full: Path, what: str
+) -> None:
     with WriteJournal(full) as journal:
         calls: dict[str, Callable[[], object]] = {
             "a verdict": lambda: journal.find("write-50000").wait(),

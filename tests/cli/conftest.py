@@ -49,7 +49,9 @@ def environment(node: LoopbackNode, tmp_path: Path) -> dict[str, str]:
 
 
 @pytest.fixture
-def started(environment: dict[str, str], root: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
+def started(
+    environment: dict[str, str], root: Path
+) -> Iterator[Callable[..., subprocess.Popen[str]]]:
     """Starts the command with pipes. It is ended with the test."""
     with ExitStack() as running:
 
@@ -71,7 +73,11 @@ def started(environment: dict[str, str], root: Path) -> Iterator[Callable[..., s
 def nervix(started: Callable[..., subprocess.Popen[str]]) -> Nervix:
     """Runs the command to its end."""
 
-    def run(*arguments: str | Path, input: str = "", **more: str) -> subprocess.CompletedProcess[str]:  # noqa: A002
+    def run(
+        *arguments: str | Path,
+        input: str = "",
+        **more: str,  # noqa: A002
+    ) -> subprocess.CompletedProcess[str]:
         process = started(*arguments, **more)
         output, errors = process.communicate(input, timeout=60)
         return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
@@ -85,6 +91,8 @@ def terminal(environment: dict[str, str]) -> Iterator[Callable[..., Terminal]]:
     with ExitStack() as open_terminals:
 
         def start(*arguments: str, **more: Any) -> Terminal:
-            return open_terminals.enter_context(Terminal(*arguments, environment=environment, **more))
+            return open_terminals.enter_context(
+                Terminal(*arguments, environment=environment, **more)
+            )
 
         yield start

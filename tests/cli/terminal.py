@@ -33,7 +33,9 @@ class Terminal:
     ) -> None:
         self._screen = pyte.Screen(columns, rows)
         self._stream = pyte.ByteStream(self._screen)
-        inherited = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
+        inherited = {
+            name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")
+        }
         with warnings.catch_warnings():
             # Newer versions of Python warn of threads, which the child does not need.
             warnings.simplefilter("ignore", DeprecationWarning)
@@ -76,7 +78,10 @@ class Terminal:
     def expect(self, *texts: str, instead_of: str = "") -> str:
         """Waits until the screen shows all these texts, and not ``instead_of``, and returns it."""
         return self.until(
-            lambda shown: all(text in shown for text in texts) and not (instead_of and instead_of in shown), str(texts)
+            lambda shown: (
+                all(text in shown for text in texts) and not (instead_of and instead_of in shown)
+            ),
+            str(texts),
         )
 
     def until(self, condition: Callable[[str], bool], what: str) -> str:

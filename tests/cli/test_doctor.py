@@ -46,7 +46,9 @@ def test_a_clock_that_the_server_refuses(nervix: Nervix, tmp_path: Path) -> None
         assert "The server refuses the time of this machine. Set it" in done.stdout
 
 
-def test_a_server_that_is_not_there_and_a_domain_that_is_not(nervix: Nervix, node: LoopbackNode) -> None:
+def test_a_server_that_is_not_there_and_a_domain_that_is_not(
+    nervix: Nervix, node: LoopbackNode
+) -> None:
     done = nervix("doctor", "--server", "127.0.0.1:1")
     assert done.returncode == 3
     assert "check that a node listens there" in done.stdout
@@ -58,7 +60,9 @@ def test_a_server_that_is_not_there_and_a_domain_that_is_not(nervix: Nervix, nod
     assert "nervix -d shop -c 'START;'" in nervix("doctor").stdout
 
 
-def test_an_unknown_certificate_and_a_wrong_password_that_stays_secret(nervix: Nervix, tmp_path: Path) -> None:
+def test_an_unknown_certificate_and_a_wrong_password_that_stays_secret(
+    nervix: Nervix, tmp_path: Path
+) -> None:
     authority, key, ca_file = trustme.CA(), tmp_path / "key.pem", tmp_path / "ca.pem"
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(key))
     authority.cert_pem.write_to_path(str(ca_file))
@@ -68,10 +72,17 @@ def test_an_unknown_certificate_and_a_wrong_password_that_stays_secret(nervix: N
         done = nervix("doctor", "-s", address, "--ca-file", ca_file)
         assert "the credentials were refused" in done.stdout
         assert "sesame" not in done.stdout + done.stderr
-        assert nervix("doctor", "-s", safe.uri, "-u", "ada", "--ca-file", ca_file, NERVIX_PASSWORD="right").returncode == 0
+        assert (
+            nervix(
+                "doctor", "-s", safe.uri, "-u", "ada", "--ca-file", ca_file, NERVIX_PASSWORD="right"
+            ).returncode
+            == 0
+        )
 
 
-def test_a_terminal_asks_for_the_password_and_does_not_show_it(terminal: Callable[..., Terminal]) -> None:
+def test_a_terminal_asks_for_the_password_and_does_not_show_it(
+    terminal: Callable[..., Terminal],
+) -> None:
     with LoopbackNode(load=GRAPH, user="ada", password="sesame") as safe:
         screen = terminal("graph", "-s", safe.uri, "-u", "ada")
         screen.expect("Password of ada:")

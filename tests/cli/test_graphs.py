@@ -35,7 +35,9 @@ def test_a_plan_changes_nothing_and_apply_does_what_it_said(nervix: Nervix, chan
     assert after == {"till", "sales", "entries", "refunds"}
 
 
-def test_in_a_terminal_apply_asks_first(terminal: Callable[..., Terminal], nervix: Nervix, change: Path) -> None:
+def test_in_a_terminal_apply_asks_first(
+    terminal: Callable[..., Terminal], nervix: Nervix, change: Path
+) -> None:
     for answer, status, kept in (("n", 1, True), ("y", 0, False)):
         screen = terminal("apply", str(change))
         screen.expect("CREATE RELAY refunds", "Apply this? [y/N]")
@@ -44,7 +46,9 @@ def test_in_a_terminal_apply_asks_first(terminal: Callable[..., Terminal], nervi
         assert ("ledger" in nervix("graph").stdout) is kept
 
 
-def test_a_refusal_names_the_file_and_the_line(nervix: Nervix, change: Path, tmp_path: Path) -> None:
+def test_a_refusal_names_the_file_and_the_line(
+    nervix: Nervix, change: Path, tmp_path: Path
+) -> None:
     second = tmp_path / "second.nspl"
     second.write_text("// Not yet\nCREATE RELAY;\n")
     for command in ("plan", "run"):
@@ -66,13 +70,20 @@ def test_the_status_says_what_became_of_a_statement(nervix: Nervix, node: Loopba
 def test_a_password_in_a_statement_is_shown_nowhere(nervix: Nervix, tmp_path: Path) -> None:
     script = tmp_path / "users.nspl"
     script.write_text("CREATE USER ada PASSWORD 'sesame'; STOP;")
-    for arguments in (["run", script], ["plan", script], ["plan", script, "--json"], ["-c", script.read_text()]):
+    for arguments in (
+        ["run", script],
+        ["plan", script],
+        ["plan", script, "--json"],
+        ["-c", script.read_text()],
+    ):
         done = nervix(*arguments)
         assert "PASSWORD ********" in done.stdout + done.stderr
         assert "sesame" not in done.stdout + done.stderr
 
 
-def test_ctrl_c_has_a_status_of_its_own(terminal: Callable[..., Terminal], node: LoopbackNode) -> None:
+def test_ctrl_c_has_a_status_of_its_own(
+    terminal: Callable[..., Terminal], node: LoopbackNode
+) -> None:
     node.control("delay", kind="CommandRequest", when="after")
     screen = terminal("-c", "CREATE SCHEMA refund (item STRING);")
     node.wait(frames={"in": {"CommandRequest": 1}})
@@ -101,7 +112,8 @@ def test_a_picture_of_the_graph_has_its_parts(nervix: Nervix, tmp_path: Path) ->
 
 def test_the_clock_of_a_domain_runs(terminal: Callable[..., Terminal], nervix: Nervix) -> None:
     made = nervix(
-        "-c", "CREATE PACED DOMAIN fast WITH PERIOD 100ms SKEW 100ms; USE fast; START AT '2030-01-01T00:00:00Z' TIME RATE 60;"
+        "-c",
+        "CREATE PACED DOMAIN fast WITH PERIOD 100ms SKEW 100ms; USE fast; START AT '2030-01-01T00:00:00Z' TIME RATE 60;",
     )
     assert made.returncode == 0, made.stderr
     screen = terminal("clock", "-d", "fast")
@@ -111,7 +123,9 @@ def test_the_clock_of_a_domain_runs(terminal: Callable[..., Terminal], nervix: N
     assert screen.status() == 0
 
 
-def test_a_backup_survives_a_lost_connection_and_comes_back(nervix: Nervix, node: LoopbackNode, tmp_path: Path) -> None:
+def test_a_backup_survives_a_lost_connection_and_comes_back(
+    nervix: Nervix, node: LoopbackNode, tmp_path: Path
+) -> None:
     (tmp_path / "prices").mkdir()
     (tmp_path / "prices" / "all.csv").write_bytes(bytes(5_000_000))
     assert nervix("-c", "CREATE RESOURCE prices;").returncode == 0
@@ -119,13 +133,22 @@ def test_a_backup_survives_a_lost_connection_and_comes_back(nervix: Nervix, node
     node.control("cut", direction="in", kind="CommandRequest", when="after")
     saved = nervix("backup", tmp_path / "shop.nvxb", "--json")
     assert saved.returncode == 0, saved.stderr
-    assert json.loads(saved.stdout)["total_bytes"] == (tmp_path / "shop.nvxb").stat().st_size > 5_000_000
+    assert (
+        json.loads(saved.stdout)["total_bytes"]
+        == (tmp_path / "shop.nvxb").stat().st_size
+        > 5_000_000
+    )
     assert "lost the connection" in saved.stderr
-    assert nervix("restore", tmp_path / "shop.nvxb", "shop", "--as", "copy", "--resume").returncode == 0
+    assert (
+        nervix("restore", tmp_path / "shop.nvxb", "shop", "--as", "copy", "--resume").returncode
+        == 0
+    )
     assert "ledger" in nervix("graph", "-d", "copy").stdout
 
 
-def test_help_is_quick_and_names_every_command(run_python: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_help_is_quick_and_names_every_command(
+    run_python: Callable[..., subprocess.CompletedProcess[str]],
+) -> None:
     done = run_python("""
 import sys
 from click.testing import CliRunner
@@ -142,6 +165,11 @@ assert not slow, slow
 def test_without_its_packages_the_command_says_what_to_install(
     run_python: Callable[..., subprocess.CompletedProcess[str]],
 ) -> None:
-    done = run_python("import sys; sys.modules['click'] = None\nfrom nervix_ffi.cli import main\nmain()")
+    done = run_python(
+        "import sys; sys.modules['click'] = None\nfrom nervix_ffi.cli import main\nmain()"
+    )
     assert done.returncode == 1
-    assert done.stderr == "The command nervix needs a few more packages: pip install 'nervix-ffi[cli]'\n"
+    assert (
+        done.stderr
+        == "The command nervix needs a few more packages: pip install 'nervix-ffi[cli]'\n"
+    )

@@ -25,7 +25,9 @@ ROWS: list[dict[str, Any]] = [
 ]
 
 
-def sell(node: LoopbackNode, watcher: subprocess.Popen[str], rows: list[dict[str, Any]] = ROWS) -> str:
+def sell(
+    node: LoopbackNode, watcher: subprocess.Popen[str], rows: list[dict[str, Any]] = ROWS
+) -> str:
     """Publishes rows as soon as somebody watches, and returns what the watcher prints."""
     node.wait(subscriptions=1)
     node.publish("sales", rows)
@@ -42,13 +44,23 @@ def test_in_a_pipe_rows_are_json_lines(node: LoopbackNode, started: Started) -> 
     ], "what is withheld is not there, and what is missing is null"
 
 
-def test_the_suffix_says_how_a_file_is_written(node: LoopbackNode, started: Started, tmp_path: Path) -> None:
+def test_the_suffix_says_how_a_file_is_written(
+    node: LoopbackNode, started: Started, tmp_path: Path
+) -> None:
     for suffix in ("csv", "arrow", "parquet"):
         sell(node, started("watch", "sales", "-n", 2, "-o", tmp_path / f"sales.{suffix}"))
     with open(tmp_path / "sales.csv", encoding="utf-8") as file:
         first = next(csv.DictReader(file))
-    assert first == {"item": 'a "lamp", lit', "cents": "4200", "at": "2023-11-14T22:13:20.123456789Z", "card": ""}
-    tables = pyarrow.ipc.open_file(tmp_path / "sales.arrow").read_all(), pyarrow.parquet.read_table(tmp_path / "sales.parquet")
+    assert first == {
+        "item": 'a "lamp", lit',
+        "cents": "4200",
+        "at": "2023-11-14T22:13:20.123456789Z",
+        "card": "",
+    }
+    tables = (
+        pyarrow.ipc.open_file(tmp_path / "sales.arrow").read_all(),
+        pyarrow.parquet.read_table(tmp_path / "sales.parquet"),
+    )
     for table in tables:
         assert table["item"].to_pylist() == ['a "lamp", lit', "Öl"]
         assert table["at"].cast("int64").to_pylist() == [1_700_000_000_123_456_789, None]
@@ -60,15 +72,24 @@ def test_the_count_is_exact_and_the_condition_holds(node: LoopbackNode, started:
     assert [json.loads(line)["cents"] for line in output.splitlines()] == [5, 6, 7]
 
 
-def test_a_service_that_is_stopped_leaves_a_complete_file(terminal: Callable[..., Terminal], tmp_path: Path) -> None:
+def test_a_service_that_is_stopped_leaves_a_complete_file(
+    terminal: Callable[..., Terminal], tmp_path: Path
+) -> None:
     screen = terminal("watch", "sales", "-o", str(tmp_path / "sales.parquet"))
     screen.expect("0 rows. Ctrl-C ends.")
     screen.terminate()
     assert screen.status() == 0
-    assert pyarrow.parquet.read_table(tmp_path / "sales.parquet").column_names == ["item", "cents", "at", "card"]
+    assert pyarrow.parquet.read_table(tmp_path / "sales.parquet").column_names == [
+        "item",
+        "cents",
+        "at",
+        "card",
+    ]
 
 
-def test_a_terminal_shows_a_table_with_its_gaps(node: LoopbackNode, terminal: Callable[..., Terminal]) -> None:
+def test_a_terminal_shows_a_table_with_its_gaps(
+    node: LoopbackNode, terminal: Callable[..., Terminal]
+) -> None:
     screen = terminal("watch", "sales")
     node.wait(subscriptions=1)
     node.publish("sales", ROWS)
@@ -87,7 +108,11 @@ def test_a_file_is_loaded_and_what_was_refused_is_named(nervix: Nervix, tmp_path
     good.write_text("cents,item\n100,lamp\n200,desk\n")
     bad.write_text("item,cents\nlamp,cheap\n")
     done = nervix("load", "till", good)
-    assert (done.returncode, done.stdout, done.stderr) == (0, f"{good}: 2 rows were processed\n", "")
+    assert (done.returncode, done.stdout, done.stderr) == (
+        0,
+        f"{good}: 2 rows were processed\n",
+        "",
+    )
     done = nervix("load", "till", good, bad, "--json")
     assert done.returncode == 1
     assert "cheap" in done.stderr
@@ -105,7 +130,9 @@ def test_rows_go_from_one_command_to_the_next(nervix: Nervix) -> None:
     assert (done.returncode, done.stdout) == (0, "-: 2 rows were processed\n")
 
 
-def test_when_the_connection_is_cut_each_loaded_row_is_accounted_for(node: LoopbackNode, nervix: Nervix, tmp_path: Path) -> None:
+def test_when_the_connection_is_cut_each_loaded_row_is_accounted_for(
+    node: LoopbackNode, nervix: Nervix, tmp_path: Path
+) -> None:
     path = tmp_path / "many.csv"
     path.write_text("item,cents\n" + "lamp,1\n" * 200_000)
     node.control("cut", direction="in", kind="SubmitBatchRequest", when="after", nth=3)
@@ -132,12 +159,16 @@ def test_a_delivery_that_comes_again_replaces_its_file(
     assert "may come again" in errors
     files = output.split()
     assert len(files) == 3
-    assert {Path(file) for file in files} == set((tmp_path / "ledger").iterdir()), "nothing else is left there"
+    assert {Path(file) for file in files} == set((tmp_path / "ledger").iterdir()), (
+        "nothing else is left there"
+    )
     taken = [json.loads(Path(file).read_text())["cents"] for file in set(files)]
     assert sorted(taken) == [2000, 3000]
 
 
-def test_somebody_with_a_csv_file_sees_it_arrive(started: Started, nervix: Nervix, tmp_path: Path) -> None:
+def test_somebody_with_a_csv_file_sees_it_arrive(
+    started: Started, nervix: Nervix, tmp_path: Path
+) -> None:
     path = tmp_path / "bike trips.csv"
     path.write_text("day;Station name;minutes\n2024-05-01;Harbour;12.5\n2024-05-02;Mill;\n")
     trial = started("node", path, "--port", 0, "--json")
@@ -145,8 +176,14 @@ def test_somebody_with_a_csv_file_sees_it_arrive(started: Started, nervix: Nervi
     server = json.loads(trial.stdout.readline())["server"]
     watcher = started("watch", "bike_trips", "-n", 2, NERVIX_SERVER=server)
     created = nervix("-c", "SHOW CREATE SCHEMA bike_trips_row;", NERVIX_SERVER=server)
-    assert "(day DATETIME OPTIONAL, Station_name STRING OPTIONAL, minutes F64 OPTIONAL)" in created.stdout
-    while "subscriptions: 1" not in nervix("-c", "DESCRIBE RELAY bike_trips;", NERVIX_SERVER=server).stdout:
+    assert (
+        "(day DATETIME OPTIONAL, Station_name STRING OPTIONAL, minutes F64 OPTIONAL)"
+        in created.stdout
+    )
+    while (
+        "subscriptions: 1"
+        not in nervix("-c", "DESCRIBE RELAY bike_trips;", NERVIX_SERVER=server).stdout
+    ):
         assert watcher.poll() is None
     assert nervix("load", "bike_trips_in", path, NERVIX_SERVER=server).returncode == 0
     output, _ = watcher.communicate(timeout=60)

@@ -33,7 +33,9 @@ def test_the_server_completes_what_is_typed(shell: Terminal) -> None:
     shell.expect("branched by")
 
 
-def test_a_statement_goes_on_until_its_semicolon_and_an_error_is_drawn_under_it(shell: Terminal) -> None:
+def test_a_statement_goes_on_until_its_semicolon_and_an_error_is_drawn_under_it(
+    shell: Terminal,
+) -> None:
     shell.enter("CREATE SCHEMA refund (")
     shell.enter("  item STRONG")
     shell.enter(");")
@@ -62,7 +64,9 @@ def test_shortcuts_show_what_people_look_at_most(shell: Terminal) -> None:
     shell.enter("\\l")
     shell.expect("shop     running   unpaced")
     shell.enter("\\g")
-    shell.expect("├── till  ingestor\n│   └── entries  relay\n│       └── ledger  emitter\n└── sales  relay")
+    shell.expect(
+        "├── till  ingestor\n│   └── entries  relay\n│       └── ledger  emitter\n└── sales  relay"
+    )
     shell.enter("\\c nowhere")
     shell.expect("There is no domain 'nowhere'")
 
@@ -70,7 +74,9 @@ def test_shortcuts_show_what_people_look_at_most(shell: Terminal) -> None:
 def test_rows_are_watched_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> None:
     shell.enter("\\w sales cents > 1000")
     node.wait(subscriptions=1)
-    node.publish("sales", [{"item": "lamp", "cents": 4200, "card": "1234"}, {"item": "bulb", "cents": 150}])
+    node.publish(
+        "sales", [{"item": "lamp", "cents": 4200, "card": "1234"}, {"item": "bulb", "cents": 150}]
+    )
     shown = shell.expect("lamp", "4200", "null", "withheld")
     assert "bulb" not in shown
     shell.type(CTRL_C)
@@ -85,7 +91,9 @@ def test_a_lost_connection_shows_while_nobody_types(shell: Terminal, node: Loopb
     shell.expect("running, unpaced")
 
 
-def test_an_open_transaction_shows_and_does_not_outlive_the_shell(shell: Terminal, node: LoopbackNode) -> None:
+def test_an_open_transaction_shows_and_does_not_outlive_the_shell(
+    shell: Terminal, node: LoopbackNode
+) -> None:
     shell.enter("BEGIN; CREATE SCHEMA refund (item STRING);")
     shell.expect("shop*>")
     shell.type(CTRL_D)
@@ -93,7 +101,9 @@ def test_an_open_transaction_shows_and_does_not_outlive_the_shell(shell: Termina
     assert node.transactions()[0]["state"] == "REVERTED"
 
 
-def test_the_history_is_for_its_owner_and_without_passwords(shell: Terminal, tmp_path: Path) -> None:
+def test_the_history_is_for_its_owner_and_without_passwords(
+    shell: Terminal, tmp_path: Path
+) -> None:
     shell.enter("LIST DOMAINS;")
     shell.expect("running, unpaced")
     shell.enter("CREATE USER ada PASSWORD 'sesame';")

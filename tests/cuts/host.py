@@ -29,7 +29,12 @@ AWAY = 0.25
 GLANCE = 0.1
 
 #: After these the host asks again. That the command may have happened is what the first two say.
-AGAIN = (nervix_ffi.UncertainError, nervix_ffi.DeadlineError, nervix_ffi.ConnectError, nervix_ffi.TransportError)
+AGAIN = (
+    nervix_ffi.UncertainError,
+    nervix_ffi.DeadlineError,
+    nervix_ffi.ConnectError,
+    nervix_ffi.TransportError,
+)
 
 #: The rows of the three batches. Notes of different lengths tell their streams apart by size.
 BATCHES = [(1, 2), (3,), (4, 5, 6)]
@@ -117,7 +122,14 @@ class Story:
 class Host:
     """One run of the script."""
 
-    def __init__(self, node: LoopbackNode, number: int, uris: list[str], faults: Sequence[Fault] = (), **options: Any) -> None:
+    def __init__(
+        self,
+        node: LoopbackNode,
+        number: int,
+        uris: list[str],
+        faults: Sequence[Fault] = (),
+        **options: Any,
+    ) -> None:
         self.node = node
         self.options = options
         self.domain = f"run{number}"
@@ -163,7 +175,9 @@ class Host:
             self.take,
             self.begin,
             lambda: self.append("CREATE SCHEMA made (id U32);"),
-            lambda: self.append("CREATE RELAY made_rows SCHEMA made UNBRANCHED; CREATE RELAY more_rows SCHEMA made UNBRANCHED;"),
+            lambda: self.append(
+                "CREATE RELAY made_rows SCHEMA made UNBRANCHED; CREATE RELAY more_rows SCHEMA made UNBRANCHED;"
+            ),
             lambda: self.command("SHOW CREATE SCHEMA outside;"),
             self.peek,
             self.publish,
@@ -226,12 +240,17 @@ class Host:
         execution: nervix_ffi.Execution | None = None
         while command.outcome is None:
             try:
-                command.outcome = call() if execution is None else execution.run(timeout=self.patience)
+                command.outcome = (
+                    call() if execution is None else execution.run(timeout=self.patience)
+                )
                 command.references.append(command.outcome.reference)
             except AGAIN as failure:
                 execution = failure.execution
                 command.again += 1
-                command.references += [failure.reference, None if execution is None else execution.reference]
+                command.references += [
+                    failure.reference,
+                    None if execution is None else execution.reference,
+                ]
                 command.uncertain += isinstance(failure, nervix_ffi.UncertainError)
                 if isinstance(failure, nervix_ffi.DeadlineError):
                     self.waited(failure)
@@ -268,10 +287,16 @@ class Host:
         opens = [
             entry
             for entry in self.journal.entries
-            if entry["number"] < fault["number"] and entry["what"] == "frame" and opens_it(entry, one, self.domain)
+            if entry["number"] < fault["number"]
+            and entry["what"] == "frame"
+            and opens_it(entry, one, self.domain)
         ]
         # One that is just moving to another session, or back, may or may not be there yet.
-        return bool(opens) and opens[-1]["session"] == fault["session"] and opens[-1]["step"] < self.now
+        return (
+            bool(opens)
+            and opens[-1]["session"] == fault["session"]
+            and opens[-1]["step"] < self.now
+        )
 
     def learn(self, held: list[Held]) -> None:
         """Reads until each of them reported a gap, unless it did in this step."""
@@ -295,7 +320,9 @@ class Host:
         retry = AWAY if self.away else None
 
         def connect() -> nervix_ffi.Session:
-            return nervix_ffi.connect(self.uris, domain=self.domain, retry_timeout=retry, timeout=PATIENCE, **self.options)
+            return nervix_ffi.connect(
+                self.uris, domain=self.domain, retry_timeout=retry, timeout=PATIENCE, **self.options
+            )
 
         self.session = self.again(connect)
         self.opened.append(self.session.close)
@@ -328,7 +355,9 @@ class Host:
         self.let_go("transaction")
         preview = self.transaction.fingerprint
         assert preview is not None
-        self.carefully(lambda: self.transaction.commit(expected=preview, timeout=self.patience), "COMMIT;")
+        self.carefully(
+            lambda: self.transaction.commit(expected=preview, timeout=self.patience), "COMMIT;"
+        )
 
     def keep(self, kind: str, name: str) -> Held:
         """Notes that something was opened."""
@@ -346,7 +375,9 @@ class Host:
         """Subscribes under the relay's name."""
         self.story.rows[relay] = []
         self.subscriptions[relay] = self.again(
-            lambda: self.session.subscribe(relay, name=relay, delivery=delivery, timeout=self.patience)
+            lambda: self.session.subscribe(
+                relay, name=relay, delivery=delivery, timeout=self.patience
+            )
         )
         self.keep("subscription", relay)
 
@@ -368,7 +399,9 @@ class Host:
         while True:
             self.news += 1
             number = self.base + self.news
-            self.node.control("publish", domain=self.domain, relay="news", rows=[{"id": number, "note": "news"}])
+            self.node.control(
+                "publish", domain=self.domain, relay="news", rows=[{"id": number, "note": "news"}]
+            )
             self.story.published.append(number)
             before = self.story.held["news"].gaps
             while self.story.held["news"].gaps == before:
@@ -392,7 +425,11 @@ class Host:
             while True:
                 self.read(name, 0)
         del self.subscriptions[name]
-        self.again(lambda: self.session.execute(f"DELETE SUBSCRIPTION {name};", timeout=self.patience, check=False))
+        self.again(
+            lambda: self.session.execute(
+                f"DELETE SUBSCRIPTION {name};", timeout=self.patience, check=False
+            )
+        )
 
     # ---- the clock
 
@@ -433,7 +470,9 @@ class Host:
         """Lets a period pass, and hears the tick of it."""
         newest = max((tick for tick in self.story.ticks if tick is not None), default=(0, 0))
         self.node.control("clock", advance="100ms")
-        self.hear_until(lambda event: isinstance(event, ClockTick) and (event.generation, event.id) > newest)
+        self.hear_until(
+            lambda event: isinstance(event, ClockTick) and (event.generation, event.id) > newest
+        )
         read = self.clock.read()
         if read.tick is None:
             # The session was lost after the tick, and that is yet to be heard.
@@ -457,13 +496,17 @@ class Host:
 
     def open_producer(self) -> None:
         """Opens the producer."""
-        self.producer = self.again(lambda: self.session.open_producer("held", FIELDS, timeout=self.patience))
+        self.producer = self.again(
+            lambda: self.session.open_producer("held", FIELDS, timeout=self.patience)
+        )
         self.opened.append(self.producer._handle.close)
         self.keep("producer", "held")
 
     def open_consumer(self) -> None:
         """Opens the consumer."""
-        self.consumer = self.again(lambda: self.session.open_consumer("out", FIELDS, timeout=self.patience))
+        self.consumer = self.again(
+            lambda: self.session.open_consumer("out", FIELDS, timeout=self.patience)
+        )
         self.opened.append(self.consumer._handle.close)
         self.keep("consumer", "out")
 
@@ -474,7 +517,9 @@ class Host:
     def submit(self, batch: int) -> None:
         """Submits a batch, once."""
         rows = [{"id": number, "note": "x" * 300 * 4**batch} for number in self.ids(batch)]
-        self.submitted[batch] = self.again(lambda: self.producer.submit(rows, timeout=self.patience))
+        self.submitted[batch] = self.again(
+            lambda: self.producer.submit(rows, timeout=self.patience)
+        )
 
     def glance(self, timeout: float) -> None:
         """Waits for a delivery, which is kept for later."""
@@ -495,12 +540,17 @@ class Host:
 
     def retained(self) -> int:
         """How many batches the emitter has not been told the end of."""
-        told: str = self.node.control("execute", domain=self.domain, statement="DESCRIBE EMITTER out;")["message"]
+        told: str = self.node.control(
+            "execute", domain=self.domain, statement="DESCRIBE EMITTER out;"
+        )["message"]
         return int(dict(line.split(": ", 1) for line in told.splitlines())["retained batches"])
 
     def idle(self) -> bool:
         """Whether no delivery can come any more: every submission has its outcome, and the emitter holds nothing."""
-        return all(submission.done() for submission in self.submitted.values()) and self.retained() == 0
+        return (
+            all(submission.done() for submission in self.submitted.values())
+            and self.retained() == 0
+        )
 
     def next(self) -> nervix_ffi.Delivery | None:
         """The next delivery; None once none can come."""
@@ -514,7 +564,9 @@ class Host:
                     self.waited(failure)
             if (delivery := self.due) is not None:
                 self.due = None
-                attempt = Attempt(delivery.identity.hex(), delivery.reference.hex(), ids_of(delivery.batch()))
+                attempt = Attempt(
+                    delivery.identity.hex(), delivery.reference.hex(), ids_of(delivery.batch())
+                )
                 self.story.attempts.append(attempt)
                 return delivery
 
@@ -524,7 +576,9 @@ class Host:
 
     def settle(self, delivery: nervix_ffi.Delivery, back: bool) -> bool:
         """Settles a delivery, and notes what it was told. Whether it was acknowledged, for certain."""
-        attempt = next(one for one in self.story.attempts if one.reference == delivery.reference.hex())
+        attempt = next(
+            one for one in self.story.attempts if one.reference == delivery.reference.hex()
+        )
         with delivery:
             while True:
                 try:

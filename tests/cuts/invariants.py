@@ -68,7 +68,11 @@ def leave_nothing(node: LoopbackNode) -> dict[str, Any]:
 
 def requests(host: Host, kind: str | None = None) -> Iterator[dict[str, Any]]:
     """The requests that the node received, in order."""
-    return (one for one in frames(host.journal.entries) if one["direction"] == "in" and kind in (None, one["kind"]))
+    return (
+        one
+        for one in frames(host.journal.entries)
+        if one["direction"] == "in" and kind in (None, one["kind"])
+    )
 
 
 def executed_once(host: Host, counts: dict[str, Any]) -> None:
@@ -105,14 +109,23 @@ def transaction_is_whole(host: Host, counts: dict[str, Any]) -> None:
     assert sorted(known) == sorted(host.story.transactions)
     told = [known[identity] for identity in host.story.transactions]
     assert [one["state"] for one in told] == ["REVERTED"] * (len(told) - 1) + ["COMMITTED"]
-    begin = max(number for number, command in enumerate(host.story.commands) if command.query == "BEGIN;")
+    begin = max(
+        number for number, command in enumerate(host.story.commands) if command.query == "BEGIN;"
+    )
     appends = [host.story.commands[begin + 1], host.story.commands[begin + 2]]
-    whole = [(command.references[0], statement) for command in appends for statement in command.query.split(";") if statement]
-    assert [(one["reference"], one["statement"].rstrip(";").strip()) for one in told[-1]["operations"]] == [
-        (reference, statement.strip()) for reference, statement in whole
+    whole = [
+        (command.references[0], statement)
+        for command in appends
+        for statement in command.query.split(";")
+        if statement
     ]
+    assert [
+        (one["reference"], one["statement"].rstrip(";").strip()) for one in told[-1]["operations"]
+    ] == [(reference, statement.strip()) for reference, statement in whole]
     assert (told[-1]["accepted"], told[-1]["applied"]) == (COMMITTED_AT, COMMITTED_AT)
-    positions = {request["reference"]: request["position"] for request in requests(host, "CommandRequest")}
+    positions = {
+        request["reference"]: request["position"] for request in requests(host, "CommandRequest")
+    }
     for command, (statements, position) in zip(appends, APPENDS):
         reference = command.references[0]
         assert reference is not None
@@ -208,7 +221,12 @@ def gaps_are_told(host: Host) -> None:
             assert one.gaps == 0
         elif one.kind == "subscription":
             # It moves with a gap, too; one that is lost again before it was open is in the same gap still.
-            assert max(least, bool(reopened)) <= one.gaps <= len(reopened) + least + edges, (one, reopened, least, edges)
+            assert max(least, bool(reopened)) <= one.gaps <= len(reopened) + least + edges, (
+                one,
+                reopened,
+                least,
+                edges,
+            )
         else:
             assert least <= one.gaps <= least + edges, (one, least, edges)
 
@@ -219,11 +237,15 @@ def rows_are_continuous(host: Host, processed: list[int]) -> None:
         place = {number: at for at, number in enumerate(order)}
         seen = host.story.rows[name]
         read = [one for one in seen if one is not None]
-        assert [place[number] for _, number in read] == sorted({place[number] for _, number in read})
+        assert [place[number] for _, number in read] == sorted(
+            {place[number] for _, number in read}
+        )
         for before, after in pairwise(seen):
             if before is not None and after is not None:
                 assert after[0] == before[0]
-                assert place[after[1]] == place[before[1]] + 1, f"{name}: {after} follows {before} without a gap"
+                assert place[after[1]] == place[before[1]] + 1, (
+                    f"{name}: {after} follows {before} without a gap"
+                )
         generations = [generation for generation, _ in read]
         assert generations == sorted(generations)
         for at, one in enumerate(seen):
@@ -255,27 +277,43 @@ def order_of_restoration(host: Host) -> None:
         for request in sent:
             if request["kind"] == "AttachTransactionRequest" or request.get("reference") in begins:
                 in_transaction = True
-            assert request.get("position") is None or in_transaction, f"session {session}: {request} before the attach"
+            assert request.get("position") is None or in_transaction, (
+                f"session {session}: {request} before the attach"
+            )
         if number == 0:
             continue
-        later = [at for at, one in enumerate(sent) if one["kind"] in ("CommandRequest", "AttachTransactionRequest")]
+        later = [
+            at
+            for at, one in enumerate(sent)
+            if one["kind"] in ("CommandRequest", "AttachTransactionRequest")
+        ]
         if not later:
             continue
         first = later[0]
         held = [one for one in host.story.held.values() if one.during(sent[first]["step"])]
         assert_restored(host.story, host.domain, sent[:first], held)
         if any(one.kind == "transaction" for one in held):
-            assert sent[first]["kind"] == "AttachTransactionRequest", f"session {session}: {sent[first]}"
+            assert sent[first]["kind"] == "AttachTransactionRequest", (
+                f"session {session}: {sent[first]}"
+            )
 
 
-def assert_restored(story: Story, domain: str, sent: list[dict[str, Any]], held: list[Held]) -> None:
+def assert_restored(
+    story: Story, domain: str, sent: list[dict[str, Any]], held: list[Held]
+) -> None:
     """What a session must have asked for before its first command."""
     restored = []
     for kind, wanted in (("clock", CLOCKS), ("subscription", SUBSCRIPTIONS)):
         for one in held:
             if one.kind == kind:
-                places = [at for at, request in enumerate(sent) if request["kind"] == wanted and opens_it(request, one, domain)]
-                assert places, f"{one.name} was not restored ahead of the first command: {[request['kind'] for request in sent]}"
+                places = [
+                    at
+                    for at, request in enumerate(sent)
+                    if request["kind"] == wanted and opens_it(request, one, domain)
+                ]
+                assert places, (
+                    f"{one.name} was not restored ahead of the first command: {[request['kind'] for request in sent]}"
+                )
                 restored.append((kind, places[0]))
     clocks = [at for kind, at in restored if kind == "clock"]
     subscriptions = [at for kind, at in restored if kind == "subscription"]

@@ -49,13 +49,22 @@ class Fault:
     away: bool = False
 
     def __str__(self) -> str:
-        what = f"leader to {self.leader}" if self.leader else self.how + (" and away" if self.away else "")
+        what = (
+            f"leader to {self.leader}"
+            if self.leader
+            else self.how + (" and away" if self.away else "")
+        )
         return f"{what} {self.place}"
 
     def arm(self, node: LoopbackNode) -> None:
         """Has the node make it."""
         place = self.place
-        where: dict[str, Any] = {"direction": place.direction, "kind": place.kind, "nth": place.nth, "when": place.when}
+        where: dict[str, Any] = {
+            "direction": place.direction,
+            "kind": place.kind,
+            "nth": place.nth,
+            "when": place.when,
+        }
         if self.leader is not None:
             node.control("leader", leader=self.leader, **where)
         else:
@@ -95,7 +104,9 @@ def faults(entries: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
 
 def census(entries: Iterable[dict[str, Any]]) -> Counter[tuple[str, str]]:
     """How many frames of each kind went each way, ticks aside."""
-    return Counter((entry["direction"], entry["kind"]) for entry in frames(entries) if entry["kind"] != TICK)
+    return Counter(
+        (entry["direction"], entry["kind"]) for entry in frames(entries) if entry["kind"] != TICK
+    )
 
 
 def places(counted: Counter[tuple[str, str]]) -> list[Place]:
@@ -127,7 +138,9 @@ def next_places(entries: list[dict[str, Any]], first: Place, within: int) -> lis
         if entry["what"] in ("cut", "leader"):
             seen = True
             # A frame before which its session ended is none that passed, and counts all the same.
-            counted[entry["direction"], entry["kind"]] += entry["what"] == "cut" and entry["when"] == "before"
+            counted[entry["direction"], entry["kind"]] += (
+                entry["what"] == "cut" and entry["when"] == "before"
+            )
         elif entry["what"] == "frame":
             way = entry["direction"], entry["kind"]
             counted[way] += 1

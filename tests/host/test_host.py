@@ -71,19 +71,36 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     # Linked by its soname, as a host would: the file that is loaded must go by that name.
     library = folder / "libnervix_client_ffi.so"
     library.symlink_to(nervix_ffi.library().path)
-    strict = ["-std=c11", "-D_DEFAULT_SOURCE", "-g", "-O1", "-Wall", "-Wextra", "-Wpedantic", "-Werror"]
+    strict = [
+        "-std=c11",
+        "-D_DEFAULT_SOURCE",
+        "-g",
+        "-O1",
+        "-Wall",
+        "-Wextra",
+        "-Wpedantic",
+        "-Werror",
+    ]
     link = ["-L", str(folder), f"-Wl,-rpath,{folder}", "-lnervix_client_ffi", "-lpthread"]
     for name in ("host", "endpoints", "threads"):
         source = HERE / f"{name}.c"
-        subprocess.run([compiler, *strict, "-I", str(INCLUDE), str(source), "-o", str(folder / name), *link], check=True)
+        subprocess.run(
+            [compiler, *strict, "-I", str(INCLUDE), str(source), "-o", str(folder / name), *link],
+            check=True,
+        )
     return folder
 
 
-def run(command: list[str], load: str | Path, step: str, do: Callable[[LoopbackNode], None], *more: str) -> tuple[int, str, str]:
+def run(
+    command: list[str], load: str | Path, step: str, do: Callable[[LoopbackNode], None], *more: str
+) -> tuple[int, str, str]:
     """Run a host against a node, doing something when it has said so: status, output, errors."""
     with LoopbackNode(user="guest", password="sesame", load=load) as node:
         process = subprocess.Popen(
-            [*command, node.uri, "guest", "sesame", *more], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            [*command, node.uri, "guest", "sesame", *more],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
         )
         try:
             assert process.stdout is not None
@@ -171,6 +188,12 @@ def test_the_header_is_c_plus_plus_too(tmp_path: Path) -> None:
     if compiler is None:
         pytest.skip("no C++ compiler")
     source = tmp_path / "host.cpp"
-    source.write_text('#include "nervix_client_ext.h"\nint main() { nx_error_free(nullptr); return 0; }\n', encoding="utf-8")
+    source.write_text(
+        '#include "nervix_client_ext.h"\nint main() { nx_error_free(nullptr); return 0; }\n',
+        encoding="utf-8",
+    )
     strict = ["-std=c++17", "-Wall", "-Wextra", "-Wpedantic", "-Werror"]
-    subprocess.run([compiler, *strict, "-I", str(INCLUDE), "-c", str(source), "-o", str(tmp_path / "host.o")], check=True)
+    subprocess.run(
+        [compiler, *strict, "-I", str(INCLUDE), "-c", str(source), "-o", str(tmp_path / "host.o")],
+        check=True,
+    )

@@ -33,7 +33,9 @@ STREAM, ANY_STREAM, NO_STREAM = 1, 0x7FFFFFFF, 0
 
 def http2(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     """One frame of HTTP/2."""
-    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+    return (
+        len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+    )
 
 
 def reset_stream(code: int) -> bytes:
@@ -101,7 +103,9 @@ class Line:
             if how == RST:
                 # What is still here would not go out.
                 assert transport.get_write_buffer_size() == 0
-                transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                transport.get_extra_info("socket").setsockopt(
+                    socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                )
                 transport.abort()
             elif transport is self._client:
                 # What the client still sends is read, since closing would be a reset then.
@@ -198,7 +202,10 @@ class Line:
 
     def gone(self) -> None:
         """A connection is gone."""
-        if all(transport is None or transport.is_closing() for transport in (self._client, self._server)):
+        if all(
+            transport is None or transport.is_closing()
+            for transport in (self._client, self._server)
+        ):
             self.over.set()
 
     def abandon(self) -> None:
@@ -260,7 +267,12 @@ class Proxy:
     def __enter__(self) -> Proxy:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self._loop.call_soon_threadsafe(self._stop.set)
         self._thread.join(PATIENCE)
         assert not self._thread.is_alive()
@@ -310,7 +322,11 @@ class Proxy:
         origin = urlsplit(plan.upstream or self._upstream)
         assert origin.hostname is not None
         assert origin.port is not None
-        line = Line(plan, (origin.hostname, origin.port), framed=origin.scheme == "http" and self.uri.startswith("http:"))
+        line = Line(
+            plan,
+            (origin.hostname, origin.port),
+            framed=origin.scheme == "http" and self.uri.startswith("http:"),
+        )
         self._all = [one for one in self._all if not one.over.is_set()]
         self._all.append(line)
         self.lines.append(line)

@@ -13,7 +13,19 @@ from nervix_ffi.enums import ClockEventKind, SubmissionUncertainty
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import GRAPH, consumer, ids, producer, rows
-from ..support import DOMAIN, PATIENCE, connect, counts, expect_line, finish, is_gap, node_with, python, sent, wait
+from ..support import (
+    DOMAIN,
+    PATIENCE,
+    connect,
+    counts,
+    expect_line,
+    finish,
+    is_gap,
+    node_with,
+    python,
+    sent,
+    wait,
+)
 from .test_processes import PRELUDE, interrupt
 
 #: Spoiled frames: what is no frame, and what is none of the schema's.
@@ -26,18 +38,27 @@ node = node_with(GRAPH)
 
 @pytest.mark.rule("F-8", "P-5", "P-8")
 @pytest.mark.parametrize("what", SPOILED)
-def test_a_spoiled_outcome_leaves_the_batch_unknown(node: LoopbackNode, session: nervix_ffi.Session, what: str) -> None:
+def test_a_spoiled_outcome_leaves_the_batch_unknown(
+    node: LoopbackNode, session: nervix_ffi.Session, what: str
+) -> None:
     feed = producer(session)
     node.control("corrupt", what=what, kind="SubmissionOutcome")
     outcome = feed.submit(rows(1), timeout=PATIENCE).result(timeout=PATIENCE, check=False)
     assert outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
     assert feed.send(rows(2), timeout=PATIENCE).completed
-    assert counts(node)["batches"] == {"received": 2, "resent": 0, "forbidden_resends": 0, "contents": 2}
+    assert counts(node)["batches"] == {
+        "received": 2,
+        "resent": 0,
+        "forbidden_resends": 0,
+        "contents": 2,
+    }
 
 
 @pytest.mark.rule("F-8", "EC-5", "B-16")
 @pytest.mark.parametrize("what", SPOILED)
-def test_a_spoiled_delivery_comes_again(node: LoopbackNode, session: nervix_ffi.Session, what: str) -> None:
+def test_a_spoiled_delivery_comes_again(
+    node: LoopbackNode, session: nervix_ffi.Session, what: str
+) -> None:
     with connect(node) as other:
         feed, taking = producer(other, "held"), consumer(session)
         node.control("corrupt", what=what, kind="ReadEmitterBatchOutcome")
@@ -64,7 +85,9 @@ def test_a_spoiled_settlement_is_uncertain(node: LoopbackNode, session: nervix_f
 
 @pytest.mark.rule("F-8", "P-1", "EC-1")
 @pytest.mark.parametrize("what", SPOILED)
-def test_a_spoiled_open_opens_nothing(node: LoopbackNode, session: nervix_ffi.Session, what: str) -> None:
+def test_a_spoiled_open_opens_nothing(
+    node: LoopbackNode, session: nervix_ffi.Session, what: str
+) -> None:
     for kind, call in (("OpenIngestorOutcome", producer), ("OpenEmitterOutcome", consumer)):
         node.control("corrupt", what=what, kind=kind)
         with pytest.raises(nervix_ffi.errors.ProtocolError):
@@ -76,7 +99,9 @@ def test_a_spoiled_open_opens_nothing(node: LoopbackNode, session: nervix_ffi.Se
 
 @pytest.mark.rule("F-8", "K-5", "B-9")
 @pytest.mark.parametrize("what", SPOILED)
-def test_a_spoiled_clock_is_a_gap(node: LoopbackNode, session: nervix_ffi.Session, what: str) -> None:
+def test_a_spoiled_clock_is_a_gap(
+    node: LoopbackNode, session: nervix_ffi.Session, what: str
+) -> None:
     clock = session.attach_clock(timeout=PATIENCE)
     node.control("corrupt", what=what, kind="DomainClockObserved")
     node.control("execute", domain=DOMAIN, statement="STOP;")
@@ -120,7 +145,11 @@ WAITS = {
         "lambda: list(taking)",
         "session.open_producer('held', FIELDS).submit([{'id': 1}]) and taking.next(timeout=30).ack() == 1",
     ),
-    "clock": ("clock = session.attach_clock()", "lambda: clock.next()", "clock.read().generation == 1"),
+    "clock": (
+        "clock = session.attach_clock()",
+        "lambda: clock.next()",
+        "clock.read().generation == 1",
+    ),
     "sleep": (
         "clock = session.attach_clock()",
         "lambda: clock.sleep_until(time.time_ns() + 3600 * 10**9)",
@@ -134,7 +163,10 @@ WAITS = {
 def test_interrupt_in_every_wait(node: LoopbackNode, name: str) -> None:
     before, call, after = WAITS[name]
     process = python(
-        PRELUDE + OPEN + f"    {before}\n    interrupted({name!r}, {call})\n    print({after}, flush=True)\n", node.uri
+        PRELUDE
+        + OPEN
+        + f"    {before}\n    interrupted({name!r}, {call})\n    print({after}, flush=True)\n",
+        node.uri,
     )
     interrupt(process, name)
     expect_line(process, "True")
@@ -214,12 +246,17 @@ def test_a_process_that_holds_everything_ends(node: LoopbackNode, how: str) -> N
 
 
 @pytest.mark.rule("P-8", "EC-5")
-def test_a_node_that_stops_ends_no_call_for_ever(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_node_that_stops_ends_no_call_for_ever(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     feed, taking = producer(session, "held"), consumer(session)
     submission = feed.submit(rows(1), timeout=PATIENCE)
     delivery = taking.next(timeout=PATIENCE)
     node.stop()
-    assert submission.result(timeout=PATIENCE, check=False).uncertainty is SubmissionUncertainty.SESSION_LOST
+    assert (
+        submission.result(timeout=PATIENCE, check=False).uncertainty
+        is SubmissionUncertainty.SESSION_LOST
+    )
     with pytest.raises(nervix_ffi.InterruptedReadError):
         taking.next(timeout=PATIENCE)
     with pytest.raises(nervix_ffi.RejectedError):

@@ -77,7 +77,10 @@ def places(totals: dict[str, int], sample: int, away: int = 0) -> list[After]:
         counts: Iterable[int] = sorted({int(dice.random() * totals[way]) for _ in range(sample)})
         if SEARCH is not None:
             counts = range(SEARCH % STEP, totals[way], STEP)
-        found += [After(way, count, how, away=away > 0 and number % away == 0) for number, count in enumerate(counts)]
+        found += [
+            After(way, count, how, away=away > 0 and number % away == 0)
+            for number, count in enumerate(counts)
+        ]
     return found
 
 
@@ -109,7 +112,9 @@ def in_a_crowd(work: Callable[[int], Counter[str]]) -> None:
         done = list(threads.map(work, range(CROWD)))
     assert not left_behind(before)
     total = sum(done, Counter())
-    print(f"\n{', '.join(f'{number} {what}' for what, number in total.items())}, {time.monotonic() - started:.0f} s")
+    print(
+        f"\n{', '.join(f'{number} {what}' for what, number in total.items())}, {time.monotonic() - started:.0f} s"
+    )
     assert total["cuts"] > CROWD
 
 
@@ -152,7 +157,9 @@ def opening(node: LoopbackNode, proxy: Proxy, **options: Any) -> bool:
 
 
 @pytest.mark.rule("C-4", "D-4", "D-6", "E-3", "F-8", "T-2", "T-8", "X-7", "SM-2")
-def test_a_connection_that_ends_after_any_byte_of_its_opening_is_told_or_replaced(server: Server) -> None:
+def test_a_connection_that_ends_after_any_byte_of_its_opening_is_told_or_replaced(
+    server: Server,
+) -> None:
     def work(share: int) -> Counter[str]:
         done: Counter[str] = Counter()
         with LoopbackNode(load=GRAPH, **server.options) as node, Proxy(node.uri) as proxy:
@@ -210,8 +217,40 @@ class Relayed(Cluster):
         return RelayedHost(self.proxy, self.node, number, self.uris, faults, **self._trust)
 
 
-@pytest.mark.rule("D-4", "D-5", "D-6", "E-2", "E-3", "X-2", "X-3", "X-5", "X-6", "X-7", "S-3", "S-7", "K-5", "P-5", "P-8", "L-3")
-@pytest.mark.rule("EC-4", "EC-5", "EC-6", "SM-1", "SM-2", "SM-3", "SM-4", "SM-5", "B-1", "B-7", "B-9", "B-14", "B-15", "B-16")
+@pytest.mark.rule(
+    "D-4",
+    "D-5",
+    "D-6",
+    "E-2",
+    "E-3",
+    "X-2",
+    "X-3",
+    "X-5",
+    "X-6",
+    "X-7",
+    "S-3",
+    "S-7",
+    "K-5",
+    "P-5",
+    "P-8",
+    "L-3",
+)
+@pytest.mark.rule(
+    "EC-4",
+    "EC-5",
+    "EC-6",
+    "SM-1",
+    "SM-2",
+    "SM-3",
+    "SM-4",
+    "SM-5",
+    "B-1",
+    "B-7",
+    "B-9",
+    "B-14",
+    "B-15",
+    "B-16",
+)
 def test_a_connection_that_ends_after_any_byte_of_a_session_loses_nothing(server: Server) -> None:
     def work(share: int) -> Counter[str]:
         done: Counter[str] = Counter()

@@ -19,7 +19,20 @@ from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 
 from .. import endpoints
-from ..support import DOMAIN, PATIENCE, connect, counts, expect_line, finish, is_gap, next_event, python, reading, row_ids, wait
+from ..support import (
+    DOMAIN,
+    PATIENCE,
+    connect,
+    counts,
+    expect_line,
+    finish,
+    is_gap,
+    next_event,
+    python,
+    reading,
+    row_ids,
+    wait,
+)
 from ..wire import reader
 from ..wire.writer import cell, encoded, rows_frame, server_frame
 from .test_processes import PRELUDE, WORST, interrupt
@@ -78,10 +91,14 @@ def newest(node: LoopbackNode) -> int:
 
 
 @contextmanager
-def flood(node: LoopbackNode, frames: list[bytes], session: int | None = None, **more: Any) -> Iterator[dict[str, Any]]:
+def flood(
+    node: LoopbackNode, frames: list[bytes], session: int | None = None, **more: Any
+) -> Iterator[dict[str, Any]]:
     """Flood a session for as long as the block takes. What was sent is in what the block is given, afterwards."""
     number = newest(node) if session is None else session
-    node.control("flood_frames", session=number, frames=[encoded(frame) for frame in frames], **more)
+    node.control(
+        "flood_frames", session=number, frames=[encoded(frame) for frame in frames], **more
+    )
     sent: dict[str, Any] = {}
     yield sent
     sent.update(node.control("flood_end", session=number))
@@ -90,7 +107,11 @@ def flood(node: LoopbackNode, frames: list[bytes], session: int | None = None, *
 def rows_of(subscription: nervix_ffi.Subscription, size: int) -> bytes:
     """A frame of one row of a subscription, of about this size."""
     assert subscription.generation is not None
-    row = [cell("U32Cell", value=1), cell("NullCell"), cell("StringCell", value="x" * max(1, size - 256))]
+    row = [
+        cell("U32Cell", value=1),
+        cell("NullCell"),
+        cell("StringCell", value="x" * max(1, size - 256)),
+    ]
     return rows_frame(subscription.name, subscription.generation, [row])
 
 
@@ -99,16 +120,31 @@ def handle(name: str, generation: int) -> tuple[str, dict[str, Any]]:
 
 
 def lost(name: str, generation: int, rows: int) -> bytes:
-    return server_frame(("SubscriptionDeliveryLost", {"subscription": handle(name, generation), "dropped_rows": rows}))
+    return server_frame(
+        (
+            "SubscriptionDeliveryLost",
+            {"subscription": handle(name, generation), "dropped_rows": rows},
+        )
+    )
 
 
 def skipped(name: str, generation: int, rows: int, message: str = "no time") -> bytes:
-    fields = {"subscription": handle(name, generation), "cause": 1, "skipped_rows": rows, "message": message}
+    fields = {
+        "subscription": handle(name, generation),
+        "cause": 1,
+        "skipped_rows": rows,
+        "message": message,
+    }
     return server_frame(("SubscriptionRowsSkipped", fields))
 
 
 def ended(name: str, generation: int) -> bytes:
-    return server_frame(("SubscriptionEnded", {"subscription": handle(name, generation), "reason": 1, "message": "changed"}))
+    return server_frame(
+        (
+            "SubscriptionEnded",
+            {"subscription": handle(name, generation), "reason": 1, "message": "changed"},
+        )
+    )
 
 
 def strangers() -> list[bytes]:
@@ -121,18 +157,31 @@ def strangers() -> list[bytes]:
             skipped(f"nobody{number}", unknown, 1),
             ended(f"nobody{number}", unknown),
             rows_frame(f"nobody{number}", unknown, [[cell("U32Cell", value=1)]]),
-            server_frame(("ProducerAdmissionChanged", {"producer": unknown, "admission": number % 2})),
+            server_frame(
+                ("ProducerAdmissionChanged", {"producer": unknown, "admission": number % 2})
+            ),
             server_frame(("ProducerEnded", {"producer": unknown, "reason": 0, "message": "gone"})),
-            server_frame(("DomainClockTicked", {"domain": f"d{number}", "generation": 1, "tick_id": unknown})),
+            server_frame(
+                ("DomainClockTicked", {"domain": f"d{number}", "generation": 1, "tick_id": unknown})
+            ),
             server_frame(("DomainClockAttachmentEnded", {"domain": f"d{number}", "reason": 0})),
-            server_frame(("Reply", {"request_id": unknown, "body": ("RequestCancelled", {"stage": 0})})),
+            server_frame(
+                ("Reply", {"request_id": unknown, "body": ("RequestCancelled", {"stage": 0})})
+            ),
             server_frame(("ServerNotice", {"level": 0, "message": f"notice {number}" * 100})),
             server_frame(("DomainsObserved", {"domains": []})),
         ]
         # Leaders that do not exist, a few of which are remembered (D-3).
         uri = f"http://{'long' * 60}-{number}:1"
-        leader = (reader.named("NodeEndpoints", "LeaderEndpoints"), {"node": f"node-{number}", "grpc_uri": uri})
-        frames.append(server_frame(("LeadershipObserved", {"leadership": ("LeaderIsRemote", {"leader": leader})})))
+        leader = (
+            reader.named("NodeEndpoints", "LeaderEndpoints"),
+            {"node": f"node-{number}", "grpc_uri": uri},
+        )
+        frames.append(
+            server_frame(
+                ("LeadershipObserved", {"leadership": ("LeaderIsRemote", {"leader": leader})})
+            )
+        )
     return frames
 
 
@@ -163,7 +212,9 @@ def everything_is_answered(session: nervix_ffi.Session, producer: nervix_ffi.Pro
         for number in range(5):
             name = f"made_{index}_{number}"
             assert session.execute(f"CREATE SCHEMA {name} (id U32);", timeout=PATIENCE).completed
-            assert name in (session.execute(f"SHOW CREATE SCHEMA {name};", timeout=PATIENCE).message or "")
+            assert name in (
+                session.execute(f"SHOW CREATE SCHEMA {name};", timeout=PATIENCE).message or ""
+            )
             with pytest.raises(nervix_ffi.CommandFailed, match=f"missing_{index}_{number}"):
                 session.execute(f"SHOW CREATE SCHEMA missing_{index}_{number};", timeout=PATIENCE)
             assert session.suggest("CREATE ", timeout=PATIENCE).items
@@ -230,8 +281,17 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
     """A host that reads late finds every row and every count, in order; one that reads too late is told so."""
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         assert subscription.generation is not None
-        kinds = [lost("s", subscription.generation, 3), skipped("s", subscription.generation, 5), rows_of(subscription, 300)]
-        node.control("flood_frames", session=newest(node), frames=[encoded(frame) for frame in kinds], rounds=40)
+        kinds = [
+            lost("s", subscription.generation, 3),
+            skipped("s", subscription.generation, 5),
+            rows_of(subscription, 300),
+        ]
+        node.control(
+            "flood_frames",
+            session=newest(node),
+            frames=[encoded(frame) for frame in kinds],
+            rounds=40,
+        )
         wait(node, frames={"out": {"Injected": 120}})
         assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
         for _ in range(40):
@@ -241,7 +301,12 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
             assert (first.count, second.count, row_ids(third)) == (3, 5, [1])
         with pytest.raises(DeadlineError):
             subscription.next(timeout=0)
-        node.control("flood_frames", session=newest(node), frames=[encoded(frame) for frame in kinds], rounds=20_000)
+        node.control(
+            "flood_frames",
+            session=newest(node),
+            frames=[encoded(frame) for frame in kinds],
+            rounds=20_000,
+        )
         wait(node, frames={"out": {"Injected": 60_120}})
         assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
         overflow = next_event(subscription)
@@ -271,7 +336,11 @@ def test_sessions_beside_flooded_ones_are_served(node: LoopbackNode) -> None:
             one.close()
         wait(node, sessions={"exactly": 1})
     assert counts(node)["sessions"]["ended"]["end_stream"] == 0
-    threads = [task for task in Path("/proc/self/task").iterdir() if "nervix-client" in (task / "comm").read_text()]
+    threads = [
+        task
+        for task in Path("/proc/self/task").iterdir()
+        if "nervix-client" in (task / "comm").read_text()
+    ]
     assert len(threads) <= 2 + 8  # The two that serve all sessions, and those of name resolution.
 
 
@@ -302,10 +371,14 @@ def stopped(node: LoopbackNode) -> Iterator[Callable[[], None]]:
 
 
 @pytest.mark.rule("B-14", "P-4", "T-8")
-def test_a_peer_that_stops_reading_bounds_what_waits_for_it(node: LoopbackNode, stopped: Callable[[], None]) -> None:
+def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
+    node: LoopbackNode, stopped: Callable[[], None]
+) -> None:
     ids = list(range(30_000))
     with connect(node) as session:
-        producer = session.open_producer("quick", endpoints.FIELDS, credit_bytes=16 * MIB, timeout=PATIENCE)
+        producer = session.open_producer(
+            "quick", endpoints.FIELDS, credit_bytes=16 * MIB, timeout=PATIENCE
+        )
         batch = producer.batch(endpoints.rows(*ids))
         size = len(batch.ipc)
         assert MIB // 2 < size < 2 * MIB
@@ -337,7 +410,9 @@ def test_a_peer_that_stops_reading_bounds_what_waits_for_it(node: LoopbackNode, 
 
 
 @pytest.mark.rule("B-14")
-def test_interrupt_in_a_submission_to_a_peer_that_stops_reading(node: LoopbackNode, stopped: Callable[[], None]) -> None:
+def test_interrupt_in_a_submission_to_a_peer_that_stops_reading(
+    node: LoopbackNode, stopped: Callable[[], None]
+) -> None:
     process = python(
         PRELUDE
         + """

@@ -139,8 +139,12 @@ def test_a_spoiled_frame_that_nobody_asked_for_interrupts_who_waits_for_events(
 
 
 @pytest.mark.rule("F-3", "F-4", "F-8")
-@pytest.mark.parametrize("what", ["identifier", "inner_offset", "union_tag", "truncated", "required"])
-def test_rows_that_are_spoiled_yield_no_value(node: LoopbackNode, session: nervix_ffi.Session, what: str) -> None:
+@pytest.mark.parametrize(
+    "what", ["identifier", "inner_offset", "union_tag", "truncated", "required"]
+)
+def test_rows_that_are_spoiled_yield_no_value(
+    node: LoopbackNode, session: nervix_ffi.Session, what: str
+) -> None:
     with session.subscribe("readings") as kept:
         node.control("corrupt", what=what, kind="SubscriptionRows", nth=2)
         publish(node, 1)
@@ -153,7 +157,9 @@ def test_rows_that_are_spoiled_yield_no_value(node: LoopbackNode, session: nervi
 
 
 @pytest.mark.rule("F-8", "C-4")
-def test_a_violation_ends_every_request_in_flight_at_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_violation_ends_every_request_in_flight_at_once(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("delay", kind="SuggestRequest", when="after", count=5)
     suggestions = [Running(lambda: session.suggest("SHOW ", timeout=PATIENCE)) for _ in range(5)]
     node.control("delay", kind="CommandRequest", when="after")
@@ -170,7 +176,9 @@ def test_a_violation_ends_every_request_in_flight_at_once(node: LoopbackNode, se
 
 
 @pytest.mark.rule("F-8")
-def test_a_first_frame_that_is_spoiled_fails_the_connect_and_not_the_next(node: LoopbackNode) -> None:
+def test_a_first_frame_that_is_spoiled_fails_the_connect_and_not_the_next(
+    node: LoopbackNode,
+) -> None:
     node.control("corrupt", what="union_tag", kind="LeadershipObserved")
     with pytest.raises(nervix_ffi.ConnectError):
         connect(node)
@@ -180,7 +188,9 @@ def test_a_first_frame_that_is_spoiled_fails_the_connect_and_not_the_next(node: 
 
 
 @pytest.mark.rule("F-8", "D-4")
-def test_a_server_that_only_sends_nonsense_is_given_up_and_no_call_hangs(node: LoopbackNode) -> None:
+def test_a_server_that_only_sends_nonsense_is_given_up_and_no_call_hangs(
+    node: LoopbackNode,
+) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
         node.control("corrupt", what="identifier", kind="CommandOutcome", count=100_000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:

@@ -126,7 +126,9 @@ def test_interrupt_in_next_event(subscribe: str, reader: str) -> None:
         )
         interrupt(process, reader)
         expect_line(process, "AGAIN")
-        node.control("publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}])
+        node.control(
+            "publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}]
+        )
         assert finish(process) == ("[{'id': 1, 'value': None, 'note': 'x'}]\n", "")
 
 
@@ -164,7 +166,9 @@ def test_a_signal_whose_handler_does_not_raise_disturbs_no_call() -> None:
         for _ in range(5):
             process.send_signal(signal.SIGUSR1)
             expect_line(process, "HANDLED")
-        node.control("publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}])
+        node.control(
+            "publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}]
+        )
         expect_line(process, "1 10")
         assert finish(process) == ("", "")
         executed = counts(node)["executed"]
@@ -186,7 +190,9 @@ def test_a_wakeup_descriptor_of_the_host_keeps_hearing_signals(node: LoopbackNod
                     session.next_event(timeout=0.6)
                 timer.join()
                 assert signal.SIGUSR1 in reader.recv(16)
-            assert signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False) == writer.fileno()
+            assert (
+                signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False) == writer.fileno()
+            )
         finally:
             signal.set_wakeup_fd(before)
             signal.signal(signal.SIGUSR1, previous)
@@ -194,7 +200,9 @@ def test_a_wakeup_descriptor_of_the_host_keeps_hearing_signals(node: LoopbackNod
 
 @pytest.mark.rule("D-4")
 @pytest.mark.parametrize("seconds", [0.0, 0.05, 0.3])
-def test_a_timeout_ends_a_wait_in_time_and_the_object_goes_on(node: LoopbackNode, seconds: float) -> None:
+def test_a_timeout_ends_a_wait_in_time_and_the_object_goes_on(
+    node: LoopbackNode, seconds: float
+) -> None:
     with connect(node) as session:
         began = time.monotonic()
         with pytest.raises(nervix_ffi.DeadlineError):
@@ -316,12 +324,16 @@ def test_after_a_fork_old_handles_are_closed_and_a_new_connect_works() -> None:
     with LoopbackNode(load=GRAPH) as node:
         process = python(PRELUDE + FORK, node.uri)
         expect_line(process, "READY")
-        node.control("publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}])
+        node.control(
+            "publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}]
+        )
         assert process.stdin is not None
         process.stdin.write("\n")
         process.stdin.flush()
         expect_line(process, "CHILD")
-        node.control("publish", domain="lab", relay="readings", rows=[{"id": 2, "value": None, "note": "y"}])
+        node.control(
+            "publish", domain="lab", relay="readings", rows=[{"id": 2, "value": None, "note": "y"}]
+        )
         expect_line(process, "CHILD DONE")
         expect_line(process, "PARENT 0")
         assert finish(process) == ("", "")
@@ -351,7 +363,9 @@ WORKER = """
 """
 
 
-@pytest.mark.skipif("fork" not in multiprocessing.get_all_start_methods(), reason="this system has no fork")
+@pytest.mark.skipif(
+    "fork" not in multiprocessing.get_all_start_methods(), reason="this system has no fork"
+)
 def test_forked_workers_have_sessions_of_their_own() -> None:
     with LoopbackNode(load=GRAPH) as node:
         process = python(PRELUDE + WORKER, node.uri)
@@ -442,7 +456,9 @@ BUSY = """
 
 
 @pytest.mark.parametrize("after", ["0", "0.05", "0.2"])
-def test_the_interpreter_exits_quietly_while_daemon_threads_are_busy(node: LoopbackNode, after: str) -> None:
+def test_the_interpreter_exits_quietly_while_daemon_threads_are_busy(
+    node: LoopbackNode, after: str
+) -> None:
     for _ in range(5):
         process = python(BUSY, node.uri, after)
         assert finish(process) == ("", "")
@@ -468,7 +484,12 @@ def test_connect_names_a_lack_of_threads_and_needs_one(
     node: LoopbackNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     library = tmp_path / "few.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, "-x", "c", "-"], input=FEW_THREADS, text=True, check=True)
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-o", library, "-x", "c", "-"],
+        input=FEW_THREADS,
+        text=True,
+        check=True,
+    )
     monkeypatch.setenv("LD_PRELOAD", str(library))
     process = python(
         """

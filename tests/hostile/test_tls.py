@@ -53,11 +53,20 @@ class Authority:
         issued.private_key_pem.write_to_path(str(key))
         return chain, key
 
-    def node(self, nodes: int = 1, *, names: tuple[str, ...] = ("127.0.0.1",), **options: Any) -> LoopbackNode:
+    def node(
+        self, nodes: int = 1, *, names: tuple[str, ...] = ("127.0.0.1",), **options: Any
+    ) -> LoopbackNode:
         """Nodes with the graph that serve over TLS."""
-        validity = {name: options.pop(name) for name in ("not_before", "not_after") if name in options}
+        validity = {
+            name: options.pop(name) for name in ("not_before", "not_after") if name in options
+        }
         chain, key = self.issue(*names, **validity)
-        options = {"load": GRAPH, "user": CREDENTIALS["username"], "password": CREDENTIALS["password"], **options}
+        options = {
+            "load": GRAPH,
+            "user": CREDENTIALS["username"],
+            "password": CREDENTIALS["password"],
+            **options,
+        }
         return LoopbackNode(nodes, tls_cert=chain, tls_key=key, **options)
 
 
@@ -107,7 +116,9 @@ def test_a_whole_session_over_tls_with_redirects_and_cuts(ours: Authority) -> No
             publish(cluster, 1, 2, 3)
             assert read_ids(subscription, 3) == [1, 2, 3]
             # A reply and rows of many TLS records.
-            node_rows = [{"id": number, "value": None, "note": "x" * 50_000} for number in range(4, 10)]
+            node_rows = [
+                {"id": number, "value": None, "note": "x" * 50_000} for number in range(4, 10)
+            ]
             cluster.control("publish", domain=DOMAIN, relay="readings", rows=node_rows)
             assert read_ids(subscription, 6) == list(range(4, 10))
             for how in ("close", "abort", "goaway"):
@@ -136,7 +147,9 @@ def test_a_whole_session_over_tls_with_redirects_and_cuts(ours: Authority) -> No
 def test_the_certificate_is_held_to_the_name_in_the_address(ours: Authority) -> None:
     with ours.node(names=("localhost",)) as node:
         port = urlsplit(node.uri).port
-        with connect(node, f"https://localhost:{port}", ca_file=ours.file, **CREDENTIALS) as session:
+        with connect(
+            node, f"https://localhost:{port}", ca_file=ours.file, **CREDENTIALS
+        ) as session:
             node.control("cut", how="abort")
             # The address behind the name is no name of the certificate's, and is not what a reconnection checks.
             assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
@@ -147,10 +160,17 @@ def test_the_certificate_is_held_to_the_name_in_the_address(ours: Authority) -> 
 
 
 @pytest.mark.rule("T-2")
-def test_a_file_may_hold_several_authorities_and_other_things(ours: Authority, theirs: Authority, tmp_path: Path) -> None:
+def test_a_file_may_hold_several_authorities_and_other_things(
+    ours: Authority, theirs: Authority, tmp_path: Path
+) -> None:
     bundle = tmp_path / "bündle ✓.pem"
     _, key = theirs.issue("127.0.0.1")
-    text = b"# authorities of ours\n" + theirs.file.read_bytes() + key.read_bytes() + ours.file.read_bytes()
+    text = (
+        b"# authorities of ours\n"
+        + theirs.file.read_bytes()
+        + key.read_bytes()
+        + ours.file.read_bytes()
+    )
     bundle.write_bytes(text)
     with ours.node() as node:
         for path in (bundle, str(bundle), bytes(bundle)):
@@ -192,15 +212,23 @@ def past(days: int) -> datetime:
 BAD: dict[str, tuple[Callable[[Authority, Authority], LoopbackNode], str]] = {
     "another authority": (lambda ours, theirs: theirs.node(), "none of the authorities"),
     "another address": (lambda ours, theirs: ours.node(names=("127.0.0.2",)), "another name"),
-    "a name and no address": (lambda ours, theirs: ours.node(names=("localhost", "*.1")), "another name"),
+    "a name and no address": (
+        lambda ours, theirs: ours.node(names=("localhost", "*.1")),
+        "another name",
+    ),
     "expired": (lambda ours, theirs: ours.node(not_before=past(20), not_after=past(10)), "expired"),
-    "not valid yet": (lambda ours, theirs: ours.node(not_before=past(-10), not_after=past(-20)), "not valid yet"),
+    "not valid yet": (
+        lambda ours, theirs: ours.node(not_before=past(-10), not_after=past(-20)),
+        "not valid yet",
+    ),
 }
 
 
 @pytest.mark.rule("T-2", "T-4")
 @pytest.mark.parametrize("name", BAD)
-def test_a_certificate_that_is_not_good_ends_connecting_and_is_told(name: str, ours: Authority, theirs: Authority) -> None:
+def test_a_certificate_that_is_not_good_ends_connecting_and_is_told(
+    name: str, ours: Authority, theirs: Authority
+) -> None:
     start, word = BAD[name]
     with start(ours, theirs) as node:
         with pytest.raises(nervix_ffi.ConnectError, match=word) as caught:
@@ -211,7 +239,9 @@ def test_a_certificate_that_is_not_good_ends_connecting_and_is_told(name: str, o
 
 
 @pytest.mark.rule("T-2")
-def test_the_next_server_is_tried_after_one_that_is_not_trusted(secure: LoopbackNode, ours: Authority, theirs: Authority) -> None:
+def test_the_next_server_is_tried_after_one_that_is_not_trusted(
+    secure: LoopbackNode, ours: Authority, theirs: Authority
+) -> None:
     with (
         theirs.node() as imposter,
         connect(imposter, [imposter.uri, secure.uri], ca_file=ours.file, **CREDENTIALS) as session,
@@ -254,7 +284,8 @@ def unusable(folder: Path, ours: Authority) -> dict[str, Path]:
         "cut": "".join(lines[: len(lines) // 2]).encode(),
         "no base64": "".join([lines[0], "!" + lines[1][1:], *lines[2:]]).encode(),
         "no certificate": b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
-        "good and bad": pem.encode() + b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+        "good and bad": pem.encode()
+        + b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
         "key alone": ours.issue("127.0.0.1")[1].read_bytes(),
         "too long": b"#" * (9 << 20),
     }
@@ -283,7 +314,9 @@ def test_a_file_that_cannot_be_used_is_named_before_anything_is_sent(
     assert counts(secure)["connections"]["opened"] == 0
 
 
-def test_a_library_without_the_extension_says_so(plain_library: Path, ours: Authority, run_python: Callable[..., Any]) -> None:
+def test_a_library_without_the_extension_says_so(
+    plain_library: Path, ours: Authority, run_python: Callable[..., Any]
+) -> None:
     script = f"""
 import nervix_ffi
 try:
@@ -342,7 +375,12 @@ def test_a_port_that_speaks_something_else_is_told(scheme: str, ours: Authority)
             greeted = Running(greet)
             uri = f"{scheme}://127.0.0.1:{listener.getsockname()[1]}"
             with pytest.raises(nervix_ffi.ConnectError, match=words[scheme]):
-                nervix_ffi.connect(uri, ca_file=ours.file if scheme == "https" else None, timeout=PATIENCE, **CREDENTIALS)
+                nervix_ffi.connect(
+                    uri,
+                    ca_file=ours.file if scheme == "https" else None,
+                    timeout=PATIENCE,
+                    **CREDENTIALS,
+                )
             # No request, and no credentials with it, went to somebody who speaks something else.
             heard = greeted.result()
             assert scheme == "https" or len(heard) < 128, heard
@@ -366,11 +404,19 @@ def test_a_peer_that_never_answers_the_handshake_is_given_up(ours: Authority) ->
 
 
 @pytest.mark.rule("T-2", "D-1", "D-2", "D-3")
-def test_a_session_over_tls_is_never_led_to_http(secure: LoopbackNode, node: LoopbackNode, ours: Authority) -> None:
+def test_a_session_over_tls_is_never_led_to_http(
+    secure: LoopbackNode, node: LoopbackNode, ours: Authority
+) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         connect(secure, [secure.uri, node.uri], ca_file=ours.file, **CREDENTIALS)
     with connect(secure, ca_file=ours.file, **CREDENTIALS) as session:
-        secure.control("disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri=node.uri, count=2)
+        secure.control(
+            "disposition",
+            disposition="LeaderRedirect",
+            leader="elsewhere",
+            grpc_uri=node.uri,
+            count=2,
+        )
         first = session.execute("CREATE SCHEMA first (id U32);", timeout=PATIENCE)
         secure.control("end", reason="LeaderRedirect", leader="elsewhere", grpc_uri=node.uri)
         second = session.execute("CREATE SCHEMA second (id U32);", timeout=PATIENCE)
@@ -388,7 +434,11 @@ def test_a_session_over_tls_is_never_led_to_http(secure: LoopbackNode, node: Loo
 
 @pytest.mark.rule("T-2", "D-1")
 def test_a_session_without_tls_may_be_led_to_tls_and_then_holds_to_the_file(
-    secure: LoopbackNode, node: LoopbackNode, ours: Authority, theirs: Authority, monkeypatch: pytest.MonkeyPatch
+    secure: LoopbackNode,
+    node: LoopbackNode,
+    ours: Authority,
+    theirs: Authority,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     redirect = {"disposition": "LeaderRedirect", "leader": "elsewhere", "grpc_uri": secure.uri}
     monkeypatch.setenv("NERVIX_CA_FILE", str(ours.file))
@@ -411,7 +461,9 @@ def test_a_session_without_tls_may_be_led_to_tls_and_then_holds_to_the_file(
 # ---- the node
 
 
-def test_the_node_says_what_is_wrong_with_its_certificate(ours: Authority, theirs: Authority, tmp_path: Path) -> None:
+def test_the_node_says_what_is_wrong_with_its_certificate(
+    ours: Authority, theirs: Authority, tmp_path: Path
+) -> None:
     chain, key = ours.issue("127.0.0.1")
     other = tmp_path / "other.pem"
     other.write_text("no PEM\n", encoding="ascii")

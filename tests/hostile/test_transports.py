@@ -28,8 +28,32 @@ from ..cuts.host import graph
 from ..cuts.invariants import leave_nothing
 from ..endpoints import FIELDS, execute, ids
 from ..soak.residue import Residue, left_behind
-from ..support import PATIENCE, Running, connect, executed, expect_line, finish, is_gap, python, row_ids, wait
-from .proxy import ANY_STREAM, FIN, NO_STREAM, RST, STREAM, TO_CLIENT, Line, Plan, Proxy, go_away, headers, reset_stream
+from ..support import (
+    PATIENCE,
+    Running,
+    connect,
+    executed,
+    expect_line,
+    finish,
+    is_gap,
+    python,
+    row_ids,
+    wait,
+)
+from .proxy import (
+    ANY_STREAM,
+    FIN,
+    NO_STREAM,
+    RST,
+    STREAM,
+    TO_CLIENT,
+    Line,
+    Plan,
+    Proxy,
+    go_away,
+    headers,
+    reset_stream,
+)
 from .test_tls import Authority
 
 pytestmark = pytest.mark.rule("C-4", "D-4", "D-6", "F-8", "T-8", "SM-1", "SM-2")
@@ -120,15 +144,27 @@ BREAKAGES = {
     "GOAWAY with us, code 2": Breakage(say(go_away(STREAM, 2)), End.NOTHING),
     "a graceful GOAWAY": Breakage(say(go_away(ANY_STREAM, 0) + go_away(STREAM, 0)), End.NOTHING),
     "GOAWAY with us and close": Breakage(ends(go_away(STREAM, 0), FIN)),
-    **{f"RST_STREAM {code}": Breakage(say(reset_stream(code), last=True)) for code in (0, 2, 7, 8, 11)},
+    **{
+        f"RST_STREAM {code}": Breakage(say(reset_stream(code), last=True))
+        for code in (0, 2, 7, 8, 11)
+    },
     **{f"grpc-status {code}": Breakage(say(status(code), last=True)) for code in (0, 1, 8, 14)},
-    **{f"grpc-status {code}": Breakage(say(status(code), last=True), End.CONDEMNED) for code in (11, 13)},
+    **{
+        f"grpc-status {code}": Breakage(say(status(code), last=True), End.CONDEMNED)
+        for code in (11, 13)
+    },
     "grpc-status 16": Breakage(say(status(16), last=True), End.REFUSED),
     "HTTP 503 in the middle": Breakage(say(answer(503), last=True)),
     "HTTP 503 to the next": Breakage(close, then=(say(answer(503), last=True),)),
-    "grpc-status 14 to the next two": Breakage(abort, then=(say(answer(200, grpc_status="14"), last=True),) * 2),
-    "grpc-status 13 to the next": Breakage(close, then=(say(answer(200, grpc_status="13"), last=True),)),
-    "grpc-status 16 to the next": Breakage(close, End.REFUSED, (say(answer(200, grpc_status="16"), last=True),)),
+    "grpc-status 14 to the next two": Breakage(
+        abort, then=(say(answer(200, grpc_status="14"), last=True),) * 2
+    ),
+    "grpc-status 13 to the next": Breakage(
+        close, then=(say(answer(200, grpc_status="13"), last=True),)
+    ),
+    "grpc-status 16 to the next": Breakage(
+        close, End.REFUSED, (say(answer(200, grpc_status="16"), last=True),)
+    ),
     "HTTP 401 to the next": Breakage(abort, End.REFUSED, (say(answer(401), last=True),)),
     "garbage to the next": Breakage(close, then=(say(GARBAGE, last=True),)),
     "GOAWAY without the next": Breakage(abort, then=(say(go_away(NO_STREAM, 0), last=True),)),
@@ -136,7 +172,9 @@ BREAKAGES = {
     "TLS: abort": Breakage(abort, secure=True),
     "TLS: silence": Breakage(Line.mute, silent=True, secure=True),
     "TLS: garbage": Breakage(say(GARBAGE, last=True), secure=True),
-    "TLS: a record that is none of the server's": Breakage(say(b"\x17\x03\x03\0\x40" + bytes(64), last=True), secure=True),
+    "TLS: a record that is none of the server's": Breakage(
+        say(b"\x17\x03\x03\0\x40" + bytes(64), last=True), secure=True
+    ),
     "TLS: garbage to the next": Breakage(abort, then=(say(GARBAGE, last=True),), secure=True),
     "no TLS where TLS was": Breakage(close, astray=True, secure=True),
     "TLS where none was": Breakage(abort, astray=True),
@@ -174,13 +212,18 @@ class Servers:
 
 
 @pytest.fixture(scope="module")
-def everywhere(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Servers]]:
+def everywhere(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[list[Servers]]:
     """Servers for each of the waiters, and that no thread, descriptor or handle is left behind by all that goes on there."""
     authority = Authority(tmp_path_factory.mktemp("tls") / "ours")
     chain, key = authority.issue("127.0.0.1")
     tls = {"tls_cert": chain, "tls_key": key, "ca_file": authority.file}
     with ExitStack() as stack:
-        found = [Servers(stack.enter_context(Server()), stack.enter_context(Server(**tls))) for _ in WAITERS]
+        found = [
+            Servers(stack.enter_context(Server()), stack.enter_context(Server(**tls)))
+            for _ in WAITERS
+        ]
         # What every process has that connected once.
         connect(found[0].plain.node).close()
         leave_nothing(found[0].plain.node)
@@ -219,7 +262,9 @@ class Place:
         self._others: list[nervix_ffi.Session] = []
         self.proxy.fresh()
         self.before = self.node.counts()
-        self.session = connect(self.node, self.proxy.uri, domain=self.domain, **self._trust, **options)
+        self.session = connect(
+            self.node, self.proxy.uri, domain=self.domain, **self._trust, **options
+        )
 
     def __enter__(self) -> Place:
         return self
@@ -348,7 +393,11 @@ class Command(Waiter):
         self.place.held()
 
     def once(self, outcome: nervix_ffi.Outcome, origin: Origin) -> None:
-        assert (outcome.completed, outcome.origin, outcome.reference) == (True, origin, self.execution.reference)
+        assert (outcome.completed, outcome.origin, outcome.reference) == (
+            True,
+            origin,
+            self.execution.reference,
+        )
         assert self.place.executed(self.execution) == 1
 
     def went_on(self) -> None:
@@ -361,7 +410,10 @@ class Command(Waiter):
     def uncertain(self) -> None:
         with pytest.raises(nervix_ffi.UncertainError, match="may have happened") as caught:
             self.call.result()
-        assert (caught.value.reference, caught.value.execution) == (self.execution.reference, self.execution)
+        assert (caught.value.reference, caught.value.execution) == (
+            self.execution.reference,
+            self.execution,
+        )
         assert self.place.executed(self.execution) == 1
 
     def condemned(self) -> None:
@@ -583,7 +635,10 @@ class Closing(Waiter):
         with pytest.raises(nervix_ffi.DeadlineError):
             self.producer.close(timeout=0)
         self.call = Running(lambda: self.producer.close(timeout=PATIENCE))
-        wait(self.node, frames={"in": {"CloseIngestorRequest": self.place.seen("CloseIngestorRequest") + 1}})
+        wait(
+            self.node,
+            frames={"in": {"CloseIngestorRequest": self.place.seen("CloseIngestorRequest") + 1}},
+        )
 
     def went_on(self) -> None:
         self.place.acknowledge(1)
@@ -730,10 +785,38 @@ class Completion(Waiter):
         self.told()
 
 
-WAITERS = [Command, Commit, Rows, Subscribing, Ticks, Attach, Outcome, Closing, Opening, Read, Settling, Completion]
+WAITERS = [
+    Command,
+    Commit,
+    Rows,
+    Subscribing,
+    Ticks,
+    Attach,
+    Outcome,
+    Closing,
+    Opening,
+    Read,
+    Settling,
+    Completion,
+]
 
 
-@pytest.mark.rule("T-2", "T-5", "T-6", "D-5", "E-2", "E-3", "X-3", "X-5", "S-7", "K-5", "P-5", "P-8", "EC-5", "EC-6")
+@pytest.mark.rule(
+    "T-2",
+    "T-5",
+    "T-6",
+    "D-5",
+    "E-2",
+    "E-3",
+    "X-3",
+    "X-5",
+    "S-7",
+    "K-5",
+    "P-5",
+    "P-8",
+    "EC-5",
+    "EC-6",
+)
 @pytest.mark.rule("B-1", "B-7", "B-9", "B-14", "B-15", "B-16", "N-4", "N-6", "N-7", "N-8")
 @pytest.mark.parametrize("name", BREAKAGES)
 def test_who_waits_is_told_or_goes_on(everywhere: list[Servers], name: str) -> None:
@@ -751,7 +834,9 @@ def test_who_waits_is_told_or_goes_on(everywhere: list[Servers], name: str) -> N
 
 
 @pytest.mark.rule("T-6", "K-5")
-@pytest.mark.parametrize("name", [name for name, one in BREAKAGES.items() if one.end is End.CONDEMNED])
+@pytest.mark.parametrize(
+    "name", [name for name, one in BREAKAGES.items() if one.end is End.CONDEMNED]
+)
 def test_who_attaches_is_told(servers: Servers, name: str) -> None:
     broken(servers, BREAKAGES[name], Attach)
 
@@ -764,7 +849,9 @@ def broken(servers: Servers, breakage: Breakage, waiter: type[Waiter]) -> None:
         waiting = waiter(place)
         waiting.begin()
         # What a server over TLS says first cannot be told from the rest, so that it is at its first byte.
-        then = [Plan(act, after=(TO_CLIENT, 1) if breakage.secure else None) for act in breakage.then]
+        then = [
+            Plan(act, after=(TO_CLIENT, 1) if breakage.secure else None) for act in breakage.then
+        ]
         if breakage.astray:
             then.append(Plan(upstream=other.node.uri))
         # Over TLS those that follow come to no session.
@@ -798,7 +885,11 @@ def broken(servers: Servers, breakage: Breakage, waiter: type[Waiter]) -> None:
 
 
 #: What is done to an open connection alone.
-ALONE = {name: one for name, one in BREAKAGES.items() if not one.then and not one.astray and not one.secure}
+ALONE = {
+    name: one
+    for name, one in BREAKAGES.items()
+    if not one.then and not one.astray and not one.secure
+}
 
 
 @pytest.mark.rule("X-7", "N-4")
@@ -899,16 +990,23 @@ STARTS = {
     "GOAWAY without us": Start(say(go_away(NO_STREAM, 0), last=True), nervix_ffi.ConnectError),
     "GOAWAY with us": Start(say(go_away(STREAM, 0)), None),
     "GOAWAY with us and close": Start(ends(go_away(STREAM, 0), FIN), nervix_ffi.ConnectError),
-    **{f"RST_STREAM {code}": Start(say(reset_stream(code), last=True), nervix_ffi.ConnectError) for code in (0, 7, 8)},
     **{
-        f"grpc-status {code}": Start(say(answer(200, grpc_status=str(code)), last=True), nervix_ffi.ConnectError)
+        f"RST_STREAM {code}": Start(say(reset_stream(code), last=True), nervix_ffi.ConnectError)
+        for code in (0, 7, 8)
+    },
+    **{
+        f"grpc-status {code}": Start(
+            say(answer(200, grpc_status=str(code)), last=True), nervix_ffi.ConnectError
+        )
         for code in (0, 12, 13, 16)
     },
     "grpc-status 14": Start(say(answer(200, grpc_status="14"), last=True), None, 2),
     "HTTP 401": Start(say(answer(401), last=True), nervix_ffi.ConnectError),
     "HTTP 404": Start(say(answer(404), last=True), nervix_ffi.ConnectError, words="404"),
     "HTTP 503": Start(say(answer(503), last=True), None, 2),
-    "no TLS where TLS was": Start(None, nervix_ffi.ConnectError, words="does not speak TLS", secure=True),
+    "no TLS where TLS was": Start(
+        None, nervix_ffi.ConnectError, words="does not speak TLS", secure=True
+    ),
     "TLS where none was": Start(None, nervix_ffi.ConnectError, words="speaks TLS"),
 }
 

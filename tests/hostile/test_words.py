@@ -47,8 +47,14 @@ def suggest(session: nervix_ffi.Session) -> object:
 
 
 #: A call, what the node is told before it, and the error's class.
-SAID: dict[str, tuple[Callable[[nervix_ffi.Session], object], dict[str, Any], type[nervix_ffi.Error]]] = {
-    "expired": (execute, {"do": "disposition", "disposition": "ExecutionReferenceExpired"}, ReferenceExpired),
+SAID: dict[
+    str, tuple[Callable[[nervix_ffi.Session], object], dict[str, Any], type[nervix_ffi.Error]]
+] = {
+    "expired": (
+        execute,
+        {"do": "disposition", "disposition": "ExecutionReferenceExpired"},
+        ReferenceExpired,
+    ),
     "taken-over": (
         execute,
         {"do": "disposition", "disposition": "TransactionTakenOver", "transaction_id": "t"},
@@ -60,7 +66,11 @@ SAID: dict[str, tuple[Callable[[nervix_ffi.Session], object], dict[str, Any], ty
         {"do": "reject", "kind": "CommandRequest", "reason": "InvalidRequest", "field": EVIL},
         nervix_ffi.RejectedError,
     ),
-    "too-large": (execute, {"do": "reject", "kind": "CommandRequest", "reason": "ReplyTooLarge", "field": EVIL}, UncertainError),
+    "too-large": (
+        execute,
+        {"do": "reject", "kind": "CommandRequest", "reason": "ReplyTooLarge", "field": EVIL},
+        UncertainError,
+    ),
     "completions": (
         suggest,
         {"do": "reject", "kind": "SuggestRequest", "reason": "UnsupportedValue", "field": EVIL},
@@ -71,7 +81,11 @@ SAID: dict[str, tuple[Callable[[nervix_ffi.Session], object], dict[str, Any], ty
         {"do": "answer", "kind": "OpenIngestorRequest", "with": "IngestorNotFound"},
         nervix_ffi.RejectedError,
     ),
-    "batch": (send, {"do": "answer", "kind": "SubmitBatchRequest", "with": "Rejected"}, nervix_ffi.errors.ProcessingFailed),
+    "batch": (
+        send,
+        {"do": "answer", "kind": "SubmitBatchRequest", "with": "Rejected"},
+        nervix_ffi.errors.ProcessingFailed,
+    ),
 }
 
 
@@ -91,8 +105,12 @@ def test_what_a_server_says_is_told_short_and_harmless(node: LoopbackNode, name:
 
 
 @pytest.mark.rule("B-1", "E-4")
-@pytest.mark.parametrize("disposition", [Disposition.OUTCOME_UNKNOWN, Disposition.EXECUTION_REFERENCE_EXPIRED])
-def test_an_outcome_that_nobody_knows_keeps_to_one_line(session: nervix_ffi.Session, disposition: Disposition) -> None:
+@pytest.mark.parametrize(
+    "disposition", [Disposition.OUTCOME_UNKNOWN, Disposition.EXECUTION_REFERENCE_EXPIRED]
+)
+def test_an_outcome_that_nobody_knows_keeps_to_one_line(
+    session: nervix_ffi.Session, disposition: Disposition
+) -> None:
     failure = failure_of(Outcome(disposition, EVIL))
     assert isinstance(failure, UncertainError)
     assert failure.outcome is not None

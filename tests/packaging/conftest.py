@@ -12,7 +12,15 @@ from pathlib import Path
 
 import pytest
 
-FILES = ("pyproject.toml", "setup.py", "build_ffi.py", "pytest_nervix.py", "MANIFEST.in", "LICENSE", "README.md")
+FILES = (
+    "pyproject.toml",
+    "setup.py",
+    "build_ffi.py",
+    "pytest_nervix.py",
+    "MANIFEST.in",
+    "LICENSE",
+    "README.md",
+)
 
 CARGO = """#!{python}
 import json, pathlib, sys
@@ -44,7 +52,13 @@ class Tree:
         variables = {**os.environ, "PATH": f"{self.programs}:/usr/bin:/bin", **environment}
         variables.pop("CARGO", None)
         return subprocess.run(
-            command, cwd=self.path, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8", check=False
+            command,
+            cwd=self.path,
+            env=variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="utf-8",
+            check=False,
         )
 
     def pip(self, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:

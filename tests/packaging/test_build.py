@@ -14,7 +14,9 @@ import pytest
 from tests.packaging.conftest import Tree
 
 
-def test_the_wheel_holds_library_and_node_and_serves_every_cpython(tree: Tree, tmp_path: Path) -> None:
+def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
+    tree: Tree, tmp_path: Path
+) -> None:
     done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
     assert done.returncode == 0, done.stdout
     (wheel,) = (tmp_path / "wheels").iterdir()
@@ -22,10 +24,21 @@ def test_the_wheel_holds_library_and_node_and_serves_every_cpython(tree: Tree, t
     with zipfile.ZipFile(wheel) as archive:
         names = set(archive.namelist())
         modes = {info.filename: info.external_attr >> 16 for info in archive.infolist()}
-    wanted = ("_ffi.abi3.so", "libnervix_client_ffi.so", "nervix-loopback", "py.typed", "_ffi.pyi", "testing/node.py")
+    wanted = (
+        "_ffi.abi3.so",
+        "libnervix_client_ffi.so",
+        "nervix-loopback",
+        "py.typed",
+        "_ffi.pyi",
+        "testing/node.py",
+    )
     assert {f"nervix_ffi/{name}" for name in wanted} <= names
     assert "pytest_nervix.py" in names
-    assert not [name for name in names if name.startswith(("core", "include", "tests", "build_ffi", "setup"))]
+    assert not [
+        name
+        for name in names
+        if name.startswith(("core", "include", "tests", "build_ffi", "setup"))
+    ]
     assert modes["nervix_ffi/nervix-loopback"] & 0o111 == 0o111
     assert not list((tree.path / "nervix_ffi").glob("*.so")), "the source tree stays as it was"
 
@@ -33,14 +46,23 @@ def test_the_wheel_holds_library_and_node_and_serves_every_cpython(tree: Tree, t
     done = tree.pip("install", "--target", str(target), str(wheel))
     assert done.returncode == 0, done.stdout
     dynamic = subprocess.run(
-        ["readelf", "-d", target / "nervix_ffi" / "_ffi.abi3.so"], capture_output=True, encoding="utf-8", check=True
+        ["readelf", "-d", target / "nervix_ffi" / "_ffi.abi3.so"],
+        capture_output=True,
+        encoding="utf-8",
+        check=True,
     )
     assert "RPATH" not in dynamic.stdout
     assert "RUNPATH" not in dynamic.stdout
     assert "nervix_client" not in dynamic.stdout
-    environment = {name: value for name, value in os.environ.items() if name != "NERVIX_CLIENT_LIBRARY"}
+    environment = {
+        name: value for name, value in os.environ.items() if name != "NERVIX_CLIENT_LIBRARY"
+    }
     loaded = subprocess.run(
-        [sys.executable, "-c", "import nervix_ffi; print(nervix_ffi.__file__, nervix_ffi.library().path)"],
+        [
+            sys.executable,
+            "-c",
+            "import nervix_ffi; print(nervix_ffi.__file__, nervix_ffi.library().path)",
+        ],
         cwd=tmp_path,
         env={**environment, "PYTHONPATH": str(target)},
         capture_output=True,
@@ -60,7 +82,9 @@ def test_cargo_builds_a_locked_release(tree: Tree, tmp_path: Path) -> None:
     assert call[:3] == ["build", "--release", "--locked"]
 
 
-def test_an_editable_install_puts_library_and_node_into_the_source_tree(tree: Tree, tmp_path: Path) -> None:
+def test_an_editable_install_puts_library_and_node_into_the_source_tree(
+    tree: Tree, tmp_path: Path
+) -> None:
     done = tree.pip("install", "--target", str(tmp_path / "installed"), "--editable", ".")
     assert done.returncode == 0, done.stdout
     built = {path.name for path in (tree.path / "nervix_ffi").iterdir()}
@@ -76,7 +100,11 @@ def test_a_missing_tool_is_one_clear_sentence(tree: Tree, tmp_path: Path, missin
         environment = {}
     done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".", **environment)
     assert done.returncode != 0
-    said = [line.strip() for line in done.stdout.splitlines() if line.strip().startswith("error: building nervix-ffi needs")]
+    said = [
+        line.strip()
+        for line in done.stdout.splitlines()
+        if line.strip().startswith("error: building nervix-ffi needs")
+    ]
     assert len(said) == 1, done.stdout
     assert "not on PATH; install" in said[0]
     assert "Traceback" not in done.stdout

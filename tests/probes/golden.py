@@ -83,24 +83,36 @@ def parse_fields(text: str) -> list[Field]:
         name, rest = part.strip().split(None, 1)
         nullable = bool(re.search(r"\bOPTIONAL\b", rest))
         sensitive = bool(re.search(r"\bSENSITIVE\b", rest))
-        fields.append(Field(name, parse_type(re.sub(r"\b(OPTIONAL|SENSITIVE)\b", "", rest)), nullable, sensitive))
+        fields.append(
+            Field(
+                name, parse_type(re.sub(r"\b(OPTIONAL|SENSITIVE)\b", "", rest)), nullable, sensitive
+            )
+        )
     return fields
 
 
 def read_scenario(name: str) -> Scenario:
     """Read one scenario's `.nspl`."""
     text = re.sub(r"//[^\n]*", "", (SCENARIOS / f"{name}.nspl").read_text(encoding="utf-8"))
-    schemas = {m[1]: parse_fields(m[2]) for m in re.finditer(r"CREATE SCHEMA (\w+) \((.*?)\);", text, re.S)}
+    schemas = {
+        m[1]: parse_fields(m[2]) for m in re.finditer(r"CREATE SCHEMA (\w+) \((.*?)\);", text, re.S)
+    }
     branches = dict(re.findall(r"CREATE BRANCH (\w+) SCHEMA (\w+)", text))
     relay = re.search(r"CREATE RELAY (\w+) SCHEMA (\w+) (?:BRANCHED BY (\w+)|UNBRANCHED)", text)
     assert relay is not None, f"{name} declares no relay"
-    return Scenario(relay[1], schemas[relay[2]], relay[3], schemas[branches[relay[3]]] if relay[3] else [])
+    return Scenario(
+        relay[1], schemas[relay[2]], relay[3], schemas[branches[relay[3]]] if relay[3] else []
+    )
 
 
 def read_rows(name: str) -> list[dict[str, Any]]:
     """Read one scenario's rows."""
     packed = SCENARIOS / f"{name}.json.gz"
-    text = gzip.decompress(packed.read_bytes()) if packed.exists() else (SCENARIOS / f"{name}.json").read_bytes()
+    text = (
+        gzip.decompress(packed.read_bytes())
+        if packed.exists()
+        else (SCENARIOS / f"{name}.json").read_bytes()
+    )
     rows: list[dict[str, Any]] = json.loads(text)
     return rows
 
@@ -157,7 +169,9 @@ def report(name: str) -> str:
         lines += [field.line("KEY") for field in scenario.key]
     lines.append("SUBSCRIBED")
     for batch in batches(name):
-        lines += [f"ROW [{cells(scenario.key, row)}] {cells(scenario.fields, row)}" for row in batch]
+        lines += [
+            f"ROW [{cells(scenario.key, row)}] {cells(scenario.fields, row)}" for row in batch
+        ]
     lines += ["CHECKS ok", "CLOSED completed", "PASS"]
     return "\n".join(lines) + "\n"
 

@@ -19,7 +19,9 @@ from .test_probe import PATIENCE, PROBE, SHARED
 Step = Callable[[LoopbackNode], object]
 
 
-def run(node: LoopbackNode, uri: str, name: str, steps: dict[str, list[Step]], **environment: str) -> tuple[int, str, str]:
+def run(
+    node: LoopbackNode, uri: str, name: str, steps: dict[str, list[Step]], **environment: str
+) -> tuple[int, str, str]:
     """Runs the probe as a program; at each line that is a key, the next of its steps happens to the node."""
     process = subprocess.Popen(
         [sys.executable, "-W", "error", str(PROBE), name],
@@ -81,7 +83,9 @@ def tick(generation: int) -> str:
 
 
 CLOCK_STEPS: dict[str, list[Step]] = {
-    tick(1): [both(statement("STOP;"), statement("START AT '2031-01-01T00:00:00Z' TIME RATE 4.0;"))],
+    tick(1): [
+        both(statement("STOP;"), statement("START AT '2031-01-01T00:00:00Z' TIME RATE 4.0;"))
+    ],
     tick(2): [refuse_and_cut],
     "INTERRUPTED domain=conformance": [accept],
 }
@@ -94,7 +98,9 @@ def entry(node: LoopbackNode, nodes: int) -> str:
 
 
 def node_of(nodes: int, name: str) -> LoopbackNode:
-    return LoopbackNode(nodes, user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl")
+    return LoopbackNode(
+        nodes, user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl"
+    )
 
 
 def report(name: str) -> str:
@@ -117,13 +123,19 @@ def test_the_io_report_is_the_expected_one_and_nothing_is_left(nodes: int) -> No
         status, output, errors = run(node, entry(node, nodes), "io", IO_STEPS)
         assert (status, errors) == (0, "")
         assert output == report("io")
-        assert {"producers": "0", "outstanding batches": "0"}.items() <= describe(node, "INGESTOR typed_in").items()
-        assert {"consumers": "0", "retained batches": "0"}.items() <= describe(node, "EMITTER typed_out").items()
+        assert {"producers": "0", "outstanding batches": "0"}.items() <= describe(
+            node, "INGESTOR typed_in"
+        ).items()
+        assert {"consumers": "0", "retained batches": "0"}.items() <= describe(
+            node, "EMITTER typed_out"
+        ).items()
 
 
 def describe(node: LoopbackNode, what: str) -> dict[str, Any]:
     """What DESCRIBE says, by its keys."""
-    message: str = node.control("execute", domain="conformance", statement=f"DESCRIBE {what};")["message"]
+    message: str = node.control("execute", domain="conformance", statement=f"DESCRIBE {what};")[
+        "message"
+    ]
     pairs = (line.partition(": ") for line in message.splitlines())
     return {key.strip(): value.strip() for key, _, value in pairs}
 
@@ -132,17 +144,27 @@ def describe(node: LoopbackNode, what: str) -> dict[str, Any]:
 def test_both_runs_need_nothing_beyond_the_shared_interface(name: str, plain_library: Path) -> None:
     steps = CLOCK_STEPS if name == "clock" else IO_STEPS
     with node_of(1, name) as node:
-        status, output, errors = run(node, node.uri, name, steps, NERVIX_CLIENT_LIBRARY=str(plain_library))
+        status, output, errors = run(
+            node, node.uri, name, steps, NERVIX_CLIENT_LIBRARY=str(plain_library)
+        )
     assert (status, errors) == (0, "")
     assert output == report(name)
 
 
 def test_a_run_that_does_not_exist_is_one_line_and_status_1() -> None:
-    done = subprocess.run([sys.executable, str(PROBE), "tides"], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout, done.stderr) == (1, "", "probe failed: there is no run called tides\n")
+    done = subprocess.run(
+        [sys.executable, str(PROBE), "tides"], capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stdout, done.stderr) == (
+        1,
+        "",
+        "probe failed: there is no run called tides\n",
+    )
 
 
-@pytest.mark.skipif(not SHARED.exists(), reason="the scenarios' originals are not beside this repository")
+@pytest.mark.skipif(
+    not SHARED.exists(), reason="the scenarios' originals are not beside this repository"
+)
 @pytest.mark.parametrize("name", ["clock.nspl", "clock.report", "io.nspl", "io.report"])
 def test_the_copies_are_copies(name: str) -> None:
     assert (golden.SCENARIOS / name).read_bytes() == (SHARED / name).read_bytes()

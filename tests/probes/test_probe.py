@@ -27,7 +27,9 @@ def expected(name: str) -> str:
     return (golden.SCENARIOS / f"{name}.report").read_text(encoding="utf-8")
 
 
-def run_probe(node: LoopbackNode, uri: str, name: str, password: str, library: Path | None = None) -> tuple[int, str, str]:
+def run_probe(
+    node: LoopbackNode, uri: str, name: str, password: str, library: Path | None = None
+) -> tuple[int, str, str]:
     """Run the probe as a program and publish the scenario's rows once it has subscribed: status, output, errors."""
     scenario = golden.read_scenario(name)
     batches = golden.batches(name)
@@ -72,7 +74,9 @@ def run_probe(node: LoopbackNode, uri: str, name: str, password: str, library: P
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_the_report_is_the_expected_one(name: str, nodes: int) -> None:
     """On one node, and entering a cluster of three on a follower."""
-    with LoopbackNode(nodes, user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl") as node:
+    with LoopbackNode(
+        nodes, user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl"
+    ) as node:
         uri = node.uri if nodes == 1 else node.followers[-1]
         status, output, errors = run_probe(node, uri, name, "sesame")
     assert (status, errors) == (0, "")
@@ -82,14 +86,18 @@ def test_the_report_is_the_expected_one(name: str, nodes: int) -> None:
 @pytest.mark.rule("B-6", "R-5")
 @pytest.mark.parametrize("name", ["rows", "keys", "many"])
 def test_a_library_without_extensions_gives_the_same_report(name: str, plain_library: Path) -> None:
-    with LoopbackNode(user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl") as node:
+    with LoopbackNode(
+        user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl"
+    ) as node:
         status, output, errors = run_probe(node, node.uri, name, "sesame", plain_library)
     assert (status, errors) == (0, "")
     assert output == expected(name)
 
 
 def test_lists_need_the_extension_and_say_so(plain_library: Path) -> None:
-    with LoopbackNode(user="prober", password="sesame", load=golden.SCENARIOS / "lists.nspl") as node:
+    with LoopbackNode(
+        user="prober", password="sesame", load=golden.SCENARIOS / "lists.nspl"
+    ) as node:
         status, output, errors = run_probe(node, node.uri, "lists", "sesame", plain_library)
     assert status == 1
     assert output.endswith("SUBSCRIBED\n")
@@ -98,7 +106,9 @@ def test_lists_need_the_extension_and_say_so(plain_library: Path) -> None:
 
 
 def test_a_failed_check_is_one_line_and_status_1() -> None:
-    with LoopbackNode(user="prober", password="sesame", load=golden.SCENARIOS / "rows.nspl") as node:
+    with LoopbackNode(
+        user="prober", password="sesame", load=golden.SCENARIOS / "rows.nspl"
+    ) as node:
         status, output, errors = run_probe(node, node.uri, "rows", "xyzzy")
         assert (status, output) == (1, "")
         assert errors.startswith("probe failed: ")
@@ -107,7 +117,9 @@ def test_a_failed_check_is_one_line_and_status_1() -> None:
 
 
 def test_a_setting_that_is_missing_is_named() -> None:
-    done = subprocess.run([sys.executable, str(PROBE)], capture_output=True, text=True, timeout=PATIENCE, check=False)
+    done = subprocess.run(
+        [sys.executable, str(PROBE)], capture_output=True, text=True, timeout=PATIENCE, check=False
+    )
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == "probe failed: NERVIX_PROBE_RELAY is not set\n"
 
@@ -118,7 +130,9 @@ def test_the_expected_reports_follow_from_the_rows(name: str) -> None:
     assert golden.report(name) == expected(name)
 
 
-@pytest.mark.skipif(not SHARED.exists(), reason="the scenarios' originals are not beside this repository")
+@pytest.mark.skipif(
+    not SHARED.exists(), reason="the scenarios' originals are not beside this repository"
+)
 @pytest.mark.parametrize("name", ["rows.nspl", "rows.json", "rows.report"])
 def test_the_copies_are_copies(name: str) -> None:
     assert (golden.SCENARIOS / name).read_bytes() == (SHARED / name).read_bytes()

@@ -104,7 +104,10 @@ class Hammer:
         """A short deadline, a token that another thread may trigger, or both."""
         cancel = nervix_ffi.Cancel()
         self.cancels.put(cancel)
-        return {"timeout": chance.choice([0.0, 0.001, 0.01, 0.1]), "cancel": chance.choice([None, cancel])}
+        return {
+            "timeout": chance.choice([0.0, 0.001, 0.01, 0.1]),
+            "cancel": chance.choice([None, cancel]),
+        }
 
     def command(self, chance: random.Random) -> None:
         self.objects.session.execute("SHOW CREATE RELAY readings;", **self.limit(chance))
@@ -125,7 +128,9 @@ class Hammer:
     def keep_views(self, chance: random.Random) -> None:
         event = self.events.look(chance)
         if isinstance(event, nervix_ffi.Rows):
-            self.views.put(chance.choice([lambda: event.frame, event.to_arrow, lambda: event.column("note")])())
+            self.views.put(
+                chance.choice([lambda: event.frame, event.to_arrow, lambda: event.column("note")])()
+            )
 
     def check_views(self, chance: random.Random) -> None:
         view = self.views.look(chance)
@@ -150,7 +155,14 @@ class Hammer:
             self.submissions.put(self.objects.producer.submit(batch, **self.limit(chance)))
 
     def release_something(self, chance: random.Random) -> None:
-        for bag in (self.batches, self.deliveries, self.executions, self.submissions, self.events, self.views):
+        for bag in (
+            self.batches,
+            self.deliveries,
+            self.executions,
+            self.submissions,
+            self.events,
+            self.views,
+        ):
             if chance.random() < 0.3:
                 thing = bag.look(chance)
                 release = getattr(thing, "release", None) or getattr(thing, "close", None)
@@ -168,7 +180,9 @@ class Hammer:
             try:
                 submission.result(check=False, **self.limit(chance))
             except nervix_ffi.InvalidArgumentError as error:
-                if "its outcome was taken" not in str(error):  # By another thread, at the same moment.
+                if "its outcome was taken" not in str(
+                    error
+                ):  # By another thread, at the same moment.
                     raise
 
     def deliver(self, chance: random.Random) -> None:
@@ -234,7 +248,14 @@ class Hammer:
             thread.join()
         assert not self.failures, "\n".join(self.failures)
         self.objects.session.close()
-        for bag in (self.events, self.batches, self.deliveries, self.submissions, self.executions, self.cancels):
+        for bag in (
+            self.events,
+            self.batches,
+            self.deliveries,
+            self.submissions,
+            self.executions,
+            self.cancels,
+        ):
             bag.clear()
         gc.collect()
         # What is still seen of frames and batches outlives everything it came from.

@@ -46,7 +46,9 @@ async def give_up(waiting: Awaitable[object]) -> None:
 
 
 @awaited
-async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(node: LoopbackNode, session: aio.Session) -> None:
+async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(
+    node: LoopbackNode, session: aio.Session
+) -> None:
     async with (
         session.subscribe("readings") as readings,
         session.open_consumer("out") as out,
@@ -74,7 +76,9 @@ async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(node: Loopback
 
 
 @awaited
-async def test_a_cancelled_command_can_be_run_again(node: LoopbackNode, session: aio.Session) -> None:
+async def test_a_cancelled_command_can_be_run_again(
+    node: LoopbackNode, session: aio.Session
+) -> None:
     node.control("delay", kind="CommandRequest", when="after")
     task = asyncio.ensure_future(session.execute("CREATE SCHEMA visit (page STRING);"))
     await asyncio.to_thread(node.wait, held=1)
@@ -88,7 +92,9 @@ async def test_a_cancelled_command_can_be_run_again(node: LoopbackNode, session:
 
 
 @awaited
-async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(node: LoopbackNode, session: aio.Session) -> None:
+async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(
+    node: LoopbackNode, session: aio.Session
+) -> None:
     producer = await session.open_producer("held", credit_batches=1)
     first = await producer.submit(rows(1))
     await give_up(producer.submit(rows(2)))
@@ -103,7 +109,9 @@ async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(node: Loop
 
 
 @awaited
-async def test_many_tasks_wait_without_a_thread_for_each(node: LoopbackNode, session: aio.Session) -> None:
+async def test_many_tasks_wait_without_a_thread_for_each(
+    node: LoopbackNode, session: aio.Session
+) -> None:
     threads = len(os.listdir("/proc/self/task"))
     subscriptions = [await session.subscribe("readings") for _ in range(60)]
     tasks = [asyncio.ensure_future(subscription.next()) for subscription in subscriptions]
@@ -115,7 +123,9 @@ async def test_many_tasks_wait_without_a_thread_for_each(node: LoopbackNode, ses
 
 
 @awaited
-async def test_a_loop_over_what_has_arrived_lets_other_tasks_run(node: LoopbackNode, session: aio.Session) -> None:
+async def test_a_loop_over_what_has_arrived_lets_other_tasks_run(
+    node: LoopbackNode, session: aio.Session
+) -> None:
     turns = 0
 
     async def work() -> None:
@@ -135,7 +145,9 @@ async def test_a_loop_over_what_has_arrived_lets_other_tasks_run(node: LoopbackN
 
 
 @awaited
-async def test_a_consumer_runs_a_coroutine_function(node: LoopbackNode, session: aio.Session) -> None:
+async def test_a_consumer_runs_a_coroutine_function(
+    node: LoopbackNode, session: aio.Session
+) -> None:
     seen: list[Any] = []
 
     async def handle(delivery: aio.Delivery) -> None:
@@ -158,7 +170,10 @@ async def test_a_clock_is_followed(node: LoopbackNode, session: aio.Session) -> 
 
 def test_each_event_loop_has_its_own_waits(node: LoopbackNode) -> None:
     async def once() -> str:
-        async with aio.connect(node.uri, domain=DOMAIN) as session, session.transaction() as transaction:
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.transaction() as transaction,
+        ):
             await transaction.execute("CREATE SCHEMA visit (page STRING);")
             await transaction.revert()
         return session.connection

@@ -75,7 +75,9 @@ def only(folder: Path, path: Path) -> bool:
 
 
 @pytest.mark.rule("A-1", "A-3", "A-4", "B-8")
-def test_a_backup_replaces_its_file_once_it_is_whole(session: nervix_ffi.Session, target: Path) -> None:
+def test_a_backup_replaces_its_file_once_it_is_whole(
+    session: nervix_ffi.Session, target: Path
+) -> None:
     seen: list[tuple[int, int]] = []
     outcome = backup(session, target, progress=lambda done, total: seen.append((done, total)))
     report = outcome.backup
@@ -91,7 +93,10 @@ def test_a_backup_replaces_its_file_once_it_is_whole(session: nervix_ffi.Session
 
 
 @pytest.mark.rule("A-2", "A-3", "A-6")
-@pytest.mark.parametrize("change", ["OtherSize", "OtherDigest", "TamperedChunk", "Short", "Long", "ChunkFirst", "SecondStart"])
+@pytest.mark.parametrize(
+    "change",
+    ["OtherSize", "OtherDigest", "TamperedChunk", "Short", "Long", "ChunkFirst", "SecondStart"],
+)
 def test_an_archive_that_is_not_the_one_that_was_made_is_fetched_again(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path, change: str
 ) -> None:
@@ -138,7 +143,9 @@ def test_a_download_that_stalls_is_begun_again(node: LoopbackNode, target: Path)
 
 
 @pytest.mark.rule("A-1", "A-7", "E-3")
-def test_a_backup_whose_outcome_was_lost_is_made_once(node: LoopbackNode, session: nervix_ffi.Session, target: Path) -> None:
+def test_a_backup_whose_outcome_was_lost_is_made_once(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path
+) -> None:
     node.control("cut", how="abort", direction="out", when="before", kind="CommandOutcome")
     outcome = backup(session, target)
     assert outcome.backup is not None
@@ -154,7 +161,9 @@ def test_another_session_fetches_the_backup_into_another_file(
         backup(session, target)
     elsewhere = target.with_name("elsewhere.backup")
     with connect(node) as other:
-        again = other.prepare(f"BACKUP DOMAIN lab TO '{elsewhere}';", reference=caught.value.reference)
+        again = other.prepare(
+            f"BACKUP DOMAIN lab TO '{elsewhere}';", reference=caught.value.reference
+        )
         assert again.run(timeout=PATIENCE).backup is not None
     assert elsewhere.exists()
     assert executed(node, caught.value.reference) == 1
@@ -190,7 +199,9 @@ def test_a_full_disk_leaves_the_earlier_file_and_the_backup_can_be_fetched_later
 
 
 @pytest.mark.rule("U-2", "RP-5")
-def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(cluster: LoopbackNode, tmp_path: Path) -> None:
+def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
+    cluster: LoopbackNode, tmp_path: Path
+) -> None:
     size, seed = 12_000_000, 5
     chance = random.Random(seed)
     (tmp_path / "tree").mkdir()
@@ -244,20 +255,31 @@ def test_ctrl_c_ends_a_download_and_the_execution_fetches_it_later(
 
 
 @pytest.mark.rule("RP-1", "RP-2", "RP-4", "B-10")
-def test_a_restore_brings_a_domain_back_under_another_name(session: nervix_ffi.Session, archive: Path) -> None:
+def test_a_restore_brings_a_domain_back_under_another_name(
+    session: nervix_ffi.Session, archive: Path
+) -> None:
     seen: list[tuple[int, int]] = []
-    report = restore(session, archive, progress=lambda done, total: seen.append((done, total))).restore
+    report = restore(
+        session, archive, progress=lambda done, total: seen.append((done, total))
+    ).restore
     assert report is not None
     assert seen[-1] == (archive.stat().st_size, archive.stat().st_size)
     (domain,) = report.domains
-    assert (domain.source, domain.domain, domain.resource_versions, domain.status) == ("lab", "copy", 1, "STOPPED")
+    assert (domain.source, domain.domain, domain.resource_versions, domain.status) == (
+        "lab",
+        "copy",
+        1,
+        "STOPPED",
+    )
     assert {step.outcome for step in report.steps} == {"APPLIED"}
     assert "copy: stopped" in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
 
 
 @pytest.mark.rule("RP-4")
 def test_a_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -> None:
-    outcome = session.execute(f"RESTORE DOMAIN lab AS copy FROM '{archive}' DRY RUN;", timeout=PATIENCE)
+    outcome = session.execute(
+        f"RESTORE DOMAIN lab AS copy FROM '{archive}' DRY RUN;", timeout=PATIENCE
+    )
     assert outcome.restore is not None
     assert outcome.restore.dry_run
     assert {step.outcome for step in outcome.restore.steps} == {"PLANNED"}
@@ -265,7 +287,9 @@ def test_a_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -
 
 
 @pytest.mark.rule("RP-4", "N-10")
-def test_a_step_that_fails_leaves_those_before_it_applied(node: LoopbackNode, session: nervix_ffi.Session, archive: Path) -> None:
+def test_a_step_that_fails_leaves_those_before_it_applied(
+    node: LoopbackNode, session: nervix_ffi.Session, archive: Path
+) -> None:
     node.control("call", kind="RestoreBackup", failed_step=2)
     outcome = restore(session, archive, check=False)
     assert outcome.disposition is nervix_ffi.enums.Disposition.FAILED
@@ -275,7 +299,15 @@ def test_a_step_that_fails_leaves_those_before_it_applied(node: LoopbackNode, se
 
 @pytest.mark.rule("RP-4")
 @pytest.mark.parametrize(
-    "failure", ["InvalidStream", "InvalidStatement", "SizeMismatch", "DigestMismatch", "QuotaExceeded", "StagingFailed"]
+    "failure",
+    [
+        "InvalidStream",
+        "InvalidStatement",
+        "SizeMismatch",
+        "DigestMismatch",
+        "QuotaExceeded",
+        "StagingFailed",
+    ],
 )
 def test_each_refusal_of_a_restore_is_told_and_nothing_is_sent_again(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path, failure: str
@@ -301,7 +333,9 @@ def test_a_restore_is_sent_again_until_its_outcome_is_known(
 
 
 @pytest.mark.rule("RP-4", "D-1")
-def test_a_restore_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, tmp_path: Path) -> None:
+def test_a_restore_follows_a_leader_that_moves_meanwhile(
+    cluster: LoopbackNode, tmp_path: Path
+) -> None:
     path = tmp_path / "lab.backup"
     with connect(cluster) as session:
         backup(session, path)
@@ -347,6 +381,11 @@ def test_a_file_that_is_no_archive_is_refused(session: nervix_ffi.Session, tmp_p
 
 
 def test_the_example_of_archives_runs(root: Path) -> None:
-    done = subprocess.run([sys.executable, root / "examples" / "archives.py"], capture_output=True, text=True, timeout=60)
+    done = subprocess.run(
+        [sys.executable, root / "examples" / "archives.py"],
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines()[-1] == "shop is back as copy, STOPPED"

@@ -107,7 +107,9 @@ def test_a_peer_that_speaks_something_else() -> None:
 
 
 @pytest.mark.parametrize("domain", ["no domain", "a;b", "\0", "ü"])
-def test_a_domain_that_is_no_name_fails_where_it_is_used_or_before(node: LoopbackNode, domain: str) -> None:
+def test_a_domain_that_is_no_name_fails_where_it_is_used_or_before(
+    node: LoopbackNode, domain: str
+) -> None:
     with pytest.raises(nervix_ffi.Error):
         connect(node, domain=domain).execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
 
@@ -125,7 +127,9 @@ def test_a_domain_that_is_no_name_fails_where_it_is_used_or_before(node: Loopbac
         ("CREATE SCHEMA é (id U99);", (14, 16)),
     ],
 )
-def test_a_syntax_error_is_drawn_under_the_statement(usable: nervix_ffi.Session, text: str, span: tuple[int, int]) -> None:
+def test_a_syntax_error_is_drawn_under_the_statement(
+    usable: nervix_ffi.Session, text: str, span: tuple[int, int]
+) -> None:
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
         usable.execute(text, timeout=PATIENCE)
     (diagnostic,) = caught.value.outcome.diagnostics
@@ -151,7 +155,9 @@ def test_an_empty_command(usable: nervix_ffi.Session) -> None:
 
 
 @pytest.mark.rule("B-4")
-@pytest.mark.parametrize("text", ["SHOW CREATE RELAY read\0ings;", "CREATE SUBSCRIPTION a\0b TO readings;", "USE la\0b;"])
+@pytest.mark.parametrize(
+    "text", ["SHOW CREATE RELAY read\0ings;", "CREATE SUBSCRIPTION a\0b TO readings;", "USE la\0b;"]
+)
 def test_a_nul_in_a_name(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises((nervix_ffi.CommandFailed, nervix_ffi.InvalidArgumentError)):
         usable.execute(text, timeout=PATIENCE)
@@ -164,7 +170,9 @@ def test_text_that_is_no_statement(usable: nervix_ffi.Session, text: str) -> Non
 
 
 @pytest.mark.rule("F-6")
-def test_a_command_too_large_for_a_frame_is_refused_and_not_sent(node: LoopbackNode, usable: nervix_ffi.Session) -> None:
+def test_a_command_too_large_for_a_frame_is_refused_and_not_sent(
+    node: LoopbackNode, usable: nervix_ffi.Session
+) -> None:
     from ..support import counts, sent
 
     with pytest.raises(nervix_ffi.InvalidArgumentError):
@@ -187,12 +195,16 @@ def test_a_command_too_large_for_a_frame_is_refused_and_not_sent(node: LoopbackN
         lambda session: session.execute("SHOW CLUSTER STATUS;", timeout=float("nan")),
     ],
 )
-def test_arguments_out_of_range(usable: nervix_ffi.Session, call: Callable[[nervix_ffi.Session], object]) -> None:
+def test_arguments_out_of_range(
+    usable: nervix_ffi.Session, call: Callable[[nervix_ffi.Session], object]
+) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         call(usable)
 
 
-@pytest.mark.parametrize("options", [{"request_timeout": 0}, {"retry_timeout": -1}, {"request_timeout": float("nan")}])
+@pytest.mark.parametrize(
+    "options", [{"request_timeout": 0}, {"retry_timeout": -1}, {"request_timeout": float("nan")}]
+)
 def test_connect_options_out_of_range(node: LoopbackNode, options: dict[str, Any]) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         connect(node, **options)
@@ -247,7 +259,9 @@ def test_a_closed_session(node: LoopbackNode) -> None:
     session = connect(node)
     execution = session.prepare("SHOW CLUSTER STATUS;")
     subscription = session.subscribe("sites")
-    node.control("publish", domain=DOMAIN, relay="sites", rows=[{"id": 1, "site": "a", "secret": "x"}])
+    node.control(
+        "publish", domain=DOMAIN, relay="sites", rows=[{"id": 1, "site": "a", "secret": "x"}]
+    )
     event = next_event(subscription)
     session.close()
     session.close()

@@ -40,7 +40,9 @@ def lab() -> Iterator[tuple[LoopbackNode, nervix_ffi.Session]]:
 # ---- there and back
 
 
-def way(session: nervix_ffi.Session, fields: list[Field], size: int) -> tuple[nervix_ffi.Producer, nervix_ffi.Consumer]:
+def way(
+    session: nervix_ffi.Session, fields: list[Field], size: int
+) -> tuple[nervix_ffi.Producer, nervix_ffi.Consumer]:
     """An ingestor and an emitter of the fields, and their two ends."""
     number = next(SERIAL)
     spelled = ", ".join(field.nspl() for field in fields)
@@ -59,7 +61,9 @@ def way(session: nervix_ffi.Session, fields: list[Field], size: int) -> tuple[ne
         session.execute(statement, timeout=PATIENCE)
     return (
         session.open_producer(f"i{number}", spelled, credit_bytes=1 << 20, timeout=PATIENCE),
-        session.open_consumer(f"e{number}", Schema(spelled), credit_bytes=1 << 20, timeout=PATIENCE),
+        session.open_consumer(
+            f"e{number}", Schema(spelled), credit_bytes=1 << 20, timeout=PATIENCE
+        ),
     )
 
 
@@ -69,14 +73,18 @@ def arrow_of(case: Case) -> pa.RecordBatch:
     for field in case.fields:
         values = [row[field.name] for row in case.rows]
         arrays.append(arrow_array(field.kind, values))
-    schema = pa.schema([pa.field(field.name, field.kind.arrow(), nullable=field.nullable) for field in case.fields])
+    schema = pa.schema(
+        [pa.field(field.name, field.kind.arrow(), nullable=field.nullable) for field in case.fields]
+    )
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
 
 def arrow_array(kind: Any, values: list[Any]) -> pa.Array:
     if kind.element is None:
         if kind.name in ("F32", "F64"):
-            return pa.array(values, pa.uint32() if kind.name == "F32" else pa.uint64()).view(kind.arrow())
+            return pa.array(values, pa.uint32() if kind.name == "F32" else pa.uint64()).view(
+                kind.arrow()
+            )
         if kind.name == "DATETIME":
             return pa.array(values, pa.int64()).view(kind.arrow())
         return pa.array(values, kind.arrow())
@@ -86,11 +94,15 @@ def arrow_array(kind: Any, values: list[Any]) -> pa.Array:
         if blank is None:
             return pa.nulls(len(values), kind.arrow())
         flat = [item for value in values for item in (blank if value is None else value)]
-        return pa.FixedSizeListArray.from_arrays(arrow_array(kind.element, flat), type=kind.arrow(), mask=mask)
+        return pa.FixedSizeListArray.from_arrays(
+            arrow_array(kind.element, flat), type=kind.arrow(), mask=mask
+        )
     ends = [0, *itertools.accumulate(len(value or []) for value in values)]
     flat = [item for value in values for item in value or []]
     items, offsets = arrow_array(kind.element, flat), pa.array(ends, pa.int32())
-    return pa.ListArray.from_arrays(offsets, items, type=kind.arrow(), mask=mask if None in values else None)
+    return pa.ListArray.from_arrays(
+        offsets, items, type=kind.arrow(), mask=mask if None in values else None
+    )
 
 
 def python_of(case: Case) -> list[dict[str, Any]]:
@@ -106,7 +118,10 @@ def python_of(case: Case) -> list[dict[str, Any]]:
             return array.array("f" if width == 4 else "d", given_value.to_bytes(width, "little"))[0]
         return given_value
 
-    return [{field.name: value(field.kind, row[field.name]) for field in case.fields} for row in case.rows]
+    return [
+        {field.name: value(field.kind, row[field.name]) for field in case.fields}
+        for row in case.rows
+    ]
 
 
 def stream_of(batch: pa.RecordBatch) -> bytes:
@@ -122,7 +137,10 @@ WAYS: dict[str, Callable[[nervix_ffi.Producer, Case], nervix_ffi.Submission]] = 
     "arrow": lambda feed, case: feed.submit(arrow_of(case), timeout=PATIENCE),
     "table": lambda feed, case: feed.submit(pa.table(arrow_of(case)), timeout=PATIENCE),
     "slice": lambda feed, case: feed.submit(
-        pa.Table.from_batches([arrow_of(case)] * 3).combine_chunks().to_batches()[0].slice(len(case.rows), len(case.rows)),
+        pa.Table.from_batches([arrow_of(case)] * 3)
+        .combine_chunks()
+        .to_batches()[0]
+        .slice(len(case.rows), len(case.rows)),
         timeout=PATIENCE,
     ),
     "batch": lambda feed, case: feed.submit(feed.batch(arrow_of(case)), timeout=PATIENCE),
@@ -135,9 +153,15 @@ def canonical(case: Case, batch: pa.RecordBatch) -> list[list[Any]]:
 
 
 @pytest.mark.rule("P-3", "EC-3", "B-13", "R-5")
-@settings(max_examples=80, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=80,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(case=cases(), name=st.sampled_from(sorted(WAYS)))
-def test_what_is_submitted_is_what_is_delivered(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, name: str) -> None:
+def test_what_is_submitted_is_what_is_delivered(
+    lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, name: str
+) -> None:
     """Whatever way rows come in, they come out equal in every way to read them, and what is sensitive has its values."""
     _, session = lab
     feed, taking = way(session, case.fields, 16)
@@ -147,19 +171,32 @@ def test_what_is_submitted_is_what_is_delivered(lab: tuple[LoopbackNode, nervix_
         with delivery:
             lossy = name == "rows"  # Python's floats keep no payload of a NaN.
             columns = [[row[field.name] for row in case.rows] for field in case.fields]
-            plain = [[without_payload(field.kind, value) for value in column] for field, column in zip(case.fields, columns)]
+            plain = [
+                [without_payload(field.kind, value) for value in column]
+                for field, column in zip(case.fields, columns)
+            ]
             rows_read = delivery.rows()
-            assert [[from_python(f.kind, row[f.name]) for row in rows_read] for f in case.fields] == plain
+            assert [
+                [from_python(f.kind, row[f.name]) for row in rows_read] for f in case.fields
+            ] == plain
             own = pa.ipc.open_stream(pa.py_buffer(delivery.batch().ipc)).read_next_batch()
             for batch in (delivery.to_arrow(), pa.record_batch(delivery), own):
                 batch.validate(full=True)
                 found = canonical(case, batch)
                 if lossy:
-                    found = [[without_payload(f.kind, value) for value in column] for f, column in zip(case.fields, found)]
+                    found = [
+                        [without_payload(f.kind, value) for value in column]
+                        for f, column in zip(case.fields, found)
+                    ]
                 assert found == (plain if lossy else columns)
                 for index, field in enumerate(case.fields):
                     described = batch.schema.field(index)
-                    assert (described.name, described.type, described.nullable, described.metadata) == (
+                    assert (
+                        described.name,
+                        described.type,
+                        described.nullable,
+                        described.metadata,
+                    ) == (
                         field.name,
                         field.kind.arrow(),
                         field.nullable,
@@ -167,8 +204,12 @@ def test_what_is_submitted_is_what_is_delivered(lab: tuple[LoopbackNode, nervix_
                     )
             for index, field in enumerate(case.fields):
                 column = delivery.batch().column(field.name)
-                assert list(column.states) == [CellState.NULL if value is None else CellState.VALUE for value in columns[index]]
-                assert [from_python(field.kind, value) for value in column.to_list()] == plain[index]
+                assert list(column.states) == [
+                    CellState.NULL if value is None else CellState.VALUE for value in columns[index]
+                ]
+                assert [from_python(field.kind, value) for value in column.to_list()] == plain[
+                    index
+                ]
             delivery.ack(timeout=PATIENCE)
         assert submission.result(timeout=PATIENCE).completed
 
@@ -201,9 +242,15 @@ def buffers(column: pa.Array) -> list[pa.Buffer]:
 
 
 @pytest.mark.rule("B-15", "EC-3")
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=40,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(case=cases())
-def test_reading_a_delivery_as_arrow_copies_nothing(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case) -> None:
+def test_reading_a_delivery_as_arrow_copies_nothing(
+    lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case
+) -> None:
     """Every buffer lies inside of the delivery's stream, and keeps it."""
     _, session = lab
     feed, taking = way(session, case.fields, 16)
@@ -227,7 +274,9 @@ def test_reading_a_delivery_as_arrow_copies_nothing(lab: tuple[LoopbackNode, ner
 
 
 @pytest.mark.rule("B-15")
-def test_references_are_not_shared_out_again(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_references_are_not_shared_out_again(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     feed, taking = producer(session, "held"), consumer(session)
     feed.submit(rows(1), timeout=PATIENCE)
     delivery = taking.next(timeout=PATIENCE)
@@ -284,7 +333,9 @@ def table(**columns: Any) -> pa.Table:
         "id": 1, "maybe": 2, "flag": True, "text": "t", "raw": b"r", "real": 1.5, "at": 0, "tags": ["a"],
         "grid": [[1, 2], [3, 4]], "spans": [[0, 1]],
     }  # fmt: skip
-    made = pa.table({name: pa.array([value], arrow_schema().field(name).type) for name, value in good.items()})
+    made = pa.table(
+        {name: pa.array([value], arrow_schema().field(name).type) for name, value in good.items()}
+    )
     for name, column in columns.items():
         made = made.set_column(made.schema.get_field_index(name), name, column)
     return made
@@ -297,7 +348,10 @@ BAD_ARROW: dict[str, tuple[Callable[[], Any], str]] = {
     "no zone": (lambda: table(at=pa.array([0], pa.timestamp("ns"))), "at"),
     "a null in a required column": (lambda: table(text=pa.array([None], pa.string())), "text"),
     "a null in a list": (lambda: table(tags=pa.array([["a", None]])), "tags"),
-    "another fixed length": (lambda: table(grid=pa.array([[[1, 2, 3]]], pa.list_(pa.list_(pa.int16(), 3), 1))), "grid"),
+    "another fixed length": (
+        lambda: table(grid=pa.array([[[1, 2, 3]]], pa.list_(pa.list_(pa.int16(), 3), 1))),
+        "grid",
+    ),
     "a list for a fixed one": (lambda: table(grid=pa.array([[[1, 2], [3, 4]]])), "grid"),
     "a missing column": (lambda: table().drop_columns(["flag"]), "flag"),
     "one column more": (lambda: table().append_column("more", pa.array([1])), "more"),
@@ -322,7 +376,9 @@ def test_too_many_rows_are_none(wide: nervix_ffi.Producer) -> None:
 
 
 @pytest.mark.rule("P-3")
-def test_a_batch_of_another_endpoint(node: LoopbackNode, session: nervix_ffi.Session, wide: nervix_ffi.Producer) -> None:
+def test_a_batch_of_another_endpoint(
+    node: LoopbackNode, session: nervix_ffi.Session, wide: nervix_ffi.Producer
+) -> None:
     other = producer(session)
     for batch in (other.batch(rows(1)), other.batch([])):
         with pytest.raises(nervix_ffi.InvalidArgumentError):
@@ -333,7 +389,9 @@ def test_a_batch_of_another_endpoint(node: LoopbackNode, session: nervix_ffi.Ses
 
 
 @pytest.mark.rule("B-12")
-def test_fields_that_a_frame_holds_and_fields_that_it_does_not(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_fields_that_a_frame_holds_and_fields_that_it_does_not(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     def deep(levels: int) -> str:
         return "VEC<" * levels + "U8" + ">" * levels
 
@@ -428,7 +486,10 @@ def test_a_fork_while_endpoints_are_open(node: LoopbackNode) -> None:
                 os._exit(2)
             assert batch.rows() == rows(1)
             delivery.close()
-            with nervix_ffi.connect(node.uri, domain=DOMAIN, timeout=PATIENCE) as own, producer(own) as made:
+            with (
+                nervix_ffi.connect(node.uri, domain=DOMAIN, timeout=PATIENCE) as own,
+                producer(own) as made,
+            ):
                 status = 0 if made.send(rows(3), timeout=PATIENCE).completed else 3
         finally:
             os._exit(status)

@@ -21,7 +21,15 @@ HOW = ["close", "abort", "reset", "goaway", "status"]
 
 def disturb(node: LoopbackNode, dice: random.Random, nodes: list[str]) -> None:
     """Arm or do one thing that goes wrong."""
-    kind = dice.choice(["CommandOutcome", "SubscribeOutcome", "SubscriptionRows", "LeadershipObserved", "DomainsObserved"])
+    kind = dice.choice(
+        [
+            "CommandOutcome",
+            "SubscribeOutcome",
+            "SubscriptionRows",
+            "LeadershipObserved",
+            "DomainsObserved",
+        ]
+    )
     direction, when = dice.choice(["in", "out"]), dice.choice(["before", "after"])
     faults: list[tuple[str, dict[str, Any]]] = [
         ("cut", {"how": dice.choice(HOW)}),
@@ -34,10 +42,27 @@ def disturb(node: LoopbackNode, dice: random.Random, nodes: list[str]) -> None:
                 "nth": dice.randint(1, 4),
             },
         ),
-        ("corrupt", {"what": dice.choice(["identifier", "truncated", "union_tag", "required", "oversize"]), "kind": kind}),
+        (
+            "corrupt",
+            {
+                "what": dice.choice(
+                    ["identifier", "truncated", "union_tag", "required", "oversize"]
+                ),
+                "kind": kind,
+            },
+        ),
         ("parts", {"bytes": dice.randint(1, 40), "notices": True, "count": 3}),
-        ("parts", {"bad": dice.choice(["offset_gap", "other_total", "malformed", "other_request"])}),
-        ("reject", {"reason": dice.choice(["TooManyRequestsInFlight", "ServerBusy"]), "count": dice.randint(1, 3)}),
+        (
+            "parts",
+            {"bad": dice.choice(["offset_gap", "other_total", "malformed", "other_request"])},
+        ),
+        (
+            "reject",
+            {
+                "reason": dice.choice(["TooManyRequestsInFlight", "ServerBusy"]),
+                "count": dice.randint(1, 3),
+            },
+        ),
         ("refuse_subscribe", {"count": dice.randint(1, 2)}),
         ("disposition", {"disposition": "OutcomeUnknown", "execute": dice.random() < 0.5}),
         ("wrong_reference", {}),
@@ -73,7 +98,9 @@ def follow(subscription: nervix_ffi.Subscription, last: int, stopped: threading.
 @pytest.mark.rule("E-2", "E-3", "S-5", "S-7", "D-6", "F-8", "SM-2", "SM-4", "N-1")
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("seed", seeds(sample=3, search=100))
-def test_whatever_goes_wrong_nothing_happens_twice_and_no_gap_is_silent(seed: int, nodes: int) -> None:
+def test_whatever_goes_wrong_nothing_happens_twice_and_no_gap_is_silent(
+    seed: int, nodes: int
+) -> None:
     dice = random.Random(seed)
     with LoopbackNode(nodes, load=GRAPH) as node:
         names = list(node.nodes)

@@ -22,7 +22,19 @@ from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, EventKi
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import answer, execute
-from ..support import DOMAIN, PATIENCE, Running, connect, counts, is_gap, next_event, publish, read_ids, sent, wait
+from ..support import (
+    DOMAIN,
+    PATIENCE,
+    Running,
+    connect,
+    counts,
+    is_gap,
+    next_event,
+    publish,
+    read_ids,
+    sent,
+    wait,
+)
 
 SECOND = 1_000_000_000
 PERIOD = SECOND // 10
@@ -85,7 +97,9 @@ def lose(node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("K-1", "K-2", "K-4", "B-11")
-def test_an_attached_clock_is_read_before_any_event(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_an_attached_clock_is_read_before_any_event(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     assert session.domain_clock() is None
     clock = session.attach_clock(timeout=PATIENCE)
     now = clock.read()
@@ -102,7 +116,9 @@ def test_an_attached_clock_is_read_before_any_event(node: LoopbackNode, session:
 def test_clocks_of_several_domains(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     execute(node, "CREATE UNPACED DOMAIN free;", domain="free")
     execute(node, "START;", domain="free")
-    lab, idle, free = (session.attach_clock(name, timeout=PATIENCE) for name in (DOMAIN, "idle", "free"))
+    lab, idle, free = (
+        session.attach_clock(name, timeout=PATIENCE) for name in (DOMAIN, "idle", "free")
+    )
     assert (idle.read().state, idle.read().generation) == (ClockState.STOPPED, 0)
     unpaced = free.read()
     assert (unpaced.state, unpaced.pacing, unpaced.tick) == (ClockState.UNPACED, None, None)
@@ -118,7 +134,9 @@ def test_clocks_of_several_domains(node: LoopbackNode, session: nervix_ffi.Sessi
 
 
 @pytest.mark.rule("K-1")
-def test_a_clock_is_attached_once_and_detached_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_clock_is_attached_once_and_detached_once(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     session.execute("ATTACH DOMAIN CLOCK;", timeout=PATIENCE)
     with pytest.raises(nervix_ffi.CommandFailed):
         session.execute("ATTACH DOMAIN CLOCK;", timeout=PATIENCE)
@@ -135,7 +153,9 @@ def test_a_clock_is_attached_once_and_detached_once(node: LoopbackNode, session:
 
 @pytest.mark.rule("K-1")
 @pytest.mark.parametrize("with_", ["RequestFailed", "DomainNotFound"])
-def test_a_refused_attach_follows_nothing(node: LoopbackNode, session: nervix_ffi.Session, with_: str) -> None:
+def test_a_refused_attach_follows_nothing(
+    node: LoopbackNode, session: nervix_ffi.Session, with_: str
+) -> None:
     answer(
         node,
         "AttachDomainClockRequest",
@@ -175,7 +195,9 @@ def test_a_clock_that_is_not_attached_there_is_followed_no_longer(
 
 
 @pytest.mark.rule("K-1")
-def test_a_failed_detach_follows_on(node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock) -> None:
+def test_a_failed_detach_follows_on(
+    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
+) -> None:
     answer(node, "DetachDomainClockRequest", "RequestFailed")
     with pytest.raises(nervix_ffi.CommandFailed):
         clock.close(timeout=PATIENCE)
@@ -185,7 +207,9 @@ def test_a_failed_detach_follows_on(node: LoopbackNode, session: nervix_ffi.Sess
 
 
 @pytest.mark.rule("K-1", "B-11")
-def test_an_attach_that_was_given_up_is_found_by_the_next(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_an_attach_that_was_given_up_is_found_by_the_next(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("delay", kind="AttachDomainClockRequest", when="after")
     attach = session.prepare("ATTACH DOMAIN CLOCK;")
     with pytest.raises(nervix_ffi.DeadlineError):
@@ -198,7 +222,9 @@ def test_an_attach_that_was_given_up_is_found_by_the_next(node: LoopbackNode, se
 
 @pytest.mark.rule("K-1", "K-5")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_an_attach_whose_session_is_lost_is_sent_again(node: LoopbackNode, session: nervix_ffi.Session, when: str) -> None:
+def test_an_attach_whose_session_is_lost_is_sent_again(
+    node: LoopbackNode, session: nervix_ffi.Session, when: str
+) -> None:
     node.control("cut", direction="in", kind="AttachDomainClockRequest", when=when, how="abort")
     assert session.attach_clock(timeout=PATIENCE).read().generation == 1
     assert counts(node)["clocks"] == 1
@@ -222,12 +248,16 @@ def test_the_end_of_a_domain_is_the_end_of_its_clock(
 
 
 @pytest.mark.rule("K-2", "K-3", "K-4", "B-9", "B-11")
-def test_ticks_and_generations(node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock) -> None:
+def test_ticks_and_generations(
+    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
+) -> None:
     anchor = clock.read().pacing.utc_anchor  # type: ignore[union-attr]
     assert event_of(clock, ClockTick).id == 1
     now = advance(node, "50ms")
     tick = event_of(clock, ClockTick)
-    assert tick == ClockTick(DOMAIN, 1, 2, ORIGIN + PERIOD, tick.authority_utc, tick.serving_logical)
+    assert tick == ClockTick(
+        DOMAIN, 1, 2, ORIGIN + PERIOD, tick.authority_utc, tick.serving_logical
+    )
     assert tick.authority_utc == now == anchor + PERIOD // 2
     assert tick.serving_logical >= tick.logical_boundary
     assert clock.read().tick == tick
@@ -245,14 +275,19 @@ def test_ticks_and_generations(node: LoopbackNode, session: nervix_ffi.Session, 
     started = until_changed(clock)
     assert (started.generation, started.state) == (2, ClockState.PACED)
     assert started.pacing is not None
-    assert (started.pacing.logical_origin, started.pacing.time_rate) == (ORIGIN + 365 * 86_400 * SECOND, 4.0)
+    assert (started.pacing.logical_origin, started.pacing.time_rate) == (
+        ORIGIN + 365 * 86_400 * SECOND,
+        4.0,
+    )
     first = event_of(clock, ClockTick)
     assert (first.generation, first.id) == (2, 1)
     assert (clock.read().generation, clock.read().pacing) == (2, started.pacing)
 
 
 @pytest.mark.rule("K-2", "K-3")
-def test_ticks_are_held_to_their_clock(node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock) -> None:
+def test_ticks_are_held_to_their_clock(
+    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
+) -> None:
     """Late ones, duplicates, and those of another generation are dropped; one that came early waits for its clock."""
 
     def frame(**fields: Any) -> None:
@@ -287,7 +322,9 @@ def test_ticks_are_held_to_their_clock(node: LoopbackNode, session: nervix_ffi.S
 
 
 @pytest.mark.rule("K-2")
-def test_frames_about_other_domains_are_ignored(node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock) -> None:
+def test_frames_about_other_domains_are_ignored(
+    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
+) -> None:
     event_of(clock, ClockTick)
     node.control("clock_frame", what="state", domain="idle", generation=9, state="stopped")
     node.control("clock_frame", what="tick", domain="idle", generation=9, tick_id=1)
@@ -299,7 +336,9 @@ def test_frames_about_other_domains_are_ignored(node: LoopbackNode, session: ner
 
 
 @pytest.mark.rule("K-3", "K-4")
-def test_a_clock_that_is_not_installed_has_no_time(node: LoopbackNode, clock: nervix_ffi.Clock) -> None:
+def test_a_clock_that_is_not_installed_has_no_time(
+    node: LoopbackNode, clock: nervix_ffi.Clock
+) -> None:
     node.control("clock_installed", domain=DOMAIN, installed=False)
     assert until_changed(clock).state is ClockState.UNINSTALLED
     now = clock.read()
@@ -340,7 +379,9 @@ def test_a_lost_session_is_a_gap_and_then_the_clock_as_it_is(
 
 
 @pytest.mark.rule("K-5", "B-9")
-def test_a_refused_restoration_is_reported_and_repeated(node: LoopbackNode, clock: nervix_ffi.Clock) -> None:
+def test_a_refused_restoration_is_reported_and_repeated(
+    node: LoopbackNode, clock: nervix_ffi.Clock
+) -> None:
     event_of(clock, ClockTick)
     answer(node, "AttachDomainClockRequest", "RequestFailed", count=2)
     node.control("cut")
@@ -355,7 +396,9 @@ def test_a_refused_restoration_is_reported_and_repeated(node: LoopbackNode, cloc
 
 
 @pytest.mark.rule("K-5")
-def test_a_domain_that_is_gone_ends_the_clock(node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock) -> None:
+def test_a_domain_that_is_gone_ends_the_clock(
+    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
+) -> None:
     event_of(clock, ClockTick)
     lose(node)
     execute(node, "STOP;", "DROP DOMAIN lab;")
@@ -446,11 +489,16 @@ def kept(pacing: Pacing, utc: int) -> range:
 
 def window(pacing: Pacing, utc: int) -> tuple[int, int]:
     centers = kept(pacing, utc)
-    return pacing.logical_origin + centers[0] * pacing.period, pacing.logical_origin + centers[-1] * pacing.period
+    return pacing.logical_origin + centers[0] * pacing.period, pacing.logical_origin + centers[
+        -1
+    ] * pacing.period
 
 
 def admits(pacing: Pacing, utc: int, event: int) -> bool:
-    return any(abs(pacing.logical_origin + index * pacing.period - event) <= pacing.skew for index in kept(pacing, utc))
+    return any(
+        abs(pacing.logical_origin + index * pacing.period - event) <= pacing.skew
+        for index in kept(pacing, utc)
+    )
 
 
 def outcome(call: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
@@ -466,10 +514,26 @@ instants = st.one_of(
     st.integers(FIRST, LAST),
     st.integers(ORIGIN - SECOND, ORIGIN + 1000 * SECOND),
 )
-spans = st.one_of(st.sampled_from([1, 2, 2**31, 2**53 + 1, 2**63, 2**64 - 1]), st.integers(1, 2**64 - 1), st.integers(1, SECOND))
+spans = st.one_of(
+    st.sampled_from([1, 2, 2**31, 2**53 + 1, 2**63, 2**64 - 1]),
+    st.integers(1, 2**64 - 1),
+    st.integers(1, SECOND),
+)
 rates = st.one_of(
     st.sampled_from(
-        [1.0, 0.3, 0.1, 2.0, 4.0, 1e-9, 1e9, 5e-324, 1.7976931348623157e308, math.nextafter(1, 0), math.nextafter(1, 2)]
+        [
+            1.0,
+            0.3,
+            0.1,
+            2.0,
+            4.0,
+            1e-9,
+            1e9,
+            5e-324,
+            1.7976931348623157e308,
+            math.nextafter(1, 0),
+            math.nextafter(1, 2),
+        ]
     ),
     st.floats(min_value=5e-324, max_value=1.7976931348623157e308),
     st.floats(min_value=0.01, max_value=100),
@@ -487,8 +551,17 @@ def free() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
 
 
 @pytest.mark.rule("K-4", "B-11")
-@settings(max_examples=250, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
-@given(pacing=pacings, utc=st.lists(instants, min_size=1, max_size=4), events=st.lists(instants, max_size=4), near=st.data())
+@settings(
+    max_examples=250,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
+@given(
+    pacing=pacings,
+    utc=st.lists(instants, min_size=1, max_size=4),
+    events=st.lists(instants, max_size=4),
+    near=st.data(),
+)
 @example(Pacing(1, 0, 0, 0, 0.3), [10], [3, 2], None)
 @example(Pacing(SECOND, 0, 0, 0, 1.0), [3 * SECOND + SECOND // 2], [3 * SECOND], None)
 @example(Pacing(PERIOD, 0, 0, 0, 4.0), [0], [SECOND, 1], None)
@@ -496,7 +569,11 @@ def free() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
 @example(Pacing(1, 0, LAST, FIRST, 1.0), [FIRST, FIRST + 1], [LAST, FIRST], None)
 @example(Pacing(1, 0, FIRST, FIRST, 5e-324), [LAST], [LAST], None)
 def test_a_paced_clock_projects_as_anyone_computes(
-    free: tuple[LoopbackNode, nervix_ffi.Clock], pacing: Pacing, utc: list[int], events: list[int], near: Any
+    free: tuple[LoopbackNode, nervix_ffi.Clock],
+    pacing: Pacing,
+    utc: list[int],
+    events: list[int],
+    near: Any,
 ) -> None:
     """Python integers, and a Python float for the one product or quotient."""
     node, clock = free
@@ -531,7 +608,9 @@ def test_a_paced_clock_projects_as_anyone_computes(
         for event in [*events, *close]:
             waits = outcome(now.wall_duration_until, event, utc=instant)
             assert waits == outcome(wall, pacing, instant, event), (instant, event)
-            assert outcome(now.admits, event, utc=instant) == outcome(admits, pacing, instant, event), (instant, event)
+            assert outcome(now.admits, event, utc=instant) == outcome(
+                admits, pacing, instant, event
+            ), (instant, event)
 
 
 def test_the_worked_values(free: tuple[LoopbackNode, nervix_ffi.Clock]) -> None:
@@ -540,7 +619,14 @@ def test_the_worked_values(free: tuple[LoopbackNode, nervix_ffi.Clock]) -> None:
     def paced(rate: float, period: int = SECOND) -> nervix_ffi.ClockReading:
         generation = next(SERIAL)
         node.control(
-            "clock_frame", what="state", domain=DOMAIN, generation=generation, state="paced", period=period, anchor=0, rate=rate
+            "clock_frame",
+            what="state",
+            domain=DOMAIN,
+            generation=generation,
+            state="paced",
+            period=period,
+            anchor=0,
+            rate=rate,
         )
         while until_changed(clock).generation != generation:
             pass
@@ -548,7 +634,10 @@ def test_the_worked_values(free: tuple[LoopbackNode, nervix_ffi.Clock]) -> None:
 
     assert paced(0.3).logical_time_at(10) == 3
     quick = paced(4.0)
-    assert (quick.wall_duration_until(SECOND, utc=0), quick.wall_duration_until(1, utc=0)) == (250_000_000, 1)
+    assert (quick.wall_duration_until(SECOND, utc=0), quick.wall_duration_until(1, utc=0)) == (
+        250_000_000,
+        1,
+    )
     plain = paced(1.0)
     assert plain.admission_window(3 * SECOND + SECOND // 2) == (0, 3 * SECOND)
 
@@ -578,7 +667,11 @@ def test_what_is_no_instant_is_refused_at_once(clock: nervix_ffi.Clock, value: A
         lambda: clock.sleep_until(value, timeout=PATIENCE),
     ]
     if value is not None:
-        calls += [lambda: now.logical_time_at(value), lambda: now.admission_window(value), lambda: now.admits(0, utc=value)]
+        calls += [
+            lambda: now.logical_time_at(value),
+            lambda: now.admission_window(value),
+            lambda: now.admits(0, utc=value),
+        ]
     for call in calls:
         with pytest.raises(TypeError, match="a datetime with a zone, or an int of nanoseconds"):
             call()
@@ -593,13 +686,17 @@ def test_an_instant_may_be_a_datetime_or_any_whole_number(clock: nervix_ffi.Cloc
     assert now.sleep_until(datetime(2000, 1, 1, tzinfo=timezone.utc), timeout=PATIENCE)
     instant = numpy.int64(LAST)
     assert now.admits(instant) == now.admits(LAST)
-    assert now.wall_duration_until(numpy.int32(0), utc=numpy.int64(0)) == now.wall_duration_until(0, utc=0)
+    assert now.wall_duration_until(numpy.int32(0), utc=numpy.int64(0)) == now.wall_duration_until(
+        0, utc=0
+    )
 
 
 # ---- sleeping
 
 
-def running_clock(session: nervix_ffi.Session, node: LoopbackNode) -> tuple[nervix_ffi.Clock, nervix_ffi.ClockReading]:
+def running_clock(
+    session: nervix_ffi.Session, node: LoopbackNode
+) -> tuple[nervix_ffi.Clock, nervix_ffi.ClockReading]:
     """A clock that runs by this machine's time, at a hundred times its speed."""
     clock = session.attach_clock(timeout=PATIENCE)
     node.control(
@@ -619,7 +716,9 @@ def running_clock(session: nervix_ffi.Session, node: LoopbackNode) -> tuple[nerv
 
 
 @pytest.mark.rule("B-11")
-def test_a_sleep_ends_when_its_time_has_come(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_sleep_ends_when_its_time_has_come(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + 20 * SECOND
     assert repr(now).startswith(f"<ClockReading {DOMAIN} generation=7 PACED 1970-01-01 00:")
@@ -637,14 +736,32 @@ def test_a_sleep_ends_when_its_time_has_come(node: LoopbackNode, session: nervix
 FAR = 30 * 86_400 * SECOND
 
 ENDS: dict[str, Callable[[LoopbackNode, nervix_ffi.Session], object]] = {
-    "a stop": lambda node, _: node.control("clock_frame", what="state", domain=DOMAIN, generation=7, state="stopped"),
+    "a stop": lambda node, _: node.control(
+        "clock_frame", what="state", domain=DOMAIN, generation=7, state="stopped"
+    ),
     "another generation": lambda node, _: node.control(
-        "clock_frame", what="state", domain=DOMAIN, generation=8, state="paced", period=PERIOD, anchor=0, rate=1.0
+        "clock_frame",
+        what="state",
+        domain=DOMAIN,
+        generation=8,
+        state="paced",
+        period=PERIOD,
+        anchor=0,
+        rate=1.0,
     ),
     "another rate": lambda node, _: node.control(
-        "clock_frame", what="state", domain=DOMAIN, generation=7, state="paced", period=PERIOD, anchor=0, rate=2.0
+        "clock_frame",
+        what="state",
+        domain=DOMAIN,
+        generation=7,
+        state="paced",
+        period=PERIOD,
+        anchor=0,
+        rate=2.0,
     ),
-    "the end of the domain": lambda node, _: node.control("clock_frame", what="ended", domain=DOMAIN),
+    "the end of the domain": lambda node, _: node.control(
+        "clock_frame", what="ended", domain=DOMAIN
+    ),
     "a lost session": lambda node, _: node.control("cut", how="abort"),
     "a detach": lambda _, session: session.execute("DETACH DOMAIN CLOCK;", timeout=PATIENCE),
 }
@@ -666,7 +783,9 @@ def test_a_sleep_ends_with_the_clock_that_it_is_by(
 
 
 @pytest.mark.rule("B-9", "B-11")
-def test_what_a_sleeper_reads_is_kept_for_the_readers(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_a_sleeper_reads_is_kept_for_the_readers(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     clock, now = running_clock(session, node)
     asleep = Running(lambda: now.sleep_until(now.logical_time_at() + FAR, timeout=PATIENCE))
     node.control("clock_frame", what="tick", domain=DOMAIN, generation=7, tick_id=4)
@@ -710,7 +829,12 @@ def test_a_filter_by_domain_time_waits_for_the_start() -> None:
     """
 
     def timed(node: LoopbackNode, *times: tuple[int, int]) -> None:
-        node.control("publish", domain=DOMAIN, relay="times", rows=[{"id": number, "at": at} for number, at in times])
+        node.control(
+            "publish",
+            domain=DOMAIN,
+            relay="times",
+            rows=[{"id": number, "at": at} for number, at in times],
+        )
 
     with LoopbackNode(load=graph, options=["--frozen-time"]) as node, connect(node) as session:
         with session.subscribe("times", where="at <= now()") as subscription:
@@ -729,7 +853,10 @@ def test_a_filter_by_domain_time_waits_for_the_start() -> None:
             timed(node, (7, ORIGIN))
             again = next_event(subscription)
             assert is_gap(again, EventKind.ROWS_SKIPPED)
-            assert (again.cause, again.generation) == (SkipCause.DOMAIN_TIME_UNAVAILABLE, generation)
+            assert (again.cause, again.generation) == (
+                SkipCause.DOMAIN_TIME_UNAVAILABLE,
+                generation,
+            )
         with session.subscribe("readings") as plain:
             publish(node, 9)
             assert read_ids(plain, 1) == [9], "without now() no clock is needed"
@@ -740,7 +867,9 @@ def test_a_filter_by_domain_time_waits_for_the_start() -> None:
 
 @pytest.mark.rule("L-1", "K-1")
 @pytest.mark.parametrize("timeout", [0, 0.001, 0.01])
-def test_an_attach_that_is_given_up_leaves_the_selected_domain(session: nervix_ffi.Session, timeout: float) -> None:
+def test_an_attach_that_is_given_up_leaves_the_selected_domain(
+    session: nervix_ffi.Session, timeout: float
+) -> None:
     with contextlib.suppress(nervix_ffi.DeadlineError):
         session.attach_clock("idle", timeout=timeout)
     # The library has it as the session does.
@@ -749,7 +878,9 @@ def test_an_attach_that_is_given_up_leaves_the_selected_domain(session: nervix_f
 
 
 @pytest.mark.rule("L-1", "K-1")
-def test_a_clock_of_another_domain_moves_no_command_of_another_thread(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_clock_of_another_domain_moves_no_command_of_another_thread(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     def attach() -> None:
         for _ in range(30):
             session.attach_clock("idle", timeout=PATIENCE).close(timeout=PATIENCE)

@@ -26,7 +26,9 @@ def recover(node: LoopbackNode, session: nervix_ffi.Session) -> nervix_ffi.Outco
 
 
 @pytest.mark.rule("E-1")
-def test_every_command_has_a_reference_of_its_own_made_of_the_present_time(session: nervix_ffi.Session) -> None:
+def test_every_command_has_a_reference_of_its_own_made_of_the_present_time(
+    session: nervix_ffi.Session,
+) -> None:
     before = time.time()
     references = [session.prepare("SHOW CLUSTER STATUS;").reference for _ in range(50)]
     after = time.time()
@@ -60,7 +62,12 @@ def test_a_command_whose_reply_never_came_is_recovered(node: LoopbackNode) -> No
     ],
 )
 def test_a_session_cut_around_a_command_costs_nothing(
-    node: LoopbackNode, session: nervix_ffi.Session, how: str, direction: str, when: str, origin: Origin
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    how: str,
+    direction: str,
+    when: str,
+    origin: Origin,
 ) -> None:
     kind = "CommandRequest" if direction == "in" else "CommandOutcome"
     node.control("cut", direction=direction, when=when, kind=kind, how=how)
@@ -96,7 +103,11 @@ def test_an_uncertain_command_names_its_reference_and_runs_again(node: LoopbackN
         execution = caught.value.execution
         assert execution is not None
         outcome = execution.run(timeout=PATIENCE)
-        assert (outcome.completed, outcome.reference, outcome.origin) == (True, reference, Origin.RECOVERED)
+        assert (outcome.completed, outcome.reference, outcome.origin) == (
+            True,
+            reference,
+            Origin.RECOVERED,
+        )
         assert executed(node, reference) == 1
 
 
@@ -136,12 +147,17 @@ def test_a_reply_that_comes_after_its_caller_left_completes_no_other_request(
         session.execute(CREATE, timeout=0.5)
     node.control("release")
     for _ in range(5):
-        assert "CREATE RELAY readings" in session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+        assert (
+            "CREATE RELAY readings"
+            in session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+        )
     assert counts(node)["sessions"]["opened"] == 1
 
 
 @pytest.mark.rule("B-1", "E-3")
-def test_an_execution_with_an_outcome_gives_an_equal_one_again(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_an_execution_with_an_outcome_gives_an_equal_one_again(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     execution = session.prepare(CREATE)
     first = execution.run(timeout=PATIENCE)
     second = execution.run(timeout=PATIENCE)
@@ -159,7 +175,15 @@ def test_an_execution_with_an_outcome_gives_an_equal_one_again(node: LoopbackNod
 def test_a_command_that_the_server_calls_malformed_is_not_sent_again(
     node: LoopbackNode, session: nervix_ffi.Session, code: int
 ) -> None:
-    node.control("cut", direction="in", when="before", kind="CommandRequest", how="status", code=code, message="malformed")
+    node.control(
+        "cut",
+        direction="in",
+        when="before",
+        kind="CommandRequest",
+        how="status",
+        code=code,
+        message="malformed",
+    )
     with pytest.raises(nervix_ffi.UncertainError) as caught:
         session.execute(CREATE, timeout=PATIENCE)
     # The node ended the call in place of the frame, and saw no other.
@@ -199,7 +223,14 @@ def test_an_outcome_under_another_reference_ends_the_session_and_is_not_taken(
 def test_an_unknown_outcome_is_asked_for_again_under_the_same_reference(
     node: LoopbackNode, session: nervix_ffi.Session, cause: str, done: bool
 ) -> None:
-    node.control("disposition", disposition="OutcomeUnknown", cause=cause, execute=done, count=2, message="effects were applied")
+    node.control(
+        "disposition",
+        disposition="OutcomeUnknown",
+        cause=cause,
+        execute=done,
+        count=2,
+        message="effects were applied",
+    )
     outcome = recover(node, session)
     assert sent(node, "CommandRequest") == 3
     assert outcome.message != "effects were applied"
@@ -221,7 +252,11 @@ FINAL: list[tuple[str, dict[str, Any], Disposition]] = [
     ("RequestFailed", {}, Disposition.FAILED),
     ("TransactionTakenOver", {"transaction_id": "t1"}, Disposition.TRANSACTION_TAKEN_OVER),
     ("ExecutionReferenceConflict", {}, Disposition.EXECUTION_REFERENCE_CONFLICT),
-    ("ExecutionReferenceConflict", {"conflict": "Domain"}, Disposition.EXECUTION_REFERENCE_CONFLICT),
+    (
+        "ExecutionReferenceConflict",
+        {"conflict": "Domain"},
+        Disposition.EXECUTION_REFERENCE_CONFLICT,
+    ),
     ("PreviewStale", {"transaction_id": "t1"}, Disposition.PREVIEW_STALE),
 ]
 
@@ -229,7 +264,11 @@ FINAL: list[tuple[str, dict[str, Any], Disposition]] = [
 @pytest.mark.rule("E-6", "E-4")
 @pytest.mark.parametrize(("name", "details", "disposition"), FINAL)
 def test_a_final_disposition_is_reported_as_it_is_and_not_repeated(
-    node: LoopbackNode, session: nervix_ffi.Session, name: str, details: dict[str, Any], disposition: Disposition
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    name: str,
+    details: dict[str, Any],
+    disposition: Disposition,
 ) -> None:
     node.control("disposition", disposition=name, message="as told", **details)
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
@@ -269,8 +308,12 @@ def test_a_completed_command_that_changed_nothing_says_so(session: nervix_ffi.Se
 
 
 @pytest.mark.rule("C-8")
-@pytest.mark.parametrize("reason", ["InvalidRequest", "UnsupportedRequest", "UnsupportedValue", "DuplicateRequestId"])
-def test_a_request_rejected_as_defective_is_not_sent_again(node: LoopbackNode, session: nervix_ffi.Session, reason: str) -> None:
+@pytest.mark.parametrize(
+    "reason", ["InvalidRequest", "UnsupportedRequest", "UnsupportedValue", "DuplicateRequestId"]
+)
+def test_a_request_rejected_as_defective_is_not_sent_again(
+    node: LoopbackNode, session: nervix_ffi.Session, reason: str
+) -> None:
     node.control("reject", reason=reason, message="no such thing")
     with pytest.raises(nervix_ffi.RejectedError, match="no such thing"):
         session.execute(CREATE, timeout=PATIENCE)
@@ -281,14 +324,18 @@ def test_a_request_rejected_as_defective_is_not_sent_again(node: LoopbackNode, s
 
 @pytest.mark.rule("C-6", "C-8")
 @pytest.mark.parametrize("reason", ["TooManyRequestsInFlight", "ServerBusy"])
-def test_a_request_rejected_for_now_is_sent_again(node: LoopbackNode, session: nervix_ffi.Session, reason: str) -> None:
+def test_a_request_rejected_for_now_is_sent_again(
+    node: LoopbackNode, session: nervix_ffi.Session, reason: str
+) -> None:
     node.control("reject", reason=reason, count=2)
     recover(node, session)
     assert sent(node, "CommandRequest") == 3
 
 
 @pytest.mark.rule("C-8", "N-4")
-def test_a_command_whose_reply_was_too_large_is_uncertain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_command_whose_reply_was_too_large_is_uncertain(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("reject", reason="ReplyTooLarge")
     with pytest.raises(nervix_ffi.UncertainError) as caught:
         session.execute(CREATE, timeout=PATIENCE)
@@ -300,7 +347,9 @@ def test_a_command_whose_reply_was_too_large_is_uncertain(node: LoopbackNode, se
 
 @pytest.mark.rule("C-8")
 @pytest.mark.parametrize("kind", ["SubscribeRequest", "ListDomainsRequest", "UnsubscribeRequest"])
-def test_other_requests_are_rejected_alike(node: LoopbackNode, session: nervix_ffi.Session, kind: str) -> None:
+def test_other_requests_are_rejected_alike(
+    node: LoopbackNode, session: nervix_ffi.Session, kind: str
+) -> None:
     session.execute("CREATE SUBSCRIPTION here TO readings;", timeout=PATIENCE)
     statement = {
         "SubscribeRequest": "CREATE SUBSCRIPTION other TO readings;",
@@ -317,7 +366,9 @@ def test_other_requests_are_rejected_alike(node: LoopbackNode, session: nervix_f
 
 
 @pytest.mark.rule("C-1", "C-2", "C-3")
-def test_commands_of_several_threads_each_get_their_own_answer(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_commands_of_several_threads_each_get_their_own_answer(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     def create(number: int) -> str:
         session.execute(f"CREATE SCHEMA s{number} (id U32);", timeout=PATIENCE)
         return session.execute(f"SHOW CREATE SCHEMA s{number};", timeout=PATIENCE).message

@@ -15,7 +15,18 @@ from nervix_ffi import SettlementFailed
 from nervix_ffi.enums import EndpointState, OpenRefusal, ProcessingFailure, ReopenReason, Settlement
 from nervix_ffi.testing import LoopbackNode
 
-from ..endpoints import FIELDS, GRAPH, answer, consumer, describe, emitter, execute, ids, producer, rows
+from ..endpoints import (
+    FIELDS,
+    GRAPH,
+    answer,
+    consumer,
+    describe,
+    emitter,
+    execute,
+    ids,
+    producer,
+    rows,
+)
 from ..support import DOMAIN, PATIENCE, Running, connect, counts, node_with, sent, wait
 
 KIB = 1 << 10
@@ -66,8 +77,15 @@ def settlements(node: LoopbackNode) -> int:
 @pytest.mark.rule("EC-1", "B-12")
 def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     made = consumer(session, credit_batches=7, credit_bytes=3 * MIB)
-    assert (made.domain, made.name, made.generation, made.state) == (DOMAIN, "out", 1, EndpointState.ACTIVE)
-    assert made.grant == nervix_ffi._endpoint.Grant(batches=7, bytes=3 * MIB, max_batch_rows=16, max_batch_bytes=64 * KIB)
+    assert (made.domain, made.name, made.generation, made.state) == (
+        DOMAIN,
+        "out",
+        1,
+        EndpointState.ACTIVE,
+    )
+    assert made.grant == nervix_ffi._endpoint.Grant(
+        batches=7, bytes=3 * MIB, max_batch_rows=16, max_batch_bytes=64 * KIB
+    )
     assert made.policy == nervix_ffi._endpoint.Policy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 20 * SECOND, SECOND // 100, SECOND // 25
     )
@@ -75,8 +93,12 @@ def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Sessio
 
 
 @pytest.mark.rule("EC-1", "B-12")
-def test_an_open_is_refused_for_what_is_wrong_with_it(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    def refused(name: str = "out", fields: str = FIELDS, domain: str = DOMAIN, **options: Any) -> Any:
+def test_an_open_is_refused_for_what_is_wrong_with_it(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    def refused(
+        name: str = "out", fields: str = FIELDS, domain: str = DOMAIN, **options: Any
+    ) -> Any:
         with pytest.raises(nervix_ffi.RejectedError) as caught:
             session.open_consumer(name, fields, domain=domain, timeout=PATIENCE, **options)
         return caught.value.refusal
@@ -84,7 +106,12 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(node: LoopbackNode, sessio
     assert refused(domain="nowhere") is OpenRefusal.DOMAIN_NOT_FOUND
     assert refused("nothing") is OpenRefusal.ENDPOINT_NOT_FOUND
     assert refused("held") is OpenRefusal.ENDPOINT_NOT_FOUND, "an ingestor is no emitter"
-    for fields in ("id U64", "id U64, note STRING", "note STRING OPTIONAL, id U64", "id U64 SENSITIVE, note STRING OPTIONAL"):
+    for fields in (
+        "id U64",
+        "id U64, note STRING",
+        "note STRING OPTIONAL, id U64",
+        "id U64 SENSITIVE, note STRING OPTIONAL",
+    ):
         assert refused(fields=fields) is OpenRefusal.SCHEMA_MISMATCH
     # One batch of the emitter's maximum must fit.
     assert refused(credit_bytes=64 * KIB - 1) is OpenRefusal.INVALID_LIMITS
@@ -94,7 +121,9 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(node: LoopbackNode, sessio
 
 
 @pytest.mark.rule("EC-1")
-def test_sessions_and_nodes_share_their_credit(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_sessions_and_nodes_share_their_credit(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     def refused(owner: nervix_ffi.Session) -> Any:
         with pytest.raises(nervix_ffi.RejectedError) as caught:
             consumer(owner, credit_bytes=64 * KIB)
@@ -146,7 +175,9 @@ def test_credit_that_cannot_be_asked_for_is_not_asked_for(
 
 
 @pytest.mark.rule("EC-6")
-def test_an_open_that_nobody_waits_for_is_let_go_of(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_an_open_that_nobody_waits_for_is_let_go_of(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("delay", kind="OpenEmitterRequest", when="after")
     cancel = nervix_ffi.Cancel()
     opening = Running(lambda: session.open_consumer("out", FIELDS, cancel=cancel))
@@ -162,12 +193,18 @@ def test_an_open_that_nobody_waits_for_is_let_go_of(node: LoopbackNode, session:
 
 
 @pytest.mark.rule("EC-3", "B-15")
-def test_what_a_delivery_is(node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer) -> None:
+def test_what_a_delivery_is(
+    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+) -> None:
     given: list[dict[str, Any]] = [{"id": 1, "note": "one"}, {"id": 2, "note": None}]
     feed.submit(given, timeout=PATIENCE)
     delivery = next_of(taking)
     assert (len(delivery.identity), len(delivery.reference)) == (16, 16)
-    assert (delivery.source_relay, len(delivery), delivery.branch_fingerprint) == ("watched", 2, None)
+    assert (delivery.source_relay, len(delivery), delivery.branch_fingerprint) == (
+        "watched",
+        2,
+        None,
+    )
     assert delivery.execution_now > 1_700_000_000 * SECOND
     assert delivery.rows() == given == delivery.to_arrow().to_pylist()
     assert delivery.to_arrow().schema.names == ["id", "note"], "metadata is no column"
@@ -175,7 +212,9 @@ def test_what_a_delivery_is(node: LoopbackNode, feed: nervix_ffi.Producer, takin
 
 
 @pytest.mark.rule("EC-3")
-def test_branches_are_told_apart_by_a_fingerprint(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_branches_are_told_apart_by_a_fingerprint(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     execute(
         node,
         "STOP;",
@@ -192,7 +231,9 @@ def test_branches_are_told_apart_by_a_fingerprint(node: LoopbackNode, session: n
     fields = "id U64, note STRING"
     feeding = session.open_producer("splitting", fields, timeout=PATIENCE)
     reading = session.open_consumer("split", fields, timeout=PATIENCE)
-    submission = feeding.submit([{"id": number, "note": "ab"[number % 2]} for number in range(4)], timeout=PATIENCE)
+    submission = feeding.submit(
+        [{"id": number, "note": "ab"[number % 2]} for number in range(4)], timeout=PATIENCE
+    )
     found: dict[Any, list[Any]] = {}
     for _ in range(2):
         delivery = next_of(reading)
@@ -209,7 +250,10 @@ def test_branches_are_told_apart_by_a_fingerprint(node: LoopbackNode, session: n
 
 @pytest.mark.rule("EC-2")
 def test_a_parked_read_holds_up_nothing(
-    node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    feed: nervix_ffi.Producer,
+    taking: nervix_ffi.Consumer,
 ) -> None:
     other = consumer(session)
     parked = [Running(lambda: next_of(taking)), Running(lambda: next_of(other))]
@@ -237,7 +281,9 @@ def test_a_read_that_was_given_up_stays_for_the_next(
     assert (sent(node, "ReadEmitterBatchRequest"), sent(node, "CancelRequest")) == (1, 0)
 
 
-def test_consumers_compete(node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer) -> None:
+def test_consumers_compete(
+    node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer
+) -> None:
     with connect(node) as another:
         readers = [consumer(session), consumer(another)]
         submissions = [feed.submit(rows(number), timeout=PATIENCE) for number in range(8)]
@@ -264,7 +310,11 @@ def test_a_retried_delivery_comes_again_unchanged(
     assert second.identity == first.identity
     assert second.reference != first.reference
     assert bytes(second.batch().ipc) == bytes(first.batch().ipc)
-    assert (len(second), second.source_relay, second.execution_now) == (len(first), first.source_relay, first.execution_now)
+    assert (len(second), second.source_relay, second.execution_now) == (
+        len(first),
+        first.source_relay,
+        first.execution_now,
+    )
     with pytest.raises(SettlementFailed) as caught:
         first.ack(timeout=PATIENCE)
     assert caught.value.settlement is Settlement.STALE_REFERENCE
@@ -274,7 +324,9 @@ def test_a_retried_delivery_comes_again_unchanged(
 
 
 @pytest.mark.rule("EC-4")
-def test_acknowledging_again_changes_nothing(feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer) -> None:
+def test_acknowledging_again_changes_nothing(
+    feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+) -> None:
     submission = feed.submit(rows(1), timeout=PATIENCE)
     delivery = next_of(taking)
     assert delivery.ack(timeout=PATIENCE) is Settlement.CONFIRMED
@@ -319,7 +371,11 @@ def test_a_reason_that_is_none_is_not_sent(
     ],
 )
 def test_every_settlement_reaches_its_caller(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer, name: str, settlement: Settlement
+    node: LoopbackNode,
+    feed: nervix_ffi.Producer,
+    taking: nervix_ffi.Consumer,
+    name: str,
+    settlement: Settlement,
 ) -> None:
     feed.submit(rows(1), timeout=PATIENCE)
     delivery = next_of(taking)
@@ -344,7 +400,10 @@ def test_an_attempt_that_is_not_settled_comes_again_after_its_time(
     assert counts(node)["parked_reads"] == 1
     node.control("clock", advance="2s")
     second = reading.result()
-    assert (second.identity, bytes(second.batch().ipc)) == (first.identity, bytes(first.batch().ipc))
+    assert (second.identity, bytes(second.batch().ipc)) == (
+        first.identity,
+        bytes(first.batch().ipc),
+    )
     assert second.reference != first.reference
     assert first.ack(timeout=PATIENCE, check=False) is Settlement.STALE_REFERENCE
     assert second.ack(timeout=PATIENCE) is Settlement.CONFIRMED
@@ -363,7 +422,9 @@ def test_a_settlement_whose_answer_is_lost_is_uncertain(
         wait(node, frames={"in": {"SettleEmitterBatchRequest": 1}})
         node.control("cut", how="abort")
     else:
-        node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when="after", how="abort")
+        node.control(
+            "cut", direction="in", kind="SettleEmitterBatchRequest", when="after", how="abort"
+        )
         settling = Running(lambda: delivery.ack(timeout=PATIENCE))
     with pytest.raises(nervix_ffi.UncertainError):
         settling.result()
@@ -385,7 +446,10 @@ def test_a_lost_session_revokes_what_was_delivered(
     node.control("cut", how="abort")
     wait(node, sessions_ended=1)
     second = restored(taking)
-    assert (second.identity, bytes(second.batch().ipc)) == (first.identity, bytes(first.batch().ipc))
+    assert (second.identity, bytes(second.batch().ipc)) == (
+        first.identity,
+        bytes(first.batch().ipc),
+    )
     assert second.reference != first.reference
     settles: list[Callable[[], object]] = [first.ack, first.retry, lambda: first.reject("why")]
     for settle in settles:
@@ -430,7 +494,10 @@ def test_a_server_that_says_the_consumer_ended_says_so_to_the_settler(
 
 @pytest.mark.rule("EC-6")
 def test_a_close_gives_everything_back(
-    node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    feed: nervix_ffi.Producer,
+    taking: nervix_ffi.Consumer,
 ) -> None:
     submissions = [feed.submit(rows(number), timeout=PATIENCE) for number in range(3)]
     held = [next_of(taking), next_of(taking)]
@@ -461,7 +528,10 @@ def test_a_close_gives_everything_back(
 
 @pytest.mark.rule("EC-6", "C-6")
 def test_a_close_that_the_node_has_no_room_for_is_asked_again(
-    node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    feed: nervix_ffi.Producer,
+    taking: nervix_ffi.Consumer,
 ) -> None:
     feed.submit(rows(1), timeout=PATIENCE)
     first = next_of(taking)
@@ -524,7 +594,11 @@ def test_closing_wins_over_a_restoration(node: LoopbackNode, taking: nervix_ffi.
     ],
 )
 def test_a_consumer_is_not_restored_on_another_contract(
-    node: LoopbackNode, session: nervix_ffi.Session, taking: nervix_ffi.Consumer, change: str, reason: ReopenReason
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    taking: nervix_ffi.Consumer,
+    change: str,
+    reason: ReopenReason,
 ) -> None:
     node.control("describe_otherwise", kind="OpenEmitterRequest", change=change)
     node.control("cut")
@@ -550,7 +624,11 @@ def test_a_consumer_is_not_restored_on_another_contract(
     ],
 )
 def test_a_restoration_that_is_refused_for_good_ends_the_handle(
-    node: LoopbackNode, taking: nervix_ffi.Consumer, name: str, reason: ReopenReason, refusal: OpenRefusal | None
+    node: LoopbackNode,
+    taking: nervix_ffi.Consumer,
+    name: str,
+    reason: ReopenReason,
+    refusal: OpenRefusal | None,
 ) -> None:
     answer(node, "OpenEmitterRequest", name)
     node.control("cut")
@@ -563,7 +641,9 @@ def test_a_restoration_that_is_refused_for_good_ends_the_handle(
 
 
 @pytest.mark.rule("EC-5")
-@pytest.mark.parametrize("name", ["EndpointUnavailable", "SessionCapacityExhausted", "TooManyConsumers"])
+@pytest.mark.parametrize(
+    "name", ["EndpointUnavailable", "SessionCapacityExhausted", "TooManyConsumers"]
+)
 def test_a_restoration_that_is_refused_for_now_is_tried_again(
     node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer, name: str
 ) -> None:
@@ -599,7 +679,9 @@ def test_the_graph_ends_a_consumer_for_good(
 
 
 @pytest.mark.rule("EC-2", "EC-6")
-def test_a_consumer_outlives_its_session_object(node: LoopbackNode, feed: nervix_ffi.Producer) -> None:
+def test_a_consumer_outlives_its_session_object(
+    node: LoopbackNode, feed: nervix_ffi.Producer
+) -> None:
     session = connect(node)
     reading = consumer(session)
     session.close()
@@ -619,7 +701,9 @@ def test_consumers_stay_where_they_were_opened_when_commands_move() -> None:
         reading, feeding = consumer(session), producer(session, "held")
         submission = feeding.submit(rows(1), timeout=PATIENCE)
         delivery = next_of(reading)
-        session.execute("CREATE SCHEMA other (n U8);", timeout=PATIENCE)  # Redirected to the leader.
+        session.execute(
+            "CREATE SCHEMA other (n U8);", timeout=PATIENCE
+        )  # Redirected to the leader.
         assert delivery.ack(timeout=PATIENCE) is Settlement.CONFIRMED
         assert submission.result(timeout=PATIENCE).completed
         again = feeding.submit(rows(2), timeout=PATIENCE)
@@ -648,7 +732,10 @@ def test_an_automatic_consumer_settles_at_the_end_of_a_block(
 @pytest.mark.rule("B-15", "EC-5")
 @pytest.mark.parametrize("end", [KeyError, KeyboardInterrupt])
 def test_a_retry_that_a_block_sent_goes_on_when_it_waits_no_longer(
-    node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer, end: type[BaseException]
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    feed: nervix_ffi.Producer,
+    end: type[BaseException],
 ) -> None:
     node.control("clock", frozen=True)
     feed.submit(rows(1), timeout=PATIENCE)
@@ -700,7 +787,9 @@ def test_a_block_settles_nothing_when_its_program_does(
 
 
 @pytest.mark.rule("B-15")
-def test_a_wait_tells_of_deliveries_that_were_not_settled(feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer) -> None:
+def test_a_wait_tells_of_deliveries_that_were_not_settled(
+    feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+) -> None:
     feed.submit(rows(1), timeout=PATIENCE)
     delivery = next_of(taking)
     with pytest.raises(nervix_ffi.DeadlineError, match=r"1 deliveries are not settled.*ack"):
@@ -715,7 +804,9 @@ FAULTS: list[Callable[[LoopbackNode, nervix_ffi.Delivery], object]] = [
     lambda node, _: node.control("cut", how="abort"),
     lambda node, _: node.control("end_consumer"),
     lambda _, delivery: delivery.retry(timeout=PATIENCE, check=False),
-    lambda node, _: node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when="before", how="abort"),
+    lambda node, _: node.control(
+        "cut", direction="in", kind="SettleEmitterBatchRequest", when="before", how="abort"
+    ),
 ]
 
 
@@ -732,7 +823,9 @@ def test_a_loop_that_settles_by_itself_goes_on_however_an_acknowledgement_ends(
                 (number,) = ids(delivery)
                 seen.append(number)
                 if seen.count(number) == 1:
-                    with suppress(nervix_ffi.RejectedError):  # An earlier fault may have ended a delivery that was read ahead.
+                    with suppress(
+                        nervix_ffi.RejectedError
+                    ):  # An earlier fault may have ended a delivery that was read ahead.
                         FAULTS[number](node, delivery)
             if all(seen.count(number) >= 2 for number in range(len(FAULTS))):
                 break  # Each came again.
@@ -767,7 +860,10 @@ def test_a_loop_waits_for_the_answers_to_its_acknowledgements_only_at_its_end(
 
 @pytest.mark.rule("B-15")
 def test_a_loop_logs_which_delivery_was_not_acknowledged(
-    node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer, caplog: pytest.LogCaptureFixture
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    feed: nervix_ffi.Producer,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     feed.submit(rows(1), timeout=PATIENCE)
     answer(node, "SettleEmitterBatchRequest", "StaleReference")

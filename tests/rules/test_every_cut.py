@@ -19,10 +19,53 @@ from ..support import SEARCH
 
 pytestmark = [
     pytest.mark.rule(
-        "C-5", "P-4", "P-7", "D-1", "D-4", "D-5", "D-6", "E-2", "E-3", "X-1", "X-2", "X-3", "X-4", "X-5", "X-6", "X-7"
+        "C-5",
+        "P-4",
+        "P-7",
+        "D-1",
+        "D-4",
+        "D-5",
+        "D-6",
+        "E-2",
+        "E-3",
+        "X-1",
+        "X-2",
+        "X-3",
+        "X-4",
+        "X-5",
+        "X-6",
+        "X-7",
     ),
-    pytest.mark.rule("S-3", "S-7", "K-2", "K-5", "P-5", "P-8", "EC-4", "EC-5", "EC-6", "L-3", "SM-1", "SM-2", "SM-3"),
-    pytest.mark.rule("SM-4", "SM-5", "B-1", "B-7", "B-9", "B-14", "B-15", "B-16", "N-1", "N-4", "N-6", "N-7", "N-8"),
+    pytest.mark.rule(
+        "S-3",
+        "S-7",
+        "K-2",
+        "K-5",
+        "P-5",
+        "P-8",
+        "EC-4",
+        "EC-5",
+        "EC-6",
+        "L-3",
+        "SM-1",
+        "SM-2",
+        "SM-3",
+    ),
+    pytest.mark.rule(
+        "SM-4",
+        "SM-5",
+        "B-1",
+        "B-7",
+        "B-9",
+        "B-14",
+        "B-15",
+        "B-16",
+        "N-1",
+        "N-4",
+        "N-6",
+        "N-7",
+        "N-8",
+    ),
 ]
 
 SEED = SEARCH or 0
@@ -58,7 +101,9 @@ def make_all(cluster: Cluster, faults: Iterable[Fault]) -> None:
         made += 1
         uncertain += sum(command.uncertain for command in story.commands)
     took = time.monotonic() - started
-    print(f"\n{made} faults at {made} places, {uncertain} commands uncertain and recovered, {took:.0f} s")
+    print(
+        f"\n{made} faults at {made} places, {uncertain} commands uncertain and recovered, {took:.0f} s"
+    )
 
 
 @pytest.mark.parametrize(("nodes", "follower"), [(1, False), (3, True)])
@@ -88,13 +133,17 @@ def nobody_there(places: list[Place]) -> list[Fault]:
 
 
 @pytest.mark.parametrize("variation", [every_way, nobody_there])
-def test_however_a_session_ends_nothing_is_lost(variation: Callable[[list[Place]], list[Fault]]) -> None:
+def test_however_a_session_ends_nothing_is_lost(
+    variation: Callable[[list[Place]], list[Fault]],
+) -> None:
     with Cluster(1) as cluster:
         make_all(cluster, sample(variation(count(cluster))))
 
 
 @pytest.mark.parametrize(("nodes", "follower"), [(1, False), (3, True)])
-def test_a_second_cut_while_the_first_is_recovered_from_loses_nothing(nodes: int, follower: bool) -> None:
+def test_a_second_cut_while_the_first_is_recovered_from_loses_nothing(
+    nodes: int, follower: bool
+) -> None:
     dice = random.Random(SEED)
     with Cluster(nodes, follower=follower) as cluster:
         found, second = count(cluster), 0

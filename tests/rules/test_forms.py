@@ -42,7 +42,9 @@ def newer() -> Iterator[LoopbackNode]:
         ("nxel", "inconsistent", "limits"),
     ],
 )
-def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(form: str, limits: str, why: str) -> None:
+def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(
+    form: str, limits: str, why: str
+) -> None:
     with LoopbackNode(load=BOTH, form=form) as node:
         node.control("opening", limits=limits, count=1000)
         with pytest.raises(nervix_ffi.ConnectError, match=why):
@@ -54,12 +56,16 @@ def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(form: str,
 
 
 @pytest.mark.rule("C-12", "T-8")
-def test_a_command_that_takes_long_is_waited_for_while_the_server_reports_progress(newer: LoopbackNode) -> None:
+def test_a_command_that_takes_long_is_waited_for_while_the_server_reports_progress(
+    newer: LoopbackNode,
+) -> None:
     with connect(newer, request_timeout=SILENCE) as session:
         newer.control("delay", when="before")
         call = Running(lambda: session.execute("CREATE SCHEMA late (id U8);", timeout=PATIENCE))
         wait(newer, held=1)
-        wait(newer, frames={"out": {"RequestProgress": 8}})  # At most four come within a request timeout.
+        wait(
+            newer, frames={"out": {"RequestProgress": 8}}
+        )  # At most four come within a request timeout.
         newer.control("release")
         assert call.result().completed
         assert session.stats()["connections"] == 1
@@ -68,7 +74,9 @@ def test_a_command_that_takes_long_is_waited_for_while_the_server_reports_progre
 @pytest.mark.rule("R-3", "S-1")
 def test_a_duration_arrives_as_it_was_sent(newer: LoopbackNode) -> None:
     with connect(newer) as session:
-        session.run_script("CREATE SCHEMA trip (took DURATION); CREATE RELAY trips SCHEMA trip UNBRANCHED;")
+        session.run_script(
+            "CREATE SCHEMA trip (took DURATION); CREATE RELAY trips SCHEMA trip UNBRANCHED;"
+        )
         trips = session.subscribe("trips")
         newer.publish("trips", [{"took": timedelta(minutes=3)}, {"took": 5}], domain=DOMAIN)
         event = trips.next(timeout=PATIENCE)
@@ -83,7 +91,12 @@ def test_a_subscription_whose_relay_changed_during_an_outage_ends_and_says_why()
     with LoopbackNode(load=graph.format("id U32"), form="nxel") as node:
         port, session = node.uri.rpartition(":")[2], connect(node)
         readings = session.subscribe("readings")
-    with session, LoopbackNode(load=graph.format("id U64"), form="nxel", options=["--listen", f"127.0.0.1:{port}"]):
+    with (
+        session,
+        LoopbackNode(
+            load=graph.format("id U64"), form="nxel", options=["--listen", f"127.0.0.1:{port}"]
+        ),
+    ):
         events = [readings.next(timeout=PATIENCE) for _ in range(2)]
         assert isinstance(events[0], nervix_ffi.Gap)
         assert isinstance(events[1], nervix_ffi.Ended)
@@ -97,7 +110,12 @@ def test_a_notice_says_what_it_is_about(newer: LoopbackNode) -> None:
         newer.control("notice", level="Error", message="no such column", **about)
         session.execute("LIST DOMAINS;", timeout=PATIENCE)
         (notice,) = session.notices()
-        assert (notice.kind, notice.error_class, notice.node_kind, notice.node) == ("runtime", "codec", "ingestor", "held")
+        assert (notice.kind, notice.error_class, notice.node_kind, notice.node) == (
+            "runtime",
+            "codec",
+            "ingestor",
+            "held",
+        )
 
 
 STATE = """
@@ -119,9 +137,15 @@ def test_the_state_of_a_relay_is_a_table(form: str) -> None:
                 session.state("prices")
             return
         assert session.state("prices").num_rows == 0
-        node.publish("prices", [{"desk": f"desk {number}", "amount": number} for number in range(1100)], domain=DOMAIN)
+        node.publish(
+            "prices",
+            [{"desk": f"desk {number}", "amount": number} for number in range(1100)],
+            domain=DOMAIN,
+        )
         table = session.state("prices")
-        assert sorted(table["amount"].to_pylist()) == list(range(1100)), "more rows than one page has"
+        assert sorted(table["amount"].to_pylist()) == list(range(1100)), (
+            "more rows than one page has"
+        )
         assert session.state("prices", key={"desk": "desk 7"})["amount"].to_pylist() == [7]
         with pytest.raises(nervix_ffi.CommandFailed):
             session.state("plain")
@@ -132,9 +156,14 @@ def test_the_state_of_a_relay_is_a_table(form: str) -> None:
 
 @pytest.mark.rule("F-10", "B-1", "X-5")
 @pytest.mark.parametrize("forms", [("nxsm", "nxel"), ("nxel", "nxsm")], ids=" to ".join)
-def test_what_began_on_a_server_of_one_form_ends_on_one_of_the_other(forms: tuple[str, str]) -> None:
+def test_what_began_on_a_server_of_one_form_ends_on_one_of_the_other(
+    forms: tuple[str, str],
+) -> None:
     first, then = forms
-    with LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster, connect(cluster, cluster.uris) as session:
+    with (
+        LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster,
+        connect(cluster, cluster.uris) as session,
+    ):
         old, new, _ = cluster.nodes
 
         def moved(kind: str) -> None:
@@ -163,7 +192,10 @@ def test_an_archive_that_a_server_of_one_form_took_is_answered_for_by_one_of_the
         "UploadResource": f"UPLOAD RESOURCE prices VERSION '{tmp_path}';",
         "RestoreBackup": f"RESTORE DOMAIN lab AS copy FROM '{backup}';",
     }
-    with LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster, connect(cluster, cluster.uris) as session:
+    with (
+        LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster,
+        connect(cluster, cluster.uris) as session,
+    ):
         session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
         session.execute(f"BACKUP DOMAIN lab TO '{backup}';", timeout=PATIENCE)
         cluster.control("call", kind=kind, hold=True, execute=True)
@@ -174,7 +206,9 @@ def test_an_archive_that_a_server_of_one_form_took_is_answered_for_by_one_of_the
         outcome = call.result()
         assert outcome.completed
         assert outcome.origin is Origin.RECOVERED
-        assert [one["node"] for one in counts(cluster)["sessions"]["list"] if one["ended"] is None] == ["node-2"]
+        assert [
+            one["node"] for one in counts(cluster)["sessions"]["list"] if one["ended"] is None
+        ] == ["node-2"]
         assert counts(cluster)["calls"][kind] == 2
 
 
@@ -267,7 +301,10 @@ class Traffic:
 
 @pytest.mark.rule("B-1", "F-10", "N-1")
 def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything() -> None:
-    with LoopbackNode(nodes=3, load=BOTH, form="nxsm") as cluster, connect(cluster, cluster.uris) as session:
+    with (
+        LoopbackNode(nodes=3, load=BOTH, form="nxsm") as cluster,
+        connect(cluster, cluster.uris) as session,
+    ):
         traffic = Traffic(session)
         threads = traffic.start()
         names = list(cluster.nodes)
@@ -277,7 +314,9 @@ def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything()
             cluster.control("leader", leader=other)
             cluster.control("node", node=name, state="stopped")
             cluster.control("node", node=name, state="running", form="nxel")
-            cluster.control("leader", leader=name)  # So that the session moves to the new form, too.
+            cluster.control(
+                "leader", leader=name
+            )  # So that the session moves to the new form, too.
             deadline = time.monotonic() + PATIENCE
             while traffic.commands < before + 20 and time.monotonic() < deadline:
                 publish(cluster, 1)
@@ -286,7 +325,9 @@ def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything()
         traffic.over.set()
         for thread in threads:
             thread.result()
-        outcomes = [submission.result(timeout=PATIENCE, check=False) for submission in traffic.submissions]
+        outcomes = [
+            submission.result(timeout=PATIENCE, check=False) for submission in traffic.submissions
+        ]
         assert outcomes
         assert sum(outcome.completed for outcome in outcomes) > len(outcomes) / 2
         assert traffic.gaps >= 1

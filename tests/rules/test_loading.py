@@ -43,7 +43,9 @@ def test_everything_that_has_rows_can_be_loaded(node: LoopbackNode, tmp_path: Pa
         "a reader": TABLE.to_reader(1000),
         "a pandas frame": pandas.DataFrame(ROWS),
         "a polars frame": polars.DataFrame(ROWS),
-        "several frames": (pandas.DataFrame(ROWS[start : start + 15_000]) for start in range(0, len(ROWS), 15_000)),
+        "several frames": (
+            pandas.DataFrame(ROWS[start : start + 15_000]) for start in range(0, len(ROWS), 15_000)
+        ),
         **files(tmp_path),
     }
     with connect(node) as session, producer(session) as quick:
@@ -60,7 +62,11 @@ def test_rows_are_collected_as_a_frame(node: LoopbackNode) -> None:
 
 
 def test_the_rows_arrive_as_they_were(node: LoopbackNode, tmp_path: Path) -> None:
-    with connect(node) as session, session.open_producer("quick") as quick, session.subscribe("quiet") as quiet:
+    with (
+        connect(node) as session,
+        session.open_producer("quick") as quick,
+        session.subscribe("quiet") as quiet,
+    ):
         for name, path in files(tmp_path).items():
             assert quick.load(path).completed
             arrived = quiet.to_arrow(len(ROWS), timeout=PATIENCE)
@@ -88,7 +94,9 @@ def test_a_source_that_fails_leaves_what_was_sent_before(node: LoopbackNode) -> 
         yield {"id": "no number"}
 
     with connect(node) as session, producer(session) as quick:
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match="row 40000: pass int, not str") as caught:
+        with pytest.raises(
+            nervix_ffi.InvalidArgumentError, match="row 40000: pass int, not str"
+        ) as caught:
             quick.load(source())
         loaded = caught.value.loaded  # type: ignore[attr-defined]
         assert loaded.rows + sum(part.count for part in loaded.unknown) == 32_768
@@ -105,37 +113,76 @@ def test_a_text_that_is_no_instant_is_found(tmp_path: Path) -> None:
         for wrong in ("2026-13-01 12:00:00", "x"):
             lines = ["id,at", *[f"{number},{right}" for number in range(100)], f"100,{wrong}"]
             path.write_text("\n".join(lines))
-            with pytest.raises(ValueError, match=rf"column at, row 102 .*: {wrong} is no date and time"):
+            with pytest.raises(
+                ValueError, match=rf"column at, row 102 .*: {wrong} is no date and time"
+            ):
                 list(_csv(path, types))
 
 
 @pytest.mark.parametrize(
     ("name", "header", "row", "wrong", "message"),
     [
-        ("wrong.csv", "id,note\n", "1,a\n", "x,a\n", r"column id, row 40002 \(the header is row 1\): .*'x'"),
-        ("null.csv", "id,note\n", "1,a\n", ",a\n", r'"id": .* null in row 40002 \(the header is row 1\)'),
-        ("wrong.jsonl", "", '{"id": 1, "note": "a"}\n', '{"id": "x", "note": "a"}\n', "/id.* in line 40001"),
-        ("missing.jsonl", "", '{"id": 1, "note": "a"}\n', '{"note": "a"}\n', '"id": .* null in line 40001'),
-        ("unknown.jsonl", "", '{"id": 1, "note": "a"}\n', '{"id": 1, "note": "a", "notes": "a"}\n', '"notes" is no field'),
+        (
+            "wrong.csv",
+            "id,note\n",
+            "1,a\n",
+            "x,a\n",
+            r"column id, row 40002 \(the header is row 1\): .*'x'",
+        ),
+        (
+            "null.csv",
+            "id,note\n",
+            "1,a\n",
+            ",a\n",
+            r'"id": .* null in row 40002 \(the header is row 1\)',
+        ),
+        (
+            "wrong.jsonl",
+            "",
+            '{"id": 1, "note": "a"}\n',
+            '{"id": "x", "note": "a"}\n',
+            "/id.* in line 40001",
+        ),
+        (
+            "missing.jsonl",
+            "",
+            '{"id": 1, "note": "a"}\n',
+            '{"note": "a"}\n',
+            '"id": .* null in line 40001',
+        ),
+        (
+            "unknown.jsonl",
+            "",
+            '{"id": 1, "note": "a"}\n',
+            '{"id": 1, "note": "a", "notes": "a"}\n',
+            '"notes" is no field',
+        ),
     ],
 )
 def test_a_wrong_value_in_a_file_is_found_where_the_error_says(
     node: LoopbackNode, tmp_path: Path, name: str, header: str, row: str, wrong: str, message: str
 ) -> None:
     (tmp_path / name).write_text(header + row * 40_000 + wrong + row)
-    with connect(node) as session, producer(session) as quick, pytest.raises(nervix_ffi.InvalidArgumentError, match=message):
+    with (
+        connect(node) as session,
+        producer(session) as quick,
+        pytest.raises(nervix_ffi.InvalidArgumentError, match=message),
+    ):
         quick.load(tmp_path / name)
 
 
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
-def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(node: LoopbackNode, tmp_path: Path, kind: str) -> None:
+def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(
+    node: LoopbackNode, tmp_path: Path, kind: str
+) -> None:
     note, path = "n" * 100, tmp_path / f"rows.{kind}"  # So that the file is read in several parts.
     line = f"%s,{note}\n" if kind == "csv" else f'{{"id": %s, "note": "{note}"}}\n'
     lines = ["id,note\n" * (kind == "csv"), *(line % number for number in range(40_000))]
     with connect(node) as session, producer(session) as quick, session.subscribe("quiet") as quiet:
         path.write_text("".join([*lines[:-1], line % '"none"']))
         with pytest.raises(
-            nervix_ffi.InvalidArgumentError, match=r"before: \d+ rows were processed\. .* with skip=\d+$"
+            nervix_ffi.InvalidArgumentError,
+            match=r"before: \d+ rows were processed\. .* with skip=\d+$",
         ) as caught:
             quick.load(path)
         path.write_text("".join(lines))
@@ -148,7 +195,9 @@ def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(node: Loopb
 
 def test_skipped_rows_count_in_messages(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick:
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"row 20000: .*before: 16383 rows .* skip=16384$"):
+        with pytest.raises(
+            nervix_ffi.InvalidArgumentError, match=r"row 20000: .*before: 16383 rows .* skip=16384$"
+        ):
             quick.load([*ROWS[:20_000], {"id": "no number"}], skip=1)
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="0 or more, not -1"):
             quick.load(ROWS, skip=-1)

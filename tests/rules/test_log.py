@@ -13,7 +13,9 @@ from ..endpoints import BOTH, consumer, producer, rows
 from ..support import PATIENCE, connect, publish, reopened
 
 
-def test_a_lost_connection_and_its_return_are_logged(node: LoopbackNode, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_lost_connection_and_its_return_are_logged(
+    node: LoopbackNode, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.DEBUG, "nervix_ffi")
     with connect(node) as session, session.subscribe("readings") as readings:
         node.control("cut")
@@ -39,14 +41,20 @@ def test_why_a_server_is_not_reached_is_logged_once(caplog: pytest.LogCaptureFix
             session.execute("SHOW CLUSTER STATUS;", timeout=2)
     lost, *reasons = [record.getMessage() for record in caplog.records]
     assert lost.startswith("lost the connection")
-    assert sorted(uri for reason in reasons for uri in node.uris if uri in reason) == sorted(node.uris)
+    assert sorted(uri for reason in reasons for uri in node.uris if uri in reason) == sorted(
+        node.uris
+    )
 
 
-def test_what_the_server_says_is_logged_and_kept(node: LoopbackNode, caplog: pytest.LogCaptureFixture) -> None:
+def test_what_the_server_says_is_logged_and_kept(
+    node: LoopbackNode, caplog: pytest.LogCaptureFixture
+) -> None:
     with connect(node) as session:
         node.control("notice", level="Warning", message="emitter out: publish failed")
         session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
-        assert [str(notice) for notice in session.notices()] == ["warning: emitter out: publish failed"]
+        assert [str(notice) for notice in session.notices()] == [
+            "warning: emitter out: publish failed"
+        ]
         assert session.notices() == []
     assert "the server says: emitter out: publish failed" in caplog.text
 

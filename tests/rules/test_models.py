@@ -13,7 +13,15 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule, run_state_machine_as_test
+from hypothesis.stateful import (
+    Bundle,
+    RuleBasedStateMachine,
+    consumes,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 import nervix_ffi
 from nervix_ffi.enums import (
@@ -86,7 +94,11 @@ class ProducerMachine(Machine):
     submissions = Bundle("submissions")
 
     def __init__(self) -> None:
-        super().__init__(GRAPH.replace(ingestor("held", "watched"), ingestor("held", "watched", window="PARALLEL MAX 2")))
+        super().__init__(
+            GRAPH.replace(
+                ingestor("held", "watched"), ingestor("held", "watched", window="PARALLEL MAX 2")
+            )
+        )
         self.consumer = consumer(self.steady)
         self.producer = producer(self.shaken, "held", credit_batches=CREDIT)
         self.all: list[Submitted] = []
@@ -115,9 +127,13 @@ class ProducerMachine(Machine):
             return None
         except nervix_ffi.BatchFailed as failure:
             assert full, "nobody has to know yet"
-            self.took(next(one for one in held if one.handle.outcome is failure.outcome), failure.outcome)
+            self.took(
+                next(one for one in held if one.handle.outcome is failure.outcome), failure.outcome
+            )
             return None
-        assert not full or any(one.handle.outcome for one in held), "more is under way than was granted"
+        assert not full or any(one.handle.outcome for one in held), (
+            "more is under way than was granted"
+        )
         made = Submitted(handle, chosen, self.producer)
         self.all.append(made)
         return made
@@ -159,7 +175,9 @@ class ProducerMachine(Machine):
                 SubmissionRefusal.PRODUCER_ENDED,
                 SubmissionRefusal.DRAINING,
             )
-            assert outcome.refusal != SubmissionRefusal.INVALID_BATCH or "InvalidData" in self.forced
+            assert (
+                outcome.refusal != SubmissionRefusal.INVALID_BATCH or "InvalidData" in self.forced
+            )
         elif outcome.result == SubmissionResult.COMPLETED:
             assert self.acknowledged.issuperset(one.ids), "what completed was not processed"
         elif outcome.failure == ProcessingFailure.REJECTED:
@@ -198,7 +216,11 @@ class ProducerMachine(Machine):
         self.cuts += 1
         self.cut()
         if not self.closed:
-            assert self.producer.state in (EndpointState.INTERRUPTED, EndpointState.RESTORING, EndpointState.ACTIVE)
+            assert self.producer.state in (
+                EndpointState.INTERRUPTED,
+                EndpointState.RESTORING,
+                EndpointState.ACTIVE,
+            )
         for one in self.held():
             assert one.handle.done(), "its outcome is known: unknown, or not admitted"
 
@@ -228,11 +250,15 @@ class ProducerMachine(Machine):
 
     def processed(self, delivery: nervix_ffi.Delivery, accept: bool) -> None:
         for number in ids(delivery):
-            assert self.seen.setdefault(number, delivery.identity) == delivery.identity, "it was sent twice"
+            assert self.seen.setdefault(number, delivery.identity) == delivery.identity, (
+                "it was sent twice"
+            )
         settled = self.acknowledged if accept else self.rejected
         # Told before it is settled: the outcome may be there at once.
         settled |= set(ids(delivery))
-        delivery.ack(timeout=PATIENCE, check=False) if accept else delivery.reject("no", timeout=PATIENCE, check=False)
+        delivery.ack(timeout=PATIENCE, check=False) if accept else delivery.reject(
+            "no", timeout=PATIENCE, check=False
+        )
 
     @precondition(lambda self: not self.closed)
     @rule(wait_for_it=st.booleans())
@@ -255,7 +281,11 @@ class ProducerMachine(Machine):
 
     @invariant()
     def what_is_pending_is_what_was_not_taken(self) -> None:
-        untaken = [one.handle for one in self.all if one.producer is self.producer and one.handle.outcome is None]
+        untaken = [
+            one.handle
+            for one in self.all
+            if one.producer is self.producer and one.handle.outcome is None
+        ]
         assert [one for one in self.producer.pending() if one.outcome is None] == untaken
 
     def teardown(self) -> None:
@@ -270,7 +300,10 @@ class ProducerMachine(Machine):
                 assert one.handle.result(timeout=PATIENCE, check=False) is one.outcome
             # All credit is back: as many batches as were granted fit at once.
             if not self.closed:
-                last = [self.producer.submit(rows(next(self.numbers)), timeout=PATIENCE) for _ in range(CREDIT)]
+                last = [
+                    self.producer.submit(rows(next(self.numbers)), timeout=PATIENCE)
+                    for _ in range(CREDIT)
+                ]
                 while not all(one.done() for one in last):
                     self.process(True, 8)
                 for one in last:
@@ -341,7 +374,11 @@ class ConsumerMachine(Machine):
         return [one for one in self.batches.values() if one.attempt is not None]
 
     def available(self) -> list[Fed]:
-        return [one for one in self.batches.values() if not one.settled and one.attempt is None and not one.resting]
+        return [
+            one
+            for one in self.batches.values()
+            if not one.settled and one.attempt is None and not one.resting
+        ]
 
     def lost(self) -> None:
         """The attachment is over: what it delivered comes again."""
@@ -372,7 +409,9 @@ class ConsumerMachine(Machine):
         return (
             delivery
             if delivery is not None
-            else (self.stale + self.revoked + [one.attempt for one in self.unsettled()] or [None])[-1]
+            else (self.stale + self.revoked + [one.attempt for one in self.unsettled()] or [None])[
+                -1
+            ]
         )
 
     def read_one(self) -> nervix_ffi.Delivery | None:
@@ -401,8 +440,17 @@ class ConsumerMachine(Machine):
         assert one.identity in (None, delivery.identity)
         assert one.stream in (b"", bytes(delivery.batch().ipc))
         assert delivery.reference not in one.references
-        assert all(other.identity != delivery.identity for other in self.batches.values() if other is not one)
-        one.identity, one.stream, one.attempt, one.resting = delivery.identity, bytes(delivery.batch().ipc), delivery, False
+        assert all(
+            other.identity != delivery.identity
+            for other in self.batches.values()
+            if other is not one
+        )
+        one.identity, one.stream, one.attempt, one.resting = (
+            delivery.identity,
+            bytes(delivery.batch().ipc),
+            delivery,
+            False,
+        )
         one.references.add(delivery.reference)
         if aged:
             # Whether the read lying there got it before attempts ran out or after cannot be told from here: make it so.
@@ -420,7 +468,9 @@ class ConsumerMachine(Machine):
             settlement = getattr(delivery, how)(*arguments, timeout=PATIENCE, check=False)
         except nervix_ffi.RejectedError:
             assert delivery in self.revoked
-            assert counts(self.node)["frames"]["in"].get("SettleEmitterBatchRequest", 0) == before, "nothing is sent"
+            assert (
+                counts(self.node)["frames"]["in"].get("SettleEmitterBatchRequest", 0) == before
+            ), "nothing is sent"
             return
         if delivery is one.attempt:
             assert settlement is Settlement.CONFIRMED
@@ -442,7 +492,9 @@ class ConsumerMachine(Machine):
         one = self.batches[ids(delivery)[0]]
         if delivery is not one.attempt:
             return
-        self.node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when=when, how="abort")
+        self.node.control(
+            "cut", direction="in", kind="SettleEmitterBatchRequest", when=when, how="abort"
+        )
         with pytest.raises(nervix_ffi.UncertainError):
             delivery.ack(timeout=PATIENCE)
         self.noticed()
@@ -505,7 +557,11 @@ class ConsumerMachine(Machine):
 
     @invariant()
     def the_handle_lives(self) -> None:
-        assert self.consumer.state in (EndpointState.ACTIVE, EndpointState.INTERRUPTED, EndpointState.RESTORING)
+        assert self.consumer.state in (
+            EndpointState.ACTIVE,
+            EndpointState.INTERRUPTED,
+            EndpointState.RESTORING,
+        )
 
     def teardown(self) -> None:
         """Whatever was not settled comes again, under its identity."""

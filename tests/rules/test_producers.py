@@ -25,7 +25,20 @@ from nervix_ffi.enums import (
 from nervix_ffi.errors import NotAdmitted, OutcomeUnknown, ProcessingFailed
 from nervix_ffi.testing import LoopbackNode
 
-from ..endpoints import FIELDS, GRAPH, answer, consumer, describe, emitter, execute, ids, ingestor, producer, resends, rows
+from ..endpoints import (
+    FIELDS,
+    GRAPH,
+    answer,
+    consumer,
+    describe,
+    emitter,
+    execute,
+    ids,
+    ingestor,
+    producer,
+    resends,
+    rows,
+)
 from ..support import DOMAIN, PATIENCE, Running, connect, counts, node_with, sent, wait
 
 MIB = 1 << 20
@@ -79,7 +92,9 @@ def lose(node: LoopbackNode, session: nervix_ffi.Session) -> None:
 def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     made = producer(session, credit_batches=7, credit_bytes=3 * MIB)
     assert (made.domain, made.name, made.generation) == (DOMAIN, "quick", 1)
-    assert made.grant == nervix_ffi._endpoint.Grant(batches=7, bytes=3 * MIB, max_batch_rows=65_536, max_batch_bytes=3 * MIB)
+    assert made.grant == nervix_ffi._endpoint.Grant(
+        batches=7, bytes=3 * MIB, max_batch_rows=65_536, max_batch_bytes=3 * MIB
+    )
     second = 1_000_000_000
     assert made.policy == nervix_ffi._endpoint.Policy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 60 * second, second // 100, second // 25
@@ -92,12 +107,20 @@ def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Sessio
     assert producer(session, credit_bytes=32 * MIB - 3 * MIB).grant.max_batch_bytes == 4 * MIB - 256
     execute(node, "STOP;", ingestor("single", "quiet", window="SEQUENTIAL"), "START;")
     single = producer(session, "single")
-    assert (single.policy.window, single.policy.outstanding, single.generation) == (nervix_ffi.enums.AckWindow.SEQUENTIAL, 1, 2)
+    assert (single.policy.window, single.policy.outstanding, single.generation) == (
+        nervix_ffi.enums.AckWindow.SEQUENTIAL,
+        1,
+        2,
+    )
 
 
 @pytest.mark.rule("P-1", "B-12")
-def test_an_open_is_refused_for_what_is_wrong_with_it(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    def refused(name: str = "quick", fields: str = FIELDS, domain: str = DOMAIN, **options: Any) -> Any:
+def test_an_open_is_refused_for_what_is_wrong_with_it(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    def refused(
+        name: str = "quick", fields: str = FIELDS, domain: str = DOMAIN, **options: Any
+    ) -> Any:
         with pytest.raises(nervix_ffi.RejectedError) as caught:
             session.open_producer(name, fields, domain=domain, timeout=PATIENCE, **options)
         assert isinstance(caught.value, nervix_ffi.RejectedError)
@@ -122,7 +145,9 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(node: LoopbackNode, sessio
 
 
 @pytest.mark.rule("P-1", "P-4")
-def test_sessions_and_nodes_share_their_credit(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_sessions_and_nodes_share_their_credit(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     def refused(owner: nervix_ffi.Session) -> Any:
         with pytest.raises(nervix_ffi.RejectedError) as caught:
             producer(owner, credit_bytes=1024)
@@ -167,7 +192,9 @@ def test_every_other_refusal_reaches_its_caller(
 
 
 @pytest.mark.rule("P-1", "P-4")
-@pytest.mark.parametrize("credit", [(0, MIB), (1, 0), (1025, MIB), (1, 32 * MIB + 1), (2**32 - 1, 1), (1, 2**64 - 1)])
+@pytest.mark.parametrize(
+    "credit", [(0, MIB), (1, 0), (1025, MIB), (1, 32 * MIB + 1), (2**32 - 1, 1), (1, 2**64 - 1)]
+)
 def test_credit_that_cannot_be_asked_for_is_not_asked_for(
     node: LoopbackNode, session: nervix_ffi.Session, credit: tuple[int, int]
 ) -> None:
@@ -177,7 +204,9 @@ def test_credit_that_cannot_be_asked_for_is_not_asked_for(
 
 
 @pytest.mark.rule("P-2")
-def test_an_open_that_nobody_waits_for_is_let_go_of(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_an_open_that_nobody_waits_for_is_let_go_of(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
     cancel = nervix_ffi.Cancel()
     opening = Running(lambda: session.open_producer("quick", FIELDS, cancel=cancel))
@@ -191,7 +220,9 @@ def test_an_open_that_nobody_waits_for_is_let_go_of(node: LoopbackNode, session:
 
 
 @pytest.mark.rule("P-2")
-def test_what_happens_to_a_producer_right_after_its_open_finds_it(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_happens_to_a_producer_right_after_its_open_finds_it(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
     opening = Running(lambda: producer(session))
     wait(node, held=1)
@@ -205,7 +236,11 @@ def test_what_happens_to_a_producer_right_after_its_open_finds_it(node: Loopback
 def test_frames_about_other_producers_are_ignored(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
-    for what in ({"what": "suspended"}, {"what": "open"}, {"what": "ended", "reason": "EndpointRemoved"}):
+    for what in (
+        {"what": "suspended"},
+        {"what": "open"},
+        {"what": "ended", "reason": "EndpointRemoved"},
+    ):
         node.control("producer_frame", producer=987_654, **what)
     assert quick.send(rows(1), timeout=PATIENCE).completed
     assert (quick.state, quick.admission) == (EndpointState.ACTIVE, Admission.OPEN)
@@ -274,10 +309,18 @@ def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
     assert not outcome.completed
     if isinstance(expected, BatchDefect):
         assert outcome.refusal is SubmissionRefusal.INVALID_BATCH
-    assert sum(value is not None for value in (outcome.refusal, outcome.failure, outcome.uncertainty)) == 1
+    assert (
+        sum(value is not None for value in (outcome.refusal, outcome.failure, outcome.uncertainty))
+        == 1
+    )
     # Its credit is back, and the producer goes on.
     assert quick.send(rows(2), timeout=PATIENCE).completed
-    assert counts(node)["batches"] == {"received": 2, "resent": 0, "forbidden_resends": 0, "contents": 2}
+    assert counts(node)["batches"] == {
+        "received": 2,
+        "resent": 0,
+        "forbidden_resends": 0,
+        "contents": 2,
+    }
 
 
 def stream(batch: pa.RecordBatch, batches: int = 1, **options: Any) -> bytes:
@@ -294,12 +337,16 @@ SCHEMA = pa.schema([pa.field("id", pa.uint64(), nullable=False), pa.field("note"
 
 
 def batch_of(count: int) -> pa.RecordBatch:
-    return pa.record_batch([pa.array(range(count), pa.uint64()), pa.array(["x"] * count)], schema=SCHEMA)
+    return pa.record_batch(
+        [pa.array(range(count), pa.uint64()), pa.array(["x"] * count)], schema=SCHEMA
+    )
 
 
 def broken_text() -> bytes:
     """A stream whose one string is no UTF-8."""
-    data = bytearray(stream(pa.record_batch([pa.array([1], pa.uint64()), pa.array(["needle"])], schema=SCHEMA)))
+    data = bytearray(
+        stream(pa.record_batch([pa.array([1], pa.uint64()), pa.array(["needle"])], schema=SCHEMA))
+    )
     at = data.index(b"needle")
     data[at] = 0xFF
     return bytes(data)
@@ -321,18 +368,30 @@ DEFECTS: dict[str, tuple[Callable[[], bytes], BatchDefect]] = {
     "a dictionary": (dictionary, BatchDefect.UNEXPECTED_MESSAGE),
     "compressed": (lambda: stream(batch_of(2000), compression="lz4"), BatchDefect.COMPRESSED),
     "another type": (
-        lambda: stream(batch_of(1).cast(pa.schema([pa.field("id", pa.int64(), nullable=False), SCHEMA.field("note")]))),
+        lambda: stream(
+            batch_of(1).cast(
+                pa.schema([pa.field("id", pa.int64(), nullable=False), SCHEMA.field("note")])
+            )
+        ),
         BatchDefect.SCHEMA_MISMATCH,
     ),
-    "another name": (lambda: stream(batch_of(1).rename_columns(["id", "noted"])), BatchDefect.SCHEMA_MISMATCH),
+    "another name": (
+        lambda: stream(batch_of(1).rename_columns(["id", "noted"])),
+        BatchDefect.SCHEMA_MISMATCH,
+    ),
     "a nullable key": (
-        lambda: stream(batch_of(1).cast(pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))),
+        lambda: stream(
+            batch_of(1).cast(pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))
+        ),
         BatchDefect.SCHEMA_MISMATCH,
     ),
     "field metadata": (
         lambda: stream(
             pa.RecordBatch.from_arrays(
-                batch_of(1).columns, schema=pa.schema([SCHEMA.field("id").with_metadata({"a": "b"}), SCHEMA.field("note")])
+                batch_of(1).columns,
+                schema=pa.schema(
+                    [SCHEMA.field("id").with_metadata({"a": "b"}), SCHEMA.field("note")]
+                ),
             )
         ),
         BatchDefect.SCHEMA_MISMATCH,
@@ -344,7 +403,9 @@ DEFECTS: dict[str, tuple[Callable[[], bytes], BatchDefect]] = {
 
 @pytest.mark.rule("P-3", "B-13")
 @pytest.mark.parametrize("name", DEFECTS)
-def test_a_stream_of_the_host_is_judged_by_the_server(node: LoopbackNode, quick: nervix_ffi.Producer, name: str) -> None:
+def test_a_stream_of_the_host_is_judged_by_the_server(
+    node: LoopbackNode, quick: nervix_ffi.Producer, name: str
+) -> None:
     make, defect = DEFECTS[name]
     data = bytearray(make())
     submission = quick.submit_ipc(data, timeout=PATIENCE)
@@ -356,7 +417,9 @@ def test_a_stream_of_the_host_is_judged_by_the_server(node: LoopbackNode, quick:
 
 
 @pytest.mark.rule("P-5", "EC-4")
-def test_a_rejection_fails_the_batch(node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer) -> None:
+def test_a_rejection_fails_the_batch(
+    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+) -> None:
     with consumer(session) as taking:
         submission = held.submit(rows(1), timeout=PATIENCE)
         taking.next(timeout=PATIENCE).reject("not like this", timeout=PATIENCE)
@@ -367,25 +430,38 @@ def test_a_rejection_fails_the_batch(node: LoopbackNode, session: nervix_ffi.Ses
 
 
 @pytest.mark.rule("P-5")
-def test_a_batch_that_nobody_acknowledges_times_out(node: LoopbackNode, held: nervix_ffi.Producer) -> None:
+def test_a_batch_that_nobody_acknowledges_times_out(
+    node: LoopbackNode, held: nervix_ffi.Producer
+) -> None:
     node.control("clock", frozen=True)
     submission = held.submit(rows(1), timeout=PATIENCE)
     wait(node, outstanding_batches=1)
     node.control("clock", advance="59s")
     assert counts(node)["outstanding_batches"] == 1
     node.control("clock", advance="2s")
-    assert submission.result(timeout=PATIENCE, check=False).failure is ProcessingFailure.ACK_TIMED_OUT
+    assert (
+        submission.result(timeout=PATIENCE, check=False).failure is ProcessingFailure.ACK_TIMED_OUT
+    )
 
 
 @pytest.mark.rule("P-5")
-def test_a_busy_ingestor_gets_the_batch_again_and_the_host_hears_nothing(node: LoopbackNode, quick: nervix_ffi.Producer) -> None:
+def test_a_busy_ingestor_gets_the_batch_again_and_the_host_hears_nothing(
+    node: LoopbackNode, quick: nervix_ffi.Producer
+) -> None:
     answer(node, "SubmitBatchRequest", "Busy", count=4, domain=DOMAIN, ingestor="quick")
     assert quick.send(rows(1), timeout=PATIENCE).completed
-    assert counts(node)["batches"] == {"received": 5, "resent": 4, "forbidden_resends": 0, "contents": 1}
+    assert counts(node)["batches"] == {
+        "received": 5,
+        "resent": 4,
+        "forbidden_resends": 0,
+        "contents": 1,
+    }
 
 
 @pytest.mark.rule("P-5")
-def test_batches_keep_their_order_where_one_at_a_time_is_outstanding(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_batches_keep_their_order_where_one_at_a_time_is_outstanding(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     """One that is sent again would come behind those that were sent since: there are none."""
     feeding, taking = producer(session, "held", credit_batches=1), consumer(session)
     answer(node, "SubmitBatchRequest", "Busy", count=3, domain=DOMAIN, ingestor="held")
@@ -403,7 +479,9 @@ def test_batches_keep_their_order_where_one_at_a_time_is_outstanding(node: Loopb
 
 
 @pytest.mark.rule("P-5")
-def test_the_window_of_an_ingestor_makes_it_busy_until_there_is_room(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_the_window_of_an_ingestor_makes_it_busy_until_there_is_room(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     execute(node, "STOP;", ingestor("narrow", "watched", window="SEQUENTIAL"), "START;")
     feeding = producer(session, "narrow")
     submissions = [feeding.submit(rows(number), timeout=PATIENCE) for number in range(3)]
@@ -415,7 +493,9 @@ def test_the_window_of_an_ingestor_makes_it_busy_until_there_is_room(node: Loopb
 
 
 @pytest.mark.rule("C-8", "P-5")
-def test_a_rejected_submission_was_not_admitted(node: LoopbackNode, quick: nervix_ffi.Producer) -> None:
+def test_a_rejected_submission_was_not_admitted(
+    node: LoopbackNode, quick: nervix_ffi.Producer
+) -> None:
     node.control("reject", kind="SubmitBatchRequest", reason="InvalidRequest")
     with pytest.raises(NotAdmitted):
         quick.send(rows(1), timeout=PATIENCE)
@@ -424,7 +504,9 @@ def test_a_rejected_submission_was_not_admitted(node: LoopbackNode, quick: nervi
 
 
 @pytest.mark.rule("P-7", "B-14")
-def test_an_outcome_waits_for_whoever_asks_again(node: LoopbackNode, quick: nervix_ffi.Producer) -> None:
+def test_an_outcome_waits_for_whoever_asks_again(
+    node: LoopbackNode, quick: nervix_ffi.Producer
+) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after")
     submission = quick.submit(rows(1), timeout=PATIENCE)
     wait(node, held=1)
@@ -447,8 +529,14 @@ def test_an_outcome_waits_for_whoever_asks_again(node: LoopbackNode, quick: nerv
 def test_credit_bounds_what_is_under_way(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after", count=2)
     narrow = producer(session, credit_batches=2)
-    first, second = narrow.submit(rows(1), timeout=PATIENCE), narrow.submit(rows(2), timeout=PATIENCE)
-    with pytest.raises(nervix_ffi.DeadlineError, match=r"2 batches are under way.* Check that a consumer acknowledges") as caught:
+    first, second = (
+        narrow.submit(rows(1), timeout=PATIENCE),
+        narrow.submit(rows(2), timeout=PATIENCE),
+    )
+    with pytest.raises(
+        nervix_ffi.DeadlineError,
+        match=r"2 batches are under way.* Check that a consumer acknowledges",
+    ) as caught:
         narrow.submit(rows(3), timeout=0.05)
     assert caught.value.submission is None
     wait(node, batches={"exactly": 2})
@@ -494,7 +582,9 @@ def test_threads_that_wait_for_one_outcome_all_get_it(session: nervix_ffi.Sessio
 
 
 @pytest.mark.rule("P-4", "B-14")
-def test_threads_that_submit_at_once_make_room_for_each_other(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_threads_that_submit_at_once_make_room_for_each_other(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     batch = producer(session).batch([{"id": 1, "note": "x" * 4000}])
     with producer(session, credit_batches=10, credit_bytes=2 * len(batch.ipc)) as narrow:
 
@@ -536,7 +626,9 @@ def test_credit_that_was_exceeded_ends_the_producer(
 
 
 @pytest.mark.rule("P-3", "P-4")
-def test_a_batch_above_the_limits_is_not_sent(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_batch_above_the_limits_is_not_sent(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     small = producer(session, credit_bytes=1024)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="1024"):
         small.submit([{"id": 1, "note": "x" * 2000}])
@@ -559,7 +651,9 @@ ONCE: dict[str, Callable[[pa.RecordBatch], Any]] = {
 
 @pytest.mark.rule("P-4", "B-14")
 @pytest.mark.parametrize("name", ONCE)
-def test_data_that_can_be_read_only_once_is_made_a_batch_first(quick: nervix_ffi.Producer, name: str) -> None:
+def test_data_that_can_be_read_only_once_is_made_a_batch_first(
+    quick: nervix_ffi.Producer, name: str
+) -> None:
     data = ONCE[name](batch_of(3))
     batch = quick.batch(data)
     assert batch.column("id").to_list() == [0, 1, 2]
@@ -598,11 +692,18 @@ def test_a_batch_that_met_the_suspension_is_sent_again_when_it_is_over(
     answer(node, "SubmitBatchRequest", "Suspended", domain=DOMAIN, ingestor="quick")
     submission = quick.submit(rows(1), timeout=PATIENCE)
     assert submission.result(timeout=PATIENCE).completed
-    assert counts(node)["batches"] == {"received": 2, "resent": 1, "forbidden_resends": 0, "contents": 1}
+    assert counts(node)["batches"] == {
+        "received": 2,
+        "resent": 1,
+        "forbidden_resends": 0,
+        "contents": 1,
+    }
 
 
 @pytest.mark.rule("P-6")
-def test_outcomes_arrive_during_a_suspension(node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer) -> None:
+def test_outcomes_arrive_during_a_suspension(
+    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+) -> None:
     submission = held.submit(rows(1), timeout=PATIENCE)
     wait(node, outstanding_batches=1)
     suspended(node, "held")
@@ -622,7 +723,10 @@ def test_a_lost_session_leaves_sent_batches_unknown_and_sends_them_no_more(
     wait(node, outstanding_batches=1)
     node.control("cut", how="abort")
     outcome = submission.result(timeout=PATIENCE, check=False)
-    assert (outcome.result, outcome.uncertainty) == (SubmissionResult.OUTCOME_UNKNOWN, SubmissionUncertainty.SESSION_LOST)
+    assert (outcome.result, outcome.uncertainty) == (
+        SubmissionResult.OUTCOME_UNKNOWN,
+        SubmissionUncertainty.SESSION_LOST,
+    )
     assert outcome.message
     again = held.submit(rows(2), timeout=PATIENCE)
     assert (held.state, held.admission) == (EndpointState.ACTIVE, Admission.OPEN)
@@ -644,10 +748,18 @@ def test_a_lost_session_leaves_kept_batches_not_admitted(
     kept = quick.submit(rows(1), timeout=PATIENCE)
     node.control("cut")
     outcome = kept.result(timeout=PATIENCE, check=False)
-    assert (outcome.result, outcome.refusal) == (SubmissionResult.NOT_ADMITTED, SubmissionRefusal.PRODUCER_ENDED)
+    assert (outcome.result, outcome.refusal) == (
+        SubmissionResult.NOT_ADMITTED,
+        SubmissionRefusal.PRODUCER_ENDED,
+    )
     resumed(node)
     assert quick.send(rows(1), timeout=PATIENCE).completed
-    assert counts(node)["batches"] == {"received": 1, "resent": 0, "forbidden_resends": 0, "contents": 1}
+    assert counts(node)["batches"] == {
+        "received": 1,
+        "resent": 0,
+        "forbidden_resends": 0,
+        "contents": 1,
+    }
 
 
 @pytest.mark.rule("P-8", "P-5")
@@ -669,7 +781,12 @@ def test_a_batch_that_is_cut_off_is_never_sent_again(
             delivery.ack(timeout=PATIENCE)
     assert again.result(timeout=PATIENCE).completed
     assert taken == ([1, 2] if when == "after" else [2])
-    assert counts(node)["batches"] == {"received": len(taken), "resent": 0, "forbidden_resends": 0, "contents": len(taken)}
+    assert counts(node)["batches"] == {
+        "received": len(taken),
+        "resent": 0,
+        "forbidden_resends": 0,
+        "contents": len(taken),
+    }
     assert sent(node, "OpenIngestorRequest") == 2
 
 
@@ -690,7 +807,11 @@ def test_a_batch_that_is_cut_off_is_never_sent_again(
     ],
 )
 def test_a_producer_is_not_restored_on_another_contract(
-    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, change: str, reason: ReopenReason
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    change: str,
+    reason: ReopenReason,
 ) -> None:
     node.control("describe_otherwise", kind="OpenIngestorRequest", change=change)
     node.control("cut")
@@ -738,7 +859,15 @@ def test_a_restoration_that_is_refused_for_good_ends_the_handle(
 
 
 @pytest.mark.rule("P-8")
-@pytest.mark.parametrize("name", ["EndpointUnavailable", "SessionCapacityExhausted", "NodeCapacityExhausted", "TooManyProducers"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "EndpointUnavailable",
+        "SessionCapacityExhausted",
+        "NodeCapacityExhausted",
+        "TooManyProducers",
+    ],
+)
 def test_a_restoration_that_is_refused_for_now_is_tried_again(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, name: str
 ) -> None:
@@ -762,7 +891,10 @@ def test_a_producer_that_was_ended_is_opened_again_where_it_is_the_same(
     node.control("end_producer", reason=reason)
     outcome = submission.result(timeout=PATIENCE, check=False)
     assert outcome.result is SubmissionResult.OUTCOME_UNKNOWN
-    assert outcome.uncertainty in (SubmissionUncertainty.INTERRUPTED, SubmissionUncertainty.OWNER_LOST)
+    assert outcome.uncertainty in (
+        SubmissionUncertainty.INTERRUPTED,
+        SubmissionUncertainty.OWNER_LOST,
+    )
     second = held.submit(rows(2), timeout=PATIENCE)
     with consumer(session) as taking:
         for _ in range(2):
@@ -779,11 +911,18 @@ def test_a_producer_that_was_ended_is_opened_again_where_it_is_the_same(
         (["STOP;"], ReopenReason.DOMAIN_STOPPED),
         (["STOP;", "START;"], ReopenReason.DOMAIN_STOPPED),
         (["DROP INGESTOR held;"], ReopenReason.ENDPOINT_REMOVED),
-        ([f"CREATE SCHEMA later ({FIELDS});", "ALTER RELAY watched SET SCHEMA later;"], ReopenReason.CONTRACT_CHANGED),
+        (
+            [f"CREATE SCHEMA later ({FIELDS});", "ALTER RELAY watched SET SCHEMA later;"],
+            ReopenReason.CONTRACT_CHANGED,
+        ),
     ],
 )
 def test_the_graph_ends_a_producer_for_good(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer, statements: list[str], reason: ReopenReason
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    held: nervix_ffi.Producer,
+    statements: list[str],
+    reason: ReopenReason,
 ) -> None:
     submission = held.submit(rows(1), timeout=PATIENCE)
     wait(node, outstanding_batches=1)
@@ -799,7 +938,9 @@ def test_the_graph_ends_a_producer_for_good(
 
 
 @pytest.mark.rule("P-8")
-def test_a_new_generation_is_not_the_old_one(node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer) -> None:
+def test_a_new_generation_is_not_the_old_one(
+    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
+) -> None:
     node.control("accept", mode="refuse")
     lose(node, session)
     assert quick.state is EndpointState.INTERRUPTED
@@ -823,11 +964,18 @@ def test_submitting_waits_for_the_restoration_under_its_own_time(
     waiting = Running(lambda: quick.send(rows(2), timeout=PATIENCE))
     node.control("accept", mode="accept")
     assert waiting.result().completed
-    assert counts(node)["batches"] == {"received": 1, "resent": 0, "forbidden_resends": 0, "contents": 1}
+    assert counts(node)["batches"] == {
+        "received": 1,
+        "resent": 0,
+        "forbidden_resends": 0,
+        "contents": 1,
+    }
 
 
 @pytest.mark.rule("P-8")
-def test_a_close_waits_for_every_outcome(node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer) -> None:
+def test_a_close_waits_for_every_outcome(
+    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+) -> None:
     submission = held.submit(rows(1), timeout=PATIENCE)
     wait(node, outstanding_batches=1)
     with pytest.raises(nervix_ffi.DeadlineError):
@@ -839,7 +987,11 @@ def test_a_close_waits_for_every_outcome(node: LoopbackNode, session: nervix_ffi
         taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
     closing.result()
     assert submission.result(timeout=PATIENCE).completed
-    assert (held.state, sent(node, "CloseIngestorRequest"), counts(node)["producers"]) == (EndpointState.CLOSED, 1, 0)
+    assert (held.state, sent(node, "CloseIngestorRequest"), counts(node)["producers"]) == (
+        EndpointState.CLOSED,
+        1,
+        0,
+    )
     held.close(timeout=PATIENCE)
 
 
@@ -864,7 +1016,9 @@ def test_a_close_that_the_node_has_no_room_for_is_asked_again(
 
 @pytest.mark.rule("P-8")
 @pytest.mark.parametrize("token", ["none", "over", "triggered"])
-def test_a_close_that_nobody_waits_for_goes_on(node: LoopbackNode, quick: nervix_ffi.Producer, token: str) -> None:
+def test_a_close_that_nobody_waits_for_goes_on(
+    node: LoopbackNode, quick: nervix_ffi.Producer, token: str
+) -> None:
     if token == "none":
         with pytest.raises(KeyError), quick:
             raise KeyError
@@ -882,7 +1036,9 @@ def test_a_close_that_nobody_waits_for_goes_on(node: LoopbackNode, quick: nervix
 
 
 @pytest.mark.rule("P-8")
-def test_closing_wins_over_a_restoration(node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer) -> None:
+def test_closing_wins_over_a_restoration(
+    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
+) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
     lose(node, session)
     wait(node, held=1)
@@ -897,7 +1053,9 @@ def test_closing_wins_over_a_restoration(node: LoopbackNode, session: nervix_ffi
 
 
 @pytest.mark.rule("P-8")
-def test_a_lost_session_closes_a_producer_that_was_closing(node: LoopbackNode, held: nervix_ffi.Producer) -> None:
+def test_a_lost_session_closes_a_producer_that_was_closing(
+    node: LoopbackNode, held: nervix_ffi.Producer
+) -> None:
     submission = held.submit(rows(1), timeout=PATIENCE)
     wait(node, outstanding_batches=1)
     with pytest.raises(nervix_ffi.DeadlineError):
@@ -907,7 +1065,10 @@ def test_a_lost_session_closes_a_producer_that_was_closing(node: LoopbackNode, h
     node.control("cut", how="abort")
     with pytest.raises(OutcomeUnknown):
         closing.result()
-    assert submission.result(timeout=PATIENCE, check=False).uncertainty is SubmissionUncertainty.SESSION_LOST
+    assert (
+        submission.result(timeout=PATIENCE, check=False).uncertainty
+        is SubmissionUncertainty.SESSION_LOST
+    )
     assert held.state is EndpointState.CLOSED
 
 
@@ -928,7 +1089,9 @@ def test_producers_stay_where_they_were_opened_when_commands_move() -> None:
         made = producer(session, "held")
         submission = made.submit(rows(1), timeout=PATIENCE)
         wait(cluster, outstanding_batches=1)
-        session.execute("CREATE SCHEMA other (n U8);", timeout=PATIENCE)  # Redirected to the leader.
+        session.execute(
+            "CREATE SCHEMA other (n U8);", timeout=PATIENCE
+        )  # Redirected to the leader.
         assert not submission.done()
         second = made.submit(rows(2), timeout=PATIENCE)
         with consumer(session) as taking:
@@ -941,7 +1104,9 @@ def test_producers_stay_where_they_were_opened_when_commands_move() -> None:
 
 
 @pytest.mark.rule("P-4", "P-8", "EC-6")
-def test_what_endpoints_hold_is_nothing_when_all_is_settled(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_endpoints_hold_is_nothing_when_all_is_settled(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     feeding, taking = producer(session, "held"), consumer(session)
     submissions = [feeding.submit(rows(number), timeout=PATIENCE) for number in range(8)]
     wait(node, outstanding_batches=8)
@@ -954,12 +1119,18 @@ def test_what_endpoints_hold_is_nothing_when_all_is_settled(node: LoopbackNode, 
     feeding.close(timeout=PATIENCE)
     taking.close(timeout=PATIENCE)
     said = describe(node, "INGESTOR held")
-    assert (said["producers"], said["outstanding batches"], said["outstanding bytes"]) == ("0", "0", "0")
+    assert (said["producers"], said["outstanding batches"], said["outstanding bytes"]) == (
+        "0",
+        "0",
+        "0",
+    )
     said = describe(node, "EMITTER out")
     assert (said["consumers"], said["retained batches"]) == ("0", "0")
 
 
-def test_a_detached_emitter_completes_the_batch_at_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_detached_emitter_completes_the_batch_at_once(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     detached = emitter("later", "quiet").replace("CREATE EMITTER", "CREATE DETACHED EMITTER")
     execute(node, "STOP;", detached, "START;")
     assert producer(session).send(rows(1), timeout=PATIENCE).completed

@@ -50,7 +50,10 @@ def levels(kind: Kind) -> list[tuple[Type, int]]:
     """The levels of a type, outermost first."""
     if kind.element is None:
         return [(Type[kind.name], 0)]
-    return [(Type.LIST if kind.name == "VEC" else Type.FIXED_LIST, kind.length), *levels(kind.element)]
+    return [
+        (Type.LIST if kind.name == "VEC" else Type.FIXED_LIST, kind.length),
+        *levels(kind.element),
+    ]
 
 
 def compare_arrow(field: Field, column: pa.Array, described: pa.Field, values: list[Any]) -> None:
@@ -82,7 +85,12 @@ def check_event(case: Case, event: Rows, by_id: dict[int, dict[str, Any]]) -> li
     imported = pa.record_batch(event)
     for made in (batch, imported):
         for index, field in enumerate(case.fields):
-            compare_arrow(field, made.column(index), made.schema.field(index), [row[field.name] for row in rows])
+            compare_arrow(
+                field,
+                made.column(index),
+                made.schema.field(index),
+                [row[field.name] for row in rows],
+            )
 
     for field in case.fields:
         column = event.column(field.name)
@@ -105,12 +113,19 @@ def check_event(case: Case, event: Rows, by_id: dict[int, dict[str, Any]]) -> li
 
 
 @pytest.mark.rule("R-3", "R-4", "R-5", "B-4", "B-6")
-@settings(max_examples=120, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=120,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(case=cases())
 def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case) -> None:
     node, session = lab
     number = next(SERIAL)
-    session.execute(f"CREATE SCHEMA s{number} ({', '.join(field.nspl() for field in case.fields)});", timeout=PATIENCE)
+    session.execute(
+        f"CREATE SCHEMA s{number} ({', '.join(field.nspl() for field in case.fields)});",
+        timeout=PATIENCE,
+    )
     branching = "UNBRANCHED"
     if case.key:
         keys = [field.nspl() for name in case.key for field in case.fields if field.name == name]
@@ -121,8 +136,15 @@ def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case
     with session.subscribe(f"r{number}") as subscription:
         for described, field in zip(subscription.schema.fields, case.fields, strict=True):
             assert [(level.type, level.length) for level in described.levels] == levels(field.kind)
-            assert (described.name, described.nullable, described.sensitive) == (field.name, field.nullable, field.sensitive)
-        rows = [{field.name: to_json(field.kind, row[field.name]) for field in case.fields} for row in case.rows]
+            assert (described.name, described.nullable, described.sensitive) == (
+                field.name,
+                field.nullable,
+                field.sensitive,
+            )
+        rows = [
+            {field.name: to_json(field.kind, row[field.name]) for field in case.fields}
+            for row in case.rows
+        ]
         node.control("publish", domain="lab", relay=f"r{number}", rows=rows)
         by_id = {row["id"]: row for row in case.rows}
         seen: list[int] = []
@@ -135,21 +157,33 @@ def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case
 
 
 @pytest.mark.rule("R-3", "R-5")
-@settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=60,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(case=cases())
-def test_an_arrow_batch_that_is_published_comes_back_as_it_was(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case) -> None:
+def test_an_arrow_batch_that_is_published_comes_back_as_it_was(
+    lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case
+) -> None:
     """Arrow in through the control endpoint, typed rows over the wire, Arrow out: cell for cell and bit for bit."""
     node, session = lab
     number = next(SERIAL)
     fields = [field._replace(sensitive=False) for field in case.fields]
-    session.execute(f"CREATE SCHEMA s{number} ({', '.join(field.nspl() for field in fields)});", timeout=PATIENCE)
+    session.execute(
+        f"CREATE SCHEMA s{number} ({', '.join(field.nspl() for field in fields)});",
+        timeout=PATIENCE,
+    )
     session.execute(f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;", timeout=PATIENCE)
     source = session.subscribe(f"r{number}", name="first")
     node.control(
         "publish",
         domain="lab",
         relay=f"r{number}",
-        rows=[{field.name: to_json(field.kind, row[field.name]) for field in fields} for row in case.rows],
+        rows=[
+            {field.name: to_json(field.kind, row[field.name]) for field in fields}
+            for row in case.rows
+        ],
     )
     event = next_event(source)
     assert isinstance(event, Rows)

@@ -56,7 +56,9 @@ def take(taking: nervix_ffi.Consumer) -> list[Any]:
 
 
 @pytest.mark.rule("D-5", "S-7", "B-7")
-def test_a_hundred_sessions_cut_at_once_all_come_back_with_their_subscriptions(node: LoopbackNode) -> None:
+def test_a_hundred_sessions_cut_at_once_all_come_back_with_their_subscriptions(
+    node: LoopbackNode,
+) -> None:
     hosts = 100
     sessions = [connect(node) for _ in range(hosts)]
     kept = [session.subscribe("readings") for session in sessions]
@@ -92,7 +94,9 @@ def least(attempts: int) -> float:
 
 @pytest.mark.rule("D-2", "D-4", "D-6", "S-7", "B-7")
 @pytest.mark.parametrize("waits", ["events", "command", "delivery"])
-def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(node: LoopbackNode, waits: str) -> None:
+def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(
+    node: LoopbackNode, waits: str
+) -> None:
     attempts = 8
     with Tap(node.uri) as door, connect(node, door.uri) as session:
         kept = session.subscribe("readings")
@@ -112,7 +116,12 @@ def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(node:
         door.wait_for(attempts, PATIENCE)
         took = door.turned_away[attempts - 1] - since
         door.open()
-        wait(node, sessions={"exactly": 1}, subscriptions={"exactly": 1}, frames={"out": {"SubscribeOutcome": 2}})
+        wait(
+            node,
+            sessions={"exactly": 1},
+            subscriptions={"exactly": 1},
+            frames={"out": {"SubscribeOutcome": 2}},
+        )
         publish(node, 1)
         if waits == "delivery":
             with producer(session, "held") as giving:
@@ -126,11 +135,20 @@ def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(node:
 
 
 @pytest.mark.rule("D-2", "D-6", "S-7")
-def test_a_node_that_ends_every_session_it_begins_is_asked_at_a_bounded_rate(node: LoopbackNode) -> None:
+def test_a_node_that_ends_every_session_it_begins_is_asked_at_a_bounded_rate(
+    node: LoopbackNode,
+) -> None:
     attempts = 8
     with connect(node) as session, session.subscribe("readings") as kept:
         reading = Running(lambda: [next_event(kept), next_event(kept)])
-        node.control("cut", direction="out", when="after", kind="LeadershipObserved", how="abort", count=attempts - 1)
+        node.control(
+            "cut",
+            direction="out",
+            when="after",
+            kind="LeadershipObserved",
+            how="abort",
+            count=attempts - 1,
+        )
         since = time.monotonic()
         node.control("cut", how="abort")
         wait(node, sessions_opened=1 + attempts)
@@ -146,7 +164,9 @@ def test_a_node_that_ends_every_session_it_begins_is_asked_at_a_bounded_rate(nod
 
 
 @pytest.mark.rule("S-7", "K-5", "EC-5", "P-8", "B-7", "B-9", "B-16")
-def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(node: LoopbackNode) -> None:
+def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
+    node: LoopbackNode,
+) -> None:
     refusals = 3
     with connect(node) as session:
         clock = session.attach_clock(timeout=PATIENCE)
@@ -158,7 +178,9 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
             answer(node, kind, "EndpointUnavailable", count=refusals)
         # Read as they come: those that nobody reads are told as one.
         events = Running(lambda: [next_event(kept) for _ in range(1 + refusals)])
-        clock_events = Running(lambda: [clock.next(timeout=PATIENCE) for _ in range(1 + refusals + 1)])
+        clock_events = Running(
+            lambda: [clock.next(timeout=PATIENCE) for _ in range(1 + refusals + 1)]
+        )
         node.control("cut", how="abort")
         with pytest.raises(InterruptedReadError):
             taking.next(timeout=PATIENCE)
@@ -170,7 +192,10 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
         assert [event.kind for event in failures] == [EventKind.RESTORATION_FAILED] * refusals
         assert all("not now" in str(event) for event in failures)
         *gaps, changed = clock_events.result()
-        assert [gap.kind for gap in gaps] == [ClockEventKind.INTERRUPTED, *[ClockEventKind.RESTORATION_FAILED] * refusals]
+        assert [gap.kind for gap in gaps] == [
+            ClockEventKind.INTERRUPTED,
+            *[ClockEventKind.RESTORATION_FAILED] * refusals,
+        ]
         assert isinstance(changed, ClockChanged)
         wait(node, subscriptions={"exactly": 1}, consumers={"exactly": 1}, parked_reads=1)
         publish(node, 2)
@@ -200,8 +225,13 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
         ("nxel", {"out": {"RequestProgress": 16}}),
     ],
 )
-def test_what_is_idle_outlives_several_request_timeouts_on_one_session(form: str, alive: dict[str, dict[str, int]]) -> None:
-    with LoopbackNode(load=BOTH, form=form) as node, connect(node, request_timeout=SILENCE) as session:
+def test_what_is_idle_outlives_several_request_timeouts_on_one_session(
+    form: str, alive: dict[str, dict[str, int]]
+) -> None:
+    with (
+        LoopbackNode(load=BOTH, form=form) as node,
+        connect(node, request_timeout=SILENCE) as session,
+    ):
         clock = session.attach_clock(timeout=PATIENCE)
         kept = session.subscribe("readings")
         held = producer(session, "held")
@@ -212,7 +242,12 @@ def test_what_is_idle_outlives_several_request_timeouts_on_one_session(form: str
         wait(node, frames=alive)
         found = counts(node)
         assert (found["sessions"]["opened"], found["connections"]["opened"]) == (1, 1)
-        assert (found["clocks"], found["subscriptions"], found["producers"], found["consumers"]) == (1, 1, 1, 2)
+        assert (
+            found["clocks"],
+            found["subscriptions"],
+            found["producers"],
+            found["consumers"],
+        ) == (1, 1, 1, 2)
         publish(node, 1)
         assert row_ids(reading.result()) == [1]
         submission = held.submit(rows(2), timeout=PATIENCE)
@@ -325,22 +360,36 @@ def test_a_batch_that_is_never_answered_is_the_hosts_to_wait_for(node: LoopbackN
 def requests(tap: Tap, connection: int) -> list[tuple[str, Any]]:
     """What the client asked on one of its connections, in order."""
     frames = bytes(tap.connections[connection].from_client)
-    return [(name, body) for _, name, body in (reader.client(message) for _, message in grpc_messages(frames))]
+    return [
+        (name, body)
+        for _, name, body in (reader.client(message) for _, message in grpc_messages(frames))
+    ]
 
 
 def command(body: Any) -> tuple[Any, ...]:
     """All that a repetition repeats."""
     preview = body.ExpectedPreview()
     of = None if preview is None else (preview.TransactionId(), preview.Position())
-    return body.Query(), body.Domain(), body.ExecutionReference(), body.ExpectedTransactionPosition(), of
+    return (
+        body.Query(),
+        body.Domain(),
+        body.ExecutionReference(),
+        body.ExpectedTransactionPosition(),
+        of,
+    )
 
 
-@pytest.mark.rule("D-5", "D-1", "E-2", "X-2", "X-6", "S-7", "K-5", "P-8", "EC-5", "L-3", "B-7", "B-9", "B-16")
+@pytest.mark.rule(
+    "D-5", "D-1", "E-2", "X-2", "X-6", "S-7", "K-5", "P-8", "EC-5", "L-3", "B-7", "B-9", "B-16"
+)
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_everything_comes_back_in_its_order(node: LoopbackNode, when: str) -> None:
     with Tap(node.uri) as tap, connect(node, tap.uri) as session:
         clock = session.attach_clock(timeout=PATIENCE)
-        first, second = session.subscribe("readings", name="first"), session.subscribe("sites", name="second")
+        first, second = (
+            session.subscribe("readings", name="first"),
+            session.subscribe("sites", name="second"),
+        )
         held, taking = producer(session, "held"), consumer(session)
         with session.transaction(DOMAIN) as transaction:
             transaction.execute("CREATE SCHEMA zero (id U32);", timeout=PATIENCE)
@@ -368,7 +417,11 @@ def test_everything_comes_back_in_its_order(node: LoopbackNode, when: str) -> No
         assert isinstance(event, Rows)
         assert event.generation != first.generation
 
-    ordered = [(name, body) for name, body in requests(tap, -1) if name not in ("ReadEmitterBatchRequest", "SubmitBatchRequest")]
+    ordered = [
+        (name, body)
+        for name, body in requests(tap, -1)
+        if name not in ("ReadEmitterBatchRequest", "SubmitBatchRequest")
+    ]
     names = [name for name, _ in ordered]
     assert names[:3] == ["AttachDomainClockRequest", "SubscribeRequest", "SubscribeRequest"]
     assert sorted(names[3:5]) == ["OpenEmitterRequest", "OpenIngestorRequest"]

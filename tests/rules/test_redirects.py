@@ -42,7 +42,9 @@ def follower(cluster: LoopbackNode) -> Iterator[nervix_ffi.Session]:
 
 
 @pytest.mark.rule("D-1", "E-6")
-def test_a_command_to_a_follower_is_carried_out_by_the_leader(cluster: LoopbackNode, follower: nervix_ffi.Session) -> None:
+def test_a_command_to_a_follower_is_carried_out_by_the_leader(
+    cluster: LoopbackNode, follower: nervix_ffi.Session
+) -> None:
     outcome = follower.execute(CREATE, timeout=PATIENCE)
     assert outcome.completed
     assert executed(cluster, outcome.reference) == 1
@@ -54,17 +56,26 @@ def test_a_command_to_a_follower_is_carried_out_by_the_leader(cluster: LoopbackN
 
 
 @pytest.mark.rule("D-1")
-def test_a_follower_serves_reads_by_itself(cluster: LoopbackNode, follower: nervix_ffi.Session) -> None:
-    assert "CREATE RELAY readings" in follower.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+def test_a_follower_serves_reads_by_itself(
+    cluster: LoopbackNode, follower: nervix_ffi.Session
+) -> None:
+    assert (
+        "CREATE RELAY readings"
+        in follower.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+    )
     assert counts(cluster)["sessions"]["opened"] == 1
 
 
 @pytest.mark.rule("X-9")
-def test_a_read_is_what_the_node_says_now_and_nothing_is_remembered(cluster: LoopbackNode, follower: nervix_ffi.Session) -> None:
+def test_a_read_is_what_the_node_says_now_and_nothing_is_remembered(
+    cluster: LoopbackNode, follower: nervix_ffi.Session
+) -> None:
     """Each run asks again, and tells what that node has applied by then; only an execution that ran has its outcome fixed."""
     execution = follower.prepare("SHOW CREATE SCHEMA reading;")
     before = execution.run(timeout=PATIENCE)
-    cluster.control("execute", domain="lab", statement="ALTER SCHEMA reading ADD extra STRING OPTIONAL;")
+    cluster.control(
+        "execute", domain="lab", statement="ALTER SCHEMA reading ADD extra STRING OPTIONAL;"
+    )
     after = follower.execute("SHOW CREATE SCHEMA reading;", timeout=PATIENCE)
     assert "extra" not in before.message
     assert "extra" in after.message
@@ -83,7 +94,9 @@ def test_a_leader_that_moves_is_followed(cluster: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("D-1", "E-2", "E-3")
-def test_a_leader_that_moves_while_a_command_is_under_way_does_not_make_it_happen_twice(cluster: LoopbackNode) -> None:
+def test_a_leader_that_moves_while_a_command_is_under_way_does_not_make_it_happen_twice(
+    cluster: LoopbackNode,
+) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control("delay", when="after")
         call = Running(lambda: session.execute(CREATE, timeout=PATIENCE))
@@ -109,7 +122,9 @@ def test_a_cluster_without_a_leader_is_waited_for(cluster: LoopbackNode) -> None
 
 
 @pytest.mark.rule("D-2", "D-4")
-def test_a_command_that_no_leader_takes_in_time_is_reported_and_can_be_run_again(cluster: LoopbackNode) -> None:
+def test_a_command_that_no_leader_takes_in_time_is_reported_and_can_be_run_again(
+    cluster: LoopbackNode,
+) -> None:
     with connect(cluster, cluster.leader, retry_timeout=GIVES_UP) as session:
         cluster.control("leader", leader=None)
         execution = session.prepare(CREATE)
@@ -124,22 +139,33 @@ def test_a_command_that_no_leader_takes_in_time_is_reported_and_can_be_run_again
 @pytest.mark.rule("D-2")
 def test_a_redirect_without_an_endpoint_is_not_guessed(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.leader) as session:
-        cluster.control("disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri="", count=2)
+        cluster.control(
+            "disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri="", count=2
+        )
         assert session.execute(CREATE, timeout=PATIENCE).completed
         assert sent(cluster, "CommandRequest") == 3
         assert counts(cluster)["connections"]["refused"] == 0
 
 
 @pytest.mark.rule("D-1", "T-2")
-@pytest.mark.parametrize("address", ["http://127.0.0.1:1/path", "ftp://127.0.0.1:1", "http://user@127.0.0.1:1", "nonsense"])
-def test_a_redirect_to_what_is_no_origin_is_not_followed(cluster: LoopbackNode, address: str) -> None:
+@pytest.mark.parametrize(
+    "address",
+    ["http://127.0.0.1:1/path", "ftp://127.0.0.1:1", "http://user@127.0.0.1:1", "nonsense"],
+)
+def test_a_redirect_to_what_is_no_origin_is_not_followed(
+    cluster: LoopbackNode, address: str
+) -> None:
     with connect(cluster, cluster.leader) as session:
-        cluster.control("disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri=address)
+        cluster.control(
+            "disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri=address
+        )
         assert session.execute(CREATE, timeout=PATIENCE).completed
 
 
 @pytest.mark.rule("D-3")
-def test_endpoints_learned_on_the_way_are_tried_when_the_session_is_lost(cluster: LoopbackNode) -> None:
+def test_endpoints_learned_on_the_way_are_tried_when_the_session_is_lost(
+    cluster: LoopbackNode,
+) -> None:
     with connect(cluster, cluster.followers[0]) as session:
         session.execute(CREATE, timeout=PATIENCE)
         # The leader goes, and the second follower leads: the first one is still known, and says where.
@@ -169,7 +195,10 @@ def test_seeds_are_tried_when_the_named_server_does_not_answer(cluster: Loopback
 
 @pytest.mark.rule("D-1", "D-5", "S-7")
 def test_a_redirect_moves_subscriptions_and_reports_the_gap(cluster: LoopbackNode) -> None:
-    with connect(cluster, cluster.followers[0]) as session, session.subscribe("readings", name="kept") as kept:
+    with (
+        connect(cluster, cluster.followers[0]) as session,
+        session.subscribe("readings", name="kept") as kept,
+    ):
         publish(cluster, 1)
         assert read_ids(kept, 1) == [1]
         session.execute(CREATE, timeout=PATIENCE)

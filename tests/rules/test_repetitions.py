@@ -21,14 +21,20 @@ OUTCOME = {"direction": "out", "kind": "CommandOutcome"}
 @pytest.mark.rule("E-2", "E-3", "N-2", "X-2")
 @pytest.mark.parametrize("what", ["append", "commit"])
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_an_error_has_what_another_session_has_to_repeat(node: LoopbackNode, what: str, when: str) -> None:
+def test_an_error_has_what_another_session_has_to_repeat(
+    node: LoopbackNode, what: str, when: str
+) -> None:
     session = connect(node)
     tx = session.transaction()
     tx.begin(timeout=PATIENCE)
     tx.execute(SCHEMA, timeout=PATIENCE)
     preview = tx.fingerprint
     node.control("delay", when=when)
-    call = Running(lambda: tx.execute(LATER, timeout=PATIENCE) if what == "append" else tx.commit(timeout=PATIENCE))
+    call = Running(
+        lambda: (
+            tx.execute(LATER, timeout=PATIENCE) if what == "append" else tx.commit(timeout=PATIENCE)
+        )
+    )
     wait(node, held=1)
     session.close()
     with pytest.raises(nervix_ffi.ClosedError) as caught:
@@ -40,7 +46,11 @@ def test_an_error_has_what_another_session_has_to_repeat(node: LoopbackNode, wha
     wait(node, sessions={"exactly": 0})
     node.control("clear")
     with connect(node) as other:
-        given = {"reference": lost.reference, "position": lost.position, "fingerprint": lost.fingerprint}
+        given = {
+            "reference": lost.reference,
+            "position": lost.position,
+            "fingerprint": lost.fingerprint,
+        }
         again = other.prepare(lost.query, **given)  # type: ignore[arg-type]
         assert (again.position, again.fingerprint) == (lost.position, lost.fingerprint)
         outcome = again.run(timeout=PATIENCE, check=False)
@@ -56,7 +66,9 @@ def test_an_error_has_what_another_session_has_to_repeat(node: LoopbackNode, wha
 
 
 @pytest.mark.rule("E-2")
-def test_a_command_says_what_it_was_sent_with_once_it_was(node: LoopbackNode, session: Session) -> None:
+def test_a_command_says_what_it_was_sent_with_once_it_was(
+    node: LoopbackNode, session: Session
+) -> None:
     plain = session.prepare(LATER)
     assert (plain.position, plain.fingerprint) == (None, None)
     plain.run(timeout=PATIENCE)
@@ -90,7 +102,9 @@ def test_what_was_sent_outside_of_a_transaction_is_repeated_inside_of_none(
         with pytest.raises(ZeroDivisionError), session.transaction(timeout=PATIENCE) as tx:  # noqa: PT012
             tx.execute(SCHEMA, timeout=PATIENCE)
             again = session.prepare(LATER, reference=lost.reference)
-            with pytest.raises(nervix_ffi.UncertainError, match="not known to belong to transaction"):
+            with pytest.raises(
+                nervix_ffi.UncertainError, match="not known to belong to transaction"
+            ):
                 again.run(timeout=PATIENCE)
             _ = 1 / 0
         outcome = again.run(timeout=PATIENCE)
@@ -111,7 +125,9 @@ def test_a_commit_that_the_server_found_malformed_is_sent_again_by_the_host_alon
     uncertain = pytest.raises(nervix_ffi.UncertainError, match="may have happened")
     with uncertain as told, session.transaction(timeout=PATIENCE) as tx:
         append = tx.execute(SCHEMA, timeout=PATIENCE)
-        node.control("cut", when="before", how="status", code=code, **(OUTCOME if arrived else REQUEST))
+        node.control(
+            "cut", when="before", how="status", code=code, **(OUTCOME if arrived else REQUEST)
+        )
         if caught:
             with pytest.raises(nervix_ffi.UncertainError):
                 tx.commit(timeout=PATIENCE)
@@ -128,7 +144,9 @@ def test_a_commit_that_the_server_found_malformed_is_sent_again_by_the_host_alon
 
 @pytest.mark.rule("S-1", "S-2", "N-2")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_subscription_whose_opening_was_given_up_is_had_all_the_same(node: LoopbackNode, session: Session, when: str) -> None:
+def test_a_subscription_whose_opening_was_given_up_is_had_all_the_same(
+    node: LoopbackNode, session: Session, when: str
+) -> None:
     node.control("delay", kind="SubscribeRequest", when=when)
     with pytest.raises(nervix_ffi.DeadlineError) as caught:
         session.subscribe("readings", name="mine", timeout=0.5)
@@ -144,7 +162,9 @@ def test_a_subscription_whose_opening_was_given_up_is_had_all_the_same(node: Loo
 
 
 @pytest.mark.rule("X-6", "X-1")
-def test_a_transaction_is_of_the_domain_that_the_server_names(node: LoopbackNode, session: Session) -> None:
+def test_a_transaction_is_of_the_domain_that_the_server_names(
+    node: LoopbackNode, session: Session
+) -> None:
     with session.transaction(timeout=PATIENCE) as tx:
         assert tx.status is not None
         assert tx.domain == tx.status.domain == DOMAIN
@@ -157,7 +177,11 @@ def test_what_was_part_of_another_transaction_does_nothing_to_the_one_under_way(
     node: LoopbackNode, session: Session, what: str, arrived: bool
 ) -> None:
     lost = of_a_lost_session(node, what, arrived)
-    given = {"reference": lost.reference, "position": lost.position, "fingerprint": lost.fingerprint}
+    given = {
+        "reference": lost.reference,
+        "position": lost.position,
+        "fingerprint": lost.fingerprint,
+    }
     with session.transaction(timeout=PATIENCE) as tx:
         made = tx.execute("CREATE SCHEMA mine (id U32);", timeout=PATIENCE)
         again = session.prepare(lost.query, **given)  # type: ignore[arg-type]
@@ -189,7 +213,9 @@ def of_a_lost_session(node: LoopbackNode, what: str, arrived: bool) -> nervix_ff
 
 
 @pytest.mark.rule("E-3", "X-5")
-def test_a_commit_that_was_prepared_before_is_asked_about_too(node: LoopbackNode, session: Session) -> None:
+def test_a_commit_that_was_prepared_before_is_asked_about_too(
+    node: LoopbackNode, session: Session
+) -> None:
     early = session.prepare("COMMIT;")
     with session.transaction(timeout=PATIENCE) as tx:
         append = tx.execute(SCHEMA, timeout=PATIENCE)
@@ -205,7 +231,9 @@ def test_a_commit_that_was_prepared_before_is_asked_about_too(node: LoopbackNode
 
 
 @pytest.mark.rule("X-3", "E-7")
-def test_a_revert_behind_a_refused_statement_reverts_nothing(node: LoopbackNode, session: Session) -> None:
+def test_a_revert_behind_a_refused_statement_reverts_nothing(
+    node: LoopbackNode, session: Session
+) -> None:
     with session.transaction(timeout=PATIENCE) as tx:
         append = tx.execute(SCHEMA, timeout=PATIENCE)
         with pytest.raises(nervix_ffi.CommandFailed):

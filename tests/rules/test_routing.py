@@ -39,7 +39,9 @@ def test_a_command_without_a_selected_domain_names_none(node: LoopbackNode) -> N
 
 
 @pytest.mark.rule("L-1", "E-2")
-def test_a_prepared_command_keeps_the_domain_of_its_preparation(session: nervix_ffi.Session) -> None:
+def test_a_prepared_command_keeps_the_domain_of_its_preparation(
+    session: nervix_ffi.Session,
+) -> None:
     session.execute("CREATE UNPACED DOMAIN other;", timeout=PATIENCE)
     execution = session.prepare("SHOW CREATE RELAY readings;")
     session.execute("USE other;", timeout=PATIENCE)
@@ -49,7 +51,9 @@ def test_a_prepared_command_keeps_the_domain_of_its_preparation(session: nervix_
 
 
 @pytest.mark.rule("L-2")
-def test_list_domains_is_a_request_of_its_own(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_list_domains_is_a_request_of_its_own(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     outcome = session.execute("list  domains", timeout=PATIENCE)
     assert outcome.completed
     assert "lab" in outcome.message
@@ -57,8 +61,12 @@ def test_list_domains_is_a_request_of_its_own(node: LoopbackNode, session: nervi
 
 
 @pytest.mark.rule("L-2", "S-1")
-def test_subscriptions_are_requests_of_their_own(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    opened = session.execute("/// comment\ncreate subscription s to readings where note != ';';", timeout=PATIENCE)
+def test_subscriptions_are_requests_of_their_own(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    opened = session.execute(
+        "/// comment\ncreate subscription s to readings where note != ';';", timeout=PATIENCE
+    )
     assert opened.subscription is not None
     assert opened.subscription.name == "s"
     session.execute("Delete Subscription s", timeout=PATIENCE)
@@ -106,12 +114,19 @@ def test_statements_that_must_travel_alone_are_refused_before_anything_is_sent(
         "// LIST DOMAINS;\nSHOW CLUSTER STATUS;",
     ],
 )
-def test_empty_statements_and_comments_do_not_count(node: LoopbackNode, session: nervix_ffi.Session, text: str) -> None:
+def test_empty_statements_and_comments_do_not_count(
+    node: LoopbackNode, session: nervix_ffi.Session, text: str
+) -> None:
     assert session.execute(text, timeout=PATIENCE).completed
     assert requests(node) == {"CommandRequest": 1}
 
 
 @pytest.mark.rule("L-2")
-def test_a_semicolon_inside_quotes_ends_no_statement(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    session.execute("CREATE SUBSCRIPTION q TO readings WHERE note = 'its; USE lab; // no comment';", timeout=PATIENCE)
+def test_a_semicolon_inside_quotes_ends_no_statement(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    session.execute(
+        "CREATE SUBSCRIPTION q TO readings WHERE note = 'its; USE lab; // no comment';",
+        timeout=PATIENCE,
+    )
     assert requests(node) == {"SubscribeRequest": 1}

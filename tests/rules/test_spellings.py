@@ -57,7 +57,9 @@ def test_a_selected_domain_is_that_of_whatever_comes_next(
 @pytest.mark.rule("S-6")
 @every_way
 @between
-def test_a_subscription_deleted_by_a_statement_ends_its_readers(session: Session, way: str, inner: str) -> None:
+def test_a_subscription_deleted_by_a_statement_ends_its_readers(
+    session: Session, way: str, inner: str
+) -> None:
     subscription = session.subscribe("readings", name="s")
     reading = Running(lambda: list(subscription))
     assert session.execute(spelled(way, "DELETE SUBSCRIPTION s", inner), timeout=PATIENCE).completed
@@ -67,7 +69,9 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(session: Session
 @pytest.mark.rule("K-1", "B-11")
 @every_way
 @between
-def test_a_clock_detached_by_a_statement_ends_its_readers(session: Session, way: str, inner: str) -> None:
+def test_a_clock_detached_by_a_statement_ends_its_readers(
+    session: Session, way: str, inner: str
+) -> None:
     clock = session.attach_clock()
     reading = Running(lambda: list(clock))
     assert session.execute(spelled(way, "DETACH DOMAIN CLOCK", inner), timeout=PATIENCE).completed
@@ -134,7 +138,9 @@ def test_a_revert_reverts_however_it_is_written_and_whoever_calls_it(
 
 @pytest.mark.rule("X-4", "E-7")
 @pytest.mark.parametrize("end", ["COMMIT;", "REVERT;"])
-def test_statements_and_the_end_of_their_transaction_go_together(node: LoopbackNode, session: Session, end: str) -> None:
+def test_statements_and_the_end_of_their_transaction_go_together(
+    node: LoopbackNode, session: Session, end: str
+) -> None:
     with session.transaction(timeout=PATIENCE) as tx:
         tx.execute(SCHEMA, timeout=PATIENCE)
         outcome = tx.execute(f"{LATER} {end}", timeout=PATIENCE)
@@ -146,8 +152,12 @@ def test_statements_and_the_end_of_their_transaction_go_together(node: LoopbackN
 
 
 @pytest.mark.rule("L-2")
-def test_no_statement_that_goes_alone_is_sent_with_others(node: LoopbackNode, session: Session) -> None:
+def test_no_statement_that_goes_alone_is_sent_with_others(
+    node: LoopbackNode, session: Session
+) -> None:
     before = sent(node, "CommandRequest")
-    outcome = session.execute("DELETE SUBSCRIPTION s; DROP RELAY readings;", timeout=PATIENCE, check=False)
+    outcome = session.execute(
+        "DELETE SUBSCRIPTION s; DROP RELAY readings;", timeout=PATIENCE, check=False
+    )
     assert outcome.disposition == Disposition.FAILED
     assert sent(node, "CommandRequest") == before

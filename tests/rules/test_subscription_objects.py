@@ -11,7 +11,17 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 
-from ..support import DOMAIN, PATIENCE, Running, connect, next_event, publish, read_ids, row_ids, wait
+from ..support import (
+    DOMAIN,
+    PATIENCE,
+    Running,
+    connect,
+    next_event,
+    publish,
+    read_ids,
+    row_ids,
+    wait,
+)
 
 PRICES = """
 CREATE UNPACED DOMAIN lab;
@@ -24,7 +34,9 @@ START;
 
 @pytest.mark.rule("R-1", "S-3")
 @pytest.mark.parametrize("deleted", [True, False], ids=["deleted before", "still open"])
-def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(deleted: bool) -> None:
+def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
+    deleted: bool,
+) -> None:
     form = None if deleted else "nxsm"  # Newer servers end a subscription whose relay changed.
     with LoopbackNode(load=PRICES.format("price I64, amount I64"), form=form) as node:
         uri = node.uri
@@ -36,11 +48,18 @@ def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
         if deleted:
             subscription.close()
     listen = ["--listen", f"127.0.0.1:{urllib.parse.urlsplit(uri).port}"]
-    with session, LoopbackNode(load=PRICES.format("amount I64, price I64, note STRING"), form=form, options=listen) as node:
+    with (
+        session,
+        LoopbackNode(
+            load=PRICES.format("amount I64, price I64, note STRING"), form=form, options=listen
+        ) as node,
+    ):
         row: dict[str, Any] = {"amount": 10, "price": 999, "note": "n"}
         if deleted:
             subscription = session.subscribe("prices", name="s", timeout=PATIENCE)
-            assert subscription.generation == first.generation, "the numbers are not the same: the test says nothing"
+            assert subscription.generation == first.generation, (
+                "the numbers are not the same: the test says nothing"
+            )
         else:
             wait(node, subscriptions=1)
         node.publish("prices", [row], domain=DOMAIN)
@@ -52,7 +71,9 @@ def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
     assert first.rows() == [{"price": 1, "amount": 2}]
 
 
-def test_a_read_that_may_not_wait_returns_what_is_there(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_read_that_may_not_wait_returns_what_is_there(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     subscription = session.subscribe("readings")
     with pytest.raises(nervix_ffi.DeadlineError):
         subscription.next(timeout=0)
@@ -77,10 +98,19 @@ def test_a_read_that_may_not_wait_returns_what_is_there(node: LoopbackNode, sess
 
 @pytest.mark.parametrize(
     "statement",
-    ["DELETE SUBSCRIPTION s;", "delete  subscription s", "// gone\nDELETE SUBSCRIPTION s; // now\n"],
+    [
+        "DELETE SUBSCRIPTION s;",
+        "delete  subscription s",
+        "// gone\nDELETE SUBSCRIPTION s; // now\n",
+    ],
 )
-def test_a_subscription_deleted_by_a_statement_ends_its_readers(session: nervix_ffi.Session, statement: str) -> None:
-    subscription, unread = session.subscribe("readings", name="s"), session.subscribe("readings", name="unread")
+def test_a_subscription_deleted_by_a_statement_ends_its_readers(
+    session: nervix_ffi.Session, statement: str
+) -> None:
+    subscription, unread = (
+        session.subscribe("readings", name="s"),
+        session.subscribe("readings", name="unread"),
+    )
     reading = Running(lambda: list(subscription))
     waiting = Running(lambda: subscription.next(timeout=PATIENCE))
     assert session.execute(statement, timeout=PATIENCE).completed
@@ -92,13 +122,17 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(session: nervix_
         unread.next(timeout=PATIENCE)
 
 
-def test_several_threads_read_their_subscriptions_of_one_session(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_several_threads_read_their_subscriptions_of_one_session(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     wheres = [f"id >= {start} AND id < {start + 40}" for start in range(0, 200, 40)]
     subscriptions = [session.subscribe("readings", where=where) for where in wheres]
     readers = [Running(lambda one=one: read_ids(one, 40)) for one in subscriptions]
     for start in range(10):
         publish(node, *range(start, 200, 10))
-    assert [sorted(reader.result()) for reader in readers] == [list(range(start, start + 40)) for start in range(0, 200, 40)]
+    assert [sorted(reader.result()) for reader in readers] == [
+        list(range(start, start + 40)) for start in range(0, 200, 40)
+    ]
 
 
 @pytest.mark.rule("B-7")
@@ -117,7 +151,9 @@ def test_a_subscription_has_its_events_to_itself_and_ends_with_its_object(
 
 
 @pytest.mark.rule("S-6")
-def test_a_closed_subscription_ends_here_at_once_and_on_the_server_soon(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_closed_subscription_ends_here_at_once_and_on_the_server_soon(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     old = session.subscribe("readings", name="s")
     waiting = [Running(lambda: list(old)), Running(lambda: old.next(timeout=PATIENCE))]
     old.close()
@@ -133,7 +169,9 @@ def test_a_closed_subscription_ends_here_at_once_and_on_the_server_soon(node: Lo
     assert list(old) == []
 
 
-def test_every_way_to_read_goes_on_where_the_one_before_ended(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_every_way_to_read_goes_on_where_the_one_before_ended(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     subscription = session.subscribe("readings")
     for number in range(200):
         publish(node, number)
@@ -186,7 +224,9 @@ def test_leaving_the_block_of_a_subscription_that_is_no_more_is_quiet(
     assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
 
 
-def test_a_statement_may_begin_with_a_comment(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_statement_may_begin_with_a_comment(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     statement = "// the even ones\n  // of all\n CREATE SUBSCRIPTION even TO readings WHERE value IS NOT NULL;"
     with session.subscribe(statement, timeout=PATIENCE) as subscription:
         publish(node, 1, 2)

@@ -35,17 +35,25 @@ from ..support import (
 
 
 @pytest.mark.rule("S-2")
-def test_a_subscription_has_a_name_a_generation_and_the_schema_of_its_relay(session: nervix_ffi.Session) -> None:
+def test_a_subscription_has_a_name_a_generation_and_the_schema_of_its_relay(
+    session: nervix_ffi.Session,
+) -> None:
     outcome = session.execute("CREATE SUBSCRIPTION s TO sites;", timeout=PATIENCE)
     assert outcome.subscription is not None
     assert (outcome.subscription.name, outcome.subscription.generation > 0) == ("s", True)
-    assert [str(field) for field in outcome.subscription.schema.fields] == ["id U32", "site STRING", "secret STRING SENSITIVE"]
+    assert [str(field) for field in outcome.subscription.schema.fields] == [
+        "id U32",
+        "site STRING",
+        "secret STRING SENSITIVE",
+    ]
     schema = outcome.subscription.schema
     assert (schema.branch, [field.name for field in schema.key_fields]) == ("by_site", ["site"])
 
 
 @pytest.mark.rule("S-6")
-def test_a_deleted_name_is_free_at_once_and_hears_nothing_more(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_deleted_name_is_free_at_once_and_hears_nothing_more(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     generations = set()
     for turn in range(5):
         subscription = session.subscribe("readings", name="again")
@@ -63,7 +71,9 @@ def test_a_deleted_name_is_free_at_once_and_hears_nothing_more(node: LoopbackNod
 
 
 @pytest.mark.rule("S-6")
-def test_a_name_in_use_is_refused_and_stays_in_use(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_name_in_use_is_refused_and_stays_in_use(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.subscribe("readings", name="once") as once:
         with pytest.raises(nervix_ffi.CommandFailed):
             session.subscribe("readings", name="once")
@@ -82,8 +92,13 @@ def test_a_subscription_that_cannot_open_says_why(session: nervix_ffi.Session) -
 
 
 @pytest.mark.rule("S-3")
-def test_a_filter_and_two_subscriptions_each_see_their_own_rows(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    with session.subscribe("readings", where="id > 2 AND note = 'x'") as some, session.subscribe("readings") as every:
+def test_a_filter_and_two_subscriptions_each_see_their_own_rows(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    with (
+        session.subscribe("readings", where="id > 2 AND note = 'x'") as some,
+        session.subscribe("readings") as every,
+    ):
         rows = [reading(number, "x" if number % 2 else "y") for number in range(6)]
         node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
         assert read_ids(some, 2) == [3, 5]
@@ -91,7 +106,9 @@ def test_a_filter_and_two_subscriptions_each_see_their_own_rows(node: LoopbackNo
 
 
 @pytest.mark.rule("CL-1")
-def test_a_filter_may_read_the_clock_and_open_before_start(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_filter_may_read_the_clock_and_open_before_start(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     for statement in (
         "CREATE UNPACED DOMAIN later;",
         "USE later;",
@@ -111,7 +128,9 @@ def test_a_filter_may_read_the_clock_and_open_before_start(node: LoopbackNode, s
 
 @pytest.mark.rule("S-7", "D-5", "D-6", "B-7", "SM-2", "SM-4", "N-7")
 @pytest.mark.parametrize("how", ["close", "abort", "reset", "goaway", "status"])
-def test_a_lost_session_is_a_gap_and_then_a_new_generation(node: LoopbackNode, session: nervix_ffi.Session, how: str) -> None:
+def test_a_lost_session_is_a_gap_and_then_a_new_generation(
+    node: LoopbackNode, session: nervix_ffi.Session, how: str
+) -> None:
     with session.subscribe("readings", name="kept") as kept:
         publish(node, 1)
         first = next_event(kept)
@@ -129,7 +148,9 @@ def test_a_lost_session_is_a_gap_and_then_a_new_generation(node: LoopbackNode, s
 
 @pytest.mark.rule("S-7", "D-6")
 @pytest.mark.parametrize("reason", ["ServerShuttingDown", "ProtocolViolated"])
-def test_a_session_that_the_server_ends_is_opened_again(node: LoopbackNode, session: nervix_ffi.Session, reason: str) -> None:
+def test_a_session_that_the_server_ends_is_opened_again(
+    node: LoopbackNode, session: nervix_ffi.Session, reason: str
+) -> None:
     with session.subscribe("readings") as kept:
         node.control("end", reason=reason)
         assert is_gap(next_event(kept), EventKind.INTERRUPTED)
@@ -139,7 +160,9 @@ def test_a_session_that_the_server_ends_is_opened_again(node: LoopbackNode, sess
 
 
 @pytest.mark.rule("S-7", "B-7")
-def test_a_refused_reopening_is_reported_and_repeated(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_refused_reopening_is_reported_and_repeated(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.subscribe("readings", name="kept") as kept:
         node.control("refuse_subscribe", count=3, message="not now")
         node.control("cut", how="reset")
@@ -155,7 +178,9 @@ def test_a_refused_reopening_is_reported_and_repeated(node: LoopbackNode, sessio
 
 
 @pytest.mark.rule("S-7")
-def test_a_deletion_while_the_reopening_is_refused_sends_nothing(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_deletion_while_the_reopening_is_refused_sends_nothing(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     kept = session.subscribe("readings", name="kept")
     node.control("refuse_subscribe", count=1000)
     node.control("cut", how="reset")
@@ -168,12 +193,16 @@ def test_a_deletion_while_the_reopening_is_refused_sends_nothing(node: LoopbackN
     # The name is free, and what was deleted does not come back.
     with session.subscribe("sites", name="kept") as other:
         assert counts(node)["subscriptions"] == 1
-        node.control("publish", domain=DOMAIN, relay="sites", rows=[{"id": 9, "site": "a", "secret": "b"}])
+        node.control(
+            "publish", domain=DOMAIN, relay="sites", rows=[{"id": 9, "site": "a", "secret": "b"}]
+        )
         assert read_ids(other, 1) == [9]
 
 
 @pytest.mark.rule("S-7")
-def test_a_deletion_whose_session_ends_before_its_answer_is_complete(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_deletion_whose_session_ends_before_its_answer_is_complete(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     kept = session.subscribe("readings", name="kept")
     node.control("cut", direction="in", when="before", kind="UnsubscribeRequest", how="abort")
     assert session.execute("DELETE SUBSCRIPTION kept;", timeout=PATIENCE).completed
@@ -184,7 +213,9 @@ def test_a_deletion_whose_session_ends_before_its_answer_is_complete(node: Loopb
 
 
 @pytest.mark.rule("S-7")
-def test_a_deletion_wins_over_a_reopening_in_flight(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_deletion_wins_over_a_reopening_in_flight(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     kept = session.subscribe("readings", name="kept")
     node.control("delay", kind="SubscribeRequest", when="before")
     node.control("cut", how="reset")
@@ -199,7 +230,9 @@ def test_a_deletion_wins_over_a_reopening_in_flight(node: LoopbackNode, session:
 
 
 @pytest.mark.rule("S-7", "D-6")
-def test_a_subscription_whose_answer_was_lost_is_opened_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_subscription_whose_answer_was_lost_is_opened_once(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("cut", direction="out", when="before", kind="SubscribeOutcome", how="abort")
     with session.subscribe("readings", name="kept") as kept:
         reopened(node, answers=1)
@@ -225,7 +258,9 @@ def test_rows_published_while_the_session_is_lost_are_not_delivered_later(
         publish(node, 4)
         assert read_ids(kept, 1) == [4]
     # Nothing that a user could mistake for a position to resume from.
-    assert not {name for name in dir(kept) if "seek" in name or "resume" in name or "position" in name}
+    assert not {
+        name for name in dir(kept) if "seek" in name or "resume" in name or "position" in name
+    }
 
 
 # ---- the server ends it
@@ -236,7 +271,10 @@ def test_rows_published_while_the_session_is_lost_are_not_delivered_later(
     ("statements", "reason"),
     [
         (["DROP RELAY readings;"], EndReason.RELAY_REMOVED),
-        (["CREATE SCHEMA other (id U32);", "ALTER RELAY readings SET SCHEMA other;"], EndReason.RELAY_CHANGED),
+        (
+            ["CREATE SCHEMA other (id U32);", "ALTER RELAY readings SET SCHEMA other;"],
+            EndReason.RELAY_CHANGED,
+        ),
     ],
 )
 def test_an_ended_generation_is_over(
@@ -263,7 +301,9 @@ def test_an_ended_generation_is_over(
 
 
 @pytest.mark.rule("S-4", "R-1")
-def test_after_a_change_a_new_subscription_reads_the_new_schema(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_after_a_change_a_new_subscription_reads_the_new_schema(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     subscription = session.subscribe("readings", name="kept")
     publish(node, 1)
     before = next_event(subscription)
@@ -273,7 +313,9 @@ def test_after_a_change_a_new_subscription_reads_the_new_schema(node: LoopbackNo
     assert last.reason == EndReason.RELAY_CHANGED
     with session.subscribe("readings", name="kept") as again:
         assert again.schema.names == ("id", "value", "note", "extra")
-        node.control("publish", domain=DOMAIN, relay="readings", rows=[{**reading(2), "extra": "new"}])
+        node.control(
+            "publish", domain=DOMAIN, relay="readings", rows=[{**reading(2), "extra": "new"}]
+        )
         after = next_event(again)
     assert isinstance(before, Rows)
     assert isinstance(after, Rows)
@@ -282,7 +324,9 @@ def test_after_a_change_a_new_subscription_reads_the_new_schema(node: LoopbackNo
 
 
 @pytest.mark.rule("S-4")
-def test_deleting_an_ended_subscription_sends_nothing(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_deleting_an_ended_subscription_sends_nothing(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     session.execute("CREATE SUBSCRIPTION kept TO readings;", timeout=PATIENCE)
     session.execute("DROP RELAY readings;", timeout=PATIENCE)
     assert isinstance(session.next_event(timeout=PATIENCE), nervix_ffi.Ended)
@@ -294,12 +338,19 @@ def test_deleting_an_ended_subscription_sends_nothing(node: LoopbackNode, sessio
 
 
 @pytest.mark.rule("S-5", "N-1")
-def test_rows_that_dropping_delivery_drops_are_counted(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_rows_that_dropping_delivery_drops_are_counted(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     """A batch of more frames than the node's lane holds: what does not fit is lost, and every row is accounted for."""
     total = 40_000
     subscription = session.subscribe("readings", delivery="DROPPING")
     reader = Running(lambda: account(subscription, total))
-    node.control("publish", domain=DOMAIN, relay="readings", rows=[reading(number) for number in range(total)])
+    node.control(
+        "publish",
+        domain=DOMAIN,
+        relay="readings",
+        rows=[reading(number) for number in range(total)],
+    )
     read, lost = reader.result()
     assert lost > 0
     assert len(read) + lost == total
@@ -328,14 +379,18 @@ def flood(node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("C-7", "S-8", "B-7")
-def test_a_subscription_that_is_not_read_overflows_alone(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_subscription_that_is_not_read_overflows_alone(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     session.execute("CREATE SUBSCRIPTION idle TO readings BLOCKING;", timeout=PATIENCE)
     session.execute("CREATE SUBSCRIPTION small TO sites;", timeout=PATIENCE)
     flood(node)
     # The reader never waited: the node got rid of every frame, and is told that this subscription takes no more.
     wait(node, frames={"in": {"UnsubscribeRequest": 1}})
     assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
-    node.control("publish", domain=DOMAIN, relay="sites", rows=[{"id": 5, "site": "a", "secret": "b"}])
+    node.control(
+        "publish", domain=DOMAIN, relay="sites", rows=[{"id": 5, "site": "a", "secret": "b"}]
+    )
     events = [session.next_event(timeout=PATIENCE) for _ in range(2)]
     overflow = next(event for event in events if event.subscription == "idle")
     assert is_gap(overflow, EventKind.CONSUMER_OVERFLOW)
@@ -347,7 +402,9 @@ def test_a_subscription_that_is_not_read_overflows_alone(node: LoopbackNode, ses
 
 
 @pytest.mark.rule("S-8", "S-5", "B-7")
-def test_a_subscription_goes_on_after_an_overflow(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_subscription_goes_on_after_an_overflow(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     subscription = session.subscribe("readings", delivery="BLOCKING")
     flood(node)
     wait(node, subscriptions={"exactly": 0})
@@ -365,7 +422,9 @@ def test_a_subscription_goes_on_after_an_overflow(node: LoopbackNode, session: n
 
 
 @pytest.mark.rule("B-7")
-def test_rows_go_on_where_the_loop_was_left(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_rows_go_on_where_the_loop_was_left(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.subscribe("readings") as subscription:
         publish(node, 1, 2, 3)
         publish(node, 4)
@@ -378,7 +437,9 @@ def test_rows_go_on_where_the_loop_was_left(node: LoopbackNode, session: nervix_
 
 
 @pytest.mark.rule("S-8")
-def test_small_events_wait_for_a_reader_that_does_something_else(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_small_events_wait_for_a_reader_that_does_something_else(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.subscribe("readings") as subscription:
         for start in range(0, 5000, 100):
             publish(node, *range(start, start + 100))
@@ -413,7 +474,9 @@ CLIENT = """
 
 
 @pytest.mark.rule("S-9")
-def test_a_blocking_subscription_whose_client_stands_still_holds_its_relay_back(node: LoopbackNode) -> None:
+def test_a_blocking_subscription_whose_client_stands_still_holds_its_relay_back(
+    node: LoopbackNode,
+) -> None:
     batches, size = 64, 64
     client = python(CLIENT, node.uri, str(batches * size))
     try:

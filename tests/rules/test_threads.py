@@ -68,7 +68,13 @@ def test_eight_threads_use_everything_at_once(node: LoopbackNode, seed: int) -> 
     print(output)
     assert (errors, process.returncode) == ("", 0)
     assert output.endswith("DONE\n")
-    wait(node, sessions={"exactly": 0}, clocks={"exactly": 0}, producers={"exactly": 0}, consumers={"exactly": 0})
+    wait(
+        node,
+        sessions={"exactly": 0},
+        clocks={"exactly": 0},
+        producers={"exactly": 0},
+        consumers={"exactly": 0},
+    )
 
 
 #: One of everything, alive, and calls that wait in each of them.
@@ -192,7 +198,9 @@ def test_a_fork_with_everything_alive_and_in_use(node: LoopbackNode) -> None:
 
 @pytest.mark.rule("B-2", "B-3", "X-7")
 @pytest.mark.parametrize("kept", ["in the module", "in a cycle", "by the threads"])
-def test_the_interpreter_ends_with_everything_alive_and_daemon_threads_in_calls(node: LoopbackNode, kept: str) -> None:
+def test_the_interpreter_ends_with_everything_alive_and_daemon_threads_in_calls(
+    node: LoopbackNode, kept: str
+) -> None:
     process = script(
         """
     started = threading.Barrier(len(calls) + 1)
@@ -230,7 +238,13 @@ def test_the_interpreter_ends_with_everything_alive_and_daemon_threads_in_calls(
     )
     opened(process, node)
     expect_line(process, "HOLD")
-    for kind in ("CommandRequest", "SuggestRequest", "SubmitBatchRequest", "SettleEmitterBatchRequest", "CloseIngestorRequest"):
+    for kind in (
+        "CommandRequest",
+        "SuggestRequest",
+        "SubmitBatchRequest",
+        "SettleEmitterBatchRequest",
+        "CloseIngestorRequest",
+    ):
         node.control("delay", kind=kind, when="before", count=10)
     assert process.stdin is not None
     process.stdin.write("\n")

@@ -41,7 +41,11 @@ SCHEMA = "CREATE SCHEMA made (id U32);"
 RELAY = "CREATE RELAY made_rows SCHEMA made UNBRANCHED;"
 
 #: What the scripted transaction appends, one command each.
-STEPS = [SCHEMA, RELAY, "CREATE RELAY more_rows SCHEMA made UNBRANCHED; ALTER SCHEMA reading ADD extra STRING OPTIONAL;"]
+STEPS = [
+    SCHEMA,
+    RELAY,
+    "CREATE RELAY more_rows SCHEMA made UNBRANCHED; ALTER SCHEMA reading ADD extra STRING OPTIONAL;",
+]
 
 
 def exists(node: LoopbackNode, what: str) -> bool:
@@ -82,7 +86,9 @@ def run_script(session: nervix_ffi.Session) -> list[nervix_ffi.Outcome]:
 
 def check_script(node: LoopbackNode, outcomes: list[nervix_ffi.Outcome]) -> None:
     """Every operation took effect exactly once, and nothing was asked for that the transaction forbids."""
-    assert [outcome.fingerprint.position for outcome in outcomes if outcome.fingerprint is not None] == [1, 2, 4]
+    assert [
+        outcome.fingerprint.position for outcome in outcomes if outcome.fingerprint is not None
+    ] == [1, 2, 4]
     assert [applied(node)[outcome.reference or ""] for outcome in outcomes] == [1, 1, 2]
     assert sum(applied(node).values()) == 4
     assert forbidden(node) == {}
@@ -92,10 +98,16 @@ def check_script(node: LoopbackNode, outcomes: list[nervix_ffi.Outcome]) -> None
 
 
 @pytest.mark.rule("X-1", "X-2", "X-3", "SM-3")
-def test_what_is_appended_is_carried_out_at_the_end_of_the_block(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_is_appended_is_carried_out_at_the_end_of_the_block(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.transaction() as tx:
         assert tx.status is not None
-        assert (tx.status.state, tx.status.accepted, tx.domain) == (TransactionState.OPEN, 0, DOMAIN)
+        assert (tx.status.state, tx.status.accepted, tx.domain) == (
+            TransactionState.OPEN,
+            0,
+            DOMAIN,
+        )
         assert tx.status.id == transactions(node)[0]["id"]
         assert tx.fingerprint is None
         first = tx.execute(SCHEMA, timeout=PATIENCE)
@@ -108,7 +120,11 @@ def test_what_is_appended_is_carried_out_at_the_end_of_the_block(node: LoopbackN
         assert len(tx.fingerprint.digest) == 32
         assert [it["state"] for it in transactions(node)] == ["OPEN"]
     assert tx.finished
-    assert (tx.status.state, tx.status.accepted, tx.status.applied) == (TransactionState.COMMITTED, 2, 2)
+    assert (tx.status.state, tx.status.accepted, tx.status.applied) == (
+        TransactionState.COMMITTED,
+        2,
+        2,
+    )
     assert exists(node, "RELAY made_rows")
     assert applied(node) == {first.reference: 1, second.reference: 1}
     # The session goes on outside of any transaction.
@@ -127,7 +143,9 @@ def test_a_block_that_raises_reverts(node: LoopbackNode, session: nervix_ffi.Ses
 
 
 @pytest.mark.rule("N-2", "E-3", "D-4")
-def test_a_block_that_could_not_begin_in_time_leaves_no_transaction(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_block_that_could_not_begin_in_time_leaves_no_transaction(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("delay", kind="CommandRequest", when="after", millis=1500)
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
         pytest.fail("it began")
@@ -144,7 +162,9 @@ def test_what_is_no_statement_is_a_type_error(session: nervix_ffi.Session, wrong
 
 
 @pytest.mark.rule("X-3")
-def test_a_transaction_is_committed_and_reverted_by_hand_and_then_over(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_transaction_is_committed_and_reverted_by_hand_and_then_over(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.transaction() as tx:
         tx.execute(SCHEMA, timeout=PATIENCE)
         outcome = tx.commit(timeout=PATIENCE)
@@ -166,7 +186,9 @@ def test_a_transaction_is_committed_and_reverted_by_hand_and_then_over(node: Loo
 
 
 @pytest.mark.rule("X-1", "L-1", "L-3")
-def test_a_transaction_of_another_domain_selects_it_until_it_is_over(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_transaction_of_another_domain_selects_it_until_it_is_over(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     with session.transaction("annex") as tx:
         assert session.domain == "annex"
@@ -183,7 +205,9 @@ def test_a_transaction_of_another_domain_selects_it_until_it_is_over(node: Loopb
 
 
 @pytest.mark.rule("X-1", "X-2", "L-3", "SM-3")
-def test_a_transaction_inside_of_one_is_refused_and_leaves_it_as_it_was(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_transaction_inside_of_one_is_refused_and_leaves_it_as_it_was(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     early = session.prepare(RELAY)
     with session.transaction("annex") as tx:
@@ -207,7 +231,9 @@ def test_a_transaction_inside_of_one_is_refused_and_leaves_it_as_it_was(node: Lo
 
 
 @pytest.mark.rule("X-2", "X-3", "E-7")
-def test_a_refused_statement_leaves_the_transaction_as_it_was(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_refused_statement_leaves_the_transaction_as_it_was(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.transaction() as tx:
         tx.execute(SCHEMA, timeout=PATIENCE)
         before = tx.fingerprint
@@ -218,7 +244,10 @@ def test_a_refused_statement_leaves_the_transaction_as_it_was(node: LoopbackNode
         assert tx.fingerprint == before
         failed = tx.execute(f"{RELAY} {SCHEMA} STOP;", check=False, timeout=PATIENCE)
         assert failed.disposition == Disposition.FAILED
-        assert [it.disposition for it in failed.statements] == [Disposition.COMPLETED, Disposition.FAILED]
+        assert [it.disposition for it in failed.statements] == [
+            Disposition.COMPLETED,
+            Disposition.FAILED,
+        ]
         # The position follows what the outcome reported, so that the next one goes where it belongs.
         assert tx.status is not None
         assert tx.status.accepted == 2
@@ -228,7 +257,9 @@ def test_a_refused_statement_leaves_the_transaction_as_it_was(node: LoopbackNode
 
 
 @pytest.mark.rule("X-4")
-def test_a_commit_is_of_the_preview_that_was_reviewed(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_commit_is_of_the_preview_that_was_reviewed(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.transaction() as tx:
         tx.execute(SCHEMA, timeout=PATIENCE)
         reviewed = tx.fingerprint
@@ -246,11 +277,15 @@ def test_a_commit_is_of_the_preview_that_was_reviewed(node: LoopbackNode, sessio
 
 
 @pytest.mark.rule("N-2")
-def test_a_commit_that_fails_says_which_operation_did(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_commit_that_fails_says_which_operation_did(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with pytest.raises(nervix_ffi.TransactionError) as caught, session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=PATIENCE)
         tx.execute("CREATE RELAY mine SCHEMA reading UNBRANCHED;", timeout=PATIENCE)
-        node.control("execute", domain=DOMAIN, statement="CREATE RELAY mine SCHEMA reading UNBRANCHED;")
+        node.control(
+            "execute", domain=DOMAIN, statement="CREATE RELAY mine SCHEMA reading UNBRANCHED;"
+        )
     status = caught.value.status
     assert status is not None
     assert (status.state, status.failing_operation) == (TransactionState.FAILED, 2)
@@ -260,7 +295,9 @@ def test_a_commit_that_fails_says_which_operation_did(node: LoopbackNode, sessio
 
 
 @pytest.mark.rule("X-8")
-def test_a_transaction_that_expired_says_so(session: nervix_ffi.Session, node: LoopbackNode) -> None:
+def test_a_transaction_that_expired_says_so(
+    session: nervix_ffi.Session, node: LoopbackNode
+) -> None:
     with pytest.raises(nervix_ffi.TransactionError) as caught, session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=PATIENCE)
         node.control("clock", frozen=True, advance="15m")
@@ -290,7 +327,9 @@ def test_what_a_block_runs_after_its_transaction_expired_does_not_happen_outside
 
 
 @pytest.mark.rule("X-8", "X-6", "D-5")
-def test_a_transaction_that_expired_while_the_session_was_lost_says_so(session: nervix_ffi.Session, node: LoopbackNode) -> None:
+def test_a_transaction_that_expired_while_the_session_was_lost_says_so(
+    session: nervix_ffi.Session, node: LoopbackNode
+) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
         append = tx.execute(SCHEMA, timeout=PATIENCE)
         node.control("transaction", action="expire")
@@ -306,7 +345,9 @@ def test_a_transaction_that_expired_while_the_session_was_lost_says_so(session: 
 
 
 @pytest.mark.rule("X-6", "E-6", "SM-3")
-def test_a_transaction_that_was_taken_over_is_not_taken_back(session: nervix_ffi.Session, node: LoopbackNode) -> None:
+def test_a_transaction_that_was_taken_over_is_not_taken_back(
+    session: nervix_ffi.Session, node: LoopbackNode
+) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=PATIENCE)
         node.control("transaction", action="take_over")
@@ -327,7 +368,9 @@ def test_a_transaction_that_was_taken_over_is_not_taken_back(session: nervix_ffi
 
 @pytest.mark.rule("X-6", "D-5", "E-2")
 @pytest.mark.parametrize("lose", ["detach", "abort", "reset", "goaway"])
-def test_a_transaction_that_is_not_attached_is_attached_again(node: LoopbackNode, session: nervix_ffi.Session, lose: str) -> None:
+def test_a_transaction_that_is_not_attached_is_attached_again(
+    node: LoopbackNode, session: nervix_ffi.Session, lose: str
+) -> None:
     with session.transaction() as tx:
         tx.execute(SCHEMA, timeout=PATIENCE)
         if lose == "detach":
@@ -375,7 +418,9 @@ def test_no_way_of_leaving_a_session_reverts_what_it_holds(node: LoopbackNode, h
 
 
 @pytest.mark.rule("L-3", "P-1", "EC-1")
-def test_nothing_is_asked_for_that_a_transaction_forbids(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_nothing_is_asked_for_that_a_transaction_forbids(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     session.attach_clock(timeout=PATIENCE)
     readings = session.subscribe("readings", name="seen", timeout=PATIENCE)
     before = counts(node)["frames"]["in"]
@@ -396,12 +441,16 @@ def test_nothing_is_asked_for_that_a_transaction_forbids(node: LoopbackNode, ses
         # Reads and events go on.
         publish(node, 1, 2)
         assert read_ids(readings, 2) == [1, 2]
-        assert "readings" in session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+        assert (
+            "readings" in session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+        )
         tx.execute(SCHEMA, timeout=PATIENCE)
     after = counts(node)["frames"]["in"]
-    assert {kind: after[kind] - before.get(kind, 0) for kind in after if after[kind] != before.get(kind, 0)} == {
-        "CommandRequest": 4
-    }
+    assert {
+        kind: after[kind] - before.get(kind, 0)
+        for kind in after
+        if after[kind] != before.get(kind, 0)
+    } == {"CommandRequest": 4}
     assert forbidden(node) == {}
     readings.close()
 
@@ -446,7 +495,10 @@ def test_a_subscription_that_is_refused_again_waits_for_the_end_of_the_transacti
 @pytest.mark.rule("X-5", "E-3", "D-4", "N-4")
 def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
-        with pytest.raises(nervix_ffi.UncertainError) as caught, session.transaction(timeout=PATIENCE) as tx:  # noqa: PT012
+        with (  # noqa: PT012
+            pytest.raises(nervix_ffi.UncertainError) as caught,
+            session.transaction(timeout=PATIENCE) as tx,
+        ):
             tx.execute(SCHEMA, timeout=PATIENCE)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
             node.control("accept", mode="refuse")
@@ -466,7 +518,9 @@ def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode
 
 @pytest.mark.rule("X-5", "E-3")
 @pytest.mark.parametrize("again", ["block", "commit", "execution"])
-def test_an_uncertain_commit_that_is_caught_is_asked_about_and_not_made_again(node: LoopbackNode, again: str) -> None:
+def test_an_uncertain_commit_that_is_caught_is_asked_about_and_not_made_again(
+    node: LoopbackNode, again: str
+) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
         with session.transaction(timeout=PATIENCE) as tx:
             append = tx.execute(SCHEMA, timeout=PATIENCE)
@@ -491,7 +545,9 @@ def test_an_uncertain_commit_that_is_caught_is_asked_about_and_not_made_again(no
 
 @pytest.mark.rule("X-2", "X-3", "C-10")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_block_that_gave_up_on_an_append_reverts(node: LoopbackNode, session: nervix_ffi.Session, when: str) -> None:
+def test_a_block_that_gave_up_on_an_append_reverts(
+    node: LoopbackNode, session: nervix_ffi.Session, when: str
+) -> None:
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=PATIENCE)
         node.control("delay", when=when, millis=1500)
@@ -502,9 +558,14 @@ def test_a_block_that_gave_up_on_an_append_reverts(node: LoopbackNode, session: 
 
 
 @pytest.mark.rule("X-3", "X-4", "E-3")
-def test_a_reviewed_commit_does_not_take_in_an_append_that_nobody_asked_about(node: LoopbackNode) -> None:
+def test_a_reviewed_commit_does_not_take_in_an_append_that_nobody_asked_about(
+    node: LoopbackNode,
+) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
-        with pytest.raises(nervix_ffi.TransactionError), session.transaction(timeout=PATIENCE) as tx:  # noqa: PT012
+        with (  # noqa: PT012
+            pytest.raises(nervix_ffi.TransactionError),
+            session.transaction(timeout=PATIENCE) as tx,
+        ):
             tx.execute(SCHEMA, timeout=PATIENCE)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
             node.control("accept", mode="refuse")
@@ -518,7 +579,9 @@ def test_a_reviewed_commit_does_not_take_in_an_append_that_nobody_asked_about(no
 
 
 @pytest.mark.rule("X-3", "X-6")
-def test_what_the_session_runs_by_itself_is_part_of_the_transaction(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_the_session_runs_by_itself_is_part_of_the_transaction(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.transaction() as tx:
         outcome = session.execute(SCHEMA, timeout=PATIENCE)
         assert outcome.fingerprint is not None
@@ -543,10 +606,18 @@ def test_what_the_session_runs_by_itself_is_part_of_the_transaction(node: Loopba
 
 @pytest.mark.rule("X-5", "E-6")
 @pytest.mark.parametrize("execute", [True, False])
-def test_a_commit_that_is_under_way_is_waited_for(node: LoopbackNode, session: nervix_ffi.Session, execute: bool) -> None:
+def test_a_commit_that_is_under_way_is_waited_for(
+    node: LoopbackNode, session: nervix_ffi.Session, execute: bool
+) -> None:
     with session.transaction() as tx:
         append = tx.execute(SCHEMA, timeout=PATIENCE)
-        node.control("disposition", disposition="OutcomeUnknown", cause="StillApplying", execute=execute, count=2)
+        node.control(
+            "disposition",
+            disposition="OutcomeUnknown",
+            cause="StillApplying",
+            execute=execute,
+            count=2,
+        )
         outcome = tx.commit(timeout=PATIENCE)
     assert outcome.completed
     assert outcome.origin == (Origin.RECOVERED if execute else Origin.EXECUTED)
@@ -576,12 +647,16 @@ def test_an_uncertain_append_is_recovered_at_its_position(node: LoopbackNode) ->
 
 
 @pytest.mark.rule("E-3", "X-6")
-def test_a_command_of_another_session_is_recovered_under_its_reference(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_command_of_another_session_is_recovered_under_its_reference(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     with session.transaction() as tx:
         append = tx.execute(SCHEMA, timeout=PATIENCE)
         tx.commit(timeout=PATIENCE)
     with connect(node) as other:
-        recovered = other.prepare(SCHEMA, reference=append.reference, position=0).run(timeout=PATIENCE)
+        recovered = other.prepare(SCHEMA, reference=append.reference, position=0).run(
+            timeout=PATIENCE
+        )
         assert recovered.origin == Origin.RECOVERED
         assert recovered.fingerprint == append.fingerprint
         moved = other.prepare(SCHEMA, reference=append.reference, position=1)
@@ -620,8 +695,12 @@ def test_a_transaction_begun_with_a_follower_is_one_of_the_leader(cluster: Loopb
 
 
 @pytest.mark.rule("X-6", "D-5", "D-6")
-@pytest.mark.parametrize(("direction", "when"), [("in", "before"), ("in", "after"), ("out", "before"), ("out", "after")])
-def test_a_cut_around_an_attach_costs_nothing(node: LoopbackNode, session: nervix_ffi.Session, direction: str, when: str) -> None:
+@pytest.mark.parametrize(
+    ("direction", "when"), [("in", "before"), ("in", "after"), ("out", "before"), ("out", "after")]
+)
+def test_a_cut_around_an_attach_costs_nothing(
+    node: LoopbackNode, session: nervix_ffi.Session, direction: str, when: str
+) -> None:
     kind = "AttachTransactionRequest" if direction == "in" else "AttachOutcome"
     node.control("cut", direction="out", kind="CommandOutcome", when="before", nth=3, how="abort")
     node.control("cut", direction=direction, kind=kind, when=when, how="reset")
@@ -657,7 +736,9 @@ def test_a_leader_that_moves_under_any_command_of_a_transaction_costs_nothing(
 def disturb(node: LoopbackNode, dice: random.Random) -> None:
     """Arm or do one thing that goes wrong, for the next frames of a transaction."""
     requests = dice.choice(["CommandRequest", "AttachTransactionRequest"])
-    replies = dice.choice(["CommandOutcome", "AttachOutcome", "LeadershipObserved", "SubscribeOutcome"])
+    replies = dice.choice(
+        ["CommandOutcome", "AttachOutcome", "LeadershipObserved", "SubscribeOutcome"]
+    )
     direction = dice.choice(["in", "out"])
     kind = requests if direction == "in" else replies
     faults: list[tuple[str, dict[str, Any]]] = [
@@ -672,22 +753,41 @@ def disturb(node: LoopbackNode, dice: random.Random) -> None:
                 "nth": dice.randint(1, 3),
             },
         ),
-        ("corrupt", {"what": dice.choice(["identifier", "truncated", "union_tag", "required"]), "kind": replies}),
+        (
+            "corrupt",
+            {
+                "what": dice.choice(["identifier", "truncated", "union_tag", "required"]),
+                "kind": replies,
+            },
+        ),
         ("parts", {"bytes": dice.randint(1, 40), "notices": True, "count": 3}),
         (
             "reject",
-            {"kind": requests, "reason": dice.choice(["TooManyRequestsInFlight", "ServerBusy"]), "count": dice.randint(1, 2)},
+            {
+                "kind": requests,
+                "reason": dice.choice(["TooManyRequestsInFlight", "ServerBusy"]),
+                "count": dice.randint(1, 2),
+            },
         ),
         ("refuse_subscribe", {"count": 1}),
         ("disposition", {"disposition": "OutcomeUnknown", "execute": dice.random() < 0.5}),
         ("disposition", {"disposition": "LeaderRedirect"}),
-        ("delay", {"kind": requests, "millis": dice.randint(1, 20), "when": dice.choice(["before", "after"])}),
+        (
+            "delay",
+            {
+                "kind": requests,
+                "millis": dice.randint(1, 20),
+                "when": dice.choice(["before", "after"]),
+            },
+        ),
         ("end", {"reason": dice.choice(["ServerShuttingDown", "ProtocolViolated"])}),
         ("leader", {"leader": dice.choice(list(node.nodes))}),
         ("transaction", {"action": "detach"}),
     ]
     action, body = dice.choice(faults)
-    if action == "transaction" and not any(it["state"] == "OPEN" and it["session"] for it in transactions(node)):
+    if action == "transaction" and not any(
+        it["state"] == "OPEN" and it["session"] for it in transactions(node)
+    ):
         return
     node.control(action, **body)
 
@@ -719,7 +819,9 @@ def test_faults_at_random_leave_every_transaction_whole(cluster: LoopbackNode, s
             cluster.control("clear")
             assert tx.status is not None
             # A revert that was cut off is recovered like any other command.
-            assert tx.status.state == (TransactionState.COMMITTED if kept else TransactionState.REVERTED)
+            assert tx.status.state == (
+                TransactionState.COMMITTED if kept else TransactionState.REVERTED
+            )
     assert applied(cluster) == expected
     assert forbidden(cluster) == {}
     assert not any(it["state"] == "OPEN" for it in transactions(cluster))
@@ -749,7 +851,9 @@ def test_a_library_without_the_extension_has_transactions_of_plain_commands(
 
 
 @pytest.mark.rule("E-3", "E-6", "X-1", "SM-3")
-def test_a_begin_of_unknown_outcome_is_asked_about_until_it_is_known(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_begin_of_unknown_outcome_is_asked_about_until_it_is_known(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("disposition", disposition="OutcomeUnknown", execute=True, count=2)
     with session.transaction(timeout=PATIENCE) as tx:
         tx.execute(SCHEMA, timeout=PATIENCE)

@@ -55,7 +55,9 @@ def test_a_block_whose_transaction_ended_by_itself_leaves_nothing_in_the_way(
 
 @pytest.mark.rule("X-3", "E-3")
 @pytest.mark.parametrize("lost", [False, True])
-def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(node: LoopbackNode, session: Session, lost: bool) -> None:
+def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(
+    node: LoopbackNode, session: Session, lost: bool
+) -> None:
     with session.transaction(timeout=PATIENCE) as tx:
         tx.execute(SCHEMA, timeout=PATIENCE)
         if lost:
@@ -63,7 +65,10 @@ def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(node: Loopb
         with pytest.raises(nervix_ffi.DeadlineError):
             tx.revert(timeout=0.2 if lost else 0)
         if lost:
-            with pytest.raises(nervix_ffi.InvalidArgumentError, match="a REVERT of the transaction may have happened"):
+            with pytest.raises(
+                nervix_ffi.InvalidArgumentError,
+                match="a REVERT of the transaction may have happened",
+            ):
                 tx.commit(timeout=PATIENCE)
             node.control("cut", how="abort")
     session.execute(LATER, timeout=PATIENCE)
@@ -77,7 +82,9 @@ def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(node: Loopb
 
 @pytest.mark.rule("X-2", "D-1", "N-2")
 @pytest.mark.parametrize("how", ["timeout", "cancel", "outage", "behind another"])
-def test_what_was_called_for_a_transaction_never_happens_outside_of_it(node: LoopbackNode, session: Session, how: str) -> None:
+def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
+    node: LoopbackNode, session: Session, how: str
+) -> None:
     cancel = nervix_ffi.Cancel()
     other: Running[nervix_ffi.Outcome] | None = None
     with (  # noqa: PT012
@@ -149,7 +156,9 @@ def test_what_is_prepared_after_a_block_that_could_not_revert_is_of_the_domain_s
 
 
 @pytest.mark.rule("X-1", "X-3")
-def test_a_transaction_of_plain_commands_is_the_hosts_own_affair(node: LoopbackNode, session: Session) -> None:
+def test_a_transaction_of_plain_commands_is_the_hosts_own_affair(
+    node: LoopbackNode, session: Session
+) -> None:
     session.execute("BEGIN;", timeout=PATIENCE)
     assert session.execute(SCHEMA, timeout=PATIENCE).fingerprint is not None
     session.execute("COMMIT;", timeout=PATIENCE)
@@ -167,7 +176,10 @@ def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: s
             with pytest.raises(nervix_ffi.CommandFailed):
                 session.execute("SHOW CREATE SCHEMA nothing;", timeout=PATIENCE)
         elif how == "not begun":
-            with pytest.raises(nervix_ffi.CommandFailed), session.transaction("nowhere", timeout=PATIENCE):
+            with (
+                pytest.raises(nervix_ffi.CommandFailed),
+                session.transaction("nowhere", timeout=PATIENCE),
+            ):
                 pytest.fail("it began")
         elif how == "not sent":
             leave_unreverted(node, session)
@@ -176,7 +188,10 @@ def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: s
             node.control("accept", mode="accept")
             session.execute(LATER, timeout=PATIENCE)
         else:
-            with pytest.raises(nervix_ffi.TransactionError), session.transaction(timeout=PATIENCE) as tx:  # noqa: PT012
+            with (  # noqa: PT012
+                pytest.raises(nervix_ffi.TransactionError),
+                session.transaction(timeout=PATIENCE) as tx,
+            ):
                 node.control("transaction", action="take_over")
                 tx.execute(SCHEMA, timeout=PATIENCE)
             del tx
@@ -191,7 +206,9 @@ def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: s
 
 
 @pytest.mark.rule("X-1", "X-3", "X-6")
-def test_transactions_of_several_threads_are_each_told_their_own(node: LoopbackNode, session: Session) -> None:
+def test_transactions_of_several_threads_are_each_told_their_own(
+    node: LoopbackNode, session: Session
+) -> None:
     rounds = 40
     told: list[tuple[str | None, str | None]] = []
     refused: set[str] = set()
@@ -207,9 +224,16 @@ def test_transactions_of_several_threads_are_each_told_their_own(node: LoopbackN
                         outcome = tx.execute(f"CREATE SCHEMA {name} (id U32);", timeout=PATIENCE)
                         assert outcome.fingerprint is not None
                         assert tx.status is not None
-                        assert (tx.status.id, tx.status.accepted) == (outcome.fingerprint.transaction, 1)
+                        assert (tx.status.id, tx.status.accepted) == (
+                            outcome.fingerprint.transaction,
+                            1,
+                        )
                         if fails:
-                            node.control("execute", domain=DOMAIN, statement=f"CREATE SCHEMA {name} (id U32);")
+                            node.control(
+                                "execute",
+                                domain=DOMAIN,
+                                statement=f"CREATE SCHEMA {name} (id U32);",
+                            )
                 except nervix_ffi.TransactionError as failure:
                     told.append((failure.status.id if failure.status else None, tx.status.id))
                     failed += 1
@@ -229,7 +253,10 @@ def test_transactions_of_several_threads_are_each_told_their_own(node: LoopbackN
     assert refused <= {"BEGIN;"}
     assert all(found == own is not None for found, own in told)
     states = [it["state"] for it in transactions(node)]
-    assert (states.count("COMMITTED"), states.count("FAILED")) == (3 * (rounds - failing), 3 * failing)
+    assert (states.count("COMMITTED"), states.count("FAILED")) == (
+        3 * (rounds - failing),
+        3 * failing,
+    )
     assert session.execute(LATER, timeout=PATIENCE).transaction is None
     assert forbidden(node) == {}
 

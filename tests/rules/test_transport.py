@@ -11,7 +11,20 @@ import nervix_ffi
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 
-from ..support import GRAPH, PATIENCE, SILENCE, Running, connect, counts, is_gap, next_event, publish, read_ids, sent, wait
+from ..support import (
+    GRAPH,
+    PATIENCE,
+    SILENCE,
+    Running,
+    connect,
+    counts,
+    is_gap,
+    next_event,
+    publish,
+    read_ids,
+    sent,
+    wait,
+)
 
 
 @pytest.fixture
@@ -35,7 +48,10 @@ def test_credentials_accompany_every_session(guarded: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("T-5")
-@pytest.mark.parametrize("credentials", [{}, {"username": "ada", "password": "wrong"}, {"username": "bob", "password": "x"}])
+@pytest.mark.parametrize(
+    "credentials",
+    [{}, {"username": "ada", "password": "wrong"}, {"username": "bob", "password": "x"}],
+)
 def test_refused_credentials_end_connecting_at_once_and_are_not_tried_again(
     guarded: LoopbackNode, credentials: dict[str, str]
 ) -> None:
@@ -92,14 +108,18 @@ def test_a_node_that_never_can_verify_is_given_up_at_the_deadline(node: Loopback
 
 
 @pytest.mark.rule("T-8", "D-4")
-def test_a_node_that_accepts_and_says_nothing_is_given_up_at_the_deadline(node: LoopbackNode) -> None:
+def test_a_node_that_accepts_and_says_nothing_is_given_up_at_the_deadline(
+    node: LoopbackNode,
+) -> None:
     node.control("accept", mode="stall")
     with pytest.raises(nervix_ffi.DeadlineError):
         connect(node, timeout=0.5)
 
 
 @pytest.mark.rule("T-8", "D-4", "D-6")
-def test_a_reply_that_never_comes_ends_the_session_after_the_request_timeout(node: LoopbackNode) -> None:
+def test_a_reply_that_never_comes_ends_the_session_after_the_request_timeout(
+    node: LoopbackNode,
+) -> None:
     with connect(node, request_timeout=SILENCE) as session:
         node.control("drop_reply", kind="SuggestRequest")
         with pytest.raises(nervix_ffi.TransportError):
@@ -112,9 +132,15 @@ def test_a_reply_that_never_comes_ends_the_session_after_the_request_timeout(nod
 def test_domains_are_listed_with_status_pace_and_start_version(node: LoopbackNode) -> None:
     with connect(node) as session:
         session.execute("CREATE UNPACED DOMAIN another;", timeout=PATIENCE)
-        session.execute("CREATE PACED DOMAIN ticking WITH PERIOD 100ms SKEW 50ms;", timeout=PATIENCE)
+        session.execute(
+            "CREATE PACED DOMAIN ticking WITH PERIOD 100ms SKEW 50ms;", timeout=PATIENCE
+        )
         listed = session.execute("LIST DOMAINS;", timeout=PATIENCE)
-        assert [name for name in ("another", "lab", "ticking") if name in listed.message] == ["another", "lab", "ticking"]
+        assert [name for name in ("another", "lab", "ticking") if name in listed.message] == [
+            "another",
+            "lab",
+            "ticking",
+        ]
         found = dict(line.split(": ", 1) for line in listed.message.splitlines())
         assert found["lab"] == "running, unpaced, start version 1"
         assert found["another"] == "stopped, unpaced, start version 0"
@@ -128,7 +154,9 @@ def test_domains_are_listed_with_status_pace_and_start_version(node: LoopbackNod
 @pytest.mark.rule("F-7", "C-3", "SM-1")
 @pytest.mark.parametrize("notices", [False, True])
 @pytest.mark.parametrize("size", [1, 7, 64, 100_000])
-def test_a_reply_in_parts_is_one_reply(node: LoopbackNode, session: nervix_ffi.Session, size: int, notices: bool) -> None:
+def test_a_reply_in_parts_is_one_reply(
+    node: LoopbackNode, session: nervix_ffi.Session, size: int, notices: bool
+) -> None:
     whole = session.execute("SHOW CREATE SCHEMA reading;", timeout=PATIENCE).message
     node.control("parts", bytes=size, notices=notices, count=1000)
     assert session.execute("SHOW CREATE SCHEMA reading;", timeout=PATIENCE).message == whole
@@ -136,14 +164,19 @@ def test_a_reply_in_parts_is_one_reply(node: LoopbackNode, session: nervix_ffi.S
     with session.subscribe("sites", name="s") as subscription:
         assert subscription.schema.names == ("id", "site", "secret")
         node.control(
-            "publish", domain="lab", relay="sites", rows=[{"id": number, "site": "a", "secret": "b"} for number in range(3)]
+            "publish",
+            domain="lab",
+            relay="sites",
+            rows=[{"id": number, "site": "a", "secret": "b"} for number in range(3)],
         )
         assert read_ids(subscription, 3) == [0, 1, 2]
     assert counts(node)["sessions"]["opened"] == 1
 
 
 @pytest.mark.rule("F-7", "C-3")
-def test_the_parts_of_several_replies_may_be_mixed_with_rows(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_the_parts_of_several_replies_may_be_mixed_with_rows(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("parts", bytes=5, notices=True, count=100_000)
     with session.subscribe("readings") as subscription:
         stop = threading.Event()
@@ -164,7 +197,9 @@ def test_the_parts_of_several_replies_may_be_mixed_with_rows(node: LoopbackNode,
 
 
 @pytest.mark.rule("F-7", "C-4", "D-6")
-def test_a_session_lost_between_two_parts_delivers_nothing_of_the_reply(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_a_session_lost_between_two_parts_delivers_nothing_of_the_reply(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("parts", bytes=16)
     node.control("cut", direction="out", when="after", kind="TransferPart", nth=2, how="abort")
     outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)

@@ -10,11 +10,30 @@ from collections.abc import Callable
 import pytest
 
 import nervix_ffi
-from nervix_ffi.enums import ErrorKind, EventKind, Origin, Settlement, SubmissionResult, SubmissionUncertainty
+from nervix_ffi.enums import (
+    ErrorKind,
+    EventKind,
+    Origin,
+    Settlement,
+    SubmissionResult,
+    SubmissionUncertainty,
+)
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import BOTH, answer, consumer, ids, producer, resends, rows
-from ..support import GIVES_UP, PATIENCE, SILENCE, Running, connect, executed, is_gap, next_event, node_with, sent, wait
+from ..support import (
+    GIVES_UP,
+    PATIENCE,
+    SILENCE,
+    Running,
+    connect,
+    executed,
+    is_gap,
+    next_event,
+    node_with,
+    sent,
+    wait,
+)
 from ..wire.writer import encoded, server_frame
 
 pytestmark = pytest.mark.usefixtures("generated")
@@ -22,7 +41,9 @@ pytestmark = pytest.mark.usefixtures("generated")
 CREATE = "CREATE SCHEMA made (id U32);"
 
 #: What no error about something uncertain may say: that it is known.
-KNOWN = re.compile(r"command (failed|succeeded|completed)|rolled back|undone|took no effect|nothing happened|did not happen")
+KNOWN = re.compile(
+    r"command (failed|succeeded|completed)|rolled back|undone|took no effect|nothing happened|did not happen"
+)
 
 BEFORE, AFTER = 0, 1
 
@@ -87,12 +108,24 @@ def silent(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Er
 
 
 def unknown(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
-    node.control("disposition", disposition="OutcomeUnknown", execute=True, count=1000, message="the leader changed")
+    node.control(
+        "disposition",
+        disposition="OutcomeUnknown",
+        execute=True,
+        count=1000,
+        message="the leader changed",
+    )
     return failure_of(lambda: execution.run(timeout=PATIENCE))
 
 
 def unknown_undone(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
-    node.control("disposition", disposition="OutcomeUnknown", execute=False, count=1000, message="the leader changed")
+    node.control(
+        "disposition",
+        disposition="OutcomeUnknown",
+        execute=False,
+        count=1000,
+        message="the leader changed",
+    )
     return failure_of(lambda: execution.run(timeout=PATIENCE))
 
 
@@ -114,7 +147,9 @@ def malformed(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi
     return failure_of(lambda: execution.run(timeout=PATIENCE))
 
 
-def cancelled_by_the_server(node: LoopbackNode, execution: nervix_ffi.Execution, stage: int) -> nervix_ffi.Error:
+def cancelled_by_the_server(
+    node: LoopbackNode, execution: nervix_ffi.Execution, stage: int
+) -> nervix_ffi.Error:
     node.control("delay", when="after" if stage == AFTER else "before")
     call = Running(lambda: execution.run(timeout=PATIENCE))
     wait(node, held=1)
@@ -159,7 +194,9 @@ def everything_works_again(node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("B-1", "C-9", "C-10", "D-4", "D-6", "E-3", "E-6", "F-8", "N-3", "N-4")
-@pytest.mark.parametrize(("way", "kind", "times", "words"), WAYS, ids=[way[0].__name__ for way in WAYS])
+@pytest.mark.parametrize(
+    ("way", "kind", "times", "words"), WAYS, ids=[way[0].__name__ for way in WAYS]
+)
 def test_a_command_of_unknown_outcome_is_told_straight_and_recovered(
     node: LoopbackNode, way: Way, kind: ErrorKind, times: int, words: str
 ) -> None:
@@ -204,7 +241,9 @@ def test_ctrl_c_says_nothing_of_the_command(node: LoopbackNode) -> None:
 
 @pytest.mark.rule("B-1", "E-2", "E-3", "N-2", "N-4")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_session_that_is_closed_under_a_command_says_where_to_ask(node: LoopbackNode, when: str) -> None:
+def test_a_session_that_is_closed_under_a_command_says_where_to_ask(
+    node: LoopbackNode, when: str
+) -> None:
     session = connect(node)
     execution = session.prepare(CREATE)
     node.control("delay", when=when)
@@ -260,7 +299,9 @@ def test_a_command_that_was_never_sent_is_called_that(node: LoopbackNode) -> Non
 # ---- settlements
 
 
-def delivered(node: LoopbackNode, session: nervix_ffi.Session) -> tuple[nervix_ffi.Consumer, nervix_ffi.Delivery]:
+def delivered(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> tuple[nervix_ffi.Consumer, nervix_ffi.Delivery]:
     """A consumer and its first delivery, of row 1."""
     producer(session, "held").submit(rows(1), timeout=PATIENCE)
     taking = consumer(session)
@@ -276,7 +317,9 @@ def read(taking: nervix_ffi.Consumer) -> tuple[bytes, list[int]]:
 @pytest.mark.rule("B-15", "EC-4", "EC-6", "N-6")
 @pytest.mark.parametrize("way", ["deadline", "cancel"])
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_settlement_that_is_given_up_may_have_been_made(node: LoopbackNode, way: str, when: str) -> None:
+def test_a_settlement_that_is_given_up_may_have_been_made(
+    node: LoopbackNode, way: str, when: str
+) -> None:
     with connect(node) as session:
         taking, delivery = delivered(node, session)
         node.control("delay", kind="SettleEmitterBatchRequest", when=when)
@@ -300,7 +343,9 @@ def test_a_settlement_that_is_given_up_may_have_been_made(node: LoopbackNode, wa
 
 @pytest.mark.rule("B-15", "B-16", "EC-4", "EC-6", "N-6")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_settlement_that_was_given_up_and_cannot_be_asked_about_stays_open(node: LoopbackNode, when: str) -> None:
+def test_a_settlement_that_was_given_up_and_cannot_be_asked_about_stays_open(
+    node: LoopbackNode, when: str
+) -> None:
     with connect(node) as session:
         taking, delivery = delivered(node, session)
         node.control("delay", kind="SettleEmitterBatchRequest", when=when)
@@ -326,7 +371,9 @@ def test_a_settlement_that_was_given_up_and_cannot_be_asked_about_stays_open(nod
 def test_a_settlement_whose_session_is_lost_is_uncertain(node: LoopbackNode, when: str) -> None:
     with connect(node) as session:
         taking, delivery = delivered(node, session)
-        node.control("cut", how="abort", direction="in", kind="SettleEmitterBatchRequest", when=when)
+        node.control(
+            "cut", how="abort", direction="in", kind="SettleEmitterBatchRequest", when=when
+        )
         failure = failure_of(lambda: delivery.ack(timeout=PATIENCE))
         assert isinstance(failure, nervix_ffi.UncertainError)
         assert "may have been settled" in str(failure)
@@ -344,7 +391,10 @@ def test_a_settlement_that_came_too_late_says_nothing_of_earlier_ones(node: Loop
     with connect(node) as session:
         _, delivery = delivered(node, session)
         # The first one was made, and its answer is that of one that was not.
-        node.control("answer", **{"kind": "SettleEmitterBatchRequest", "with": "StaleReference", "execute": True})
+        node.control(
+            "answer",
+            **{"kind": "SettleEmitterBatchRequest", "with": "StaleReference", "execute": True},
+        )
         failure = failure_of(lambda: delivery.ack(timeout=PATIENCE))
         assert isinstance(failure, nervix_ffi.SettlementFailed)
         assert failure.settlement is Settlement.STALE_REFERENCE
@@ -378,7 +428,11 @@ def test_a_batch_of_unknown_outcome_may_have_been_processed_and_is_not_sent_agai
             submission.result(timeout=PATIENCE)
         outcome = caught.value.outcome
         assert outcome.result is SubmissionResult.OUTCOME_UNKNOWN
-        names = {"Interrupted": "INTERRUPTED", "OwnerLost": "OWNER_LOST", "SessionLost": "SESSION_LOST"}
+        names = {
+            "Interrupted": "INTERRUPTED",
+            "OwnerLost": "OWNER_LOST",
+            "SessionLost": "SESSION_LOST",
+        }
         assert outcome.uncertainty is SubmissionUncertainty[names[cause]]
         assert "may have been processed" in str(caught.value)
         assert resends(node) == 0

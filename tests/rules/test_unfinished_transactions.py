@@ -18,7 +18,9 @@ from .test_transactions import RELAY, SCHEMA, applied, exists, forbidden, transa
 LATER = "CREATE SCHEMA later (id U32);"
 
 
-def leave_unreverted(node: LoopbackNode, session: nervix_ffi.Session, domain: str | None = None) -> nervix_ffi.Transaction:
+def leave_unreverted(
+    node: LoopbackNode, session: nervix_ffi.Session, domain: str | None = None
+) -> nervix_ffi.Transaction:
     """A block that raised while no node could be reached. The node is reachable again once ``accept`` says so."""
     with pytest.raises(ZeroDivisionError), session.transaction(domain, timeout=1.0) as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=PATIENCE)
@@ -30,7 +32,9 @@ def leave_unreverted(node: LoopbackNode, session: nervix_ffi.Session, domain: st
 
 
 @pytest.mark.rule("X-3", "N-2", "N-4")
-def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     tx = leave_unreverted(node, session)
     calls: list[Callable[[], object]] = [
         lambda: session.execute(LATER, timeout=0.5),
@@ -54,7 +58,9 @@ def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(node: Loopb
 
 
 @pytest.mark.rule("X-1", "L-1")
-def test_what_follows_such_a_block_is_of_the_domain_selected_before(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_follows_such_a_block_is_of_the_domain_selected_before(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     leave_unreverted(node, session, "annex")
     node.control("accept", mode="accept")
@@ -66,12 +72,19 @@ def test_what_follows_such_a_block_is_of_the_domain_selected_before(node: Loopba
 @pytest.mark.rule("X-5", "E-3", "N-4")
 @pytest.mark.parametrize("arrived", [True, False])
 @pytest.mark.parametrize("again", ["command", "execution"])
-def test_what_follows_a_commit_of_unknown_outcome_is_no_part_of_it(node: LoopbackNode, arrived: bool, again: str) -> None:
+def test_what_follows_a_commit_of_unknown_outcome_is_no_part_of_it(
+    node: LoopbackNode, arrived: bool, again: str
+) -> None:
     lost: dict[str, Any] = (
-        {"direction": "out", "kind": "CommandOutcome"} if arrived else {"direction": "in", "kind": "CommandRequest"}
+        {"direction": "out", "kind": "CommandOutcome"}
+        if arrived
+        else {"direction": "in", "kind": "CommandRequest"}
     )
     with connect(node, retry_timeout=GIVES_UP) as session:
-        with pytest.raises(nervix_ffi.UncertainError) as caught, session.transaction(timeout=PATIENCE) as tx:  # noqa: PT012
+        with (  # noqa: PT012
+            pytest.raises(nervix_ffi.UncertainError) as caught,
+            session.transaction(timeout=PATIENCE) as tx,
+        ):
             append = tx.execute(SCHEMA, timeout=PATIENCE)
             node.control("cut", when="before", how="abort", **lost)
             node.control("accept", mode="refuse")
@@ -92,7 +105,9 @@ def test_what_follows_a_commit_of_unknown_outcome_is_no_part_of_it(node: Loopbac
 
 
 @pytest.mark.rule("X-3", "E-3", "D-4")
-def test_what_follows_a_begin_of_unknown_outcome_is_no_part_of_it(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_what_follows_a_begin_of_unknown_outcome_is_no_part_of_it(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     node.control("cut", when="before", how="abort", direction="out", kind="CommandOutcome")
     node.control("accept", mode="refuse")
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
@@ -108,11 +123,16 @@ def test_what_follows_a_begin_of_unknown_outcome_is_no_part_of_it(node: Loopback
 
 
 @pytest.mark.rule("X-3")
-def test_eight_threads_wait_for_the_end_that_one_of_them_brings_about(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_eight_threads_wait_for_the_end_that_one_of_them_brings_about(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     leave_unreverted(node, session)
     reverts = sent(node, "CommandRequest")
     with ThreadPoolExecutor(8) as threads:
-        calls = [threads.submit(session.execute, f"CREATE SCHEMA later{i} (id U32);", timeout=PATIENCE) for i in range(8)]
+        calls = [
+            threads.submit(session.execute, f"CREATE SCHEMA later{i} (id U32);", timeout=PATIENCE)
+            for i in range(8)
+        ]
         node.control("accept", mode="accept")
         assert [call.result().transaction for call in calls] == [None] * 8
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
@@ -126,7 +146,10 @@ def test_a_commit_that_was_never_sent_leaves_the_block_to_revert(
     node: LoopbackNode, session: nervix_ffi.Session, how: str
 ) -> None:
     cancel = nervix_ffi.Cancel()
-    with pytest.raises((nervix_ffi.DeadlineError, nervix_ffi.CancelledError)), session.transaction(cancel=cancel) as tx:  # noqa: PT012
+    with (  # noqa: PT012
+        pytest.raises((nervix_ffi.DeadlineError, nervix_ffi.CancelledError)),
+        session.transaction(cancel=cancel) as tx,
+    ):
         tx.execute(SCHEMA, timeout=PATIENCE)
         if how == "timeout":
             tx.commit(timeout=0)

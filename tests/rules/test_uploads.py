@@ -47,7 +47,9 @@ def uploads(node: LoopbackNode) -> int:
 
 
 @pytest.mark.rule("U-1", "U-4")
-def test_an_upload_installs_a_version_and_reports_its_progress(session: nervix_ffi.Session, tree: Path) -> None:
+def test_an_upload_installs_a_version_and_reports_its_progress(
+    session: nervix_ffi.Session, tree: Path
+) -> None:
     seen: list[tuple[int, int]] = []
     outcome = upload(session, tree, progress=lambda done, total: seen.append((done, total)))
     assert outcome.upload is not None
@@ -59,9 +61,12 @@ def test_an_upload_installs_a_version_and_reports_its_progress(session: nervix_f
 
 @pytest.mark.rule("U-4")
 @pytest.mark.parametrize(
-    "failure", ["InvalidStream", "ResourceNotDeclared", "SizeMismatch", "QuotaExceeded", "InstallationFailed"]
+    "failure",
+    ["InvalidStream", "ResourceNotDeclared", "SizeMismatch", "QuotaExceeded", "InstallationFailed"],
 )
-@pytest.mark.parametrize("when", [{"frames": 1}, {}], ids=["from the start alone", "after all of it"])
+@pytest.mark.parametrize(
+    "when", [{"frames": 1}, {}], ids=["from the start alone", "after all of it"]
+)
 def test_each_refusal_is_told_and_nothing_is_sent_again(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, failure: str, when: dict[str, int]
 ) -> None:
@@ -82,7 +87,9 @@ def test_an_upload_that_is_cut_after_any_frame_is_sent_again_whole(
 
 
 @pytest.mark.rule("U-2", "U-5")
-def test_an_upload_whose_reply_was_lost_is_installed_once(node: LoopbackNode, session: nervix_ffi.Session, tree: Path) -> None:
+def test_an_upload_whose_reply_was_lost_is_installed_once(
+    node: LoopbackNode, session: nervix_ffi.Session, tree: Path
+) -> None:
     node.control("call", kind="UploadResource", how="abort", execute=True)
     outcome = upload(session, tree)
     assert outcome.upload == nervix_ffi.archives.Upload(version=1)
@@ -112,7 +119,9 @@ def test_an_upload_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, 
 
 
 @pytest.mark.rule("U-5", "D-4")
-def test_an_upload_that_stalls_is_given_up_and_named_uncertain(node: LoopbackNode, tree: Path) -> None:
+def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
+    node: LoopbackNode, tree: Path
+) -> None:
     with connect(node, request_timeout=0.5, retry_timeout=GIVES_UP, archive_timeout=0.5) as session:
         session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
         node.control("call", kind="UploadResource", hold=True, execute=True, count=1000)
@@ -120,7 +129,9 @@ def test_an_upload_that_stalls_is_given_up_and_named_uncertain(node: LoopbackNod
             upload(session, tree)
         node.control("clear")
         assert caught.value.execution is not None
-        assert caught.value.execution.run(timeout=PATIENCE).upload == nervix_ffi.archives.Upload(version=1)
+        assert caught.value.execution.run(timeout=PATIENCE).upload == nervix_ffi.archives.Upload(
+            version=1
+        )
 
 
 @pytest.mark.rule("U-1", "C-10")
@@ -140,8 +151,13 @@ def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, 
 
 
 @pytest.mark.rule("L-3")
-def test_an_upload_is_refused_without_a_domain_and_inside_a_transaction(node: LoopbackNode, tree: Path) -> None:
-    with connect(node, domain=None) as session, pytest.raises(nervix_ffi.CommandFailed, match="no domain is selected"):
+def test_an_upload_is_refused_without_a_domain_and_inside_a_transaction(
+    node: LoopbackNode, tree: Path
+) -> None:
+    with (
+        connect(node, domain=None) as session,
+        pytest.raises(nervix_ffi.CommandFailed, match="no domain is selected"),
+    ):
         upload(session, tree)
     with (
         connect(node) as session,

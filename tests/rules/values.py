@@ -19,7 +19,10 @@ INTEGERS = {name: (bits, name[0] == "I") for name, bits in (
 SCALARS = [*INTEGERS, "F32", "F64", "BOOL", "STRING", "BYTES", "DATETIME"]
 
 ARROW = {
-    **{name: getattr(pa, ("int" if signed else "uint") + str(bits))() for name, (bits, signed) in INTEGERS.items()},
+    **{
+        name: getattr(pa, ("int" if signed else "uint") + str(bits))()
+        for name, (bits, signed) in INTEGERS.items()
+    },
     "F32": pa.float32(),
     "F64": pa.float64(),
     "BOOL": pa.bool_(),
@@ -40,7 +43,11 @@ class Kind(NamedTuple):
         """The type as the language spells it."""
         if self.element is None:
             return self.name
-        return f"VEC<{self.element.nspl()}>" if self.name == "VEC" else f"ARRAY<{self.element.nspl()}, {self.length}>"
+        return (
+            f"VEC<{self.element.nspl()}>"
+            if self.name == "VEC"
+            else f"ARRAY<{self.element.nspl()}, {self.length}>"
+        )
 
     def arrow(self) -> pa.DataType:
         """The Arrow type that a column of it must have."""
@@ -71,18 +78,41 @@ class Case(NamedTuple):
 kinds = st.recursive(
     st.sampled_from(SCALARS).map(Kind),
     lambda inner: st.one_of(
-        inner.map(lambda kind: Kind("VEC", kind)), st.tuples(inner, st.integers(1, 3)).map(lambda p: Kind("ARRAY", p[0], p[1]))
+        inner.map(lambda kind: Kind("VEC", kind)),
+        st.tuples(inner, st.integers(1, 3)).map(lambda p: Kind("ARRAY", p[0], p[1])),
     ),
     max_leaves=4,
 )
 
 
 def extremes(low: int, high: int) -> st.SearchStrategy[int]:
-    return st.one_of(st.sampled_from(sorted({low, low + 1, min(0, high), high - 1, high})), st.integers(low, high))
+    return st.one_of(
+        st.sampled_from(sorted({low, low + 1, min(0, high), high - 1, high})),
+        st.integers(low, high),
+    )
 
 
-SINGLE_BITS = [0x0, 0x80000000, 0x1, 0x7F7FFFFF, 0x7F800000, 0xFF800000, 0x7FC00001, 0x7FA00001, 0xFFFFFFFF]
-DOUBLE_BITS = [0x0, 1 << 63, 1, 0x7FEF << 48, 0x7FF0 << 48, 0xFFF0 << 48, (0x7FF8 << 48) | 0x123, (0x7FF4 << 48) | 1]
+SINGLE_BITS = [
+    0x0,
+    0x80000000,
+    0x1,
+    0x7F7FFFFF,
+    0x7F800000,
+    0xFF800000,
+    0x7FC00001,
+    0x7FA00001,
+    0xFFFFFFFF,
+]
+DOUBLE_BITS = [
+    0x0,
+    1 << 63,
+    1,
+    0x7FEF << 48,
+    0x7FF0 << 48,
+    0xFFF0 << 48,
+    (0x7FF8 << 48) | 0x123,
+    (0x7FF4 << 48) | 1,
+]
 
 
 def values(kind: Kind) -> st.SearchStrategy[Any]:
@@ -92,7 +122,11 @@ def values(kind: Kind) -> st.SearchStrategy[Any]:
         return st.lists(values(kind.element), min_size=low, max_size=high)
     if kind.name in INTEGERS:
         bits, signed = INTEGERS[kind.name]
-        return extremes(-(1 << bits - 1), (1 << bits - 1) - 1) if signed else extremes(0, (1 << bits) - 1)
+        return (
+            extremes(-(1 << bits - 1), (1 << bits - 1) - 1)
+            if signed
+            else extremes(0, (1 << bits) - 1)
+        )
     if kind.name == "F32":
         return st.one_of(st.sampled_from(SINGLE_BITS), st.integers(0, (1 << 32) - 1))
     if kind.name == "F64":
@@ -112,7 +146,14 @@ def cases(draw: st.DrawFn) -> Case:
     """A whole case: up to six fields besides `id`, perhaps a key of one or two scalar ones, and one to eight rows."""
     fields = [Field("id", Kind("U32"), False, False)]
     for index in range(draw(st.integers(0, 6))):
-        fields.append(Field(f"f{index}", draw(kinds), draw(st.booleans()), draw(st.sampled_from([False, False, False, True]))))
+        fields.append(
+            Field(
+                f"f{index}",
+                draw(kinds),
+                draw(st.booleans()),
+                draw(st.sampled_from([False, False, False, True])),
+            )
+        )
     scalars = [field.name for field in fields[1:] if field.kind.element is None]
     key = draw(st.lists(st.sampled_from(scalars), max_size=2, unique=True)) if scalars else []
     rows = []
@@ -174,10 +215,15 @@ def from_arrow(kind: Kind, array: pa.Array) -> list[Any]:
     if kind.element is not None:
         inner = from_arrow(kind.element, array.values)
         if kind.name == "VEC":
-            spans = [(array.offsets[i].as_py(), array.offsets[i + 1].as_py()) for i in range(len(array))]
+            spans = [
+                (array.offsets[i].as_py(), array.offsets[i + 1].as_py()) for i in range(len(array))
+            ]
         else:
             start = array.offset
-            spans = [((start + i) * kind.length, (start + i + 1) * kind.length) for i in range(len(array))]
+            spans = [
+                ((start + i) * kind.length, (start + i + 1) * kind.length)
+                for i in range(len(array))
+            ]
         return [inner[a:b] if array[i].is_valid else None for i, (a, b) in enumerate(spans)]
     if kind.name in ("F32", "F64"):
         array = array.view(pa.uint32() if kind.name == "F32" else pa.uint64())

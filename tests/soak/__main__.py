@@ -11,9 +11,15 @@ from .run import Soak
 
 def main() -> int:
     """The status of the process: 0 when nothing was wrong."""
-    parser = argparse.ArgumentParser(prog="python -m tests.soak", description="Use everything while everything fails.")
-    parser.add_argument("--duration", type=float, default=3600.0, help="seconds of faults; 3600 unless given")
-    parser.add_argument("--seed", type=int, help="what fixes the choices; drawn and printed unless given")
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.soak", description="Use everything while everything fails."
+    )
+    parser.add_argument(
+        "--duration", type=float, default=3600.0, help="seconds of faults; 3600 unless given"
+    )
+    parser.add_argument(
+        "--seed", type=int, help="what fixes the choices; drawn and printed unless given"
+    )
     arguments = parser.parse_args()
     seed = secrets.randbelow(1_000_000) if arguments.seed is None else arguments.seed
     print(f"seed {seed}", flush=True)

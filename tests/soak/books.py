@@ -122,7 +122,9 @@ class Books:
     def _balance(self, what: str, expected: dict[str, int], found: dict[str, int]) -> None:
         for reference, times in expected.items():
             if found.get(reference, 0) != times:
-                self._wrong(f"command {reference} was {what} {found.get(reference, 0)} times, not {times}")
+                self._wrong(
+                    f"command {reference} was {what} {found.get(reference, 0)} times, not {times}"
+                )
 
     def begin_audit(self) -> set[str]:
         """What is expected by now is what the next ``audit`` compares; returns its references."""
@@ -153,7 +155,9 @@ class Books:
             self.operations["delivery"] += 1
             before = self._delivery_rows.get(identity)
             if before is not None and before != rows:
-                self._wrong(f"delivery {identity.hex()} came again with other rows: {before} and then {rows}")
+                self._wrong(
+                    f"delivery {identity.hex()} came again with other rows: {before} and then {rows}"
+                )
             self._delivery_rows.put(identity, rows)
             for row in rows:
                 why = self._never.get(row)
@@ -161,7 +165,9 @@ class Books:
                     self._wrong(f"row {row} was delivered, and its batch had no effect: {why}")
                 other = self._row_delivery.get(row)
                 if other is not None and other != identity:
-                    self._wrong(f"row {row} is in two deliveries, {other.hex()} and {identity.hex()}")
+                    self._wrong(
+                        f"row {row} is in two deliveries, {other.hex()} and {identity.hex()}"
+                    )
                 self._row_delivery.put(row, identity)
             return identity in self._settled
 
@@ -182,7 +188,9 @@ class Books:
         with self._lock:
             before = self._settled.get(identity)
             if before is not None and before != reference:
-                self._wrong(f"delivery {identity.hex()} came again after it was settled, and that was confirmed")
+                self._wrong(
+                    f"delivery {identity.hex()} came again after it was settled, and that was confirmed"
+                )
             self._settled.put(identity, reference)
 
     def completed(self, rows: Sequence[int]) -> None:
@@ -193,5 +201,7 @@ class Books:
                 if identity is None:
                     self._wrong(f"row {row} is of a completed batch, and no consumer saw it")
                 elif identity not in self._perhaps_settled:
-                    self._wrong(f"row {row} is of a completed batch, and nobody acknowledged delivery {identity.hex()}")
+                    self._wrong(
+                        f"row {row} is of a completed batch, and nobody acknowledged delivery {identity.hex()}"
+                    )
                 self._row_delivery.drop(row)

@@ -108,13 +108,17 @@ class Calls:
     def recovered(self, failure: Error) -> Outcome | None:
         """The outcome of the command that an error left open; None when none was sent. Raises any other error again."""
         execution = failure.execution
-        if isinstance(failure, REFUSED) or (isinstance(failure, PERHAPS) and execution is None and failure.reference is None):
+        if isinstance(failure, REFUSED) or (
+            isinstance(failure, PERHAPS) and execution is None and failure.reference is None
+        ):
             self._books.did(f"refused: {type(failure).__name__}")
             return None
         if not isinstance(failure, PERHAPS):
             raise failure
         if execution is None:
-            raise AssertionError(f"the error names {failure.reference} and has no execution to run again: {failure}")
+            raise AssertionError(
+                f"the error names {failure.reference} and has no execution to run again: {failure}"
+            )
         self._look_at(execution, failure)
         return self.outcome(execution)
 

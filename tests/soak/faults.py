@@ -193,7 +193,9 @@ class Faults:
             undo()
 
     def _later(self, action: str, /, most: float = 3.0, **body: Any) -> None:
-        self._undo.append((time.monotonic() + self._dice.uniform(0.2, most), lambda: self._ask(action, **body)))
+        self._undo.append(
+            (time.monotonic() + self._dice.uniform(0.2, most), lambda: self._ask(action, **body))
+        )
 
     def _ask(self, action: str, /, **body: object) -> None:
         self._node.control(action, **body)
@@ -208,7 +210,11 @@ class Faults:
     def _cut_at_a_frame(self) -> str:
         direction = self._dice.choice(["in", "out"])
         kind = self._dice.choice(REQUESTS if direction == "in" else FRAMES)
-        when, how, nth = self._dice.choice(["before", "after"]), self._dice.choice(HOW), self._dice.randint(1, 4)
+        when, how, nth = (
+            self._dice.choice(["before", "after"]),
+            self._dice.choice(HOW),
+            self._dice.randint(1, 4),
+        )
         self._ask("cut", direction=direction, kind=kind, when=when, nth=nth, **how)
         return f"cut {when} a frame"
 
@@ -233,7 +239,10 @@ class Faults:
         self._later("node", node=name, state="running")
         # A leader that stopped leads again when it comes back to none.
         if self._dice.random() < 0.5:
-            self._ask("leader", leader=self._dice.choice([other for other in self._names if other != name]))
+            self._ask(
+                "leader",
+                leader=self._dice.choice([other for other in self._names if other != name]),
+            )
         return "node stops"
 
     def _refuse_connections(self) -> str:
@@ -251,7 +260,13 @@ class Faults:
 
     def _delay(self) -> str:
         kind, when = self._dice.choice(REQUESTS[:-1]), self._dice.choice(["before", "after"])
-        self._ask("delay", kind=kind, when=when, millis=self._dice.randint(1, 800), count=self._dice.randint(1, 4))
+        self._ask(
+            "delay",
+            kind=kind,
+            when=when,
+            millis=self._dice.randint(1, 800),
+            count=self._dice.randint(1, 4),
+        )
         return "delay"
 
     def _hold(self) -> str:
@@ -266,7 +281,11 @@ class Faults:
 
     def _reject(self) -> str:
         reason = self._dice.choice(["TooManyRequestsInFlight", "ServerBusy", "ReplyTooLarge"])
-        kind = "CommandRequest" if reason == "ReplyTooLarge" else self._dice.choice(["CommandRequest", "SubscribeRequest"])
+        kind = (
+            "CommandRequest"
+            if reason == "ReplyTooLarge"
+            else self._dice.choice(["CommandRequest", "SubscribeRequest"])
+        )
         self._ask("reject", kind=kind, reason=reason, count=self._dice.randint(1, 2))
         return "rejected"
 
@@ -278,14 +297,22 @@ class Faults:
     def _unknown_outcome(self) -> str:
         cause = self._dice.choice(["LeadershipLost", "StillApplying", "NotYetAuthoritative"])
         count, execute = self._dice.randint(1, 3), self._dice.random() < 0.5
-        self._ask("disposition", disposition="OutcomeUnknown", cause=cause, execute=execute, count=count)
+        self._ask(
+            "disposition", disposition="OutcomeUnknown", cause=cause, execute=execute, count=count
+        )
         return "outcome unknown"
 
     def _redirect_to_nobody(self) -> str:
         where = self._dice.choice(
-            [{}, {"leader": "elsewhere", "grpc_uri": ""}, {"leader": "elsewhere", "grpc_uri": "http://127.0.0.1:1"}]
+            [
+                {},
+                {"leader": "elsewhere", "grpc_uri": ""},
+                {"leader": "elsewhere", "grpc_uri": "http://127.0.0.1:1"},
+            ]
         )
-        self._ask("disposition", disposition="LeaderRedirect", count=self._dice.randint(1, 2), **where)
+        self._ask(
+            "disposition", disposition="LeaderRedirect", count=self._dice.randint(1, 2), **where
+        )
         return "redirect to nobody"
 
     def _wrong_reference(self) -> str:
@@ -296,7 +323,9 @@ class Faults:
         execute = self._dice.random() < 0.5
         kind, answer = self._dice.choice(NOT_DONE + 2 * PERHAPS_DONE)
         body = {"execute": execute} if (kind, answer) in PERHAPS_DONE else {}
-        self._ask("answer", **{"kind": kind, "with": answer, "count": self._dice.randint(1, 2), **body})
+        self._ask(
+            "answer", **{"kind": kind, "with": answer, "count": self._dice.randint(1, 2), **body}
+        )
         return "answer forced"
 
     def _suspend(self) -> str:
@@ -313,7 +342,11 @@ class Faults:
 
     def _describe_otherwise(self) -> str:
         kind = self._dice.choice(["OpenIngestorRequest", "OpenEmitterRequest"])
-        self._ask("describe_otherwise", kind=kind, change=self._dice.choice(["Generation", "Contract", "AckTimeout"]))
+        self._ask(
+            "describe_otherwise",
+            kind=kind,
+            change=self._dice.choice(["Generation", "Contract", "AckTimeout"]),
+        )
         self._ask("cut", how="abort")
         return "endpoint described otherwise"
 

@@ -29,7 +29,10 @@ def resident() -> int:
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)
-    fields = dict(line.split(":", 1) for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines())
+    fields = dict(
+        line.split(":", 1)
+        for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines()
+    )
     return int(fields["VmRSS"].split()[0]) * 1024
 
 
@@ -53,7 +56,9 @@ class Residue:
 
     def beyond(self, start: Residue) -> list[str]:
         """What is there that was not at the start."""
-        found = [f"{count} handles of {what}" for what, count in (self.handles - start.handles).items()]
+        found = [
+            f"{count} handles of {what}" for what, count in (self.handles - start.handles).items()
+        ]
         if self.threads > start.threads:
             found.append(f"{self.threads - start.threads} threads")
         if self.descriptors > start.descriptors:

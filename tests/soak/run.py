@@ -161,7 +161,11 @@ class Soak:
         self.memory_warm = 0
         #: What memory came to in between, in equal steps.
         self.memory: list[int] = []
-        while time.monotonic() < begin + self.duration and not self.failed.is_set() and not self.books.problems:
+        while (
+            time.monotonic() < begin + self.duration
+            and not self.failed.is_set()
+            and not self.books.problems
+        ):
             self.failed.wait(0.25)
             now = time.monotonic()
             if now - audited > AUDIT:
@@ -206,9 +210,13 @@ class Soak:
             if found[what]:
                 self.books.wrong(f"the node counts {what}: {found[what]}")
         if found["batches"]["forbidden_resends"]:
-            self.books.wrong(f"{found['batches']['forbidden_resends']} batches came again that must not have")
+            self.books.wrong(
+                f"{found['batches']['forbidden_resends']} batches came again that must not have"
+            )
         if found["sessions"]["ended"]["end_stream"]:
-            self.books.wrong(f"{found['sessions']['ended']['end_stream']} sessions were half-closed")
+            self.books.wrong(
+                f"{found['sessions']['ended']['end_stream']} sessions were half-closed"
+            )
 
     def _check_node(self) -> None:
         """Nothing of ours is left in the node."""
@@ -229,7 +237,9 @@ class Soak:
             found = self.node.counts(references=[])
             names = ("subscriptions", "clocks", "producers", "consumers", "parked_reads")
             left = {name: found[name] for name in names if found[name]}
-            sessions = [session for session in found["sessions"]["list"] if session["ended"] is None]
+            sessions = [
+                session for session in found["sessions"]["list"] if session["ended"] is None
+            ]
             self.books.wrong(
                 f"something of the client is left in the node: {left}, connections {found['connections']}, sessions {sessions}; "
                 f"in the client there are {dict(Residue.now().handles)}"
@@ -247,7 +257,10 @@ class Soak:
         """What was done, for a person."""
 
         def line(what: str, counter: dict[str, int]) -> str:
-            items = ", ".join(f"{name} {count:,}" for name, count in sorted(counter.items(), key=lambda it: (-it[1], it[0])))
+            items = ", ".join(
+                f"{name} {count:,}"
+                for name, count in sorted(counter.items(), key=lambda it: (-it[1], it[0]))
+            )
             return f"{what}: {items or 'none'}"
 
         books = self.books

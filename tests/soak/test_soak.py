@@ -39,10 +39,24 @@ import pytest
     "X-6",
     "X-7",
 )
-@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="counts what is left behind in /proc")
+@pytest.mark.skipif(
+    not Path("/proc/self/task").exists(), reason="counts what is left behind in /proc"
+)
 def test_a_while_in_which_everything_fails_loses_nothing_and_does_nothing_twice(root: Path) -> None:
     """In a process of its own, whose threads, descriptors and memory nothing else moves."""
-    command = [sys.executable, "-W", "error", "-X", "faulthandler", "-m", "tests.soak", "--duration", "20", "--seed", "1"]
+    command = [
+        sys.executable,
+        "-W",
+        "error",
+        "-X",
+        "faulthandler",
+        "-m",
+        "tests.soak",
+        "--duration",
+        "20",
+        "--seed",
+        "1",
+    ]
     done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
     print(done.stdout)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -17,7 +17,13 @@ import pyarrow
 
 import nervix_ffi
 from nervix_ffi import ClockChanged, ClockGap, ClockTick, Error, Rows
-from nervix_ffi.enums import ClockEventKind, Disposition, Settlement, SubmissionResult, TransactionState
+from nervix_ffi.enums import (
+    ClockEventKind,
+    Disposition,
+    Settlement,
+    SubmissionResult,
+    TransactionState,
+)
 
 from .calls import AGAIN, ENDLESS, PATIENCE, PERHAPS, REFUSED, Calls
 from .graph import BEAT, DOMAIN, EMITTER, FIELDS, INGESTOR, RELAY, note
@@ -156,7 +162,9 @@ class Transactor(Worker):
                     self.decided(lambda: tx.revert(**self.calls.limits()))
                 elif plan != "block":
                     preview = tx.fingerprint if plan == "preview" else None
-                    committed = self.decided(lambda: tx.commit(expected=preview, **self.calls.limits()))
+                    committed = self.decided(
+                        lambda: tx.commit(expected=preview, **self.calls.limits())
+                    )
                 if plan != "block" and not committed and not tx.finished:
                     raise Undo
             committed = committed or plan == "block"
@@ -165,10 +173,14 @@ class Transactor(Worker):
         except nervix_ffi.TransactionError as failure:
             self.books.did(f"transaction lost: {type(failure).__name__}")
             if failure.status is not None and failure.status.state == TransactionState.COMMITTED:
-                self.books.wrong(f"a transaction is called committed by what is no outcome of a commit: {failure}")
+                self.books.wrong(
+                    f"a transaction is called committed by what is no outcome of a commit: {failure}"
+                )
         except nervix_ffi.CommandFailed as failure:
             # A session that was lost, and whose attach was refused, is without its transaction.
-            if not any(told in str(failure) for told in ("holds no transaction", "not held any more")):
+            if not any(
+                told in str(failure) for told in ("holds no transaction", "not held any more")
+            ):
                 raise
             self.books.did("transaction not attached again")
         except Error as failure:
@@ -210,10 +222,14 @@ class Transactor(Worker):
 
     def forbidden(self) -> None:
         if self.dice.random() < 0.3:
-            statement = self.dice.choice(["ATTACH DOMAIN CLOCK;", f"CREATE SUBSCRIPTION no TO {RELAY};", f"USE {BEAT};"])
+            statement = self.dice.choice(
+                ["ATTACH DOMAIN CLOCK;", f"CREATE SUBSCRIPTION no TO {RELAY};", f"USE {BEAT};"]
+            )
             outcome = self._session.execute(statement, timeout=PATIENCE, check=False)
             if outcome.disposition != Disposition.FAILED:
-                self.books.wrong(f"{statement} went through while a transaction was held: {outcome}")
+                self.books.wrong(
+                    f"{statement} went through while a transaction was held: {outcome}"
+                )
 
     def check(self, names: list[str], appended: list[str], committed: bool) -> None:
         for reference in appended:
@@ -238,7 +254,9 @@ class Subscriber(Worker):
 
     def turn(self) -> None:
         try:
-            subscription = self.soak.shared.subscribe(RELAY, delivery=self.dice.choice(DELIVERIES), **self.calls.limits())
+            subscription = self.soak.shared.subscribe(
+                RELAY, delivery=self.dice.choice(DELIVERIES), **self.calls.limits()
+            )
         except nervix_ffi.CommandFailed:
             self.books.did("subscription refused")
             return
@@ -246,12 +264,20 @@ class Subscriber(Worker):
             outcome = self.calls.recovered(failure)
             if outcome is not None and outcome.subscription is not None:
                 name = outcome.subscription.name
-                self.delete(lambda: self.soak.shared.execute(f"DELETE SUBSCRIPTION {name};", timeout=PATIENCE))
+                self.delete(
+                    lambda: self.soak.shared.execute(
+                        f"DELETE SUBSCRIPTION {name};", timeout=PATIENCE
+                    )
+                )
             return
         self.books.did("subscription")
         self.read(subscription, until=time.monotonic() + self.dice.uniform(0.5, 6.0))
         if self.dice.random() < 0.5:
-            self.delete(lambda: self.soak.shared.execute(f"DELETE SUBSCRIPTION {subscription.name};", timeout=PATIENCE))
+            self.delete(
+                lambda: self.soak.shared.execute(
+                    f"DELETE SUBSCRIPTION {subscription.name};", timeout=PATIENCE
+                )
+            )
         subscription.close()
 
     def delete(self, call: Callable[[], object]) -> None:
@@ -296,7 +322,9 @@ class Subscriber(Worker):
         else:
             rows = event.rows()
         for row in rows:
-            if row["note"] != f"row {row['id']}" or row["value"] != (None if row["id"] % 2 else row["id"]):
+            if row["note"] != f"row {row['id']}" or row["value"] != (
+                None if row["id"] % 2 else row["id"]
+            ):
                 self.books.wrong(f"a row is not what was published: {row}")
         return [row["id"] for row in rows]
 
@@ -349,7 +377,9 @@ class Clockwork(Worker):
                     newest = 0
                 generation = event.generation
             elif isinstance(event, ClockTick):
-                if event.generation < generation or (event.generation == generation and event.id <= newest):
+                if event.generation < generation or (
+                    event.generation == generation and event.id <= newest
+                ):
                     self.books.wrong(f"after tick {newest} of generation {generation} came {event}")
                 generation, newest = event.generation, event.id
                 self.books.did("tick")
@@ -386,7 +416,11 @@ class Feeder(Worker):
     def open(self) -> nervix_ffi.Producer:
         opened: nervix_ffi.Producer = self.until(
             lambda: self.soak.traffic.open_producer(
-                INGESTOR, FIELDS, domain=DOMAIN, credit_batches=self.dice.randint(2, 16), **self.calls.limits()
+                INGESTOR,
+                FIELDS,
+                domain=DOMAIN,
+                credit_batches=self.dice.randint(2, 16),
+                **self.calls.limits(),
             )
         )
         self.books.did("producer")
@@ -405,7 +439,9 @@ class Feeder(Worker):
         else:
             self._out.append((submission, rows))
             self.books.did("batch")
-        while self._out and (self._out[0][0].done() or len(self._out) >= self._producer.grant.batches):
+        while self._out and (
+            self._out[0][0].done() or len(self._out) >= self._producer.grant.batches
+        ):
             if not self.take(*self._out[0]):
                 break
             self._out.popleft()
@@ -416,7 +452,9 @@ class Feeder(Worker):
         values = [{"id": row, "note": note(row)} for row in rows]
         if self.dice.random() < 0.5:
             return values
-        schema = pyarrow.schema([pyarrow.field("id", pyarrow.uint64(), nullable=False), ("note", pyarrow.string())])
+        schema = pyarrow.schema(
+            [pyarrow.field("id", pyarrow.uint64(), nullable=False), ("note", pyarrow.string())]
+        )
         return pyarrow.RecordBatch.from_pylist(values, schema)
 
     def take(self, submission: nervix_ffi.Submission, rows: tuple[int, ...]) -> bool:
@@ -441,7 +479,9 @@ class Feeder(Worker):
         while self._out:
             if self.take(*self._out[0]):
                 self._out.popleft()
-        with suppress(nervix_ffi.DeadlineError, nervix_ffi.CancelledError, nervix_ffi.ReopenRequiredError):
+        with suppress(
+            nervix_ffi.DeadlineError, nervix_ffi.CancelledError, nervix_ffi.ReopenRequiredError
+        ):
             old.close(**self.calls.limits())
         if old.pending():
             self.books.wrong(f"submissions are pending whose outcomes were taken: {old.pending()}")
@@ -467,7 +507,12 @@ class Taker(Worker):
     def open(self) -> nervix_ffi.Consumer:
         opened: nervix_ffi.Consumer = self.until(
             lambda: self.session().open_consumer(
-                EMITTER, FIELDS, domain=DOMAIN, credit_batches=self.dice.randint(1, 8), settle="manual", **self.calls.limits()
+                EMITTER,
+                FIELDS,
+                domain=DOMAIN,
+                credit_batches=self.dice.randint(1, 8),
+                settle="manual",
+                **self.calls.limits(),
             )
         )
         self.books.did("consumer")
@@ -511,19 +556,30 @@ class Taker(Worker):
         # One that is over is acknowledged, since that must not be confirmed.
         throw = 0.0 if over or self.soak.ending.is_set() else self.dice.random()
         if throw < 0.8:
-            self.settle(delivery, "acknowledged", lambda **limits: delivery.ack(check=False, **limits))
+            self.settle(
+                delivery, "acknowledged", lambda **limits: delivery.ack(check=False, **limits)
+            )
         elif throw < 0.9:
             with suppress(
-                nervix_ffi.UncertainError, nervix_ffi.RejectedError, nervix_ffi.DeadlineError, nervix_ffi.CancelledError
+                nervix_ffi.UncertainError,
+                nervix_ffi.RejectedError,
+                nervix_ffi.DeadlineError,
+                nervix_ffi.CancelledError,
             ):
                 self.books.did("delivery given back")
                 delivery.retry(check=False, **self.calls.limits())
         elif throw < 0.93:
-            self.settle(delivery, "rejected", lambda **limits: delivery.reject("no good", check=False, **limits))
+            self.settle(
+                delivery,
+                "rejected",
+                lambda **limits: delivery.reject("no good", check=False, **limits),
+            )
         else:
             self.books.did("delivery left")
 
-    def settle(self, delivery: nervix_ffi.Delivery, how: str, call: Callable[..., Settlement | int]) -> None:
+    def settle(
+        self, delivery: nervix_ffi.Delivery, how: str, call: Callable[..., Settlement | int]
+    ) -> None:
         before = self.books.settling(delivery.identity)
         sent = False
         while True:
@@ -551,7 +607,9 @@ class Taker(Worker):
             return
 
     def reopen(self) -> None:
-        with suppress(nervix_ffi.DeadlineError, nervix_ffi.CancelledError, nervix_ffi.ReopenRequiredError):
+        with suppress(
+            nervix_ffi.DeadlineError, nervix_ffi.CancelledError, nervix_ffi.ReopenRequiredError
+        ):
             self._consumer.close(**self.calls.limits())
         self._consumer = self.open()
 
@@ -600,7 +658,15 @@ class Visitor(Worker):
         session = self.soak.connect()
         self.books.did("session")
         visit = self.dice.choice(
-            [self.show, self.suggest, self.subscribe, self.follow, self.produce, self.consume, self.transact]
+            [
+                self.show,
+                self.suggest,
+                self.subscribe,
+                self.follow,
+                self.produce,
+                self.consume,
+                self.transact,
+            ]
         )
         try:
             visit(session)
@@ -637,7 +703,9 @@ class Visitor(Worker):
             producer.close(**self.calls.limits())
 
     def consume(self, session: nervix_ffi.Session) -> None:
-        consumer = session.open_consumer(EMITTER, FIELDS, domain=DOMAIN, settle="manual", **self.calls.limits())
+        consumer = session.open_consumer(
+            EMITTER, FIELDS, domain=DOMAIN, settle="manual", **self.calls.limits()
+        )
         if self.dice.random() < 0.5:
             consumer.close(**self.calls.limits())
 
@@ -681,4 +749,13 @@ class Visitor(Worker):
         return 0
 
 
-WORKERS: list[type[Worker]] = [Commander, Transactor, Subscriber, Clockwork, Feeder, Taker, OtherTaker, Visitor]
+WORKERS: list[type[Worker]] = [
+    Commander,
+    Transactor,
+    Subscriber,
+    Clockwork,
+    Feeder,
+    Taker,
+    OtherTaker,
+    Visitor,
+]

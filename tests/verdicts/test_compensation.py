@@ -16,13 +16,17 @@ from ..support import PATIENCE
 from .helpers import rejection, until
 
 
-def test_a_rejected_write_is_compensated_once(node: LoopbackNode, quick: nervix_ffi.Producer, path: Path) -> None:
+def test_a_rejected_write_is_compensated_once(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
     undone: Queue[str] = Queue()
     for _ in range(2):  # A run, and the next one.
         with WriteJournal(path) as journal:
             journal.compensate("hold", lambda write: undone.put(write.record.note))
             answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
-            writes = [journal.submit(quick, rows(1), kind=kind, note=kind) for kind in ("hold", "other")]
+            writes = [
+                journal.submit(quick, rows(1), kind=kind, note=kind) for kind in ("hold", "other")
+            ]
             assert undone.get(timeout=PATIENCE) == "hold"
             for write in writes:
                 rejection(write)
@@ -62,7 +66,10 @@ def test_nothing_is_compensated_without_a_verdict(
 
 
 def test_a_handler_that_raises_is_not_called_again(
-    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, caplog: pytest.LogCaptureFixture
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     calls: list[str] = []
 
@@ -80,7 +87,9 @@ def test_a_handler_that_raises_is_not_called_again(
     assert journal.unfinished() == []
 
 
-def test_a_handler_may_write_and_wait(node: LoopbackNode, quick: nervix_ffi.Producer, path: Path) -> None:
+def test_a_handler_may_write_and_wait(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
     """Closing waits for the handler, and for the write that it makes."""
     released: list[Write] = []
 

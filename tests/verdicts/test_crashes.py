@@ -96,7 +96,9 @@ def held(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
     """What the file says of each write: its state and code, whether that was reported, and its compensation."""
     db = sqlite3.connect(path)
     try:
-        rows = db.execute("SELECT batch_id, state, code, reported, compensation FROM writes").fetchall()
+        rows = db.execute(
+            "SELECT batch_id, state, code, reported, compensation FROM writes"
+        ).fetchall()
     except sqlite3.OperationalError:
         rows = []  # The program was killed before it made the table.
     finally:
@@ -105,13 +107,17 @@ def held(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
 
 
 @pytest.mark.parametrize("place", ["before", "after"])
-def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(node: LoopbackNode, tmp_path: Path, place: str) -> None:
+def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(
+    node: LoopbackNode, tmp_path: Path, place: str
+) -> None:
     for number in range(1, 100):
         path = tmp_path / f"{number}.journal"
         node.control("clear")
         answer(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
         first = 10 * number + 1000 * (place == "after")
-        printed, errors = finish(python(PROGRAM, str(path), node.uri, place, str(number), str(first)))
+        printed, errors = finish(
+            python(PROGRAM, str(path), node.uri, place, str(number), str(first))
+        )
         assert errors == ""
         crashed, undone = held(path), noted(path, "undone")
         with connect(node) as session, WriteJournal(path) as journal:
@@ -124,9 +130,16 @@ def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(node: Loopback
         where = f"killed {place} step {number}: {settled}"
         assert set(noted(path, "written")) <= set(settled), where
         for batch_id, (state, code, *_) in crashed.items():
-            assert state not in ("accepted", "rejected") or settled[batch_id][:2] == (state, code), where
+            assert state not in ("accepted", "rejected") or settled[batch_id][:2] == (
+                state,
+                code,
+            ), where
         rejected = {batch_id for batch_id, (state, *_) in settled.items() if state == "rejected"}
-        unfinished = {batch_id for batch_id, (*_, compensation) in settled.items() if compensation == "unfinished"}
+        unfinished = {
+            batch_id
+            for batch_id, (*_, compensation) in settled.items()
+            if compensation == "unfinished"
+        }
         assert set(Counter(undone).values()) <= {1}, where
         assert set(undone) <= rejected <= set(undone) | unfinished, where
         assert all(settled[batch_id][2] for batch_id in rejected), where
@@ -137,7 +150,9 @@ def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(node: Loopback
     raise AssertionError("the program never ended by itself")
 
 
-def test_two_processes_write_to_one_journal(node: LoopbackNode, session: nervix_ffi.Session, path: Path) -> None:
+def test_two_processes_write_to_one_journal(
+    node: LoopbackNode, session: nervix_ffi.Session, path: Path
+) -> None:
     code = """
         import sys
         import nervix_ffi
@@ -156,7 +171,12 @@ def test_two_processes_write_to_one_journal(node: LoopbackNode, session: nervix_
             journal.submit(quick, rows(number)).wait()
         assert finish(other) == ("", "")
     assert Counter(state for state, *_ in held(path).values()) == {"accepted": 100}
-    assert node.counts()["batches"] == {"received": 100, "resent": 0, "forbidden_resends": 0, "contents": 100}
+    assert node.counts()["batches"] == {
+        "received": 100,
+        "resent": 0,
+        "forbidden_resends": 0,
+        "contents": 100,
+    }
 
 
 def test_processes_make_a_journal_together(path: Path) -> None:
@@ -174,7 +194,9 @@ def test_processes_make_a_journal_together(path: Path) -> None:
     assert [finish(process) for process in processes] == [("", "")] * 4
 
 
-def test_a_process_takes_over_when_another_has_ended(node: LoopbackNode, quick: nervix_ffi.Producer, path: Path) -> None:
+def test_a_process_takes_over_when_another_has_ended(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
     code = """
         import sys
         import nervix_ffi

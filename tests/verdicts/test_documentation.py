@@ -22,12 +22,22 @@ def recipe(root: Path) -> str:
 
 def test_the_table_has_every_code(root: Path) -> None:
     rows = re.findall(r"^\| `(\w+)` \| (\w+) \| .+ \|$", recipe(root), re.M)
-    transient = dict.fromkeys([refusal.name.lower() for refusal in SubmissionRefusal] + ["not_sent", "no_answer"], "transient")
-    assert dict(rows) | {"accepted": "accepted"} == transient | MUTATION_ERROR_CLASSES | OUTCOME_CLASSES
+    transient = dict.fromkeys(
+        [refusal.name.lower() for refusal in SubmissionRefusal] + ["not_sent", "no_answer"],
+        "transient",
+    )
+    assert (
+        dict(rows) | {"accepted": "accepted"}
+        == transient | MUTATION_ERROR_CLASSES | OUTCOME_CLASSES
+    )
 
 
 def test_the_recipe_does_what_its_comments_say(
-    root: Path, shop: dict[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    root: Path,
+    shop: dict[str, object],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (example,) = re.findall(r"^```python\n(.*?)^```$", recipe(root), re.M | re.S)
@@ -35,9 +45,15 @@ def test_the_recipe_does_what_its_comments_say(
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)\s+# (.*)", example)
 
 
-def test_the_docstring_works(shop: dict[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_docstring_works(
+    shop: dict[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
-    (test,) = (test for test in doctest.DocTestFinder().find(verdicts.WriteJournal, globs=shop) if test.examples)
+    (test,) = (
+        test
+        for test in doctest.DocTestFinder().find(verdicts.WriteJournal, globs=shop)
+        if test.examples
+    )
     said: list[str] = []
     doctest.DocTestRunner().run(test, out=said.append)
     assert not said, "".join(said)
@@ -45,7 +61,10 @@ def test_the_docstring_works(shop: dict[str, object], tmp_path: Path, monkeypatc
 
 def test_the_example_settles_every_hold_once(root: Path) -> None:
     run = subprocess.run(
-        [sys.executable, "-W", "error", root / "examples" / "ticket_holds.py"], capture_output=True, encoding="utf-8", check=False
+        [sys.executable, "-W", "error", root / "examples" / "ticket_holds.py"],
+        capture_output=True,
+        encoding="utf-8",
+        check=False,
     )
     assert (run.returncode, run.stderr) == (0, "")
     lines = run.stdout.splitlines()

@@ -32,7 +32,10 @@ def test_a_full_disk_refuses_a_write_before_it_is_sent(
 
 
 def test_an_outcome_that_a_full_disk_does_not_take_is_written_later(
-    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, caplog: pytest.LogCaptureFixture
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after")
     write = journal.submit(quick, rows(1))
@@ -79,7 +82,9 @@ def test_a_closed_journal_says_so(path: Path) -> None:
     journal.close()
 
 
-def test_no_statement_reads_a_whole_journal(node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal) -> None:
+def test_no_statement_reads_a_whole_journal(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
     seen: set[str] = set()
     journal.deadlines_enforced = True
     journal.on_rejected(lambda _: None)

@@ -56,10 +56,18 @@ def test_only_what_was_judged_is_a_verdict(
     code, state = OUTCOMES[name]
     answer(node, "SubmitBatchRequest", name, message="that is why")
     write = journal.submit(quick, rows(1))
-    with pytest.raises(WriteRejected if state == "rejected" else WriteUndetermined, match="that is why") as caught:
+    with pytest.raises(
+        WriteRejected if state == "rejected" else WriteUndetermined, match="that is why"
+    ) as caught:
         write.wait(timeout=PATIENCE)
-    assert (caught.value.batch_id, caught.value.code, write.record.state) == (write.batch_id, code, state)
-    assert [one.batch_id for one in journal.undetermined()] == ([write.batch_id] if state == "undetermined" else [])
+    assert (caught.value.batch_id, caught.value.code, write.record.state) == (
+        write.batch_id,
+        code,
+        state,
+    )
+    assert [one.batch_id for one in journal.undetermined()] == (
+        [write.batch_id] if state == "undetermined" else []
+    )
     journal.submit(quick, rows(2)).wait(timeout=PATIENCE)
     assert resends(node) == 0
 
@@ -86,11 +94,20 @@ def test_a_rejection_names_its_write_on_both_surfaces(
     answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
     unawaited = journal.submit(quick, rows(1), kind="hold", note="seat A1")
     record = told.get(timeout=PATIENCE).record
-    assert (record.batch_id, record.code, record.kind, record.note) == (unawaited.batch_id, "invalid_batch", "hold", "seat A1")
+    assert (record.batch_id, record.code, record.kind, record.note) == (
+        unawaited.batch_id,
+        "invalid_batch",
+        "hold",
+        "seat A1",
+    )
     assert pyarrow.ipc.open_stream(record.data).read_all().to_pylist() == rows(1)
     awaited = journal.submit(quick, rows(2))
     error = rejection(awaited)
-    assert (error.batch_id, error.code, error.error_class) == (awaited.batch_id, "invalid_batch", "permanent")
+    assert (error.batch_id, error.code, error.error_class) == (
+        awaited.batch_id,
+        "invalid_batch",
+        "permanent",
+    )
 
 
 def test_a_disconnect_defers_a_rejection_and_swallows_none(
@@ -141,7 +158,10 @@ def test_two_devices_derive_the_same_verdict(
 
 
 def test_a_refusal_of_this_side_raises_and_leaves_nothing(
-    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, journal: WriteJournal
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
 ) -> None:
     told: Queue[Write] = Queue()
     journal.on_rejected(told.put)
@@ -218,14 +238,18 @@ def test_a_refusal_after_a_lost_outcome_is_not_the_whole_truth(
 # ---- commands
 
 
-def test_a_command_is_accepted_or_rejected(session: nervix_ffi.Session, journal: WriteJournal) -> None:
+def test_a_command_is_accepted_or_rejected(
+    session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
     journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=PATIENCE)
     error = rejection(journal.execute(session, "CREATE SCHEMA mine (i I64);"))
     assert (error.code, "already exists" in str(error)) == ("command_failed", True)
 
 
 @pytest.mark.rule("E-3")
-def test_a_command_is_recovered_under_its_reference_by_the_next_run(node: LoopbackNode, path: Path) -> None:
+def test_a_command_is_recovered_under_its_reference_by_the_next_run(
+    node: LoopbackNode, path: Path
+) -> None:
     node.control("drop_reply", kind="CommandRequest")
     with connect(node) as session, WriteJournal(path) as journal:
         write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0.5)
@@ -240,7 +264,10 @@ def test_a_command_is_recovered_under_its_reference_by_the_next_run(node: Loopba
 
 @pytest.mark.rule("E-4")
 def test_a_command_is_undetermined_when_nervix_has_forgotten_it(
-    node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal, monkeypatch: pytest.MonkeyPatch
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    journal: WriteJournal,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node.control("accept", mode="refuse")
     node.control("cut")
@@ -251,7 +278,9 @@ def test_a_command_is_undetermined_when_nervix_has_forgotten_it(
         write.wait(timeout=PATIENCE)
 
 
-def test_a_command_does_not_become_part_of_a_transaction(session: nervix_ffi.Session, journal: WriteJournal) -> None:
+def test_a_command_does_not_become_part_of_a_transaction(
+    session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
     with session.transaction() as tx:
         write = journal.execute(session, "CREATE SCHEMA mine (i I64);")
         assert write.record.state in ("sent", "waiting")
@@ -270,9 +299,14 @@ def test_a_deadline_is_enforced_only_where_something_enforces_it(
     start = 2e9
     monkeypatch.setattr(time, "time", lambda: start)
     suspend(node, quick)
-    with WriteJournal(path) as journal, WriteJournal(f"{path}-2", deadlines_enforced=True) as strict:
+    with (
+        WriteJournal(path) as journal,
+        WriteJournal(f"{path}-2", deadlines_enforced=True) as strict,
+    ):
         deadline = datetime.fromtimestamp(start, timezone.utc)
-        late, expired = (one.submit(quick, rows(1), expires_at=deadline) for one in (journal, strict))
+        late, expired = (
+            one.submit(quick, rows(1), expires_at=deadline) for one in (journal, strict)
+        )
         monkeypatch.setattr(time, "time", lambda: start + 239)
         strict._housekeeping()
         assert expired.record.state == "waiting"
@@ -286,12 +320,18 @@ def test_a_deadline_is_enforced_only_where_something_enforces_it(
 
 
 def test_the_connection_is_told_apart_from_the_write(
-    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, journal: WriteJournal
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
 ) -> None:
     journal.resume(session)
     node.control("delay", kind="SubmitBatchRequest", when="after")
     write = journal.submit(quick, rows(1))
-    assert (write.pending_reason, journal.connection) == ("it was sent, and has no outcome yet", "online")
+    assert (write.pending_reason, journal.connection) == (
+        "it was sent, and has no outcome yet",
+        "online",
+    )
     wait(node, held=1)
     node.control("release")
     write.wait(timeout=PATIENCE)

@@ -46,9 +46,19 @@ def generate(folder: Path) -> None:
     everything = folder / "everything.fbs"
     includes = "".join(f'include "{path.name}";\n' for path in sorted(schema.glob("*.fbs")))
     everything.write_text(f"{includes}namespace nervix.session;\n", encoding="utf-8")
-    options = ["--python", "--gen-all", "--gen-onefile", "-I", os.fspath(schema), "-o", os.fspath(folder)]
+    options = [
+        "--python",
+        "--gen-all",
+        "--gen-onefile",
+        "-I",
+        os.fspath(schema),
+        "-o",
+        os.fspath(folder),
+    ]
     subprocess.run([flatc(), *options, os.fspath(everything)], check=True)
-    spec = importlib.util.spec_from_file_location("generated_by_flatc", folder / "everything_generated.py")
+    spec = importlib.util.spec_from_file_location(
+        "generated_by_flatc", folder / "everything_generated.py"
+    )
     assert spec is not None
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -105,7 +115,11 @@ def cell(table: Any) -> str:
     if name in ("NullCell", "RedactedCell"):
         return name.removesuffix("Cell").lower()
     if name == "ListCell":
-        return "[" + ",".join(cell(value.Elements(index)) for index in range(value.ElementsLength())) + "]"
+        return (
+            "["
+            + ",".join(cell(value.Elements(index)) for index in range(value.ElementsLength()))
+            + "]"
+        )
     if name in ("F32Cell", "F64Cell"):
         at = value._tab.Pos + value._tab.Offset(4)
         code, digits = ("<I", 8) if name == "F32Cell" else ("<Q", 16)

@@ -101,7 +101,12 @@ class Tap:
     def __enter__(self) -> Tap:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self._listener.close()
         self.shut()
 
@@ -125,10 +130,18 @@ class Tap:
                 (client, server, recorded.from_client, recorded.client_closed),
                 (server, client, recorded.from_server, None),
             ):
-                threading.Thread(target=self._relay, args=(source, sink, recorded, kept, closed), daemon=True).start()
+                threading.Thread(
+                    target=self._relay, args=(source, sink, recorded, kept, closed), daemon=True
+                ).start()
 
     @staticmethod
-    def _relay(source: socket.socket, sink: socket.socket, of: Recorded, kept: bytearray, closed: threading.Event | None) -> None:
+    def _relay(
+        source: socket.socket,
+        sink: socket.socket,
+        of: Recorded,
+        kept: bytearray,
+        closed: threading.Event | None,
+    ) -> None:
         try:
             while data := source.recv(65536):
                 if of.silent:
@@ -162,7 +175,9 @@ class Tap:
     def wait_for(self, attempts: int, timeout: float) -> None:
         """Waits until so many were put out."""
         with self._lock:
-            assert self._lock.wait_for(lambda: len(self.turned_away) >= attempts, timeout), self.turned_away
+            assert self._lock.wait_for(lambda: len(self.turned_away) >= attempts, timeout), (
+                self.turned_away
+            )
 
     def black_hole(self) -> None:
         """Have what is open now carry nothing any more. What connects later is relayed."""
@@ -172,8 +187,16 @@ class Tap:
 
     def client_messages(self) -> list[bytes]:
         """Every message that clients sent so far."""
-        return [message for one in self.connections for _, message in grpc_messages(bytes(one.from_client))]
+        return [
+            message
+            for one in self.connections
+            for _, message in grpc_messages(bytes(one.from_client))
+        ]
 
     def server_messages(self) -> list[bytes]:
         """Every message that the node sent so far."""
-        return [message for one in self.connections for _, message in grpc_messages(bytes(one.from_server))]
+        return [
+            message
+            for one in self.connections
+            for _, message in grpc_messages(bytes(one.from_server))
+        ]

@@ -11,7 +11,20 @@ from nervix_ffi import Rows
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 
-from ..support import DOMAIN, PATIENCE, Running, connect, counts, is_gap, next_event, publish, read_ids, reopened, row_ids, wait
+from ..support import (
+    DOMAIN,
+    PATIENCE,
+    Running,
+    connect,
+    counts,
+    is_gap,
+    next_event,
+    publish,
+    read_ids,
+    reopened,
+    row_ids,
+    wait,
+)
 from . import reader
 from .writer import cell, encoded, rows_frame, server_frame
 
@@ -32,17 +45,34 @@ def handle(name: str, generation: int) -> tuple[str, dict[str, Any]]:
     return ("SubscriptionHandle", {"name": name, "generation": generation})
 
 
-def opened(node: LoopbackNode, session: nervix_ffi.Session, name: str, *fields: str, key: tuple[str, ...] = ()) -> Any:
+def opened(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    name: str,
+    *fields: str,
+    key: tuple[str, ...] = (),
+) -> Any:
     """A subscription that the server says has this name, and these fields and key fields, each a U32."""
     u32 = ("FieldType", {"shape": ("ScalarFieldType", {"scalar": 4})})
 
     def of(names: tuple[str, ...]) -> list[Any]:
-        return [("RowField", {"name": one, "field_type": u32, "nullable": False, "sensitive": False}) for one in names]
+        return [
+            ("RowField", {"name": one, "field_type": u32, "nullable": False, "sensitive": False})
+            for one in names
+        ]
 
     schema: dict[str, Any] = {"fields": of(fields)}
     if key:
-        schema["branch"] = ("RowBranch", {reader.named("parametrizer", "branch"): "b", "fields": of(key)})
-    said = {"subscription": handle(name, 77), "domain": DOMAIN, "relay": "readings", "subscription_type": 0}
+        schema["branch"] = (
+            "RowBranch",
+            {reader.named("parametrizer", "branch"): "b", "fields": of(key)},
+        )
+    said = {
+        "subscription": handle(name, 77),
+        "domain": DOMAIN,
+        "relay": "readings",
+        "subscription_type": 0,
+    }
     outcome = {
         "disposition": ("SubscriptionOpened", {**said, "schema": ("RowSchema", schema)}),
         "message": "m",
@@ -68,7 +98,8 @@ def test_rows_of_two_fields_of_one_name_lose_no_value(node: LoopbackNode) -> Non
         assert isinstance(event, Rows)
         for read in (event.rows, lambda: event.key):
             with pytest.raises(
-                nervix_ffi.errors.TypeMismatchError, match=r"two columns are called [ak], .* read column\(\) by position"
+                nervix_ffi.errors.TypeMismatchError,
+                match=r"two columns are called [ak], .* read column\(\) by position",
             ):
                 read()
         assert [event.column(index).to_list() for index in range(3)] == [[1, 4], [2, 5], [3, 6]]
@@ -87,7 +118,15 @@ def test_what_a_server_calls_things_is_shown_short_and_harmless(node: LoopbackNo
         batch = object.__new__(nervix_ffi.Batch)
         batch.__dict__.update(schema=event.schema, _count=1)
         shown = [repr(one) for one in (subscription, event, event.column(0), batch, event.schema)]
-        inject(node, server_frame(("SubscriptionEnded", {"subscription": handle(evil, 77), "reason": 0, "message": evil})))
+        inject(
+            node,
+            server_frame(
+                (
+                    "SubscriptionEnded",
+                    {"subscription": handle(evil, 77), "reason": 0, "message": evil},
+                )
+            ),
+        )
         shown.append(repr(next_event(subscription)))
         with pytest.raises(nervix_ffi.Error) as caught:
             event.column("third")
@@ -117,19 +156,36 @@ def test_frames_of_handles_that_are_not_held_are_ignored(node: LoopbackNode) -> 
         for name, generation in others:
             inject(node, rows_frame(name, generation, [good(99)]))
             inject(
-                node, server_frame(("SubscriptionDeliveryLost", {"subscription": handle(name, generation), "dropped_rows": 5}))
+                node,
+                server_frame(
+                    (
+                        "SubscriptionDeliveryLost",
+                        {"subscription": handle(name, generation), "dropped_rows": 5},
+                    )
+                ),
             )
             inject(
                 node,
                 server_frame(
                     (
                         "SubscriptionRowsSkipped",
-                        {"subscription": handle(name, generation), "cause": 0, "skipped_rows": 5, "message": "x"},
+                        {
+                            "subscription": handle(name, generation),
+                            "cause": 0,
+                            "skipped_rows": 5,
+                            "message": "x",
+                        },
                     )
                 ),
             )
             inject(
-                node, server_frame(("SubscriptionEnded", {"subscription": handle(name, generation), "reason": 0, "message": "x"}))
+                node,
+                server_frame(
+                    (
+                        "SubscriptionEnded",
+                        {"subscription": handle(name, generation), "reason": 0, "message": "x"},
+                    )
+                ),
             )
         publish(node, 1)
         assert read_ids(subscription, 1) == [1]
@@ -157,12 +213,21 @@ def test_rows_after_the_end_of_their_generation_are_ignored(node: LoopbackNode) 
     with connect(node) as session:
         subscription = session.subscribe("readings", name="s")
         other = session.subscribe("sites", name="other")
-        end = {"subscription": handle("s", subscription.generation), "reason": 1, "message": "changed"}
+        end = {
+            "subscription": handle("s", subscription.generation),
+            "reason": 1,
+            "message": "changed",
+        }
         inject(node, server_frame(("SubscriptionEnded", end)))
         inject(node, rows_frame("s", subscription.generation, [good(1)]))
-        inject(node, rows_frame("s", subscription.generation, [[cell("StringCell", value="of no schema")]]))
+        inject(
+            node,
+            rows_frame("s", subscription.generation, [[cell("StringCell", value="of no schema")]]),
+        )
         assert isinstance(next_event(subscription), nervix_ffi.Ended)
-        node.control("publish", domain=DOMAIN, relay="sites", rows=[{"id": 7, "site": "a", "secret": "b"}])
+        node.control(
+            "publish", domain=DOMAIN, relay="sites", rows=[{"id": 7, "site": "a", "secret": "b"}]
+        )
         assert read_ids(other, 1) == [7]
         with pytest.raises(nervix_ffi.DeadlineError):
             session.next_event(timeout=0.05)
@@ -174,9 +239,19 @@ def test_gaps_are_events_with_their_counts(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         mine = handle("s", subscription.generation)
         inject(node, rows_frame("s", subscription.generation, [good(1)]))
-        inject(node, server_frame(("SubscriptionDeliveryLost", {"subscription": mine, "dropped_rows": (1 << 64) - 1})))
+        inject(
+            node,
+            server_frame(
+                ("SubscriptionDeliveryLost", {"subscription": mine, "dropped_rows": (1 << 64) - 1})
+            ),
+        )
         for cause in range(3):
-            skipped = {"subscription": mine, "cause": cause, "skipped_rows": cause + 1, "message": f"because {cause}"}
+            skipped = {
+                "subscription": mine,
+                "cause": cause,
+                "skipped_rows": cause + 1,
+                "message": f"because {cause}",
+            }
             inject(node, server_frame(("SubscriptionRowsSkipped", skipped)))
         inject(node, rows_frame("s", subscription.generation, [good(2)]))
         events = [next_event(subscription) for _ in range(6)]
@@ -185,7 +260,11 @@ def test_gaps_are_events_with_their_counts(node: LoopbackNode) -> None:
     assert events[1].count == (1 << 64) - 1
     for cause, event in zip(nervix_ffi.enums.SkipCause, events[2:5]):
         assert is_gap(event, EventKind.ROWS_SKIPPED)
-        assert (event.cause, event.count, event.message) == (cause, int(cause), f"because {int(cause) - 1}")
+        assert (event.cause, event.count, event.message) == (
+            cause,
+            int(cause),
+            f"because {int(cause) - 1}",
+        )
     assert row_ids(events[5]) == [2]
 
 
@@ -215,8 +294,13 @@ def test_a_reply_to_a_request_that_was_given_up_is_dropped(node: LoopbackNode) -
 
 @pytest.mark.rule("Q-1", "Q-2", "CF-1", "C-3", "F-8")
 @pytest.mark.parametrize("status", ["Ready", "MissingContext", "StaleContext", "LookupFailed"])
-def test_a_choice_that_nobody_looked_up_is_dropped_and_answers_no_other_request(node: LoopbackNode, status: str) -> None:
-    found = ("ChoiceOutcome", {"status": getattr(reader.class_of("ChoiceStatus"), status), "choices": []})
+def test_a_choice_that_nobody_looked_up_is_dropped_and_answers_no_other_request(
+    node: LoopbackNode, status: str
+) -> None:
+    found = (
+        "ChoiceOutcome",
+        {"status": getattr(reader.class_of("ChoiceStatus"), status), "choices": []},
+    )
     with connect(node) as session:
         node.control("delay", kind="SuggestRequest", when="before")
         suggesting = Running(lambda: session.suggest("SHOW ", timeout=PATIENCE))
@@ -236,7 +320,9 @@ def test_a_choice_that_nobody_looked_up_is_dropped_and_answers_no_other_request(
 def test_notices_disturb_nothing(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings") as subscription:
         for number in range(300):
-            node.control("notice", message="n" * number, level=["Info", "Warning", "Error"][number % 3])
+            node.control(
+                "notice", message="n" * number, level=["Info", "Warning", "Error"][number % 3]
+            )
         publish(node, 1)
         assert read_ids(subscription, 1) == [1]
         assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
@@ -268,7 +354,9 @@ MISFITS: dict[str, tuple[list[Cells], Cells | None]] = {
 
 @pytest.mark.rule("R-2", "F-8", "F-4")
 @pytest.mark.parametrize("what", MISFITS)
-def test_rows_that_do_not_fit_their_schema_end_the_session_before_a_value_shows(node: LoopbackNode, what: str) -> None:
+def test_rows_that_do_not_fit_their_schema_end_the_session_before_a_value_shows(
+    node: LoopbackNode, what: str
+) -> None:
     rows, key = MISFITS[what]
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         waiting = Running(lambda: next_event(subscription))
@@ -291,13 +379,18 @@ BRANCHED_MISFITS: dict[str, tuple[list[Cells], Cells | None]] = {
     "a key of nothing": ([[U32, SITE, SECRET]], [NULL]),
     "a sensitive value": ([[U32, SITE, cell("StringCell", value="s3cret")]], [SITE]),
     "no value in a sensitive field": ([[U32, SITE, NULL]], [SITE]),
-    "a sensitive value in the last row": ([[U32, SITE, SECRET], [U32, SITE, cell("StringCell", value="s3cret")]], [SITE]),
+    "a sensitive value in the last row": (
+        [[U32, SITE, SECRET], [U32, SITE, cell("StringCell", value="s3cret")]],
+        [SITE],
+    ),
 }
 
 
 @pytest.mark.rule("R-2", "R-4", "F-8")
 @pytest.mark.parametrize("what", BRANCHED_MISFITS)
-def test_branched_rows_that_do_not_fit_their_schema_end_the_session(node: LoopbackNode, what: str) -> None:
+def test_branched_rows_that_do_not_fit_their_schema_end_the_session(
+    node: LoopbackNode, what: str
+) -> None:
     rows, key = BRANCHED_MISFITS[what]
     with connect(node) as session, session.subscribe("sites", name="s") as subscription:
         waiting = Running(lambda: next_event(subscription))

@@ -34,11 +34,15 @@ def stream(batch: pa.RecordBatch, batches: int = 1) -> bytes:
 
 
 def good(count: int = 1, schema: pa.Schema = SCHEMA) -> pa.RecordBatch:
-    return pa.record_batch([pa.array(range(count), pa.uint64()), pa.array(["x"] * count)], schema=schema)
+    return pa.record_batch(
+        [pa.array(range(count), pa.uint64()), pa.array(["x"] * count)], schema=schema
+    )
 
 
 def no_text() -> bytes:
-    data = bytearray(stream(pa.record_batch([pa.array([1], pa.uint64()), pa.array(["needle"])], schema=SCHEMA)))
+    data = bytearray(
+        stream(pa.record_batch([pa.array([1], pa.uint64()), pa.array(["needle"])], schema=SCHEMA))
+    )
     data[data.index(b"needle")] = 0xFF
     return bytes(data)
 
@@ -48,7 +52,10 @@ DISAGREED: dict[str, tuple[Callable[[], bytes], int]] = {
     "more members than rows": (lambda: stream(good()), 2),
     "fewer members than rows": (lambda: stream(good(2)), 1),
     "another schema": (lambda: stream(pa.record_batch([pa.array([1])], names=["id"])), 1),
-    "a nullable key": (lambda: stream(good(schema=pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))), 1),
+    "a nullable key": (
+        lambda: stream(good(schema=pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))),
+        1,
+    ),
     "two batches": (lambda: stream(good(), 2), 1),
     "no batch": (lambda: stream(good(), 0), 1),
     "no stream": (lambda: b"nothing at all", 1),
@@ -70,7 +77,9 @@ def reply(request: int, body: tuple[str, dict[str, Any]]) -> str:
     return encoded(bytes(builder.Output()))
 
 
-def received(data: bytes, members: int, identity: bytes = bytes(16), reference: bytes = bytes(16)) -> tuple[str, dict[str, Any]]:
+def received(
+    data: bytes, members: int, identity: bytes = bytes(16), reference: bytes = bytes(16)
+) -> tuple[str, dict[str, Any]]:
     batch = {
         "identity": identity,
         "reference": reference,
@@ -79,7 +88,10 @@ def received(data: bytes, members: int, identity: bytes = bytes(16), reference: 
         "members": members,
         "execution_now_unix_nanos": 1,
     }
-    return ("ReadEmitterBatchOutcome", {"disposition": ("EmitterBatchReceived", batch), "message": ""})
+    return (
+        "ReadEmitterBatchOutcome",
+        {"disposition": ("EmitterBatchReceived", batch), "message": ""},
+    )
 
 
 @pytest.mark.rule("EC-3")
@@ -99,7 +111,9 @@ def test_a_batch_that_is_not_what_was_agreed_is_not_handed_out_as_rows(
     for read in (delivery.batch, delivery.rows, delivery.to_arrow):
         with pytest.raises(nervix_ffi.errors.ProtocolError):
             read()
-    assert delivery.reject("it is none", timeout=PATIENCE, check=False) is Settlement.STALE_REFERENCE
+    assert (
+        delivery.reject("it is none", timeout=PATIENCE, check=False) is Settlement.STALE_REFERENCE
+    )
     assert taking.state is EndpointState.ACTIVE
     assert counts(node)["sessions"]["opened"] == 1
 
@@ -112,7 +126,15 @@ def test_a_batch_that_is_not_what_was_agreed_is_not_handed_out_as_rows(
         received(b"x", 1, reference=bytes(17)),
         received(b"", 1),
         received(b"x", 0),
-        ("CommandOutcome", {"execution_reference": "r", "origin": 0, "disposition": ("CommandCompleted", {}), "message": ""}),
+        (
+            "CommandOutcome",
+            {
+                "execution_reference": "r",
+                "origin": 0,
+                "disposition": ("CommandCompleted", {}),
+                "message": "",
+            },
+        ),
     ],
 )
 def test_a_delivery_that_is_no_message_is_a_violation(
@@ -129,11 +151,16 @@ def test_a_delivery_that_is_no_message_is_a_violation(
 
 
 @pytest.mark.rule("P-5", "C-3")
-def test_an_outcome_that_comes_twice_is_taken_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_an_outcome_that_comes_twice_is_taken_once(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
     """A second reply to one request belongs to none."""
     feed = producer(session)
     assert feed.send(rows(1), timeout=PATIENCE).completed  # The session's second request.
-    outcome: tuple[str, dict[str, Any]] = ("SubmissionOutcome", {"disposition": ("SubmissionCompleted", {}), "message": ""})
+    outcome: tuple[str, dict[str, Any]] = (
+        "SubmissionOutcome",
+        {"disposition": ("SubmissionCompleted", {}), "message": ""},
+    )
     node.control("inject", frame=reply(2, outcome))
     assert feed.pending() == []
     assert feed.send(rows(2), timeout=PATIENCE).completed

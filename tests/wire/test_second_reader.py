@@ -26,7 +26,9 @@ def talk(tap: Tap) -> dict[str, nervix_ffi.Outcome]:
             "made": session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE),
             "failed": session.execute("CREATE RELAY;", timeout=PATIENCE, check=False),
             "listed": session.execute("LIST DOMAINS;", timeout=PATIENCE),
-            "opened": session.execute("CREATE SUBSCRIPTION s TO sites WHERE id > 1;", timeout=PATIENCE),
+            "opened": session.execute(
+                "CREATE SUBSCRIPTION s TO sites WHERE id > 1;", timeout=PATIENCE
+            ),
             "closed": session.execute("DELETE SUBSCRIPTION s;", timeout=PATIENCE),
         }
         session.execute("USE other;", timeout=PATIENCE)
@@ -60,19 +62,31 @@ def test_requests_say_what_the_caller_said(tap: Tap) -> None:
     (subscribe,) = (body for _, name, body in requests if name == "SubscribeRequest")
     assert subscribe.Domain() == b"lab"
     texts = [value for value in strings(subscribe) if value.upper().startswith(b"CREATE")]
-    assert texts == [b"CREATE SUBSCRIPTION s TO sites WHERE id > 1;"] or texts == [b"CREATE SUBSCRIPTION s TO sites WHERE id > 1"]
+    assert texts == [b"CREATE SUBSCRIPTION s TO sites WHERE id > 1;"] or texts == [
+        b"CREATE SUBSCRIPTION s TO sites WHERE id > 1"
+    ]
     assert subscribe.SubscriptionType() == reader.class_of("SubscriptionType").Row
 
     (suggest,) = (body for _, name, body in requests if name == "SuggestRequest")
-    assert (suggest.Input(), suggest.Cursor(), suggest.PageSize()) == ("SHOW é CREATE ".encode(), 7, 7)
-    assert [name for _, name, _ in requests if name == "ListDomainsRequest"] == ["ListDomainsRequest"]
+    assert (suggest.Input(), suggest.Cursor(), suggest.PageSize()) == (
+        "SHOW é CREATE ".encode(),
+        7,
+        7,
+    )
+    assert [name for _, name, _ in requests if name == "ListDomainsRequest"] == [
+        "ListDomainsRequest"
+    ]
 
 
 def strings(table: Any) -> list[bytes]:
     """Every string a generated table hands out."""
     found = []
     for name in dir(type(table)):
-        if name[0].isupper() and name not in ("Init", "GetRootAs") and not name.startswith("GetRoot"):
+        if (
+            name[0].isupper()
+            and name not in ("Init", "GetRootAs")
+            and not name.startswith("GetRoot")
+        ):
             try:
                 value = getattr(table, name)()
             except TypeError:
@@ -85,7 +99,9 @@ def strings(table: Any) -> list[bytes]:
 @pytest.mark.rule("F-1", "E-5", "S-2")
 def test_replies_say_what_the_library_handed_out(tap: Tap) -> None:
     outcomes = talk(tap)
-    replies = [found for frame in tap.server_messages() if (found := reader.reply(frame)) is not None]
+    replies = [
+        found for frame in tap.server_messages() if (found := reader.reply(frame)) is not None
+    ]
     commands = [body for _, name, body in replies if name == "CommandOutcome"]
     for body, outcome in zip(commands, (outcomes["made"], outcomes["failed"])):
         assert body.Message().decode() == outcome.message
@@ -97,7 +113,12 @@ def test_replies_say_what_the_library_handed_out(tap: Tap) -> None:
         for index in range(body.DiagnosticsLength()):
             diagnostic = body.Diagnostics(index)
             span = diagnostic.Span()
-            read.append((diagnostic.Message().decode(), None if span is None else (span.Start(), span.End())))
+            read.append(
+                (
+                    diagnostic.Message().decode(),
+                    None if span is None else (span.Start(), span.End()),
+                )
+            )
         assert read == [(diagnostic.message, diagnostic.span) for diagnostic in outcome.diagnostics]
 
     (opened,) = (body for _, name, body in replies if name == "SubscribeOutcome")
@@ -109,9 +130,15 @@ def test_replies_say_what_the_library_handed_out(tap: Tap) -> None:
     assert subscription.Subscription().Name().decode() == handed.subscription.name
     assert subscription.Subscription().Generation() == handed.subscription.generation
     schema = subscription.Schema()
-    assert fields(schema, "Fields") == [(field.name, field.nullable, field.sensitive) for field in shown.fields]
-    assert getattr(schema.Branch(), reader.named("Parametrizer", "Branch"))().decode() == shown.branch
-    assert fields(schema.Branch(), "Fields") == [(field.name, field.nullable, field.sensitive) for field in shown.key_fields]
+    assert fields(schema, "Fields") == [
+        (field.name, field.nullable, field.sensitive) for field in shown.fields
+    ]
+    assert (
+        getattr(schema.Branch(), reader.named("Parametrizer", "Branch"))().decode() == shown.branch
+    )
+    assert fields(schema.Branch(), "Fields") == [
+        (field.name, field.nullable, field.sensitive) for field in shown.key_fields
+    ]
 
 
 def fields(owner: Any, name: str) -> list[tuple[str, bool, bool]]:
@@ -146,7 +173,9 @@ def test_rows_are_the_scenarios_rows(name: str) -> None:
             if scenario.branch is None:
                 assert key is None
             else:
-                assert " ".join(named(scenario.key, reader.cells(key))) == golden.cells(scenario.key, batch[0])
+                assert " ".join(named(scenario.key, reader.cells(key))) == golden.cells(
+                    scenario.key, batch[0]
+                )
 
 
 def named(fields: list[golden.Field], row: list[str]) -> list[str]:
@@ -175,17 +204,26 @@ def test_the_stream_is_http_2_with_raw_messages_and_is_never_half_closed(tap: Ta
 
 
 @pytest.mark.rule("E-2", "C-1")
-def test_a_repetition_sends_the_same_command_under_a_new_identity(node: LoopbackNode, tap: Tap) -> None:
+def test_a_repetition_sends_the_same_command_under_a_new_identity(
+    node: LoopbackNode, tap: Tap
+) -> None:
     node.control("drop_reply", count=2)
-    with nervix_ffi.connect(tap.uri, domain=DOMAIN, timeout=PATIENCE, request_timeout=SILENCE) as session:
+    with nervix_ffi.connect(
+        tap.uri, domain=DOMAIN, timeout=PATIENCE, request_timeout=SILENCE
+    ) as session:
         execution = session.prepare("CREATE SCHEMA made (id U32); // as written")
         session.execute("USE elsewhere;", timeout=PATIENCE)
         assert execution.run(timeout=PATIENCE).completed
     requests = [reader.client(frame) for frame in tap.client_messages()]
     commands = [body for _, name, body in requests if name == "CommandRequest"]
     assert len(commands) == 3
-    said = {(one.Query(), one.Domain(), one.ExecutionReference(), one.ExpectedTransactionPosition()) for one in commands}
-    assert said == {(b"CREATE SCHEMA made (id U32); // as written", b"lab", execution.reference.encode(), None)}
+    said = {
+        (one.Query(), one.Domain(), one.ExecutionReference(), one.ExpectedTransactionPosition())
+        for one in commands
+    }
+    assert said == {
+        (b"CREATE SCHEMA made (id U32); // as written", b"lab", execution.reference.encode(), None)
+    }
     assert len(tap.connections) == 3
 
 
@@ -230,7 +268,9 @@ def use_everything(node: LoopbackNode, session: nervix_ffi.Session) -> None:
 
 
 @pytest.mark.rule("CF-1", "Q-1", "F-1", "F-5", "C-1", "X-2")
-def test_every_request_is_sent_but_those_whose_replies_nobody_handles(tapped: tuple[LoopbackNode, Tap]) -> None:
+def test_every_request_is_sent_but_those_whose_replies_nobody_handles(
+    tapped: tuple[LoopbackNode, Tap],
+) -> None:
     node, tap = tapped
     with connect(node, tap.uri) as session:
         use_everything(node, session)
@@ -238,9 +278,15 @@ def test_every_request_is_sent_but_those_whose_replies_nobody_handles(tapped: tu
     identities = [identity for identity, _, _ in requests]
     assert sorted(set(identities)) == sorted(identities)
     assert 0 not in identities
-    union = {name for name, tag in vars(reader.class_of("ClientRequest")).items() if isinstance(tag, int)} - {"NONE"}
+    union = {
+        name for name, tag in vars(reader.class_of("ClientRequest")).items() if isinstance(tag, int)
+    } - {"NONE"}
     assert {name for _, name, _ in requests} == union - NEVER_SENT
-    positions = {body.Query(): body.ExpectedTransactionPosition() for _, name, body in requests if name == "CommandRequest"}
+    positions = {
+        body.Query(): body.ExpectedTransactionPosition()
+        for _, name, body in requests
+        if name == "CommandRequest"
+    }
     # Position 0 is written, and no position is left out.
     assert positions[b"BEGIN;"] is None
     assert positions[b"CREATE SCHEMA made (id U32);"] == 0
@@ -248,7 +294,9 @@ def test_every_request_is_sent_but_those_whose_replies_nobody_handles(tapped: tu
 
 
 @pytest.mark.rule("P-1", "EC-1", "B-12", "F-1")
-def test_opens_say_the_fields_and_the_credit_that_the_caller_said(tapped: tuple[LoopbackNode, Tap]) -> None:
+def test_opens_say_the_fields_and_the_credit_that_the_caller_said(
+    tapped: tuple[LoopbackNode, Tap],
+) -> None:
     node, tap = tapped
     described = "id U64, note STRING OPTIONAL, tags VEC<ARRAY<I16, 2>>, secret BYTES SENSITIVE"
     with connect(node, tap.uri) as session:
@@ -256,9 +304,17 @@ def test_opens_say_the_fields_and_the_credit_that_the_caller_said(tapped: tuple[
         for call in opens:
             with pytest.raises(nervix_ffi.RejectedError):
                 call("nothing", described, credit_batches=7, credit_bytes=3 << 20, timeout=PATIENCE)
-    bodies = {name: body for _, name, body in map(reader.client, tap.client_messages()) if name.startswith("Open")}
+    bodies = {
+        name: body
+        for _, name, body in map(reader.client, tap.client_messages())
+        if name.startswith("Open")
+    }
     assert set(bodies) == {"OpenIngestorRequest", "OpenEmitterRequest"}
-    assert bodies["OpenIngestorRequest"].Ingestor() == bodies["OpenEmitterRequest"].Emitter() == b"nothing"
+    assert (
+        bodies["OpenIngestorRequest"].Ingestor()
+        == bodies["OpenEmitterRequest"].Emitter()
+        == b"nothing"
+    )
     for body in bodies.values():
         assert body.Domain() == b"lab"
         assert fields(body, "ExpectedFields") == [
@@ -278,23 +334,36 @@ def test_opens_say_the_fields_and_the_credit_that_the_caller_said(tapped: tuple[
 ROWS = [{"id": 2**64 - 1, "note": "sought after"}, {"id": 0, "note": None}, {"id": 1, "note": ""}]
 FORMS: dict[str, Callable[[], Any]] = {
     "rows": lambda: ROWS,
-    "table": lambda: pa.table({"id": pa.array([row["id"] for row in ROWS], pa.uint64()), "note": [row["note"] for row in ROWS]}),
+    "table": lambda: pa.table(
+        {
+            "id": pa.array([row["id"] for row in ROWS], pa.uint64()),
+            "note": [row["note"] for row in ROWS],
+        }
+    ),
     "metadata": lambda: FORMS["table"]().replace_schema_metadata({"a": "b"}),
     "chunks": lambda: pa.concat_tables([FORMS["table"]().slice(0, 1), FORMS["table"]().slice(1)]),
-    "large text": lambda: FORMS["table"]().set_column(1, "note", pa.array([row["note"] for row in ROWS], pa.large_string())),
+    "large text": lambda: FORMS["table"]().set_column(
+        1, "note", pa.array([row["note"] for row in ROWS], pa.large_string())
+    ),
     "slice": lambda: pa.concat_tables([FORMS["table"]()] * 3).combine_chunks().slice(3, 3),
 }
 
 
 @pytest.mark.rule("P-3", "P-4", "B-13")
 @pytest.mark.parametrize("form", FORMS)
-def test_a_batch_is_one_canonical_stream_whatever_it_was_made_of(tapped: tuple[LoopbackNode, Tap], form: str) -> None:
+def test_a_batch_is_one_canonical_stream_whatever_it_was_made_of(
+    tapped: tuple[LoopbackNode, Tap], form: str
+) -> None:
     """As another implementation of Arrow reads it, message by message."""
     node, tap = tapped
     with connect(node, tap.uri) as session, endpoints.producer(session) as feed:
         assert feed.send(FORMS[form](), timeout=PATIENCE).completed
         grant = feed.grant
-    (submitted,) = (body for _, name, body in map(reader.client, tap.client_messages()) if name == "SubmitBatchRequest")
+    (submitted,) = (
+        body
+        for _, name, body in map(reader.client, tap.client_messages())
+        if name == "SubmitBatchRequest"
+    )
     data = bytes(submitted.BatchAsNumpy())
     assert len(data) <= grant.max_batch_bytes
     assert data.endswith(b"\xff\xff\xff\xff\0\0\0\0")
@@ -304,7 +373,8 @@ def test_a_batch_is_one_canonical_stream_whatever_it_was_made_of(tapped: tuple[L
     assert messages[1].body.to_pybytes().count(b"sought after") == 1
     schema = pa.ipc.read_schema(messages[0])
     assert schema.equals(
-        pa.schema([pa.field("id", pa.uint64(), nullable=False), pa.field("note", pa.string())]), check_metadata=True
+        pa.schema([pa.field("id", pa.uint64(), nullable=False), pa.field("note", pa.string())]),
+        check_metadata=True,
     )
     assert schema.metadata is None
     assert [field.metadata for field in schema] == [None, None]

@@ -6,7 +6,9 @@ from .tap import DATA, PREFACE, grpc_messages, http2_frames
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+    return (
+        len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+    )
 
 
 def test_messages_are_joined_across_frames_and_kept_apart_by_stream() -> None:

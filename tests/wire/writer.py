@@ -26,7 +26,9 @@ def _tag(union: str, member: str) -> int:
     return tag
 
 
-def build(builder: flatbuffers.Builder, value: tuple[str, dict[str, Any]], unions: dict[str, str]) -> int:
+def build(
+    builder: flatbuffers.Builder, value: tuple[str, dict[str, Any]], unions: dict[str, str]
+) -> int:
     """Write a table and what it holds; `unions` says which of its fields are of which union."""
     name, fields = value
     offsets: dict[str, Any] = {}
@@ -79,14 +81,19 @@ def cell(kind: str, **fields: Any) -> tuple[str, dict[str, Any]]:
 
 
 def rows_frame(
-    name: str, generation: int, rows: list[list[tuple[str, dict[str, Any]]]], key: list[tuple[str, dict[str, Any]]] | None = None
+    name: str,
+    generation: int,
+    rows: list[list[tuple[str, dict[str, Any]]]],
+    key: list[tuple[str, dict[str, Any]]] | None = None,
 ) -> bytes:
     """SubscriptionRows with these cells."""
     batch: dict[str, Any] = {"rows": [("Row", {"cells": cells}) for cells in rows]}
     if key is not None:
         batch["branch_key"] = ("BranchKey", {"cells": key})
     handle = ("SubscriptionHandle", {"name": name, "generation": generation})
-    return server_frame(("SubscriptionRows", {"subscription": handle, "batch": ("RowBatch", batch)}))
+    return server_frame(
+        ("SubscriptionRows", {"subscription": handle, "batch": ("RowBatch", batch)})
+    )
 
 
 def encoded(frame: bytes) -> str:
