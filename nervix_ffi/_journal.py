@@ -1,22 +1,30 @@
-"""The file of a write journal, and the processes that share it."""
+"""SQLite storage for the write journal, shared between threads and processes.
+
+KeyboardInterrupt can arrive between any two bytecodes, so locks and transactions are held only
+through context managers implemented in C. ``threading.Condition`` and ``contextmanager`` can both
+be interrupted with the lock still held.
+"""
 
 from __future__ import annotations
 
 import fcntl
-import math
 import os
 import sqlite3
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from typing import NamedTuple, TypeVar
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, fields
+from queue import Empty, SimpleQueue
+from typing import IO, Any, TypeVar
 
+from nervix_ffi.cancel import Limit
 from nervix_ffi.errors import ClosedError, Error
 
-#: Seconds between two looks at what other processes did.
-LOOK = 0.25
+#: How often to check for changes that send no notification, such as those of other processes.
+POLL_SECONDS = 0.25
 
 _VERSION = 1
 
@@ -31,15 +39,15 @@ CREATE TABLE writes (
     idempotent INTEGER NOT NULL,
     written_at REAL NOT NULL,
     expires_at REAL,
-    state TEXT NOT NULL,
-    attempts INTEGER NOT NULL,
-    attempted_at REAL NOT NULL,
+    state TEXT NOT NULL DEFAULT 'waiting',
+    attempts INTEGER NOT NULL DEFAULT 0,
+    attempted_at REAL NOT NULL DEFAULT 0,
     doubt INTEGER NOT NULL DEFAULT 0, -- whether an earlier attempt may have been accepted
     code TEXT NOT NULL DEFAULT '',
     reason TEXT NOT NULL DEFAULT '',
-    process TEXT, -- the process that looks after the write, or NULL when any may
-    reported INTEGER NOT NULL DEFAULT 0, -- whether the program was told that the write was rejected
-    compensation TEXT -- the process whose handler runs, then 'done' or 'unfinished'
+    process TEXT, -- the owning process, or NULL if any process may claim the write
+    reported INTEGER NOT NULL DEFAULT 0, -- whether the rejection reached the application
+    compensation TEXT -- the process running the handler, then 'done' or 'unfinished'
 );
 CREATE INDEX by_state ON writes (state, destination);
 CREATE INDEX by_expiry ON writes (expires_at) WHERE state = 'waiting';
@@ -53,26 +61,34 @@ T = TypeVar("T")
 
 
 class JournalError(Error):
-    """The file of a journal cannot be read or written. What it held is still there, and a write that raised this was not sent."""
+    """The journal file cannot be read or written. Writes recorded earlier are intact."""
 
 
-class Record(NamedTuple):
-    """What a journal holds of a write. Times are seconds since 1970.
+@dataclass(frozen=True)
+class Record:
+    """A snapshot of a journalled write.
 
-    ``destination`` is where the write goes, for example ``ingestor shop.till``. ``data`` is the batch as an Arrow IPC stream, or the
-    command. It is empty once the write was accepted. ``state`` is one of these:
-
-    * waiting: it will be sent as soon as that is possible
-    * sent: it has no outcome yet
-    * undetermined: it may have been accepted, and a person has to find out
-    * accepted or rejected: this never changes
+    Attributes:
+        batch_id: The unique ID. For a command, this is its execution reference.
+        destination: For example ``ingestor shop.till`` or ``domain shop``.
+        kind: Selects the compensation handler.
+        note: The application's own text.
+        data: The Arrow IPC stream or the statement. Empty once the server has accepted it.
+        written_at: When the write was recorded, in seconds since the Unix epoch.
+        expires_at: The deadline, in seconds since the Unix epoch.
+        state: ``waiting``, ``sent``, ``undetermined``, ``accepted`` or ``rejected``.
+        attempts: How many times the write was sent.
+        code: The machine-readable result of the last attempt.
+        reason: The human-readable result. Do not match on it.
+        reported: 1 once a rejection has reached ``wait`` or a listener.
+        compensation: None, the ID of the process running the handler, ``done`` or ``unfinished``.
     """
 
     batch_id: str
     destination: str
     kind: str
     note: str
-    data: bytes | str
+    data: bytes | str = field(repr=False)  # May contain passwords and SENSITIVE values.
     written_at: float
     expires_at: float | None
     state: str
@@ -83,149 +99,221 @@ class Record(NamedTuple):
     compensation: str | None
 
 
-class JournalFile:
-    """An open journal. In its SQL conditions, ``:process`` is this process, and ``:now`` is the time."""
+_RECORD_COLUMNS = ", ".join(column.name for column in fields(Record))
 
-    def __init__(self, path: str) -> None:
-        self.path = path
-        #: Protects the database, and wakes threads when it has changed.
-        self.changed = threading.Condition()
-        self.changes = 0
+
+class JournalFile:
+    """An open journal. In SQL, ``:process`` is this process and ``:now`` is the current time."""
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        # Lock files are named after the journal, so every process must use the same path.
+        self.path = os.path.realpath(path)
         self.process = uuid.uuid4().hex[:12]
-        self._owner: int | None = os.getpid()
-        with self._use():
-            self._db = sqlite3.connect(
-                path, timeout=30, isolation_level=None, check_same_thread=False
-            )
+        self.closed = False
+        #: Incremented by every ``wake``.
+        self.changes = 0
+        self._mutex = threading.RLock()
+        self._waiters: set[SimpleQueue[None]] = set()
+        self._db: sqlite3.Connection | None = None
+        self._lock_file: IO[str] | None = None
         try:
-            self._open()
-        except BaseException:
-            self._db.close()
+            with _fork_mutex:
+                _files.add(self)
+                self._open()
+        except BaseException as error:
+            self._detach()
+            if isinstance(error, OSError):
+                raise JournalError(f"the journal {self.path} cannot be used: {error}") from error
             raise
 
     def _open(self) -> None:
-        with self.step() as db:
-            if not db.execute("SELECT 1 FROM sqlite_master").fetchone():
-                for statement in _SCHEMA.split(";"):
-                    db.execute(statement)
-            elif db.execute("PRAGMA user_version").fetchone() != (_VERSION,):
-                raise JournalError(
-                    f"{self.path} is the journal of a newer nervix-ffi, or a database of another program"
-                )
-        with self._use():
-            self._db.execute("PRAGMA journal_mode = WAL")
-            self._db.execute("PRAGMA synchronous = FULL")
-        # Locked until this process ends, whatever ends it.
-        self._lock = open(self._lock_path(self.process), "x")  # noqa: SIM115
-        fcntl.flock(self._lock, fcntl.LOCK_EX)
-        with self.step() as db:
-            db.execute("INSERT INTO processes VALUES (?)", [self.process])
+        # Never open an existing database here: closing it would drop SQLite's POSIX locks.
+        with suppress(FileExistsError):
+            _create_private(self.path).close()
+        self.atomically(self._ensure_schema)
+        for suffix in ("", "-wal", "-shm"):
+            with suppress(FileNotFoundError):
+                if os.stat(self.path + suffix).st_mode & 0o077:
+                    os.chmod(self.path + suffix, 0o600)
+        self._execute("PRAGMA journal_mode = WAL")
+        # The kernel releases this lock however the process exits.
+        self._lock_file = _create_private(self._lock_path(self.process))
+        fcntl.flock(self._lock_file, fcntl.LOCK_EX)
+        self._write("INSERT INTO processes VALUES (:process)")
+
+    def _ensure_schema(self) -> None:
+        if not self._execute("SELECT 1 FROM sqlite_master"):
+            for statement in _SCHEMA.split(";"):
+                self._execute(statement)
+        elif self._execute("PRAGMA user_version") != [(_VERSION,)]:
+            raise JournalError(
+                f"{self.path} is the journal of a newer nervix-ffi, "
+                "or a database of another program"
+            )
 
     def close(self) -> None:
-        """Leaves the file to other processes, and to the next run."""
+        """Unregister this process and close the file."""
         self.forget(self.process)
-        with self._use():
-            self._owner = None
-            self._db.close()
-            self._lock.close()
+        self._detach()
 
-    @contextmanager
-    def _use(self) -> Iterator[None]:
-        if os.getpid() != self._owner:
-            raise ClosedError("the journal was closed, or opened before a fork: open it again")
+    def _detach(self) -> None:
+        with self._mutex:
+            self.closed = True
+            self._disconnect()
+            if self._lock_file is not None:
+                self._lock_file.close()
+
+    def _disconnect(self) -> None:
+        db, self._db = self._db, None
+        if db is not None:
+            db.close()
+
+    def _with_db(self, function: Callable[[sqlite3.Connection], T]) -> T:
         try:
-            with self.changed:
-                yield
-        except sqlite3.Error as failure:
-            raise JournalError(f"the journal {self.path} cannot be used: {failure}") from failure
+            with self._mutex:
+                if self.closed:
+                    raise ClosedError(
+                        "the journal was closed, or opened before a fork: open it again"
+                    )
+                if self._db is None:
+                    self._db = sqlite3.connect(
+                        self.path, timeout=30, isolation_level=None, check_same_thread=False
+                    )
+                    self._db.execute("PRAGMA synchronous = FULL")
+                return function(self._db)
+        except sqlite3.Error as error:
+            raise JournalError(f"the journal {self.path} cannot be used: {error}") from error
 
-    @contextmanager
-    def step(self) -> Iterator[sqlite3.Connection]:
-        """A change of the file, which is on disk at the end of the block. A step inside of another one is a part of that."""
-        with self._use():
-            if self._db.in_transaction:
-                yield self._db
-                return
-            changes = self._db.total_changes
-            with self._db:
-                self._db.execute("BEGIN IMMEDIATE")
-                yield self._db
-            if self._db.total_changes > changes:
+    def _execute(self, sql: str, **params: object) -> list[Any]:
+        params |= {"process": self.process, "now": time.time()}
+        return self._with_db(lambda db: db.execute(sql, params).fetchall())
+
+    def _write(self, sql: str, **params: object) -> bool:
+        def write() -> bool:
+            self._execute(sql, **params)
+            return self._execute("SELECT changes()") != [(0,)]
+
+        return self.atomically(write)
+
+    def atomically(self, function: Callable[[], T]) -> T:
+        """Run ``function`` in a durable transaction. Nested calls join the outer transaction."""
+
+        def transact(db: sqlite3.Connection) -> T:
+            if db.in_transaction:
+                return function()
+            before = db.total_changes
+            with db:
+                db.execute("BEGIN IMMEDIATE")
+                result = function()
+            if db.total_changes > before:
                 self.wake()
+            return result
+
+        return self._with_db(transact)
 
     def wake(self) -> None:
-        """Has every thread look again."""
-        with self.changed:
-            self.changes += 1
-            self.changed.notify_all()
+        """Make every thread in ``until`` recheck its condition."""
+        self.changes += 1
+        for waiter in self._waiters.copy():
+            waiter.put(None)
 
     def until(self, condition: Callable[[], T], timeout: float | None = None) -> T:
-        """Waits until a condition holds, or for ``timeout`` seconds. Returns what the condition returned last."""
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
-        with self.changed:
-            while not (found := condition()) and (left := deadline - time.monotonic()) > 0:
-                self.changed.wait(min(left, LOOK))
-            return found
+        """Wait up to ``timeout`` seconds for ``condition``, and return its last result."""
+        limit = Limit(timeout, None)
+        while True:
+            waiter: SimpleQueue[None] = SimpleQueue()
+            try:
+                self._waiters.add(waiter)
+                if (result := condition()) or limit.is_over:
+                    return result
+                with suppress(Empty):
+                    waiter.get(timeout=min(limit.remaining(), POLL_SECONDS))
+            finally:
+                self._waiters.discard(waiter)
 
     def add(self, **columns: object) -> None:
-        """Stores a new write. It wakes no thread."""
-        columns |= {"process": self.process, "written_at": time.time(), "attempted_at": time.time()}
-        with self._use():
-            self._db.execute(
-                f"INSERT INTO writes ({', '.join(columns)}) VALUES (:{', :'.join(columns)})",
-                columns,
-            )
+        """Record a waiting write."""
+        self._write(
+            f"INSERT INTO writes (process, written_at, {', '.join(columns)}) "
+            f"VALUES (:process, :now, :{', :'.join(columns)})",
+            **columns,
+        )
 
-    def remove(self, where: str, **values: object) -> None:
-        """Removes the writes for which an SQL condition holds."""
-        with self.step() as db:
-            db.execute(f"DELETE FROM writes WHERE {where}", values)
+    def remove(self, where: str, **params: object) -> None:
+        """Delete the matching writes."""
+        self._write(f"DELETE FROM writes WHERE {where}", **params)
 
-    def records(self, where: str, **values: object) -> list[Record]:
-        """The writes for which an SQL condition holds."""
-        with self._use():
-            found = self._db.execute(
-                f"SELECT {', '.join(Record._fields)} FROM writes WHERE {where}", self._named(values)
-            )
-            return [Record(*row) for row in found]
+    def select(self, columns: str, where: str, **params: object) -> list[Any]:
+        """Return a tuple of ``columns`` for each matching write."""
+        return self._execute(f"SELECT {columns} FROM writes WHERE {where}", **params)
 
-    def change(self, changes: str, where: str, **values: object) -> bool:
-        """Changes the writes for which an SQL condition holds. False when there is none."""
-        with self.step() as db:
-            return (
-                db.execute(
-                    f"UPDATE writes SET {changes} WHERE {where}", self._named(values)
-                ).rowcount
-                > 0
-            )
+    def ids(self, where: str, **params: object) -> list[str]:
+        """Return the IDs of the matching writes."""
+        return [batch_id for (batch_id,) in self.select("batch_id", where, **params)]
 
-    def _named(self, values: dict[str, object]) -> dict[str, object]:
-        return {"process": self.process, "now": time.time(), **values}
+    def records(self, where: str, **params: object) -> list[Record]:
+        """Return the matching writes."""
+        return [Record(*row) for row in self.select(_RECORD_COLUMNS, where, **params)]
+
+    def change(self, changes: str, where: str, **params: object) -> bool:
+        """Update the matching writes, and return whether there were any."""
+        return self._write(f"UPDATE writes SET {changes} WHERE {where}", **params)
 
     def _lock_path(self, process: str) -> str:
         return f"{self.path}-{process}.lock"
 
-    def ended(self) -> list[str]:
-        """The processes that have ended, and whose writes nobody looks after."""
-        with self._use():
-            others = self._db.execute(
-                "SELECT name FROM processes WHERE name != ?", [self.process]
-            ).fetchall()
-        return [name for (name,) in others if self._has_ended(name)]
+    def dead_processes(self) -> list[str]:
+        """Return the processes that exited without closing the journal."""
+        others = self._execute("SELECT name FROM processes WHERE name != :process")
+        return [name for (name,) in others if not self._is_alive(name)]
 
-    def _has_ended(self, process: str) -> bool:
+    def _is_alive(self, process: str) -> bool:
         try:
             with open(self._lock_path(process)) as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
-            return False
+            return True
         except FileNotFoundError:
             pass
-        return True
+        return False
 
     def forget(self, process: str) -> None:
-        """Forgets a process that has ended."""
-        with self.step() as db:
-            db.execute("DELETE FROM processes WHERE name = ?", [process])
+        """Unregister a process and delete its lock file."""
+        self._write("DELETE FROM processes WHERE name = :name", name=process)
         with suppress(FileNotFoundError):
             os.unlink(self._lock_path(process))
+
+
+def _create_private(path: str) -> IO[str]:
+    return open(path, "x", opener=lambda name, flags: os.open(name, flags, 0o600))
+
+
+_files: weakref.WeakSet[JournalFile] = weakref.WeakSet()
+_fork_mutex = threading.RLock()
+
+
+def _before_fork() -> None:
+    # A child that inherits a connection believes that it holds the parent's file locks, even
+    # on connections it opens later. The parent reconnects on its next query.
+    _fork_mutex.acquire()
+    for file in _files:
+        file._mutex.acquire()
+        file._disconnect()
+
+
+def _after_fork() -> None:
+    for file in _files:
+        file._mutex.release()
+    _fork_mutex.release()
+
+
+def _after_fork_in_child() -> None:
+    # An inherited lock file would make a dead parent look alive.
+    for file in _files:
+        file._detach()
+    _after_fork()
+
+
+os.register_at_fork(
+    before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child
+)

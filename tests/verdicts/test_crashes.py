@@ -21,7 +21,6 @@ from .helpers import resume, suspend, until
 #: A program that makes writes of every kind, and is killed at the durable step of a number: before it is on disk, or after.
 PROGRAM = """
     import os, signal, sys
-    from contextlib import contextmanager
 
     import nervix_ffi
     from nervix_ffi._journal import JournalFile
@@ -30,39 +29,33 @@ PROGRAM = """
     path, server, place = sys.argv[1:4]
     number, start = map(int, sys.argv[4:])
     steps = 0
-    real = JournalFile.step
+    real = JournalFile.atomically
 
     def die(where):
         if where == place and steps >= number:
             os.kill(os.getpid(), signal.SIGKILL)
 
-    @contextmanager
-    def step(self):
-        global steps
-        if self._db.in_transaction:
-            with real(self) as db:
-                yield db
-            return
-        with real(self) as db:
-            before = db.total_changes
-            yield db
-            changed = db.total_changes > before
+    def atomically(self, function):
+        changed = False
+
+        def counted():
+            global steps
+            nonlocal changed
+            before = self._db.total_changes
+            result = function()
+            changed = self._db.total_changes > before
             steps += changed
             if changed:
                 die("before")
-        if changed:
-            die("after")
+            return result
 
-    real_add = JournalFile.add
+        with self._mutex:
+            result = real(self, function if self._db and self._db.in_transaction else counted)
+            if changed:
+                die("after")
+        return result
 
-    def add(self, **columns):
-        global steps
-        steps += 1
-        die("before")
-        real_add(self, **columns)
-        die("after")
-
-    JournalFile.step, JournalFile.add = step, add
+    JournalFile.atomically = atomically
 
     def note(kind, batch_id):
         with open(path + "." + kind, "a") as file:
@@ -216,8 +209,7 @@ def test_a_process_takes_over_when_another_has_ended(
     with WriteJournal(path) as journal:
         journal.resume(quick)
         journal._housekeeping()
-        destination = journal.find(batch_id).record.destination
-        assert journal._take(destination) is None, "the other process lives"
+        assert journal._file.ids("process IS NULL") == [], "the other process is alive"
         other.kill()
         finish(other)
         resume(node, quick)

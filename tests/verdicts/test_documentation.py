@@ -12,7 +12,7 @@ import pytest
 
 from nervix_ffi import verdicts
 from nervix_ffi.enums import SubmissionRefusal
-from nervix_ffi.verdicts import MUTATION_ERROR_CLASSES, OUTCOME_CLASSES
+from nervix_ffi.verdicts import MUTATION_ERROR_CLASSES
 
 
 def recipe(root: Path) -> str:
@@ -23,13 +23,11 @@ def recipe(root: Path) -> str:
 def test_the_table_has_every_code(root: Path) -> None:
     rows = re.findall(r"^\| `(\w+)` \| (\w+) \| .+ \|$", recipe(root), re.M)
     transient = dict.fromkeys(
-        [refusal.name.lower() for refusal in SubmissionRefusal] + ["not_sent", "no_answer"],
+        [refusal.name.lower() for refusal in SubmissionRefusal]
+        + ["not_sent", "no_answer", "processing_failed", "outcome_unknown"],
         "transient",
     )
-    assert (
-        dict(rows) | {"accepted": "accepted"}
-        == transient | MUTATION_ERROR_CLASSES | OUTCOME_CLASSES
-    )
+    assert dict(rows) == transient | MUTATION_ERROR_CLASSES
 
 
 def test_the_recipe_does_what_its_comments_say(
@@ -40,7 +38,7 @@ def test_the_recipe_does_what_its_comments_say(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    (example,) = re.findall(r"^```python\n(.*?)^```$", recipe(root), re.M | re.S)
+    example = "".join(re.findall(r"^```python\n(.*?)^```$", recipe(root), re.M | re.S))
     exec(example, shop)
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)\s+# (.*)", example)
 

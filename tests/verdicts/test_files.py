@@ -89,7 +89,9 @@ def test_no_statement_reads_a_whole_journal(
     journal.deadlines_enforced = True
     journal.on_rejected(lambda _: None)
     journal.compensate("hold", lambda _: None)
+    assert journal._file._db is not None
     journal._file._db.set_trace_callback(seen.add)
+    journal._housekeeping()
     answer(node, "SubmitBatchRequest", "SchemaMismatch")
     rejection(journal.submit(quick, rows(1), kind="hold"))
     suspend(node, quick)

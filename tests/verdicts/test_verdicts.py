@@ -40,8 +40,9 @@ OUTCOMES = {
 # ---- the taxonomy
 
 
-def test_only_four_codes_of_a_mutation_error_are_permanent() -> None:
+def test_only_rejection_codes_are_permanent() -> None:
     permanent = ["permission_denied", "transaction_conflict", "permissions_head_missing", "expired"]
+    permanent += ["invalid_batch", "command_failed", "settled"]
     assert list(MUTATION_ERROR_CLASSES) == permanent
     assert {classify_mutation_error(code) for code in permanent} == {"permanent"}
     for code in ("invalid_batch_submission", "timeout", "", "a code of next year"):
@@ -169,7 +170,7 @@ def test_a_refusal_of_this_side_raises_and_leaves_nothing(
         journal.submit(quick, [{"id": "text"}])
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="65537 rows"):
         journal.submit(quick, rows(*range(65_537)))
-    with pytest.raises(nervix_ffi.CommandFailed, match="several statements"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError):
         journal.execute(session, "CREATE SCHEMA a (i I64); CREATE SCHEMA b (i I64);")
     for special in (
         "USE lab;",
@@ -271,7 +272,8 @@ def test_a_command_is_undetermined_when_nervix_has_forgotten_it(
 ) -> None:
     node.control("accept", mode="refuse")
     node.control("cut")
-    write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0.1)
+    write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0)
+    until(lambda: write.record.attempts)
     later = time.time() + 901
     monkeypatch.setattr(time, "time", lambda: later)
     with pytest.raises(WriteUndetermined, match="15 minutes"):
