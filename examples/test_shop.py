@@ -1,13 +1,13 @@
 """Tests a graph with pytest, on a small Nervix of its own: `pytest examples/test_shop.py`"""
 
-from pathlib import Path
-
 import pytest
+
+from nervix_ffi.testing import SHOP_GRAPH
 
 
 @pytest.fixture
 def loopback_graph():
-    return Path(__file__).with_name("shop.nspl")
+    return SHOP_GRAPH  # The path of your own .plexus file goes here.
 
 
 def test_a_sale_reaches_the_ledger(loopback_session):

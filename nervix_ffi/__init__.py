@@ -9,11 +9,13 @@ The enumerations are in ``nervix_ffi.enums``, and every exception is in ``nervix
 
 import typing
 
+from nervix_ffi._include import get_include
 from nervix_ffi._library import library
 from nervix_ffi.batch import Batch
 from nervix_ffi.cancel import Cancel
 from nervix_ffi.clock import Clock, ClockReading
-from nervix_ffi.clock_events import ClockChanged, ClockEnded, ClockGap, ClockTick
+from nervix_ffi.clock_events import ClockChanged, ClockEnded, ClockGap, ClockTick, Pacing
+from nervix_ffi.column import Column
 from nervix_ffi.consumer import Consumer, Delivery
 from nervix_ffi.errors import (
     BatchFailed,
@@ -36,7 +38,7 @@ from nervix_ffi.events import Ended, Event, Gap, Rows
 from nervix_ffi.execution import Execution
 from nervix_ffi.outcome import Outcome
 from nervix_ffi.producer import Producer, Submission
-from nervix_ffi.schema import Schema
+from nervix_ffi.schema import Field, Schema
 from nervix_ffi.script import Plan
 from nervix_ffi.session import Session, connect
 from nervix_ffi.subscription import Subscription
@@ -56,6 +58,7 @@ __all__ = [
     "ClockReading",
     "ClockTick",
     "ClosedError",
+    "Column",
     "CommandFailed",
     "ConnectError",
     "Consumer",
@@ -65,10 +68,12 @@ __all__ = [
     "Error",
     "Event",
     "Execution",
+    "Field",
     "Gap",
     "InterruptedReadError",
     "InvalidArgumentError",
     "Outcome",
+    "Pacing",
     "Plan",
     "Producer",
     "RejectedError",
@@ -85,6 +90,7 @@ __all__ = [
     "UncertainError",
     "connect",
     "from_datetime",
+    "get_include",
     "library",
     "to_datetime",
 ]

@@ -41,6 +41,23 @@ class Batch(Table):
         self._pointer = pointer
         self._count = int(lib.nx_batch_row_count(pointer))
 
+    @staticmethod
+    def from_data(schema: Schema, data: BatchData, *, cast: bool = False) -> Batch:
+        """Build a batch without a producer.
+
+        Args:
+            schema: The fields of the batch.
+            data: An Arrow table, a DataFrame, or one dict per row. Columns are matched by name.
+            cast: Convert columns of other types, if no value changes.
+
+        Returns:
+            A batch that any producer with the same fields accepts.
+
+        Raises:
+            InvalidArgumentError: The data does not match ``schema``.
+        """
+        return batch_of(batch_schema(schema), data, cast)
+
     def __len__(self) -> int:
         return self._count
 

@@ -6,7 +6,6 @@ import os
 import shutil
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -14,7 +13,7 @@ import pytest
 from hypothesis import settings
 
 import nervix_ffi
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import DemoShop, LoopbackNode
 
 from .support import GRAPH, QUIET, SEARCH, connect, node_with
 from .wire import reader
@@ -167,21 +166,6 @@ def plain_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def shop() -> Iterator[dict[str, object]]:
-    """What the examples take for granted: a ``session`` with the domain of a busy shop."""
-    closed = threading.Event()
-    with (
-        LoopbackNode(load=ROOT / "examples" / "shop.nspl") as node,
-        nervix_ffi.connect(node.uri, domain="shop") as session,
-    ):
-
-        def sell() -> None:
-            while not closed.wait(0.02):
-                node.publish("sales", [{"item": "lamp", "cents": 4200}], domain="shop")
-
-        seller = threading.Thread(target=sell)
-        seller.start()
-        try:
-            yield {"nervix_ffi": nervix_ffi, "node": node, "session": session}
-        finally:
-            closed.set()
-            seller.join()
+    """Provide the names that the documentation's examples assume."""
+    with DemoShop(interval=0.05, prices={"lamp": 4200}) as node, node.connect() as session:
+        yield {"nervix_ffi": nervix_ffi, "node": node, "session": session}

@@ -2,31 +2,27 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import os
 import random
 import signal
 import subprocess
 import sys
-import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nervix_ffi.paced_simulation import _records
+from nervix_ffi.paced_simulation.__main__ import GRAPH
+from nervix_ffi.paced_simulation._simulation import INGESTOR_KEYS, format_description
 from nervix_ffi.testing import LoopbackNode
 
-FOLDER = Path(__file__).resolve().parent.parent / "examples" / "paced_simulation"
-DRIVER = FOLDER / "paced_simulation.py"
-GRAPH = FOLDER / "paced_simulation.nspl"
 DOMAIN = "paced_simulation"
 
 
@@ -36,7 +32,7 @@ class Driver:
     def __init__(self, folder: Path, *options: str, node: LoopbackNode | None = None) -> None:
         server = ["--node"] if node is None else ["--server", node.uri]
         self.process = subprocess.Popen(
-            [sys.executable, "-W", "error", str(DRIVER), *server, *options],
+            [sys.executable, "-W", "error", "-m", "nervix_ffi.paced_simulation", *server, *options],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -87,12 +83,8 @@ class Driver:
 
 
 def records(folder: Path, name: str) -> list[dict[str, Any]]:
-    return [
-        json.loads(line)
-        for line in (folder / f"paced-simulation-{name}.jsonl")
-        .read_text(encoding="utf-8")
-        .splitlines()
-    ]
+    (path,) = folder.rglob(f"paced-simulation-{name}.jsonl")
+    return [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines()]
 
 
 def applied(folder: Path) -> Counter[str]:
@@ -461,7 +453,7 @@ def test_ctrl_c_leaves_a_batch_that_waits_for_credit_unsent(
         (None, ["--emitter", "nothing"], "nothing"),
         (None, ["--ingestor", "observed_readings"], ""),
         (None, ["--credit-bytes", "1KiB"], ""),
-        (None, ["--ticks", "-1"], "whole number"),
+        (None, ["--ticks", "-1"], "--ticks"),
         (None, ["--timestamps", "then"], "invalid choice"),
     ],
 )
@@ -499,44 +491,102 @@ def test_a_failed_connection_is_status_2(tmp_path: Path, options: list[str]) -> 
 
 @pytest.mark.rule("B-15", "N-6", "N-8")
 def test_a_kill_at_any_moment_loses_no_reading_and_applies_none_twice(tmp_path: Path) -> None:
-    """Twenty drivers, each killed at a random moment, on one node that lives on."""
     chance = random.Random(20)
-    with LoopbackNode(load=graph(1.0)) as node:
-        started = time.monotonic()
-        assert Driver(
-            tmp_path, "--ticks", "1", "--replay", "--consumers", "2", node=node
-        ).finish() == (0, "")
-        whole = (
-            time.monotonic() - started
-        )  # Long on a busy machine: most are to die after their start.
-        for _ in range(20):
-            driver = Driver(tmp_path, "--ticks", "200", "--replay", "--consumers", "2", node=node)
-            threading.Timer(
-                chance.uniform(0.3 * whole, whole + 1.0),
-                driver.process.send_signal,
-                [signal.SIGKILL],
-            ).start()
-            driver.finish()
-            assert driver.process.returncode == -signal.SIGKILL
-        last = Driver(tmp_path, "--ticks", "0", "--replay", node=node)
+    # Arrival timestamps keep every reading replayable, however slow the machine is.
+    options = ["--replay", "--timestamps", "now", "--consumers", "2"]
+    with LoopbackNode(load=GRAPH) as node:
+        for cue in ["SUBMIT ", "SUBMITTED", "DELIVERY", "ACK", "OUTCOME"] * 2:
+            driver = Driver(tmp_path, "--ticks", "100000", *options, node=node)
+            cues = (line for line in driver.read() if line.startswith(cue))
+            for _ in range(chance.randint(3, 6)):
+                next(cues)
+            driver.process.kill()
+            assert driver.finish()[0] == -signal.SIGKILL
+        last = Driver(tmp_path, "--ticks", "0", *options, node=node)
         status, errors = last.finish()
         assert (status, errors) == (0, ""), errors
-    expired = [line for line in last.lines if line.startswith("REPLAY expired")]
-    assert not expired, "the window is long enough"
-    assert len(submitted(tmp_path)) > 30
+    assert len(submitted(tmp_path)) >= 12
     assert set(applied(tmp_path)) == set(submitted(tmp_path))
     assert set(applied(tmp_path).values()) == {1}
 
 
-@pytest.fixture(scope="module")
-def files() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("paced_simulation_records", FOLDER / "records.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module
-    spec.loader.exec_module(module)
-    return module
+def test_briefly_uninstalled_clock_is_awaited(tmp_path: Path, node: LoopbackNode) -> None:
+    def install(installed: bool) -> Callable[[], object]:
+        return lambda: node.control("clock_installed", domain=DOMAIN, installed=installed)
+
+    driver = Driver(tmp_path, "--ticks", "100000", node=node)
+    lines = driver.read()
+    for cue, action in [
+        ("OUTCOME", install(False)),
+        ("CLOCK generation=1 state=uninstalled", install(True)),
+        ("CLOCK generation=1 state=paced", lambda: None),
+        ("SUBMIT ", lambda: driver.process.send_signal(signal.SIGINT)),
+    ]:
+        assert any(line.startswith(cue) for line in lines), cue
+        action()
+    driver.finish()
+    assert driver.starting("STOPPING") == ["STOPPING reason=interrupted"]
+
+
+def test_clock_that_stays_uninstalled_is_status_2(tmp_path: Path, node: LoopbackNode) -> None:
+    driver = Driver(tmp_path, "--ticks", "100000", "--deadline", "200ms", node=node)
+    status, _ = driver.finish(
+        {"OUTCOME": lambda: node.control("clock_installed", domain=DOMAIN, installed=False)}
+    )
+    assert status == 2
+    assert driver.summary()["readings"] > 0
+
+
+def test_replay_with_arrival_timestamps_never_expires(tmp_path: Path, node: LoopbackNode) -> None:
+    ledger = OTHER_LEDGER.replace("2030-", "2001-").replace("2029-", "2000-")
+    (tmp_path / "paced-simulation-ledger.jsonl").write_text(ledger, encoding="utf-8")
+    driver = Driver(tmp_path, "--replay", "--timestamps", "now", "--ticks", "0", node=node)
+    assert driver.finish() == (0, "")
+    assert set(applied(tmp_path)) == {"g1-t0-s1-0", "g1-t1-s0-0", "g1-t1-s1-0"}
+
+
+def test_runs_on_new_nodes_share_no_files(tmp_path: Path) -> None:
+    for run in (1, 2):
+        driver = Driver(tmp_path, "--ticks", "2")
+        assert driver.finish() == (0, "")
+        assert len(applied(tmp_path / f"paced-simulation-run-{run}")) == 6
+    used = "paced-simulation-run-1/paced-simulation-effects.jsonl"
+    assert Driver(tmp_path, "--effects", used).finish()[0] == 2
+
+
+def test_ack_timeout_cause(tmp_path: Path) -> None:
+    with LoopbackNode(
+        load=graph().replace("MAX 8 ACK TIMEOUT 30s", "MAX 8 ACK TIMEOUT 50ms")
+    ) as node:
+        driver = Driver(tmp_path, "--ticks", "1", "--consumer-delay", "1h", node=node)
+        assert driver.finish() == (3, "")
+    assert driver.starting("OUTCOME")[0].endswith(" processing_failed ack_timeout")
+    assert records(tmp_path, "ledger")[-1]["cause"] == "ack_timeout"
+
+
+def test_inspection_of_real_server_reply() -> None:
+    reply = """\
+ingestor: till
+kind: INGESTOR
+from: CLIENT PRODUCER SCHEMA sale
+schema: sale
+owner: node-1
+status: running
+admission: open
+producers: 1
+forwarded producers: 0
+outstanding batches: 2
+outstanding bytes: 3
+admitted batches: 4
+output 0: into=sales construction=present branch=UNBRANCHED flush=IMMEDIATE
+metrics:
+  outgoing_edges:
+    messages_total sent relay=sales physical_node=node-1 total=7 wall_rate_per_sec=0.4
+"""
+    assert format_description(reply, INGESTOR_KEYS) == (
+        "source=CLIENT schema=sale owner=node-1 status=running admission=open producers=1 "
+        "outstanding_batches=2 outstanding_bytes=3 admitted_batches=4"
+    )
 
 
 @pytest.mark.parametrize(
@@ -549,11 +599,9 @@ def files() -> ModuleType:
         (-1, "1969-12-31T23:59:59.999999999Z"),
     ],
 )
-def test_times_have_the_digits_that_they_need(
-    files: ModuleType, nanoseconds: int, text: str
-) -> None:
-    assert files.time_text(nanoseconds) == text
-    assert files.time_of(text) == nanoseconds
+def test_times_have_the_digits_that_they_need(nanoseconds: int, text: str) -> None:
+    assert _records.format_time(nanoseconds) == text
+    assert _records.parse_time(text) == nanoseconds
 
 
 @pytest.mark.parametrize(
@@ -566,23 +614,21 @@ def test_times_have_the_digits_that_they_need(
         (1001, "1001ns"),
     ],
 )
-def test_durations_have_the_largest_unit_that_divides_them(
-    files: ModuleType, nanoseconds: int, text: str
-) -> None:
-    assert files.duration_text(nanoseconds) == text
+def test_durations_have_the_largest_unit_that_divides_them(nanoseconds: int, text: str) -> None:
+    assert _records.format_duration(nanoseconds) == text
 
 
 @given(nanoseconds=st.integers(-(2**63), 2**63 - 1))
-def test_a_time_comes_back_to_the_nanosecond(files: ModuleType, nanoseconds: int) -> None:
-    assert files.time_of(files.time_text(nanoseconds)) == nanoseconds
+def test_a_time_comes_back_to_the_nanosecond(nanoseconds: int) -> None:
+    assert _records.parse_time(_records.format_time(nanoseconds)) == nanoseconds
 
 
-def test_a_line_that_was_cut_short_is_dropped(files: ModuleType, tmp_path: Path) -> None:
+def test_a_line_that_was_cut_short_is_dropped(tmp_path: Path) -> None:
     path = tmp_path / "effects"
     path.write_bytes(
         b'{"kind": "reading", "reading_id": "a"}\n{"kind": "reading", "reading_id": "b"'
     )
-    store = files.Effects(path)
+    store = _records.Effects(path)
     assert [
         one["reading_id"]
         for one in store.apply([{"kind": "reading", "reading_id": name} for name in "ab"])

@@ -46,7 +46,7 @@ def test_the_examples_print_what_their_comments_say(
             run = run_python(example)
             assert (run.returncode, run.stderr) == (0, "")
             shown = run.stdout
-        elif "LoopbackNode(load=" in example or "nervix://" in example:
+        elif re.search(r"^node = ", example, re.M) or "nervix://" in example:
             continue  # The fixture has opened a shop, and connected.
         else:
             exec(example, shop)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import re
 import time
 from contextlib import suppress
@@ -15,7 +14,7 @@ from nervix_ffi import Schema
 from nervix_ffi._parts import open_csv
 from nervix_ffi.cli.app import FAILED, as_json, fail
 from nervix_ffi.cli.output import out, print_json, text_of
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import DemoShop, LoopbackNode
 from nervix_ffi.testing.node import LoopbackError
 
 if TYPE_CHECKING:
@@ -33,19 +32,6 @@ CREATE CLIENT PRODUCER INGESTOR {ingestor} FROM SCHEMA {relay}_row
   ON GENERAL ERROR LOG;
 START;
 """
-
-_SHOP = (
-    _GRAPH.format(domain="shop", relay="sales", ingestor="till", fields="item STRING, cents I64")
-    + """\
-CREATE CLIENT CONSUMER EMITTER refunds FROM sales DETACHED TO SCHEMA sales_row
-    MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s
-  INHERIT ALL WHERE input.cents < 0
-  BATCH MAX MESSAGES 1000 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG
-  ON GENERAL ERROR LOG;
-"""
-)
-
-_ITEMS = {"lamp": 4200, "desk": 9900, "sofa": 59900, "bulb": 150, "chair": 7900}
 
 
 def _is_data(path: str) -> bool:
@@ -123,37 +109,31 @@ def node(file: str | None, port: int, json: bool) -> None:
 
     It has a part of the language, and forgets everything when it ends.
     """
-    graph = _SHOP if file is None else draft_for(file) if _is_data(file) else file
+    graph = draft_for(file) if file is not None and _is_data(file) else file
     try:
-        with (
-            LoopbackNode(load=graph, options=["--listen", f"127.0.0.1:{port}"]) as running,
-            suppress(KeyboardInterrupt),
-        ):
+        running = (
+            DemoShop(port=port)
+            if graph is None
+            else LoopbackNode(load=graph, options=["--listen", f"127.0.0.1:{port}"])
+        )
+        with running, suppress(KeyboardInterrupt):
             if json:
                 print_json({"server": running.uri})
             else:
                 _show_hints(running.uri, port, graph, file)
             while True:
-                if file is None:
-                    _sell(running)
                 time.sleep(1)
-    except LoopbackError as failure:
-        fail(str(failure), FAILED)
+                running.counts(references=[])  # Raises if the node has died.
+    except LoopbackError as error:
+        fail(str(error), FAILED)
 
 
-def _sell(running: LoopbackNode) -> None:
-    item = random.choice(list(_ITEMS))
-    try:
-        running.publish("sales", [{"item": item, "cents": _ITEMS[item]}], domain="shop")
-    except LoopbackError as failure:
-        if failure.status is None:  # The node is gone. Otherwise somebody has changed the shop.
-            raise
-
-
-def _show_hints(server: str, port: int, graph: str, file: str | None) -> None:
+def _show_hints(server: str, port: int, graph: str | None, file: str | None) -> None:
     out.print(f"A small Nervix is at {server}, until you press Ctrl-C. In another terminal, try:\n")
     hints = ["graph", ""]
-    if graph != file:
+    if graph is None:
+        hints = [f"-d shop {hint}" for hint in ("watch sales", "load till FILE", *hints)]
+    elif graph != file:
         made = re.findall(r"(?:RELAY|INGESTOR) (\w+)", graph)
         hints = [f"watch {made[0]}", f"load {made[1]} {file or 'FILE'}", *hints]
     for hint in hints:

@@ -1,5 +1,6 @@
-"""A Nervix for tests: the loopback node of this package, which is not a Nervix server."""
+"""The loopback node: a test double for a Nervix server that runs on this machine."""
 
+from nervix_ffi.testing._shop import SHOP_GRAPH, DemoShop
 from nervix_ffi.testing.node import LoopbackError, LoopbackNode
 
-__all__ = ["LoopbackError", "LoopbackNode"]
+__all__ = ["SHOP_GRAPH", "DemoShop", "LoopbackError", "LoopbackNode"]

@@ -21,7 +21,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi import REDACTED, CommandFailed, ConnectError, InvalidArgumentError, Rows, Session
 from nervix_ffi.enums import Origin, Part
-from nervix_ffi.testing import LoopbackError, LoopbackNode
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackError, LoopbackNode
 
 GRAPH = """
 CREATE UNPACED DOMAIN garden;
@@ -178,7 +178,7 @@ def test_a_node_that_says_nothing_is_given_up(
 def test_a_node_starts_in_a_process_with_many_open_files(run_python: Run) -> None:
     done = run_python("""
 import os, resource
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 resource.setrlimit(resource.RLIMIT_NOFILE, (2000 if hard == resource.RLIM_INFINITY else min(2000, hard), hard))
 held = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
@@ -191,7 +191,7 @@ with LoopbackNode() as node:
 def test_a_node_starts_in_a_process_without_standard_streams(run_python: Run) -> None:
     done = run_python("""
 import os
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 output = os.dup(1)
 os.closerange(0, 2)
 with LoopbackNode(load="CREATE UNPACED DOMAIN lawn;") as node:
@@ -233,7 +233,7 @@ def test_a_filtered_frame_has_no_column_for_its_index(root: Path) -> None:
     )
     dear = frame[frame.cents > 1000]
     with (
-        LoopbackNode(load=root / "examples" / "shop.nspl") as node,
+        LoopbackNode(load=SHOP_GRAPH) as node,
         node.connect() as session,
         session.subscribe("sales") as sales,
     ):
@@ -322,7 +322,7 @@ def test_counts_can_be_asked_for_some_references_alone(
 
 
 def test_a_node_ends_with_the_process_that_started_it_and_leaves_nothing(tmp_path: Path) -> None:
-    script = "from nervix_ffi.testing import LoopbackNode\n"
+    script = "from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode\n"
     script += f"node = LoopbackNode(load={GRAPH!r})\nprint(node.pid, flush=True)\ninput()\n"
     with subprocess.Popen(
         [sys.executable, "-c", script],
@@ -484,7 +484,7 @@ def test_a_text_that_is_none_is_refused_and_the_session_goes_on(
 INTERRUPT = f"""
 import os, signal, socket, sys, threading, time
 import nervix_ffi
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
 node = LoopbackNode(load={GRAPH!r})
 """

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
@@ -148,7 +147,7 @@ def interrupted(call, arrive):
     raise AssertionError("it was swallowed")
 
 
-with LoopbackNode(load="examples/shop.nspl") as node, nervix_ffi.connect(node.uri, domain="shop") as session:
+with LoopbackNode(load=nervix_ffi.testing.SHOP_GRAPH) as node, nervix_ffi.connect(node.uri, domain="shop") as session:
     def publish():
         node.publish("sales", ROWS, domain="shop")
 
@@ -170,7 +169,7 @@ with LoopbackNode(load="examples/shop.nspl") as node, nervix_ffi.connect(node.ur
 
 @pytest.mark.rule("S-9", "EC-2", "B-14")
 def test_what_arrives_while_a_signal_handler_raises_is_there_for_the_next_call(
-    root: Path, run_python: Run
+    run_python: Run,
 ) -> None:
-    run = run_python(ARRIVALS.replace("examples/shop.nspl", str(root / "examples" / "shop.nspl")))
+    run = run_python(ARRIVALS)
     assert (run.returncode, run.stderr) == (0, "")

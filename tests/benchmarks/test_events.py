@@ -84,7 +84,7 @@ class Source(NamedTuple):
 @pytest.fixture(scope="module", params=["narrow", "wide"])
 def source(request: pytest.FixtureRequest) -> Iterator[Source]:
     wide = request.param == "wide"
-    load = golden.SCENARIOS / "rows.nspl" if wide else NARROW
+    load = golden.graph("rows") if wide else NARROW
     relay, rows = ("typed_rows", wide_rows()) if wide else ("narrow_rows", narrow_rows())
     with (
         LoopbackNode(load=load) as node,

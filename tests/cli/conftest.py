@@ -76,7 +76,7 @@ def nervix(started: Callable[..., subprocess.Popen[str]]) -> Nervix:
     def run(
         *arguments: str | Path,
         input: str = "",
-        **more: str,  # noqa: A002
+        **more: str,
     ) -> subprocess.CompletedProcess[str]:
         process = started(*arguments, **more)
         output, errors = process.communicate(input, timeout=60)

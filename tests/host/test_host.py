@@ -120,7 +120,7 @@ def run(
 def run_host(command: list[str]) -> tuple[int, str, str]:
     """Run `host`, publishing the scenario's rows once it has subscribed."""
 
-    scenario = (golden.SCENARIOS / "rows.nspl").read_text(encoding="utf-8")
+    scenario = golden.graph("rows").read_text(encoding="utf-8")
     load = scenario.replace("maybe I64 OPTIONAL", "maybe I64 OPTIONAL, remark STRING OPTIONAL")
 
     def publish(node: LoopbackNode) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import gzip
 import json
 import math
+import os
 import re
 import struct
 from collections.abc import Iterator
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 SCENARIOS = Path(__file__).resolve().parent / "scenarios"
+PACKAGED = SCENARIOS.parents[2] / "nervix_ffi" / "conformance" / "scenarios"
 
 INTEGERS = {"U8", "I8", "U16", "I16", "U32", "I32", "U64", "I64"}
 
@@ -91,9 +93,30 @@ def parse_fields(text: str) -> list[Field]:
     return fields
 
 
+def find_file(name: str) -> Path:
+    return PACKAGED / name if (PACKAGED / name).exists() else SCENARIOS / name
+
+
+def read_file(name: str) -> str:
+    """Read a scenario file, which may be stored compressed."""
+    if (packed := find_file(f"{name}.gz")).exists():
+        return gzip.decompress(packed.read_bytes()).decode("utf-8")
+    return find_file(name).read_text(encoding="utf-8")
+
+
+def graph(name: str) -> Path:
+    """Return a scenario's graph for the protocol version under test."""
+    older = os.environ.get("NERVIX_LOOPBACK_FORM") == "nxsm"
+    return find_file(f"{name}.nspl" if older else f"{name}.plexus")
+
+
+def expected_report(name: str) -> str:
+    return read_file(f"{name}.report")
+
+
 def read_scenario(name: str) -> Scenario:
     """Read one scenario's `.nspl`."""
-    text = re.sub(r"//[^\n]*", "", (SCENARIOS / f"{name}.nspl").read_text(encoding="utf-8"))
+    text = re.sub(r"//[^\n]*", "", read_file(f"{name}.nspl"))
     schemas = {
         m[1]: parse_fields(m[2]) for m in re.finditer(r"CREATE SCHEMA (\w+) \((.*?)\);", text, re.S)
     }
@@ -107,13 +130,7 @@ def read_scenario(name: str) -> Scenario:
 
 def read_rows(name: str) -> list[dict[str, Any]]:
     """Read one scenario's rows."""
-    packed = SCENARIOS / f"{name}.json.gz"
-    text = (
-        gzip.decompress(packed.read_bytes())
-        if packed.exists()
-        else (SCENARIOS / f"{name}.json").read_bytes()
-    )
-    rows: list[dict[str, Any]] = json.loads(text)
+    rows: list[dict[str, Any]] = json.loads(read_file(f"{name}.json"))
     return rows
 
 

@@ -1,138 +1,126 @@
-"""The conformance probe prints each scenario's report, byte for byte."""
+"""The conformance probes print the expected reports byte for byte."""
 
 from __future__ import annotations
 
-import gzip
-import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from nervix_ffi.conformance import _scenarios
+from nervix_ffi.conformance.__main__ import main
+from nervix_ffi.conformance._checks import Settings
+from nervix_ffi.conformance._scenarios import DOMAIN, PROBES, SETTINGS, drive_scenario
 from nervix_ffi.testing import LoopbackNode
 
 from . import golden
 
-PROBE = Path(__file__).resolve().parents[2] / "examples" / "conformance_probe.py"
-SHARED = Path(__file__).resolve().parents[3] / "shared" / "spec" / "scenarios"
-PATIENCE = 100
+Capture = pytest.CaptureFixture[str]
 
 
-def expected(name: str) -> str:
-    """The report that is checked in."""
-    packed = golden.SCENARIOS / f"{name}.report.gz"
-    if packed.exists():
-        return gzip.decompress(packed.read_bytes()).decode("utf-8")
-    return (golden.SCENARIOS / f"{name}.report").read_text(encoding="utf-8")
-
-
-def run_probe(
-    node: LoopbackNode, uri: str, name: str, password: str, library: Path | None = None
-) -> tuple[int, str, str]:
-    """Run the probe as a program and publish the scenario's rows once it has subscribed: status, output, errors."""
-    scenario = golden.read_scenario(name)
-    batches = golden.batches(name)
-    environment = {
-        **os.environ,
-        "NERVIX_PROBE_GRPC_URI": uri,
-        "NERVIX_PROBE_USERNAME": "prober",
-        "NERVIX_PROBE_PASSWORD": password,
-        "NERVIX_PROBE_DOMAIN": "conformance",
-        "NERVIX_PROBE_RELAY": scenario.relay,
-        "NERVIX_PROBE_SUBSCRIPTION": "probe",
-        "NERVIX_PROBE_ROWS": str(sum(len(batch) for batch in batches)),
-    }
-    if library is not None:
-        environment["NERVIX_CLIENT_LIBRARY"] = str(library)
-    process = subprocess.Popen(
-        [sys.executable, "-W", "error", str(PROBE)],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        encoding="utf-8",
-        env=environment,
+def start_node(name: str, nodes: int = 1) -> LoopbackNode:
+    return LoopbackNode(
+        nodes, user=SETTINGS["USERNAME"], password=SETTINGS["PASSWORD"], load=golden.graph(name)
     )
-    try:
-        assert process.stdout is not None
-        lines = []
-        for line in process.stdout:
-            lines.append(line)
-            if line == "SUBSCRIBED\n":
-                for batch in batches:
-                    node.control("publish", domain="conformance", relay=scenario.relay, rows=batch)
-        assert process.stderr is not None
-        errors = process.stderr.read()
-        return process.wait(PATIENCE), "".join(lines), errors
-    finally:
-        process.kill()
-        process.communicate()
+
+
+def run_program(*arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-W", "error", "-m", "nervix_ffi.conformance", *arguments]
+    return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
+
+
+@pytest.mark.rule("K-2", "K-4", "K-5", "B-9", "B-11")
+@pytest.mark.rule("P-5", "P-8", "EC-3", "EC-4", "EC-5", "B-12", "B-13", "B-14", "B-15", "B-16")
+@pytest.mark.parametrize("protocol", ["nxel", "nxsm"])
+@pytest.mark.parametrize("name", PROBES)
+def test_probe_on_own_node(name: str, protocol: str, capsys: Capture) -> None:
+    assert main([name, "--node", "--protocol", protocol]) == 0
+    assert capsys.readouterr() == (golden.expected_report(name), "")
+
+
+@pytest.mark.parametrize("name", PROBES)
+def test_probe_through_follower(name: str) -> None:
+    with start_node(name, nodes=3) as node:
+        report = list(drive_scenario(name, node, node.followers[-1]))
+    assert report == golden.expected_report(name).splitlines()
+
+
+def test_io_probe_releases_everything() -> None:
+    with start_node("io") as node:
+        list(drive_scenario("io", node, node.uri))
+        for model, lines in {
+            "INGESTOR typed_in": {"producers: 0", "outstanding batches: 0"},
+            "EMITTER typed_out": {"consumers: 0", "retained batches: 0"},
+        }.items():
+            reply = node.control("execute", domain=DOMAIN, statement=f"DESCRIBE {model};")
+            assert lines <= set(reply["message"].splitlines())
 
 
 @pytest.mark.rule("R-3", "R-4", "R-5", "B-4", "B-6")
-@pytest.mark.parametrize("name", ["rows", "keys", "lists", "many"])
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_the_report_is_the_expected_one(name: str, nodes: int) -> None:
-    """On one node, and entering a cluster of three on a follower."""
-    with LoopbackNode(
-        nodes, user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl"
-    ) as node:
-        uri = node.uri if nodes == 1 else node.followers[-1]
-        status, output, errors = run_probe(node, uri, name, "sesame")
-    assert (status, errors) == (0, "")
-    assert output == expected(name)
+@pytest.mark.parametrize("name", ["keys", "lists", "many"])
+def test_rows_probe_on_other_relays(name: str) -> None:
+    relay, batches = golden.read_scenario(name).relay, golden.batches(name)
+    report = []
+    with start_node(name) as node:
+        rows = str(sum(map(len, batches)))
+        for line in PROBES["rows"](Settings(SETTINGS, GRPC_URI=node.uri, RELAY=relay, ROWS=rows)):
+            report.append(line)
+            if line == "SUBSCRIBED":
+                for batch in batches:
+                    node.control("publish", domain=DOMAIN, relay=relay, rows=batch)
+    assert report == golden.expected_report(name).splitlines()
 
 
 @pytest.mark.rule("B-6", "R-5")
-@pytest.mark.parametrize("name", ["rows", "keys", "many"])
-def test_a_library_without_extensions_gives_the_same_report(name: str, plain_library: Path) -> None:
-    with LoopbackNode(
-        user="prober", password="sesame", load=golden.SCENARIOS / f"{name}.nspl"
-    ) as node:
-        status, output, errors = run_probe(node, node.uri, name, "sesame", plain_library)
-    assert (status, errors) == (0, "")
-    assert output == expected(name)
+@pytest.mark.parametrize("name", PROBES)
+def test_probe_on_official_library(name: str, plain_library: Path) -> None:
+    result = run_program(name, "--node", "--library", str(plain_library))
+    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stdout == golden.expected_report(name)
 
 
-def test_lists_need_the_extension_and_say_so(plain_library: Path) -> None:
-    with LoopbackNode(
-        user="prober", password="sesame", load=golden.SCENARIOS / "lists.nspl"
-    ) as node:
-        status, output, errors = run_probe(node, node.uri, "lists", "sesame", plain_library)
-    assert status == 1
-    assert output.endswith("SUBSCRIBED\n")
-    assert errors.startswith("probe failed: ")
-    assert "nxx_event_batch" in errors
+def test_unusable_library_is_one_line() -> None:
+    result = run_program("--node", "--library", "no-such-library.so")
+    (line,) = result.stderr.splitlines()
+    assert (result.returncode, result.stdout) == (1, "")
+    assert line.startswith("probe failed: ")
+    assert "no-such-library.so" in line
 
 
-def test_a_failed_check_is_one_line_and_status_1() -> None:
-    with LoopbackNode(
-        user="prober", password="sesame", load=golden.SCENARIOS / "rows.nspl"
-    ) as node:
-        status, output, errors = run_probe(node, node.uri, "rows", "xyzzy")
-        assert (status, output) == (1, "")
-        assert errors.startswith("probe failed: ")
-        assert errors.count("\n") == 1
-        assert "xyzzy" not in errors
+@pytest.mark.parametrize(
+    ("old", "new"), [("u8:255", "u8:254"), ("PASS\n", ""), ("PASS\n", "PASS\nMORE\n")]
+)
+def test_unexpected_report_fails(
+    old: str, new: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    scenarios = shutil.copytree(_scenarios.SCENARIOS, tmp_path / "scenarios")
+    (scenarios / "rows.report").write_text(golden.expected_report("rows").replace(old, new))
+    monkeypatch.setattr(_scenarios, "SCENARIOS", scenarios)
+    assert main(["--node"]) == 1
+    assert capsys.readouterr().err.startswith("probe failed: line ")
 
 
-def test_a_setting_that_is_missing_is_named() -> None:
-    done = subprocess.run(
-        [sys.executable, str(PROBE)], capture_output=True, text=True, timeout=PATIENCE, check=False
-    )
-    assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr == "probe failed: NERVIX_PROBE_RELAY is not set\n"
+def test_server_from_environment(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
+    with start_node("rows") as node:
+        for name, value in {**SETTINGS, "GRPC_URI": node.uri, "ROWS": "0"}.items():
+            monkeypatch.setenv(f"NERVIX_PROBE_{name}", value)
+        assert main([]) == 0
+        assert capsys.readouterr().out.endswith("SUBSCRIBED\nCHECKS ok\nCLOSED completed\nPASS\n")
+
+        monkeypatch.setenv("NERVIX_PROBE_PASSWORD", "xyzzy")
+        assert main([]) == 1
+        (line,) = capsys.readouterr().err.splitlines()
+        assert line.startswith("probe failed: ")
+        assert "xyzzy" not in line
+
+
+def test_missing_setting_is_named(capsys: Capture) -> None:
+    assert main([]) == 1
+    assert "NERVIX_PROBE_RELAY" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("name", ["keys", "lists", "many", "rows"])
-def test_the_expected_reports_follow_from_the_rows(name: str) -> None:
-    """The generator is a second reader of the scenarios; on `rows` it meets a report that is not ours."""
-    assert golden.report(name) == expected(name)
-
-
-@pytest.mark.skipif(
-    not SHARED.exists(), reason="the scenarios' originals are not beside this repository"
-)
-@pytest.mark.parametrize("name", ["rows.nspl", "rows.json", "rows.report"])
-def test_the_copies_are_copies(name: str) -> None:
-    assert (golden.SCENARIOS / name).read_bytes() == (SHARED / name).read_bytes()
+def test_expected_reports_match_independent_reader(name: str) -> None:
+    assert golden.report(name) == golden.expected_report(name)

@@ -152,7 +152,7 @@ def test_rows_are_the_scenarios_rows(name: str) -> None:
     """The frame that an event lends, read by the second reader, holds the cells that the scenario's file holds."""
     scenario = golden.read_scenario(name)
     with (
-        LoopbackNode(load=golden.SCENARIOS / f"{name}.nspl") as node,
+        LoopbackNode(load=golden.graph(name)) as node,
         nervix_ffi.connect(node.uri, domain="conformance", timeout=PATIENCE) as session,
         session.subscribe(scenario.relay) as subscription,
     ):

@@ -349,7 +349,10 @@ fn statements_of_a_text_are_found_where_they_stand() {
 fn every_scenario_reads_and_prints_back() {
     let here = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut read = 0;
-    for folder in ["../../tests/probes/scenarios", "src/graph/testdata"] {
+    for folder in [
+        "../../tests/probes/scenarios",
+        "../../nervix_ffi/conformance/scenarios",
+    ] {
         for entry in std::fs::read_dir(here.join(folder)).unwrap() {
             let path = entry.unwrap().path();
             if path.extension().is_none_or(|extension| extension != "nspl") {

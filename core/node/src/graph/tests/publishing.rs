@@ -33,9 +33,12 @@ fn field_line(word: &str, field: &RowField) -> String {
 
 /// Publishes a scenario's rows one by one and compares the lines a probe prints of them with the expected report.
 fn compare_with_report(name: &str, relay: &str) {
-    const FOLDER: &str = "../../tests/probes/scenarios";
+    let folder = match name {
+        "rows" => "../../nervix_ffi/conformance/scenarios",
+        _ => "../../tests/probes/scenarios",
+    };
     let mut world = World::new();
-    load(&mut world, &file(FOLDER, &format!("{name}.nspl")));
+    load(&mut world, &file(folder, &format!("{name}.nspl")));
     let opened = world
         .subscribe(
             "conformance",
@@ -53,7 +56,7 @@ fn compare_with_report(name: &str, relay: &str) {
         lines.extend(branch.fields.iter().map(|field| field_line("KEY", field)));
     }
     let rows: Vec<serde_json::Value> =
-        serde_json::from_str(&file(FOLDER, &format!("{name}.json"))).unwrap();
+        serde_json::from_str(&file(folder, &format!("{name}.json"))).unwrap();
     for row in &rows {
         let published = world.publish_json(NOW, "conformance", relay, row).unwrap();
         assert_eq!(published.rows, 1);
@@ -62,7 +65,7 @@ fn compare_with_report(name: &str, relay: &str) {
             &opened.schema,
         ));
     }
-    let report = file(FOLDER, &format!("{name}.report"));
+    let report = file(folder, &format!("{name}.report"));
     let expected: Vec<&str> = report
         .lines()
         .filter(|line| {

@@ -9,7 +9,7 @@ const BRANCH: &str = "CREATE BRANCH b SCHEMA key TTL 10m";
 #[test]
 fn the_scenarios_load_as_they_stand() {
     for (folder, name) in [
-        ("../../tests/probes/scenarios", "rows.nspl"),
+        ("../../nervix_ffi/conformance/scenarios", "rows.nspl"),
         ("../../tests/probes/scenarios", "keys.nspl"),
         ("../../tests/probes/scenarios", "lists.nspl"),
         ("../../tests/probes/scenarios", "many.nspl"),

@@ -1,0 +1,31 @@
+"""The ``--library`` option of the programs that run with ``python -m``."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+
+def relaunch_with_library(path: str | None) -> None:
+    """Restart this program on another client library, unless it already uses that one.
+
+    ``python -m`` imports the package, and with it the library, before any option is parsed.
+
+    Raises:
+        ImportError: The library cannot be loaded.
+    """
+    if path is None or os.environ.get("NERVIX_CLIENT_LIBRARY") == path:
+        return
+    environment = {**os.environ, "NERVIX_CLIENT_LIBRARY": path}
+    # After the restart, a failed import could only be reported as a traceback.
+    trial = subprocess.run(
+        [sys.executable, "-c", "import nervix_ffi"],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if trial.returncode != 0:
+        raise ImportError(trial.stderr.strip().rpartition("\n")[2] or f"cannot load {path}")
+    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)

@@ -1,0 +1,1 @@
+"""The conformance probes. Run ``python -m nervix_ffi.conformance --help`` for their usage."""

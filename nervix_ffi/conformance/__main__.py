@@ -1,0 +1,77 @@
+"""Run a conformance probe and print its report, one observation per line.
+
+probes:
+  rows    commands, subscription rows, retained frames and cancellation
+  clock   a paced clock across STOP, START and a lost connection
+  io      a producer and a consumer across retries and a lost connection
+
+With --node, the probe starts a loopback node, drives the scenario and compares
+its report with the expected one. Otherwise it only prints the report, and your
+harness drives the scenario on the server that these variables describe:
+
+  all     NERVIX_PROBE_GRPC_URI, NERVIX_PROBE_USERNAME, NERVIX_PROBE_PASSWORD,
+          NERVIX_PROBE_DOMAIN
+  rows    NERVIX_PROBE_RELAY, NERVIX_PROBE_SUBSCRIPTION, NERVIX_PROBE_ROWS
+  io      NERVIX_PROBE_INGESTOR, NERVIX_PROBE_EMITTER
+
+A failed check prints "probe failed: ..." on standard error and exits with 1.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+import sys
+from collections.abc import Sequence
+
+from nervix_ffi import Error
+from nervix_ffi._relaunch import relaunch_with_library
+from nervix_ffi.conformance._checks import ProbeFailed, Settings
+from nervix_ffi.conformance._scenarios import PROBES, SCENARIOS, run_scenario
+from nervix_ffi.testing import LoopbackError
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Return the parser of the command line."""
+    parser = argparse.ArgumentParser(
+        prog="python -m nervix_ffi.conformance",
+        description=__doc__,
+        epilog=f"The graphs and expected reports are in {SCENARIOS}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("probe", nargs="?", choices=PROBES, default="rows", help="default: rows")
+    parser.add_argument("--library", metavar="PATH", help="the client library to test")
+    parser.add_argument(
+        "--node", action="store_true", help="run on a new loopback node and check the report"
+    )
+    parser.add_argument(
+        "--protocol",
+        choices=("nxel", "nxsm"),
+        default="nxel",
+        help="the protocol version of the loopback node (default: nxel)",
+    )
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command line and return its exit status."""
+    options = build_parser().parse_args(arguments)
+    try:
+        relaunch_with_library(options.library)
+        if options.node:
+            report = run_scenario(options.probe, options.protocol)
+        else:
+            report = PROBES[options.probe](Settings.from_environment(os.environ))
+        for line in report:
+            print(line, flush=True)
+    except (ProbeFailed, Error, LoopbackError, ImportError) as error:
+        print("probe failed:", *str(error).split(), file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    # The faults are deliberate, and the report already shows them.
+    logging.getLogger("nervix_ffi").setLevel(logging.CRITICAL)
+    sys.exit(main())

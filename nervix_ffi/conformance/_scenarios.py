@@ -1,0 +1,66 @@
+"""The harness that drives a probe's scenario on a loopback node and checks its report."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+from itertools import zip_longest
+from pathlib import Path
+
+from nervix_ffi.conformance._checks import Report, Settings, check
+from nervix_ffi.conformance._clock import probe_clock
+from nervix_ffi.conformance._io import probe_io
+from nervix_ffi.conformance._rows import probe_rows
+from nervix_ffi.testing import LoopbackNode
+
+PROBES = {"rows": probe_rows, "clock": probe_clock, "io": probe_io}
+SCENARIOS = Path(__file__).with_name("scenarios")
+GRAPH_SUFFIXES = {"nxsm": ".nspl", "nxel": ".plexus"}
+
+DOMAIN = "conformance"
+SETTINGS = {
+    "USERNAME": "prober",
+    "PASSWORD": "sesame",
+    "DOMAIN": DOMAIN,
+    "RELAY": "typed_rows",
+    "SUBSCRIPTION": "probe",
+    "ROWS": "3",
+    "INGESTOR": "typed_in",
+    "EMITTER": "typed_out",
+}
+
+
+def run_scenario(name: str, protocol: str) -> Report:
+    """Run a probe on a new loopback node."""
+    graph = SCENARIOS / f"{name}{GRAPH_SUFFIXES[protocol]}"
+    with LoopbackNode(
+        user=SETTINGS["USERNAME"], password=SETTINGS["PASSWORD"], load=graph, form=protocol
+    ) as node:
+        yield from drive_scenario(name, node, node.uri)
+
+
+def drive_scenario(name: str, node: LoopbackNode, uri: str) -> Report:
+    """Yield a probe's report while acting on its cues, and fail at the first unexpected line."""
+    expected = (SCENARIOS / f"{name}.report").read_text(encoding="utf-8").splitlines()
+    with closing(PROBES[name](Settings(SETTINGS, GRPC_URI=uri))) as report:
+        for index, (line, wanted) in enumerate(zip_longest(report, expected)):
+            if line is not None:
+                yield line
+            check(line == wanted, f"line {index + 1}: expected {wanted!r}, got {line!r}")
+            if line not in expected[:index]:  # Only the first occurrence of a line is a cue.
+                _act_on_cue(node, line)
+
+
+def _act_on_cue(node: LoopbackNode, line: str) -> None:
+    match line.split():
+        case ["SUBSCRIBED"]:
+            for row in json.loads((SCENARIOS / "rows.json").read_bytes()):
+                node.control("publish", domain=DOMAIN, relay=SETTINGS["RELAY"], rows=[row])
+        case ["TICK", _, "generation=1", _]:
+            for statement in ("STOP;", "START AT '2031-01-01T00:00:00Z' TIME RATE 4.0;"):
+                node.control("execute", domain=DOMAIN, statement=statement)
+        case ["TICK", _, "generation=2", _] | ["HOLDING"]:
+            node.control("accept", mode="refuse")
+            node.control("cut")
+        case ["INTERRUPTED", _] | ["WAITING", "restore"]:
+            node.control("accept", mode="accept")

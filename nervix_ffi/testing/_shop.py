@@ -1,0 +1,89 @@
+"""The demo shop that the documentation, the examples and ``nervix node`` use."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+
+from nervix_ffi.errors import Error
+from nervix_ffi.testing.node import LoopbackError, LoopbackNode
+
+#: The graph file of the demo shop. Pass it to ``LoopbackNode(load=...)`` for a shop without sales.
+SHOP_GRAPH = Path(__file__).with_name("shop.plexus")
+
+PRICES_CENTS = {"lamp": 4200, "bulb": 150, "shade": 1900, "cable": 600}
+MAX_BACKLOG_BATCHES = 100
+TRIM_TIMEOUT_SECONDS = 5.0
+
+logger = logging.getLogger("nervix_ffi.testing")
+
+
+class DemoShop(LoopbackNode):
+    """A loopback node that runs the demo shop and generates sales in the background.
+
+    In the domain ``shop``, the ingestor ``till`` feeds the relay ``sales``, which the emitter
+    ``ledger`` reads. While ``ledger`` has no consumer, its backlog is trimmed to 100 deliveries, so
+    the shop can run indefinitely. A real emitter keeps them all and applies backpressure.
+
+    >>> from nervix_ffi.testing import DemoShop
+    >>> with DemoShop() as shop, shop.connect() as session:
+    ...     sorted(next(session.subscribe("sales").rows()))
+    ['cents', 'item']
+
+    Args:
+        interval: Seconds between sales.
+        prices: The items to sell in rotation, with their prices in cents.
+        port: The port to listen on at 127.0.0.1. The default picks a free one.
+
+    Raises:
+        LoopbackError: The node did not start.
+    """
+
+    def __init__(
+        self, *, interval: float = 1.0, prices: Mapping[str, int] = PRICES_CENTS, port: int = 0
+    ) -> None:
+        self._stopping = threading.Event()
+        self._seller = threading.Thread(
+            target=self._sell, args=(interval, dict(prices)), name="nervix-demo-shop", daemon=True
+        )
+        super().__init__(load=SHOP_GRAPH, form="nxel", options=["--listen", f"127.0.0.1:{port}"])
+        self._seller.start()
+
+    def stop(self) -> None:
+        """Stop the sales and the node. Calling it again has no effect."""
+        self._stopping.set()
+        super().stop()
+        if self._seller.is_alive():
+            self._seller.join()
+
+    def _sell(self, interval: float, prices: Mapping[str, int]) -> None:
+        for item, cents in itertools.cycle(prices.items()):
+            try:
+                self._trim_ledger()
+            except (Error, LoopbackError) as error:
+                logger.debug("the demo shop could not trim its ledger: %s", error)
+            try:
+                self.publish("sales", [{"item": item, "cents": cents}], domain="shop")
+            except (Error, LoopbackError) as error:
+                # Users are welcome to stop or alter the graph. Sales resume once they fit again.
+                logger.debug("the demo shop skipped a sale: %s", error)
+            if self._stopping.wait(interval):
+                return
+
+    def _trim_ledger(self) -> None:
+        """Acknowledge the oldest deliveries of an unread ledger before it blocks the graph."""
+        reply = self.control("execute", domain="shop", statement="DESCRIBE EMITTER ledger;")
+        status = dict(line.partition(": ")[::2] for line in reply["message"].splitlines())
+        excess = int(status.get("retained batches", 0)) - MAX_BACKLOG_BATCHES
+        if excess < MAX_BACKLOG_BATCHES or status["consumers"] != "0":
+            return
+        timeout = TRIM_TIMEOUT_SECONDS
+        with (
+            self.connect(domain="shop", timeout=timeout) as session,
+            session.open_consumer("ledger", credit_batches=1, timeout=timeout) as ledger,
+        ):
+            for _ in range(excess):
+                ledger.next(timeout=timeout).ack(timeout=timeout)
