@@ -31,11 +31,8 @@ def format_rows(columns: Iterable[Column]) -> list[str]:
 def _format_cells(column: Column) -> list[str]:
     cells = _format_scalars(column)
     for depth, level in reversed(list(enumerate(column.field.levels[:-1]))):
-        offsets: Sequence[int]
-        if level.type == Type.LIST:
-            offsets = column.offsets[depth]
-        else:
-            offsets = range(0, len(cells) + 1, level.length or 1)
+        fixed_offsets = range(0, len(cells) + 1, level.length or 1)
+        offsets: Sequence[int] = column.offsets.get(depth, fixed_offsets)
         cells = [f"[{','.join(cells[start:end])}]" for start, end in pairwise(offsets)]
     return [ABSENT.get(state, cell) for state, cell in zip(column.states, cells)]
 

@@ -75,7 +75,7 @@ def nervix(started: Callable[..., subprocess.Popen[str]]) -> Nervix:
 
     def run(
         *arguments: str | Path,
-        input: str = "",
+        input: str = "",  # noqa: A002
         **more: str,
     ) -> subprocess.CompletedProcess[str]:
         process = started(*arguments, **more)
