@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import unicodedata
 from collections.abc import Callable
 from dataclasses import dataclass, fields
@@ -107,6 +108,19 @@ class Fingerprint:
 
 
 @dataclass(frozen=True)
+class ImpactReport:
+    """The typed reply to DESCRIBE TRANSACTION (Client manual, X-4).
+
+    Attributes:
+        fingerprint: The preview that the report describes.
+        problems: Why the resulting graph would not build. Empty if the report is complete.
+    """
+
+    fingerprint: Fingerprint
+    problems: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class TransactionStatus:
     """How a transaction stood when the server answered.
 
@@ -157,6 +171,8 @@ class Outcome:
     subscription: OpenedSubscription | None = None
     transaction: TransactionStatus | None = None
     fingerprint: Fingerprint | None = None
+    #: Set for DESCRIBE TRANSACTION.
+    impact: ImpactReport | None = None
     upload: Upload | None = None
     backup: Backup | None = None
     restore: Restore | None = None
@@ -229,6 +245,15 @@ def _subscription(outcome: CData) -> OpenedSubscription | None:
     return OpenedSubscription(name, generation, read_schema(schema.take()))
 
 
+def _read_impact(outcome: CData) -> ImpactReport | None:
+    text = results(lib.nxx_outcome_impact, outcome, out="text")
+    if text is None:
+        return None
+    report = json.loads(text[0])
+    preview = Fingerprint(report["transaction"], report["position"], bytes.fromhex(report["basis"]))
+    return ImpactReport(preview, tuple(report["problems"]))
+
+
 def _transaction(outcome: CData) -> TransactionStatus | None:
     status = results(
         lib.nxx_outcome_transaction,
@@ -294,6 +319,7 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         already_existed=lib.nxx_outcome_already_existed(outcome),
         subscription=_subscription(outcome),
         transaction=_transaction(outcome),
+        impact=_read_impact(outcome),
         fingerprint=None if admission is None else Fingerprint(*admission[1:]),
         upload=archive if isinstance(archive, Upload) else None,
         backup=archive if isinstance(archive, Backup) else None,

@@ -137,6 +137,7 @@ pub(crate) fn outcome(disposition: Disposition, message: impl Into<String>) -> O
         restore: None,
         uploaded: None,
         transaction: None,
+        inspection: None,
         admission: None,
         state: None,
     }
@@ -176,6 +177,7 @@ pub(crate) fn of_command(reply: CommandOutcome) -> Outcome {
         backup: reply.backup,
         restore: reply.restore,
         transaction: reply.transaction,
+        inspection: reply.inspection.map(Box::new),
         admission: reply.transaction_admission,
         state: reply.state.map(|state| state.result),
         ..outcome(disposition, reply.message)

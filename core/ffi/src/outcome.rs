@@ -17,13 +17,15 @@ use crate::arguments::{
     export, freed, invalid, MaybeOut, MaybeOutBytes, Out, OutBytes, Outcome, Text,
 };
 use crate::batch::refused;
-use crate::report::report;
+use crate::report::{impact, report};
 
 /// nx_outcome.
 pub struct OutcomeObject {
     pub(crate) outcome: Arc<Answer>,
     /// What it says of an archive, once that was asked for.
     report: OnceLock<Option<String>>,
+    /// The impact report as JSON, rendered on first use.
+    impact: OnceLock<String>,
 }
 
 impl OutcomeObject {
@@ -31,6 +33,7 @@ impl OutcomeObject {
         Self {
             outcome,
             report: OnceLock::new(),
+            impact: OnceLock::new(),
         }
     }
 
@@ -236,6 +239,7 @@ export! {
             || !outcome.statements.is_empty()
             || outcome.subscription.is_some()
             || outcome.transaction.is_some()
+            || outcome.inspection.is_some()
             || outcome.admission.is_some()
             || outcome.uploaded.is_some()
             || outcome.backup.is_some()
@@ -355,6 +359,14 @@ export! {
         };
         operation.put(failed.failing_operation);
         error.put(&failed.error);
+        true
+    }
+
+    fn nxx_outcome_impact(outcome: &OutcomeObject, (text, text_len): MaybeOutBytes) -> bool {
+        let Some(inspection) = &outcome.outcome.inspection else {
+            return false;
+        };
+        text.put(outcome.impact.get_or_init(|| impact(inspection)));
         true
     }
 

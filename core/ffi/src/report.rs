@@ -4,8 +4,8 @@
 
 use nervix_engine::Outcome;
 use nervix_wire::types::{
-    BackupArchiveSummary, BackupCutKind, BackupResources, DomainStatus, RestoreMode, RestoreReport,
-    RestoreStepKind, RestoreStepOutcome,
+    BackupArchiveSummary, BackupCutKind, BackupResources, DomainStatus, ImpactCompleteness,
+    RestoreMode, RestoreReport, RestoreStepKind, RestoreStepOutcome, TransactionInspected,
 };
 use serde_json::{json, Value};
 
@@ -19,6 +19,23 @@ pub(crate) fn report(outcome: &Outcome) -> Option<String> {
         restore(outcome.restore.as_ref()?)
     };
     Some(report.to_string())
+}
+
+/// The preview that a transaction was inspected at, and why its graph does not build, if so.
+pub(crate) fn impact(inspection: &TransactionInspected) -> String {
+    let report = &inspection.report;
+    let diagnostics = match &report.completeness {
+        ImpactCompleteness::ImpactComplete => &[],
+        ImpactCompleteness::ImpactIncomplete(incomplete) => incomplete.diagnostics.as_slice(),
+    };
+    let problems: Vec<_> = diagnostics.iter().map(|problem| &problem.message).collect();
+    json!({
+        "transaction": inspection.transaction.transaction_id,
+        "position": report.position,
+        "basis": hex(&report.planning_basis.bytes),
+        "problems": problems,
+    })
+    .to_string()
 }
 
 fn hex(bytes: &[u8]) -> String {

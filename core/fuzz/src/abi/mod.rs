@@ -751,6 +751,7 @@ const NEVER: &[&str] = &[
     "nx_outcome_backup",
     "nx_outcome_restore",
     "nxx_outcome_archive",
+    "nxx_outcome_impact",
     "nxx_outcome_state",
     "nxx_outcome_state_part",
     "nxx_session_progress",
