@@ -27,6 +27,9 @@ PACKAGES = ("nervix-client-ffi", "nervix-loopback")
 #: The cargo command that builds. wheels/build.py names another one, which builds for older systems.
 CARGO_COMMAND = os.environ.get("NERVIX_CARGO_COMMAND", "build").split()
 
+#: The cargo profile. Wheels use "dist", which takes several times as long to compile.
+CARGO_PROFILE = os.environ.get("NERVIX_CARGO_PROFILE", "release")
+
 
 class BuildError(SystemExit):
     """Ends the build with one sentence."""
@@ -45,7 +48,8 @@ def build_core() -> list[Path]:
     command = [
         cargo,
         *CARGO_COMMAND,
-        "--release",
+        "--profile",
+        CARGO_PROFILE,
         "--locked",
         "--manifest-path",
         str(ROOT / "core" / "Cargo.toml"),
@@ -101,7 +105,9 @@ class BuildExtension(build_ext):
         build_ffi.make_builder().emit_c_code(str(source))
         ext.sources = [str(source)]
         super().build_extension(ext)
-        folders = {Path(self.get_ext_fullpath(ext.name)).parent}
+        package = Path(self.get_ext_fullpath(ext.name)).parent
+        folders = {package}
+        shutil.copytree(ROOT / "include", package / "include", dirs_exist_ok=True)
         if getattr(self, "editable_mode", False) or "develop" in self.distribution.commands:
             folders.add(ROOT / "nervix_ffi")
         for folder in folders:

@@ -101,8 +101,9 @@ def by_carrier(flights: pa.Table) -> pa.Table:
 
 
 if __name__ == "__main__":
+    carriers = by_carrier(late(read("--all" in sys.argv)))
     print("carrier  late departures  mean delay  longest delay")
-    for row in by_carrier(late(read("--all" in sys.argv))).to_pylist():
+    for row in carriers.to_pylist():
         print(
             f"{row['carrier']:<7}  {row['late']:>15,}  {row['mean']:>6.1f} min  {row['longest']:>9} min"
         )

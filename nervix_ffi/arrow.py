@@ -65,9 +65,7 @@ def import_pyarrow() -> Any:
     try:
         import pyarrow
     except ImportError as missing:
-        raise ImportError(
-            "this needs pyarrow; install it with `pip install 'nervix-ffi[arrow]'`"
-        ) from missing
+        raise ImportError("this needs pyarrow; install it with `pip install pyarrow`") from missing
     return pyarrow
 
 

@@ -465,7 +465,7 @@ class WriteJournal:
         self._file.wake()
 
     def compensate(self, kind: str, handler: Callable[[Write], object]) -> None:
-        """Register the handler that undoes whatever depended on a rejected write.
+        """Register the handler that compensates for a rejected write.
 
         The handler runs at most once per write. If it raises, or the process exits while it
         runs, the write is listed by ``unfinished``.

@@ -5,8 +5,6 @@ from __future__ import annotations
 import csv
 import gzip
 import importlib.util
-import subprocess
-import sys
 from collections import defaultdict
 from pathlib import Path
 from types import ModuleType
@@ -55,15 +53,6 @@ def test_the_late_flights_come_back_cell_by_cell(flights: ModuleType) -> None:
     ]
     delivered = flights.late(sample).sort_by(order)
     assert delivered.to_pylist() == wanted.sort_by(order).to_pylist()
-
-
-def test_the_script_prints_the_table() -> None:
-    done = subprocess.run(
-        [sys.executable, str(EXAMPLE)], capture_output=True, text=True, timeout=100, check=False
-    )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.startswith("carrier  late departures")
-    assert len(done.stdout.splitlines()) == 17
 
 
 @pytest.mark.skipif(

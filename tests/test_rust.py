@@ -1,32 +1,44 @@
-"""The tests of the Rust crates, as one test of this suite."""
+"""Run the tests of each Rust crate as part of this suite."""
 
 from __future__ import annotations
 
-import shutil
+import json
 import subprocess
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
 
+CORE = Path(__file__).resolve().parent.parent / "core"
 
-@pytest.mark.timeout(1700)
-def test_the_rust_workspace_passes_its_tests(root: Path) -> None:
-    """Runs them as released, with overflow checks: the profile of the package, so that dependencies are compiled once."""
-    cargo = shutil.which("cargo")
-    assert cargo is not None, "the tests need cargo"
-    # The compiler takes only what the tests beside it leave of the processors.
-    run = subprocess.run(
-        ["nice", cargo, "test", "--release", "--locked", "--workspace", "--no-fail-fast"],
-        cwd=root / "core",
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        encoding="utf-8",
-        errors="replace",
-        check=False,
+# The first test also compiles, which takes as long as the machine needs.
+pytestmark = pytest.mark.timeout(1800, func_only=True)
+
+
+@pytest.fixture(scope="session")
+def executables() -> dict[str, list[str]]:
+    """Build the test executables and group them by crate folder.
+
+    One build of the workspace, with the profile of ``pip install``, reuses its dependencies.
+    ``cargo test -p`` would select other features for each crate and compile them again.
+    """
+    command = ["cargo", "test", "--release", "--locked", "--workspace", "--tests", "--no-run"]
+    output = subprocess.check_output(
+        [*command, "--message-format=json-render-diagnostics"], cwd=CORE, encoding="utf-8"
     )
-    results = [line for line in run.stdout.splitlines() if line.startswith("test result:")]
-    print("\n".join(results))
-    # What failed is said behind the first "failures:", or at the end when something does not compile.
-    _, _, failures = run.stdout.partition("\nfailures:\n")
-    assert run.returncode == 0, failures[:20_000] or run.stdout[-20_000:]
-    assert results, "no test of the workspace ran"
+    by_crate = defaultdict(list)
+    for message in map(json.loads, output.splitlines()):
+        if message.get("executable") and message["profile"]["test"]:
+            by_crate[Path(message["manifest_path"]).parent.name].append(message["executable"])
+    return by_crate
+
+
+@pytest.mark.parametrize("crate", sorted(path.parent.name for path in CORE.glob("*/Cargo.toml")))
+def test_crate(crate: str, executables: dict[str, list[str]]) -> None:
+    assert executables[crate], "the crate has no tests"
+    failed = [
+        Path(executable).name
+        for executable in executables[crate]
+        if subprocess.call([executable, "--quiet"], cwd=CORE / crate) != 0
+    ]
+    assert not failed

@@ -27,6 +27,7 @@ def main() -> None:
         # cargo finds cargo-zigbuild here, and auditwheel patchelf, also where the virtual environment is not active.
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "NERVIX_CARGO_COMMAND": "zigbuild --target x86_64-unknown-linux-gnu.2.17",
+        "NERVIX_CARGO_PROFILE": "dist",
         "CARGO_ZIGBUILD_ZIG_PATH": str(ZIG),
         "CARGO_TARGET_DIR": str(ROOT / "core" / "target"),
         "CC": f"{ZIG} cc -target x86_64-linux-gnu.2.17",

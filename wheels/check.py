@@ -25,23 +25,6 @@ GLIBC = [2, 17]
 #: Prints the library that the package loads. Fails when that is not the one of the wheel.
 WHICH_LIBRARY = "import nervix_ffi, sys; path = nervix_ffi.library().path; print(path); sys.exit(not path.startswith(sys.prefix))"
 
-#: The tests below need no fixture of the source tree, and so no package beside pytest.
-WITHOUT_CONFIGURATION = [
-    "--config-file=/dev/null",
-    "--rootdir=.",
-    "--noconftest",
-    "--import-mode=importlib",
-    "-p",
-    "no:warnings",
-]
-
-TESTS = [
-    "tests/test_flights.py",
-    "tests/probes/test_probe.py::test_the_report_is_the_expected_one",
-    "tests/probes/test_clock_and_io.py::test_the_clock_report_is_the_expected_one",
-    "tests/probes/test_clock_and_io.py::test_the_io_report_is_the_expected_one_and_nothing_is_left",
-]
-
 
 def check(wheel: Path) -> None:
     """Fails if the wheel is too large, does not keep to the stable ABI, or has a file that only some machines can load."""
@@ -86,12 +69,15 @@ def try_out(wheel: Path, python: Path) -> None:
 
         def run(program: str, *arguments: str) -> None:
             command = [os.path.join(programs, program), *arguments]
-            subprocess.run(command, cwd=ROOT, env={**os.environ, "PATH": programs}, check=True)
+            subprocess.run(command, cwd=folder, env={**os.environ, "PATH": programs}, check=True)
 
-        run("pip", "install", "--quiet", f"{wheel}[arrow]", "pytest")
+        run("pip", "install", "--quiet", str(wheel))
         run("python", "-I", "-c", WHICH_LIBRARY)
-        run("python", "examples/flights.py")
-        run("pytest", *WITHOUT_CONFIGURATION, "--quiet", *TESTS)
+        for probe in ("rows", "clock", "io"):
+            run("python", "-m", "nervix_ffi.conformance", probe, "--node")
+        run("python", "-m", "nervix_ffi.paced_simulation", "--node", "--ticks", "5")
+        run("pip", "install", "--quiet", f"{wheel}[arrow]")
+        run("python", str(ROOT / "examples" / "flights.py"))
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""The command ``nervix``. Install it with ``pip install 'nervix-ffi[cli]'``.
+"""The ``nervix`` command line, which needs the ``cli`` extra.
 
 click, because it starts in half of the time that typer takes, which is built on it. rich and prompt_toolkit draw and read.
 """
@@ -12,7 +12,7 @@ from importlib.util import find_spec
 def main() -> None:
     """Runs the command."""
     if not all(map(find_spec, ("click", "rich", "prompt_toolkit", "pyarrow"))):
-        sys.exit("The command nervix needs a few more packages: pip install 'nervix-ffi[cli]'")
+        sys.exit("nervix needs more packages: pip install click prompt_toolkit pyarrow rich")
     from nervix_ffi.cli.app import nervix
 
     nervix(prog_name="nervix")

@@ -15,7 +15,8 @@ from nervix_ffi.testing.node import LoopbackError, LoopbackNode
 SHOP_GRAPH = Path(__file__).with_name("shop.plexus")
 
 PRICES_CENTS = {"lamp": 4200, "bulb": 150, "shade": 1900, "cable": 600}
-MAX_BACKLOG_BATCHES = 100
+#: Trimming starts at twice this backlog, which is the most that the node's emitters report.
+BACKLOG_BATCHES = 16
 TRIM_TIMEOUT_SECONDS = 5.0
 
 logger = logging.getLogger("nervix_ffi.testing")
@@ -25,7 +26,7 @@ class DemoShop(LoopbackNode):
     """A loopback node that runs the demo shop and generates sales in the background.
 
     In the domain ``shop``, the ingestor ``till`` feeds the relay ``sales``, which the emitter
-    ``ledger`` reads. While ``ledger`` has no consumer, its backlog is trimmed to 100 deliveries, so
+    ``ledger`` reads. While ``ledger`` has no consumer, its oldest deliveries are discarded, so
     the shop can run indefinitely. A real emitter keeps them all and applies backpressure.
 
     >>> from nervix_ffi.testing import DemoShop
@@ -75,15 +76,19 @@ class DemoShop(LoopbackNode):
 
     def _trim_ledger(self) -> None:
         """Acknowledge the oldest deliveries of an unread ledger before it blocks the graph."""
-        reply = self.control("execute", domain="shop", statement="DESCRIBE EMITTER ledger;")
-        status = dict(line.partition(": ")[::2] for line in reply["message"].splitlines())
-        excess = int(status.get("retained batches", 0)) - MAX_BACKLOG_BATCHES
-        if excess < MAX_BACKLOG_BATCHES or status["consumers"] != "0":
+        if self._unread_batches(own_consumers=0) < 2 * BACKLOG_BATCHES:
             return
         timeout = TRIM_TIMEOUT_SECONDS
         with (
             self.connect(domain="shop", timeout=timeout) as session,
             session.open_consumer("ledger", credit_batches=1, timeout=timeout) as ledger,
         ):
-            for _ in range(excess):
+            while self._unread_batches(own_consumers=1) > BACKLOG_BATCHES:
                 ledger.next(timeout=timeout).ack(timeout=timeout)
+
+    def _unread_batches(self, own_consumers: int) -> int:
+        """Return the ledger's backlog, or 0 while a user's consumer is reading it."""
+        reply = self.control("execute", domain="shop", statement="DESCRIBE EMITTER ledger;")
+        status = dict(line.partition(": ")[::2] for line in reply["message"].splitlines())
+        unread = status.get("consumers") == str(own_consumers)
+        return int(status["retained batches"]) if unread else 0

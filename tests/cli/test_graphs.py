@@ -170,6 +170,5 @@ def test_without_its_packages_the_command_says_what_to_install(
     )
     assert done.returncode == 1
     assert (
-        done.stderr
-        == "The command nervix needs a few more packages: pip install 'nervix-ffi[cli]'\n"
+        done.stderr == "nervix needs more packages: pip install click prompt_toolkit pyarrow rich\n"
     )

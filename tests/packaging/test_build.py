@@ -30,7 +30,11 @@ def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
         "nervix-loopback",
         "py.typed",
         "_ffi.pyi",
-        "testing/node.py",
+        "testing/shop.plexus",
+        "conformance/scenarios/io.report",
+        "paced_simulation/paced_simulation.plexus",
+        "include/nervix_client.h",
+        "include/nervix_client_ext.h",
     )
     assert {f"nervix_ffi/{name}" for name in wanted} <= names
     assert "pytest_nervix.py" in names
@@ -79,7 +83,7 @@ def test_cargo_builds_a_locked_release(tree: Tree, tmp_path: Path) -> None:
     done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
     assert done.returncode == 0, done.stdout
     (call,) = tree.cargo_calls()
-    assert call[:3] == ["build", "--release", "--locked"]
+    assert call[:4] == ["build", "--profile", "release", "--locked"]
 
 
 def test_an_editable_install_puts_library_and_node_into_the_source_tree(

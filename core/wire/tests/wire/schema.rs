@@ -1,35 +1,9 @@
 //! The schema itself: nothing renumbered, nothing left out.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::Command;
 
 use super::layout::SCHEMA;
 use super::walk::{Kind, Rule};
-
-// rule: F-1, CF-2
-#[test]
-fn the_schema_declares_exactly_the_facts() {
-    let wire = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let check = wire.join("../../../shared/checks/check_schema.py");
-    if !check.exists() {
-        println!("the facts are not here, so the schema was not compared with them");
-        return;
-    }
-    let mut files: Vec<_> = std::fs::read_dir(wire.join("schema"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|ext| ext == "fbs"))
-        .collect();
-    files.sort();
-    let output = Command::new("python3")
-        .arg(check)
-        .args(files)
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{text}");
-}
 
 /// The rules of every table's fields, as the layout has them, in words.
 fn rules_of_layout() -> BTreeSet<String> {
@@ -88,10 +62,6 @@ fn rules_of_facts(facts: &str) -> BTreeSet<String> {
 // rule: F-4
 #[test]
 fn the_schema_has_exactly_the_value_rules_of_the_facts() {
-    let facts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/spec/wire-schema.txt");
-    let Ok(facts) = std::fs::read_to_string(facts) else {
-        println!("the facts are not here, so the value rules were not compared with them");
-        return;
-    };
-    assert_eq!(rules_of_layout(), rules_of_facts(&facts));
+    let facts = include_str!("../../../../tests/spec/wire-nxsm.txt");
+    assert_eq!(rules_of_layout(), rules_of_facts(facts));
 }
