@@ -36,6 +36,7 @@ from nervix_ffi.errors import (
 )
 from nervix_ffi.events import Ended, Event, Gap, Rows
 from nervix_ffi.execution import Execution
+from nervix_ffi.loaded import LoadResult, RowRange
 from nervix_ffi.outcome import Outcome
 from nervix_ffi.producer import Producer, Submission
 from nervix_ffi.schema import Field, Schema
@@ -72,12 +73,14 @@ __all__ = [
     "Gap",
     "InterruptedReadError",
     "InvalidArgumentError",
+    "LoadResult",
     "Outcome",
     "Pacing",
     "Plan",
     "Producer",
     "RejectedError",
     "ReopenRequiredError",
+    "RowRange",
     "Rows",
     "Schema",
     "Session",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -35,23 +35,27 @@ ROWS = 16_384
 BLOCK = 4 * 1024 * 1024
 
 
-def parts_of(
-    source: LoadSource, schema: Schema, grant: Grant, cast: bool, skip: int
+def iter_batches(
+    source: LoadSource,
+    schema: Schema,
+    grant: Grant,
+    *,
+    cast: bool,
+    skip: Sequence[range],
+    start: int = 0,
 ) -> Iterator[tuple[int, Batch]]:
-    """Batches of all rows but the first ``skip``, each with the number of its first row."""
-    if skip < 0:
-        raise InvalidArgumentError(f"skip is a number of rows, 0 or more, not {skip}")
-    first, most = 0, min(ROWS, grant.max_batch_rows)
+    """Yield ``(first_row, batch)`` for the rows outside ``skip``, numbered from ``start``."""
+    first = start
     try:
-        for part in _cut(source, schema, most):
-            if first + len(part) <= skip:
-                first += len(part)
-                continue
-            if first < skip:
-                part, first = part[skip - first :], skip
-            for batch in _fitting(part, schema, grant, cast):
-                yield first, batch
-                first += len(batch)
+        for part in _cut(source, schema, min(ROWS, grant.max_batch_rows)):
+            first, end = start, start + len(part)
+            for gap in (*skip, range(end, end)):
+                if first < (stop := min(gap.start, end)):
+                    for batch in _fitting(part[first - start : stop - start], schema, grant, cast):
+                        yield first, batch
+                        first += len(batch)
+                first = max(first, gap.stop)
+            start = end
     except (
         InvalidArgumentError,
         TypeError,

@@ -7,13 +7,16 @@ import time
 from typing import TYPE_CHECKING
 
 from nervix_ffi._library import lib
-from nervix_ffi.errors import InvalidArgumentError
+from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 #: What a timeout of 0 waits, in seconds. The library ends a call whose time is over before it hands out what has arrived.
 SHORTEST_WAIT = 0.01
+
+#: How often a wait outside the library checks its cancel token.
+POLL_INTERVAL_S = 0.05
 
 
 def _deadline(timeout: float | None, least: float = 0.0) -> float:
@@ -71,6 +74,13 @@ class Limit:
     def is_over(self) -> bool:
         """Whether the call has to end."""
         return self.remaining() == 0 or (self.cancel is not None and self.cancel.triggered)
+
+    def check(self, consequence: str) -> None:
+        """Raise CancelledError or DeadlineError if the call has to end."""
+        if self.cancel is not None and self.cancel.triggered:
+            raise CancelledError(f"cancelled: {consequence}")
+        if self.remaining() == 0:
+            raise DeadlineError(f"timeout: {consequence}")
 
     def remaining(self) -> float:
         """Seconds until the deadline, 0 when it has passed, infinity without one."""

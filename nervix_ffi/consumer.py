@@ -1,18 +1,18 @@
 # Made by `python tools/make_sync.py` from aio/consumer.py. Do not edit.
-"""Consumers: taking batches from an emitter of the graph, and settling each."""
+"""Consumers receive batches from an emitter and settle each."""
 
 from __future__ import annotations
 
-import time
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
-from typing import TYPE_CHECKING, Literal
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
+from nervix_ffi._attempts import FAILED_ATTEMPTS
 from nervix_ffi._endpoint import Endpoint
 from nervix_ffi._handle import TOKEN, Handle
-from nervix_ffi._library import extension, ffi, lib
+from nervix_ffi._library import ffi, lib
 from nervix_ffi._log import logger
 from nervix_ffi._native import Out, check, encode, results
 from nervix_ffi._stream import Source, Stream
@@ -24,11 +24,13 @@ from nervix_ffi.enums import Settlement, read
 from nervix_ffi.errors import (
     CancelledError,
     ClosedError,
-    DeadlineError,
     Error,
     InterruptedReadError,
+    InvalidArgumentError,
     RejectedError,
+    ReopenRequiredError,
     SettlementFailed,
+    TransportError,
     UncertainError,
 )
 from nervix_ffi.values import Value
@@ -36,37 +38,35 @@ from nervix_ffi.values import Value
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: How long a block that raised waits for the answer to its retry, in seconds. Without an answer, the retry goes on.
-RETRY_PATIENCE = 1.0
+#: How long a block that raised waits for the server to confirm its retry.
+EXIT_RETRY_TIMEOUT_S = 1.0
 
-#: How long the end of a loop, and closing, wait for the answers to acknowledgements, in seconds.
-ACK_PATIENCE = 1.0
+_Method = TypeVar("_Method", bound=Callable[..., object])
+
+#: Failed settlements that lead to a redelivery, so that a worker can continue.
+_UNCONFIRMED = (RejectedError, SettlementFailed, TransportError, UncertainError)
 
 
 class Consumer(Endpoint, Stream["Delivery"]):
-    """Takes batches from an emitter. ``Session.open_consumer`` opens it.
+    """A receiver of batches from an emitter, opened by ``Session.open_consumer``.
 
-    >>> with session.open_consumer("ledger", "item STRING, cents I64") as consumer:
+    >>> with session.open_consumer("ledger") as consumer:
     ...     for delivery in consumer:
-    ...         with delivery:  # Acknowledges the delivery at its end, or retries it after an exception.
+    ...         with delivery:  # Acknowledges, or retries on an error.
     ...             print(delivery.rows()[0]["item"])
     ...         break
     lamp
 
-    ``run`` has this loop in it: ``consumer.run(function)``. Without a block, settle each delivery with ``ack``, ``retry`` or
-    ``reject``. What is not settled is delivered again, here or to another consumer.
+    ``run`` is this loop with an error policy. Both continue after a lost connection and end after
+    ``stop`` or ``close``. ``next`` raises InterruptedReadError once for each lost connection
+    (Client manual, B-16). An unsettled batch is redelivered, to this consumer or another.
 
-    The loop does not wait for the answer to an acknowledgement. If one fails, it logs a warning, and the delivery may come again. To
-    wait for the last answers, close the consumer. To wait for each, call ``ack`` in the block.
-
-    The loop goes on after a lost connection. Deliveries from before it cannot be settled any more, and come again. If the emitter
-    changed meanwhile, the loop raises ReopenRequiredError: open the consumer again. ``next`` also raises InterruptedReadError, once
-    for each lost connection. Threads can share a consumer.
+    Threads can share a consumer. See the guide "Consumers".
     """
 
     _kind = "consumer"
     _opens = "nx_session_subscribe_emitter"
-    _over = "the consumer was closed; open it again"
+    _over = "the consumer was closed; open a new one"
 
     def __init__(
         self,
@@ -74,140 +74,173 @@ class Consumer(Endpoint, Stream["Delivery"]):
         domain: str,
         name: str,
         pointer: CData,
-        settle: Literal["manual", "auto"] = "auto",
+        *,
+        settle: Literal["manual", "auto"],
+        prefetch: bool,
+        reopen: bool,
     ) -> None:
-        super().__init__(session, domain, name, pointer)
         self._deliveries = Source("nx_delivery", lib.nx_delivery_release)
-        self._settles = settle == "auto"
-        self._closed = False
-        #: How many loops run. In a loop, the end of a block does not wait for the answer to its acknowledgement.
-        self._loops = 0
-        #: Whether the next delivery is read although nobody waits for it.
-        self._reads_ahead = False
-        #: Deliveries of the present connection that were neither settled nor closed.
-        self._unsettled = 0
+        self._auto_settle = settle == "auto"
+        self._prefetch = prefetch
+        self._stop = Cancel()
+        super().__init__(session, domain, name, pointer, reopen=reopen)
+
+    def _attach(self, handle: Handle) -> None:
+        if self._prefetch:
+            lib.nxx_consumer_set_prefetch(handle.pointer, True)
+        super()._attach(handle)
 
     def __enter__(self) -> Consumer:
         return self
 
+    def __exit__(self, kind: object, *_: object) -> None:
+        if kind is None:
+            self.close()
+        else:
+            with suppress(Error):
+                self.close(timeout=0)
+
     def __iter__(self) -> Iterator[Delivery]:
-        self._loops += 1
-        try:
-            while True:
-                try:
-                    delivery = self._wait(Limit(None, None))
-                except InterruptedReadError:
-                    continue
-                if delivery is None:
-                    return
-                began = time.monotonic()
-                yield delivery
-                # The next delivery arrives while the program works on this one, and its ACK timeout runs.
-                self._read_ahead((time.monotonic() - began) * 1e9 < self.policy.ack_timeout / 10)
-        finally:
-            self._loops -= 1
-            self._read_ahead(False)
-            self._wait_for_acks(Limit(ACK_PATIENCE, None))
+        return self
 
-    def _read_ahead(self, reads_ahead: bool) -> None:
-        if (
-            reads_ahead != self._reads_ahead
-            and extension("nxx_consumer_")
-            and not self._handle.closed
-        ):
-            lib.nxx_consumer_read_ahead(self._handle.pointer, reads_ahead)
-            self._reads_ahead = reads_ahead
+    def __next__(self) -> Delivery:
+        while not self._stop.triggered:
+            with suppress(InterruptedReadError, CancelledError):
+                if (delivery := self._wait(Limit(None, self._stop))) is not None:
+                    return delivery
+        raise StopIteration
 
-    def _arrived(self, place: CData) -> bool:
-        if (
-            not self._reads_ahead
-            or self._handle.closed
-            or not lib.nxx_consumer_arrived(self._handle.pointer, place)
-        ):
-            return False
-        self._handle.read_log()
-        return True
+    def run(
+        self,
+        handler: Callable[[Delivery], object],
+        *,
+        on_error: Literal["raise", "retry", "reject"] = "raise",
+        max_attempts: int | None = None,
+    ) -> None:
+        """Call a handler with each delivery, until ``stop`` or ``close``.
 
-    def _wait_for_acks(self, limit: Limit) -> None:
-        """Waits until the server has answered every acknowledgement of a loop, and logs those that failed."""
-        while extension("nxx_consumer_wait_for_acks") and not self._handle.closed:
-            try:
-                self._call(lib.nxx_consumer_wait_for_acks, limit, TOKEN)
-                break
-            except (CancelledError, ClosedError, DeadlineError):
-                break
-            except Error as failure:
-                logger.warning("%s", failure)
+        A delivery is acknowledged when the handler returns, unless the handler settled it.
 
-    def run(self, handler: Callable[[Delivery], object]) -> None:
-        """Calls ``handler`` with each delivery, until the consumer is closed.
+        Args:
+            handler: A function that takes a Delivery; a coroutine function in the asyncio API.
+            on_error: What to do when the handler raises an Exception. ``"raise"`` requests
+                redelivery and ends the run. ``"retry"`` logs it, requests redelivery and
+                continues. ``"reject"`` does the same until the last attempt, then rejects the batch.
+            max_attempts: The number of attempts for ``"reject"``, 3 by default. They are counted
+                by identity in this process, for the 10,000 batches that failed most recently.
 
-        A delivery is acknowledged when ``handler`` returns. If it raises, the batch is delivered again later, and ``run`` raises the
-        same exception.
+        Raises:
+            TypeError: The handler is of the wrong kind. The delivery was not acknowledged.
+            ReopenRequiredError: The domain was stopped, or the emitter changed.
         """
+        if on_error not in ("raise", "retry", "reject"):
+            raise InvalidArgumentError(
+                f"on_error must be 'raise', 'retry' or 'reject', not {on_error!r}"
+            )
+        if max_attempts is not None and (on_error != "reject" or max_attempts < 1):
+            raise InvalidArgumentError(
+                "max_attempts must be 1 or more, and needs on_error='reject'"
+            )
         for delivery in self:
-            delivery._settles = True
+            delivery._on_exit = "ack"
+            key = self.domain, self.name, delivery.identity
             with delivery:
-                handler(delivery)
+                try:
+                    handler(delivery)
+                except Exception as error:
+                    if on_error == "raise":
+                        raise
+                    attempt = FAILED_ATTEMPTS.add(key)
+                    is_last = on_error == "reject" and attempt >= (max_attempts or 3)
+                    delivery._settle_failure(error, attempt, reject=is_last)
+                else:
+                    if delivery._on_exit == "ack":
+                        FAILED_ATTEMPTS.discard(key)
+
+    def stop(self) -> None:
+        """End ``run`` and every loop over this consumer after the current delivery.
+
+        This never waits, and is thread-safe and safe in a signal handler. It is permanent, so a
+        stop that comes before ``run`` is not lost. Close the consumer afterwards.
+        """
+        self._stop.trigger()
 
     def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
-        """Closes the consumer, which ends its loops. It settles nothing: what you did not settle is delivered again.
+        """Close the consumer and end its loops. It is safe to close it again.
 
-        Raises DeadlineError after ``timeout`` seconds. Closing then goes on in the background.
+        Unsettled batches are redelivered, including one that a handler is working on (Client
+        manual, consumer rule E-6). Use ``stop`` for a graceful shutdown.
+
+        Args:
+            timeout: Seconds to wait for the server. None waits forever.
+            cancel: A token that ends the wait.
+
+        Raises:
+            DeadlineError: The timeout expired. Closing continues in the background.
         """
-        self._closed = True
         limit = Limit(timeout, cancel)
-        self._wait_for_acks(Limit(min(limit.remaining(), ACK_PATIENCE), cancel))
-        super().close(timeout=limit.remaining(), cancel=cancel)
+        self.stop()
+        self._close(limit)
 
     def _wait(self, limit: Limit) -> Delivery | None:
         try:
-            delivery = self._deliveries.next(
-                partial(self._call, lib.nx_consumer_next), limit, self._arrived
-            )
+            while True:
+                handle = self._handle
+                try:
+                    call = partial(wait, handle, lib.nx_consumer_next)
+                    return Delivery(self, self._deliveries.next(call, limit))
+                except ReopenRequiredError as error:
+                    self._reopen_or_raise(handle, error, limit)
         except ClosedError:
-            if self._closed:
+            if self._stop.triggered:
                 return None
             raise
-        except InterruptedReadError:
-            self._unsettled = 0
-            raise
-        except DeadlineError as failure:
-            if self._unsettled:
-                failure.args = (
-                    f"{failure}. {self._unsettled} deliveries are not settled, and only some can be open at a time: "
-                    "use a with block for each delivery, or call its ack()",
-                )
-            raise
-        return None if delivery is None else Delivery(self, delivery)
+
+
+def _prevents_ack(method: _Method) -> _Method:
+    """Keep the delivery's block from acknowledging, even if the call fails or is never awaited."""
+
+    @wraps(method)
+    def wrapper(self: Delivery, *args: Any, **kwargs: Any) -> object:
+        if self._on_exit == "ack":
+            self._on_exit = "retry"
+        return method(self, *args, **kwargs)
+
+    return cast(_Method, wrapper)
 
 
 class Delivery(Table):
-    """A batch of an emitter, to be settled.
+    """One attempt to deliver a batch. Settle it with ``ack``, ``retry`` or ``reject``.
 
-    >>> consumer = session.open_consumer("ledger", "item STRING, cents I64")
+    >>> consumer = session.open_consumer("ledger")
     >>> delivery = consumer.next()
     >>> delivery.rows()
     [{'item': 'lamp', 'cents': 4200}]
-    >>> answer = delivery.ack()
+    >>> settlement = delivery.ack()
 
-    A batch can be delivered more than once, each time with the same ``identity``. If an effect must happen once, store the identity
-    with it, and look for it first. Deliveries that are garbage collected without being settled or closed give a ResourceWarning.
+    As a context manager, a delivery is acknowledged at the end of the block, or retried if the
+    block raises. The block waits for the confirmation and logs a warning if there is none. A
+    delivery that is garbage collected without being settled or closed emits a ResourceWarning.
 
-    ``source_relay`` is the relay that the rows came from, and ``branch_fingerprint`` tells its branches apart. ``execution_now`` is
-    the domain time when the batch was made, in nanoseconds. ``reference`` differs each time that the batch is delivered.
+    Attributes:
+        consumer: The consumer that received it.
+        identity: 16 bytes that stay the same on redelivery. Use them to make effects idempotent
+            (Client manual, B-15).
+        reference: 16 bytes that identify this attempt.
+        source_relay: The relay that the rows came from.
+        branch_fingerprint: 32 bytes that identify the relay's branch, or None if it is unbranched.
+        execution_now: The domain time when the batch was built, in nanoseconds.
+        settlement: The server's reply to the settlement, or None before it.
     """
 
-    #: Whether nobody has settled or closed it yet.
-    _open = False
+    _unsettled = False
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
         self._handle = Handle("delivery", pointer, consumer._handle.log)
         self._batch: Batch | None = None
-        #: Whether the end of its block acknowledges it, or has it delivered again.
-        self._settles = consumer._settles
-        #: What the server answered to ``ack``, ``retry`` or ``reject``. None after a loop has acknowledged it.
+        #: How the end of a block that did not raise settles the delivery.
+        self._on_exit: Literal["ack", "retry"] | None = "ack" if consumer._auto_settle else None
         self.settlement: Settlement | int | None = None
         self.identity: bytes = results(lib.nx_delivery_identity, pointer, out="bytes")[0]
         self.reference: bytes = results(lib.nx_delivery_reference, pointer, out="bytes")[0]
@@ -216,8 +249,7 @@ class Delivery(Table):
         self.branch_fingerprint: bytes | None = fingerprint[0] if fingerprint else None
         self.execution_now = int(lib.nx_delivery_execution_now(pointer))
         self._count = int(lib.nx_delivery_members(pointer))
-        self._open = True
-        consumer._unsettled += 1
+        self._unsettled = True
 
     def __len__(self) -> int:
         return self._count
@@ -233,49 +265,44 @@ class Delivery(Table):
 
     def __exit__(self, kind: object, *_: object) -> None:
         try:
-            if self._settles and self._open:
-                if kind is None:
-                    try:
-                        if (
-                            self.consumer._loops
-                            and not self.consumer._handle.closed
-                            and extension("nxx_delivery_begin_ack")
-                        ):
-                            self._begin_ack()
-                        else:
-                            self.ack()
-                    except (RejectedError, SettlementFailed, UncertainError) as failure:
-                        logger.warning(
-                            "%r was not acknowledged, and may come again: %s", self, failure
-                        )
-                else:
-                    with suppress(Error):  # It comes again without a retry, only later.
-                        self.retry(timeout=RETRY_PATIENCE, check=False)
+            if self._on_exit is None or not self._unsettled:
+                return
+            if kind is None and self._on_exit == "ack":
+                self.ack()
+            else:
+                with suppress(Error):  # Without the retry it is redelivered too, only later.
+                    self.retry(timeout=EXIT_RETRY_TIMEOUT_S)
+        except BaseException as error:
+            logger.warning("%r was not acknowledged, and may be redelivered: %r", self, error)
+            if not isinstance(error, _UNCONFIRMED):
+                raise
         finally:
             self.close()
 
     def __del__(self) -> None:
-        if self._open:
+        if self._unsettled:
             warnings.warn(
-                f"{self!r} was not settled, and is delivered again after the emitter's ACK timeout. "
-                "Call ack(), retry() or reject() on each delivery, or close() to leave it",
+                f"{self!r} was not settled, and is redelivered after the emitter's ACK TIMEOUT. "
+                "Call ack(), retry(), reject() or close() on each delivery",
                 ResourceWarning,
                 stacklevel=2,
                 source=self,
             )
 
     def close(self) -> None:
-        """Leaves the delivery as it is. Without ``ack``, ``retry`` or ``reject`` it comes again."""
-        self._done()
+        """Release the delivery. If it is unsettled, it is redelivered after the ACK TIMEOUT."""
+        self._unsettled = False
         self._handle.close()
 
-    def _done(self) -> None:
-        if self._open:
-            self._open = False
-            self.consumer._unsettled = max(0, self.consumer._unsettled - 1)
-
     def batch(self) -> Batch:
-        """The rows, decoded once."""
+        """Decode the rows.
+
+        Returns:
+            The same batch on every call. It stays valid after the delivery is closed.
+
+        Raises:
+            ProtocolError: The batch does not match the consumer's schema.
+        """
         if self._batch is None:
             out = Out("nx_batch", lib.nx_batch_release)
             check(lib.nx_delivery_batch(self._handle.pointer, out.place))
@@ -283,7 +310,14 @@ class Delivery(Table):
         return self._batch
 
     def rows(self, *, datetimes: bool = False) -> list[dict[str, Value]]:
-        """The rows as dicts: see ``Batch.rows``."""
+        """Convert the rows to Python values.
+
+        Args:
+            datetimes: Return DATETIME values as datetimes instead of integer nanoseconds.
+
+        Returns:
+            One dict per row, as from ``Batch.rows``.
+        """
         return self.batch().rows(datetimes=datetimes)
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
@@ -292,27 +326,44 @@ class Delivery(Table):
     def ack(
         self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
     ) -> Settlement | int:
-        """Acknowledges the delivery: its rows are done.
+        """Acknowledge the batch and wait for the confirmation (Client manual, consumer rule E-4).
 
-        Raises SettlementFailed when the server answers anything but CONFIRMED; with ``check=False`` it returns the answer. Raises
-        RejectedError when the connection was lost since the delivery: it comes again. Raises UncertainError, DeadlineError or
-        CancelledError when the answer did not come: the delivery may be settled, and calling ``ack`` again may tell.
+        Args:
+            timeout: Seconds to wait. None waits up to the session's ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return any reply instead of raising SettlementFailed.
+
+        Returns:
+            The server's reply.
+
+        Raises:
+            SettlementFailed: The reply is not CONFIRMED.
+            RejectedError: The connection was lost after the delivery. The batch is redelivered.
+            UncertainError: The reply was lost. The delivery may be settled.
+            DeadlineError: The timeout expired. The delivery may be settled; call again to find out.
         """
         return self._settle(Limit(timeout, cancel), check, lib.nx_delivery_ack)
 
-    def _begin_ack(self) -> None:
-        confirmed = ffi.new("bool *")
-        check(lib.nxx_delivery_begin_ack(self._handle.pointer, confirmed))
-        self._done()
-        if not confirmed[0]:
-            self.consumer._wait_for_acks(Limit(0, None))  # Logs which.
-
+    @_prevents_ack
     def retry(
         self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
     ) -> Settlement | int:
-        """Has the batch delivered again, unchanged, after the emitter's backoff. Raises what ``ack`` raises."""
+        """Request redelivery of the batch after the emitter's backoff.
+
+        Args:
+            timeout: Seconds to wait. None waits up to the session's ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return any reply instead of raising SettlementFailed.
+
+        Returns:
+            The server's reply.
+
+        Raises:
+            Error: As for ``ack``. The delivery's block will not acknowledge it afterwards.
+        """
         return self._settle(Limit(timeout, cancel), check, lib.nx_delivery_retry)
 
+    @_prevents_ack
     def reject(
         self,
         reason: str,
@@ -321,27 +372,51 @@ class Delivery(Table):
         cancel: Cancel | None = None,
         check: bool = True,
     ) -> Settlement | int:
-        """Refuses the batch for good. Its rows follow the emitter's ON MESSAGE ERROR.
+        """Reject the batch permanently. Its rows follow the emitter's ON MESSAGE ERROR clause.
 
-        ``reason`` is up to 1,024 bytes of UTF-8, without sensitive values. Raises what ``ack`` raises.
+        Args:
+            reason: 1 to 1,024 bytes of UTF-8. It must not contain sensitive values.
+            timeout: Seconds to wait. None waits up to the session's ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return any reply instead of raising SettlementFailed.
+
+        Returns:
+            The server's reply.
+
+        Raises:
+            Error: As for ``ack``. The delivery's block will not acknowledge it afterwards.
         """
         data = encode(reason, "the reason")
         return self._settle(Limit(timeout, cancel), check, lib.nx_delivery_reject, data, len(data))
 
-    def _settle(
-        self, limit: Limit, check: bool, call: Callable[..., CData], *arguments: object
-    ) -> Settlement | int:
-        place = ffi.new("nx_settlement *")
+    def _settle_failure(self, error: Exception, attempt: int, *, reject: bool) -> None:
+        """Log a handler's exception, then retry or reject unless the handler already settled."""
+        action = ("; rejecting it" if reject else "; retrying it") if self._unsettled else ""
+        logger.error("attempt %d at %r failed%s", attempt, self, action, exc_info=error)
         try:
-            wait(self._handle, call, limit, *arguments, TOKEN, place)
+            if self._unsettled and reject:
+                # Only the class name, because the message may contain sensitive values.
+                self.reject(f"attempt {attempt} raised {type(error).__name__}")
+            elif self._unsettled:
+                self.retry()
+        except _UNCONFIRMED as unconfirmed:
+            logger.warning("%r was not settled, and may be redelivered: %s", self, unconfirmed)
+
+    def _settle(
+        self, limit: Limit, check: bool, function: Callable[..., CData], *arguments: object
+    ) -> Settlement | int:
+        out_ptr = ffi.new("nx_settlement *")
+        try:
+            wait(self._handle, function, limit, *arguments, TOKEN, out_ptr)
         except (UncertainError, RejectedError):
-            self._done()
+            self._unsettled = False
             raise
-        self._done()
-        self.settlement = read(Settlement, int(place[0]))
+        self._unsettled = False
+        self.settlement = read(Settlement, int(out_ptr[0]))
         if check and self.settlement != Settlement.CONFIRMED:
             raise SettlementFailed(
-                f"{self!r} was not settled: {self.settlement}; it comes again unless it was settled before",
+                f"{self!r} was not settled: {self.settlement}. "
+                "It is redelivered unless it was settled earlier",
                 self.settlement,
             )
         return self.settlement

@@ -9,7 +9,7 @@ from nervix_ffi._text import printable_text
 from nervix_ffi.enums import ErrorKind, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
-    from nervix_ffi.loaded import Loaded
+    from nervix_ffi.loaded import LoadResult
     from nervix_ffi.outcome import Outcome, TransactionStatus
     from nervix_ffi.submission import SubmissionOutcome
 
@@ -28,8 +28,8 @@ class Error(Exception):
     submission: Any = None
     #: Why the server refused to open a producer or a consumer.
     refusal: OpenRefusal | int | None = None
-    #: What ``Producer.load`` sent before it failed.
-    loaded: Loaded | None = None
+    #: The outcomes of the rows that ``Producer.load`` had read when it raised this error.
+    load_result: LoadResult | None = None
 
     def __str__(self) -> str:
         # The message may quote a server.

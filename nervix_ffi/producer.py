@@ -1,87 +1,77 @@
 # Made by `python tools/make_sync.py` from aio/producer.py. Do not edit.
-"""Producers: sending batches to an ingestor of the graph, and learning what became of each."""
+"""Producers send batches to an ingestor and report the outcome of each."""
 
 from __future__ import annotations
 
-import threading
-from collections import deque
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
+from nervix_ffi._concurrency import BatchReader, Wakeup, convert, sleep
 from nervix_ffi._endpoint import Endpoint
 from nervix_ffi._handle import TOKEN, Handle
-from nervix_ffi._library import extension, ffi, lib
+from nervix_ffi._library import ffi, lib
 from nervix_ffi._log import logger
-from nervix_ffi._native import NULL, Out, check, results
-from nervix_ffi._parts import parts_of
+from nervix_ffi._parts import iter_batches
+from nervix_ffi._text import printable_name
+from nervix_ffi._tracker import SubmissionTracker, Ticket
+from nervix_ffi._wait import wait
 from nervix_ffi.batch import Batch, BatchData, batch_of
-from nervix_ffi.cancel import SHORTEST_WAIT, Cancel, Limit
+from nervix_ffi.cancel import POLL_INTERVAL_S, SHORTEST_WAIT, Cancel, Limit
 from nervix_ffi.enums import Admission, EndpointState, read
-from nervix_ffi.errors import DeadlineError, Error, InvalidArgumentError
-from nervix_ffi.loaded import Loaded, LoadSource
-from nervix_ffi.submission import SubmissionOutcome, failure_of, read_submission_outcome
+from nervix_ffi.errors import (
+    CancelledError,
+    ClosedError,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+    ReopenRequiredError,
+)
+from nervix_ffi.loaded import LoadResult, LoadSource, Resend, plan_load
+from nervix_ffi.submission import SubmissionOutcome, failure_of
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: How many failed batches an error has.
-MAX_LISTED = 100
-
-#: How many batches ``load`` waits for at a time, the finished ones behind a slow one included.
-MAX_UNDER_WAY = 1000
+#: How long a producer waits for its batches after an exception or a cancellation.
+EXIT_FLUSH_TIMEOUT_S = 2.0
+MIN_POLL_INTERVAL_S = 0.005
 
 
 class Producer(Endpoint):
-    """Sends batches to an ingestor. ``Session.open_producer`` opens it.
+    """A sender of batches to an ingestor, opened by ``Session.open_producer``.
 
-    >>> with session.open_producer("till", "item STRING, cents I64") as producer:
+    >>> with session.open_producer("till") as producer:
     ...     for cents in (4200, 5100, 9900):
-    ...         submission = producer.submit([{"item": "lamp", "cents": cents}])
+    ...         sent = producer.submit([{"item": "lamp", "cents": cents}])
 
-    ``submit`` does not wait until the batch was processed. The end of the block waits for every batch, and raises BatchFailed if some
-    failed. To wait for one batch, call ``submission.result()``, or use ``send`` instead of ``submit``. ``load`` sends a whole file.
+    The end of the block waits for every batch and raises BatchFailed if any failed. If the block
+    raises, the producer flushes for up to two seconds, logs the batches that were not completed,
+    and keeps them in ``pending``.
 
-    Up to 16 batches can be under way (``credit_batches``). Then ``submit`` waits until one of them is done.
-
-    A lost connection is restored by itself. If the ingestor changed meanwhile, calls raise ReopenRequiredError: open the producer
-    again. Threads can share a producer.
+    A producer reconnects automatically, and threads can share it. See the guide "Producers".
     """
 
     _kind = "producer"
     _opens = "nx_session_open_ingestor"
 
-    def __init__(self, session: Handle, domain: str, name: str, pointer: CData) -> None:
-        super().__init__(session, domain, name, pointer)
-        #: The batches that are under way, by their number.
-        self._under_way: dict[int, Submission] = {}
-        #: Outcomes that arrived before ``submit`` returned in another thread.
-        self._early: dict[int, SubmissionOutcome] = {}
-        #: How many failed since the last error about them, and nobody called their ``result``. Then the first of them.
-        self._failed = 0
-        self._failures: dict[int, Submission] = {}
-        #: The newest failed batch that is not in ``_failures``, because that is full.
-        self._unlisted: Submission | None = None
-        self._errors = 0
-        self._storing = threading.RLock()
-        #: Without this extension, ``submit`` takes outcomes only at its beginning, and not while it waits.
-        self._collects = extension("nxx_producer_")
-        if self._collects:
-            lib.nxx_producer_credit_on_arrival(pointer)
+    def __init__(
+        self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
+    ) -> None:
+        super().__init__(session, domain, name, pointer, reopen=reopen)
+        self._tracker = SubmissionTracker(printable_name(f"{domain}.{name}"))
+        weakref.finalize(self, self._tracker.finalize)
 
     def __enter__(self) -> Producer:
         return self
 
-    def __del__(self) -> None:
-        if getattr(self, "_failed", 0):
-            first = next(iter(self._failures.values()), self._unlisted)
-            outcome = first and first.outcome
-            logger.warning(
-                "%r was never closed, and %d of its batches failed. The first: %s",
-                self,
-                self._failed,
-                outcome,
-            )
+    def __exit__(self, kind: object, *_: object) -> None:
+        if kind is None:
+            self.close()
+        elif not self._handle.closed:
+            self._abort(EXIT_FLUSH_TIMEOUT_S)
 
     def submit(
         self,
@@ -91,18 +81,48 @@ class Producer(Endpoint):
         timeout: float | None = None,
         cancel: Cancel | None = None,
     ) -> Submission:
-        """Sends a batch without waiting for its outcome.
+        """Send one batch without waiting for its outcome.
 
-        ``data`` is a DataFrame, a table or any other Arrow data, or a list of dicts. ``cast=True`` converts columns of other
-        types, and refuses what would lose a value. You may change ``data`` as soon as this returns.
+        If this raises an Error, nothing was sent (Client manual, B-14). After any other
+        interruption, such as Ctrl-C, the producer still accounts for a batch that was sent.
 
-        If ``submit`` raises an Error, nothing was sent. Submit the data again. If it can be read only once, like a generator, make
-        a ``batch`` of it first, and submit that. After Ctrl-C, ``pending`` has the batch if it was sent.
+        Args:
+            data: An Arrow table, a DataFrame, a Batch, or one dict per row. It is copied. To retry
+                with data that can be read only once, convert it with ``batch`` first.
+            cast: Convert columns of other types, if no value changes.
+            timeout: Seconds to wait for credit. None waits as long as the backpressure lasts.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The submission, whose ``result`` waits for the outcome.
+
+        Raises:
+            InvalidArgumentError: The data does not match ``schema`` or exceeds ``grant``.
+            DeadlineError: The timeout expired.
+            ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        batch = self.batch(data, cast=cast)
-        return self._submit(
-            lib.nx_producer_submit, Limit(timeout, cancel, SHORTEST_WAIT), batch._pointer
-        )
+        batch = convert(partial(self.batch, cast=cast), data)
+        ticket, limit = Ticket(len(batch.ipc)), Limit(timeout, cancel, SHORTEST_WAIT)
+        self._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+        return Submission(self, ticket)
+
+    def submit_ipc(
+        self, ipc: object, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> Submission:
+        """Like ``submit``, but send an Arrow IPC stream unchanged. The server validates it.
+
+        Args:
+            ipc: A stream of one record batch, as bytes or any other buffer.
+            timeout: Seconds to wait for credit. None waits as long as the backpressure lasts.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The submission, whose ``result`` waits for the outcome.
+        """
+        data = ffi.from_buffer("uint8_t[]", ipc)
+        ticket, limit = Ticket(len(data)), Limit(timeout, cancel, SHORTEST_WAIT)
+        self._submit(ticket, limit, lib.nx_producer_submit_ipc, data, len(data))
+        return Submission(self, ticket)
 
     def send(
         self,
@@ -113,10 +133,22 @@ class Producer(Endpoint):
         timeout: float | None = None,
         cancel: Cancel | None = None,
     ) -> SubmissionOutcome:
-        """Sends a batch and waits for its outcome: ``submit``, then ``Submission.result``.
+        """Send one batch and wait until the graph has processed it.
 
-        If it raises, look at ``error.submission``. It is the batch's submission: call ``result`` on it later. If it is None,
-        nothing was sent.
+        Args:
+            data: An Arrow table, a DataFrame, a Batch, or one dict per row.
+            cast: Convert columns of other types, if no value changes.
+            check: If false, return a failed outcome instead of raising BatchFailed.
+            timeout: Seconds to wait for credit and for the outcome. None waits forever.
+            cancel: A token that ends the wait. It does not recall a batch that was sent.
+
+        Returns:
+            The outcome. The guide "Producers" explains each result.
+
+        Raises:
+            InvalidArgumentError: The data does not match ``schema``. Nothing was sent.
+            BatchFailed: The batch was refused, failed, or has an unknown outcome.
+            DeadlineError: If ``error.submission`` is set, the batch is in flight. Do not resend it.
         """
         limit = Limit(timeout, cancel)
         submission = self.submit(data, cast=cast, timeout=timeout, cancel=cancel)
@@ -127,283 +159,326 @@ class Producer(Endpoint):
         source: LoadSource,
         *,
         skip: int = 0,
+        resume: LoadResult | None = None,
+        resend: Resend = (),
         ordered: bool = False,
         cast: bool = True,
         progress: Callable[[int], object] | None = None,
+        timeout: float | None = None,
         cancel: Cancel | None = None,
-    ) -> Loaded:
-        """Sends all rows of a source, and waits until they were processed.
+    ) -> LoadResult:
+        """Send all rows of a source in batches, and wait for their outcomes.
 
-        >>> with session.open_producer("till", "item STRING, cents I64") as producer:
-        ...     loaded = producer.load({"item": "lamp", "cents": cents} for cents in range(10_000))
-        >>> print(loaded)
+        >>> rows = ({"item": "lamp", "cents": cents} for cents in range(10_000))
+        >>> with session.open_producer("till") as producer:
+        ...     result = producer.load(rows)
+        >>> print(result)
         10000 rows were processed
 
-        ``source`` is a DataFrame, an Arrow table or reader, rows as dicts, or the name of a Parquet, CSV or JSON Lines file. It is
-        cut into batches, several of which are under way at a time. With ``ordered=True`` it is one, so that rows stay in order.
-        ``progress`` is called with the number of rows that are done.
+        A failed batch raises nothing: it is logged and listed in the result. Any exception that
+        ends the load, including one from the source, carries the result as ``load_result``.
 
-        Batches that failed, or whose outcome is unknown, are never sent again, and raise nothing: look at the result. They are logged.
+        Args:
+            source: A file name, a DataFrame, Arrow data, or an iterable of dicts or tables. The
+                asyncio API also takes asynchronous iterables, and reads others in a worker thread.
+            skip: The number of rows to leave out at the start of the source.
+            resume: The result of an earlier load of the same rows in the same order. Only rows
+                that were never admitted are sent.
+            resend: With ``resume``, also send the ``"failed"`` or ``"unknown"`` ranges. This can
+                repeat their effects (Client manual, P-5).
+            ordered: Keep one batch in flight at a time, so that rows arrive in order.
+            cast: Convert columns of other types, if no value changes.
+            progress: Called with the number of rows that were skipped or have an outcome.
+            timeout: Seconds for the whole load. None waits forever.
+            cancel: A token that ends the load.
 
-        A value that does not fit raises InvalidArgumentError. Rows before it were sent: the message says how many, and so does
-        ``error.loaded``, also when the connection fails. Mend the source, and load it again with ``skip=error.loaded.done``.
+        Returns:
+            The outcome of every row, including those of the load that was resumed.
+
+        Raises:
+            InvalidArgumentError: A value does not match ``schema``. Earlier rows may be sent.
+            DeadlineError: The timeout expired.
+            ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        loaded, under_way = Loaded(skipped=skip), deque[tuple[int, int, Submission]]()
+        limit = Limit(timeout, cancel)
+        result, skipped = plan_load(skip, resume, resend)
+        split = partial(iter_batches, schema=self.schema, grant=self.grant, cast=cast, skip=skipped)
+        reader = BatchReader(source, split)
 
-        def settle(most: int) -> None:
-            while len(under_way) > most or (under_way and under_way[0][2].outcome is not None):
-                first, count, submission = under_way[0]
-                outcome = submission.result(cancel=cancel, check=False)
-                under_way.popleft()  # Only now: if the wait is interrupted, the rows are reported as unknown.
-                loaded.add(first, count, outcome)
-                if progress is not None:
-                    progress(first + count)
+        def report_progress() -> None:
+            self._tracker.collect()
+            if result._fold() and progress is not None:
+                progress(result.skipped + sum(rows.count for rows in result._ranges))
 
         try:
-            for first, batch in parts_of(source, self.schema, self.grant, cast, skip):
-                under_way.append((first, len(batch), self.submit(batch, cancel=cancel)))
-                settle(0 if ordered else MAX_UNDER_WAY)
-            settle(0)
-        except InvalidArgumentError as failure:
-            settle(0)
-            vars(failure)["loaded"] = loaded
-            again = (
-                f". Mend the source, and load it again with skip={loaded.done}"
-                if loaded.done and loaded.completed
-                else ""
-            )
-            failure.args = (f"{failure}. What was sent before: {loaded}{again}",)
+            while (item := reader.read(limit)) is not None:
+                first, batch = item
+                ticket = Ticket(len(batch.ipc), ignored=True)
+                result._tickets[ticket] = range(first, first + len(batch))
+                self._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+                if ordered:
+                    self._wait_for(ticket, limit)
+                report_progress()
+            for ticket in list(result._tickets):
+                self._wait_for(ticket, limit)
+                report_progress()
+        except BaseException as error:
+            result.interrupted = True
+            _attach_result(error, result)
+            seconds = EXIT_FLUSH_TIMEOUT_S
+            if isinstance(error, InvalidArgumentError):
+                # The caller will fix the value and resume, which needs every outcome.
+                seconds = max(seconds, min(self.policy.ack_timeout / 1e9, limit.remaining()))
+            flush = Limit(seconds, None if limit.is_over else cancel)
+            try:
+                reader.close()
+                with suppress(Error):
+                    self._drain(list(result._tickets), flush)
+            except BaseException as interruption:
+                _attach_result(interruption, result)
+                raise
+            finally:
+                result._finish(reader.position)
+                self._tracker.collect()
+                if result.ranges:
+                    logger.warning("%r: the load was interrupted: %s", self, result)
             raise
-        except BaseException as failure:
-            for first, count, _ in under_way:
-                loaded.add(first, count, None)
-            vars(failure)["loaded"] = loaded
-            raise
-        if not loaded.completed:
-            logger.warning("%r: %s", self, loaded)
-        return loaded
+        result._finish(reader.position)
+        if not result.completed:
+            logger.warning("%r: %s", self, result)
+        return result
 
     def batch(self, data: BatchData, *, cast: bool = False) -> Batch:
-        """Makes a batch of the ingestor's fields without sending it: see ``submit``."""
+        """Convert data to a batch of the ingestor's fields, without sending it.
+
+        Args:
+            data: An Arrow table, a DataFrame, or one dict per row. Columns are matched by name.
+            cast: Convert columns of other types, if no value changes.
+
+        Returns:
+            An immutable batch that can be submitted any number of times.
+
+        Raises:
+            InvalidArgumentError: The data does not match ``schema``.
+        """
         return batch_of(self.schema, data, cast)
 
-    def submit_ipc(
-        self, ipc: object, *, timeout: float | None = None, cancel: Cancel | None = None
-    ) -> Submission:
-        """Sends an Arrow IPC stream as it is: bytes, or any buffer. The server judges it."""
-        data = ffi.from_buffer("uint8_t[]", ipc)
-        return self._submit(
-            lib.nx_producer_submit_ipc, Limit(timeout, cancel, SHORTEST_WAIT), data, len(data)
-        )
-
     def flush(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
-        """Waits until every batch is done. Raises BatchFailed if some failed and nobody called their ``result``."""
-        self._drain(Limit(timeout, cancel, SHORTEST_WAIT))
+        """Wait for the outcome of every batch submitted so far.
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Raises:
+            BatchFailed: Batches failed, and neither ``result`` nor an earlier flush reported them.
+            DeadlineError: The timeout expired. The batches stay in flight.
+        """
+        self._drain(self._tracker.in_flight(), Limit(timeout, cancel, SHORTEST_WAIT))
         self._raise_failures()
 
     def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
-        """Waits until every batch is done, and closes the producer. Closing again does nothing.
+        """Flush and close the producer (Client manual, P-8). It is safe to close it again.
 
-        Raises BatchFailed if some failed and nobody called their ``result``. Raises DeadlineError after ``timeout`` seconds: closing
-        then goes on in the background, and batches that the ingestor has not taken yet are not sent any more.
+        If the wait ends early, closing continues in the background and batches that the ingestor
+        has not admitted are no longer sent. They are logged and stay in ``pending``.
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Raises:
+            BatchFailed: Batches failed, and neither ``result`` nor a flush reported them.
+            DeadlineError: The timeout expired.
         """
         limit = Limit(timeout, cancel)
         try:
-            self._drain(limit)
-        except BaseException as failure:
-            with suppress(Error):
-                # Its batches can still be asked about.
-                self._call(lib.nx_producer_close, Limit(0, None), TOKEN)
-            if isinstance(failure, DeadlineError):
-                failure.args = (
-                    f"the time is over, and {len(self._under_way)} batches are not done: closing goes on in the background",
-                )
+            self._drain(self._tracker.in_flight(), limit)
+            self._close(limit)
+            # Other threads may have submitted during the flush.
+            self._drain(self._tracker.in_flight(), limit)
+        except BaseException as error:
+            seconds = 0 if isinstance(error, Error) else EXIT_FLUSH_TIMEOUT_S
+            self._abort(min(seconds, limit.remaining()))
             raise
-        super().close(timeout=limit.remaining(), cancel=cancel)
+        self._tracker.stop_timer()
         self._raise_failures()
 
     def pending(self) -> list[Submission]:
-        """The batches that are under way, and the first 100 failed ones whose ``result`` was not called. Oldest first."""
-        with self._storing:
-            found = {**self._failures, **self._under_way}
-        return [found[identity] for identity in sorted(found)]
+        """List the batches that still need attention. This also works after ``close``.
+
+        Returns:
+            The batches in flight and the first 100 unreported failures, ordered by identity.
+        """
+        self._tracker.collect()
+        tickets = sorted(self._tracker.pending(), key=lambda ticket: ticket.identity)
+        return [Submission(self, ticket) for ticket in tickets]
 
     @property
     def admission(self) -> Admission | int:
-        """Whether the ingestor takes batches now. It is SUSPENDED while the connection is lost."""
+        """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
         return read(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    def _submit(self, function: Callable[..., CData], limit: Limit, *batch: object) -> Submission:
-        place = ffi.new("uint64_t *")
-        self._collect()
-        try:
-            self._call(function, limit, *batch, TOKEN, place)
-        except DeadlineError as failure:
-            failure.args = (self._obstacle(),)
-            raise
-        finally:
-            # Also when the call was interrupted after the batch was sent: then pending() has it.
-            submission = Submission(self, int(place[0]))
-            if submission.identity:
-                with self._storing:
-                    self._under_way[submission.identity] = submission
-                    if submission.identity in self._early:
-                        self._store(submission.identity, self._early.pop(submission.identity))
-        return submission
+    def _submit(
+        self, ticket: Ticket, limit: Limit, function: Callable[..., CData], *batch: object
+    ) -> None:
+        self._tracker.log_failures()
+        while True:
+            handle = self._handle
+            ticket.handle = Handle(self._kind, handle.pointer, handle.log)
+            try:
+                try:
+                    # The library refuses a batch of an invalid size without waiting.
+                    if 0 < ticket.size <= self.grant.max_batch_bytes:
+                        self._reserve(ticket, limit)
+                    wait(ticket.handle, function, limit, *batch, TOKEN, ticket.identity_ptr)
+                    return
+                finally:
+                    self._tracker.end_submit(ticket)
+            except ReopenRequiredError as error:
+                self._reopen_or_raise(handle, error, limit)
 
-    def _obstacle(self) -> str:
-        """Why no batch was taken in time, and what to do."""
-        if self.state != EndpointState.ACTIVE:
-            return "timeout: nothing was submitted. The connection is lost. Submit the batch again later"
-        return (
-            f"timeout: nothing was submitted. {len(self._under_way)} batches are under way, which is all that this producer may "
-            "have. None has an outcome yet. Check that a consumer acknowledges the rows, or open the producer with more "
-            "credit_batches or credit_bytes"
-        )
-
-    def _collect(self) -> None:
-        """Stores the outcomes that have arrived."""
-        if self._handle.closed:
+    def _reserve(self, ticket: Ticket, limit: Limit) -> None:
+        """Wait for credit. The first caller in line takes outcomes while the others sleep."""
+        tracker = self._tracker
+        if tracker.reserve(ticket, self.grant):
             return
-        if not self._collects:
-            self._collect_each()
-            return
-        with self._storing:
-            while arrived := results(
-                lib.nxx_producer_arrived,
-                self._handle.pointer,
-                out="uint64_t nx_submission_outcome*",
-            ):
-                identity, outcome = arrived
-                self._store(
-                    identity,
-                    read_submission_outcome(ffi.gc(outcome, lib.nx_submission_outcome_free)),
-                )
-
-    def _collect_each(self) -> None:
-        """The same with the functions that every library has."""
-        room = self.grant.batches
-        identities, resolved, count = (
-            ffi.new("uint64_t[]", room),
-            ffi.new("bool[]", room),
-            ffi.new("size_t *"),
-        )
-        check(lib.nx_producer_pending(self._handle.pointer, identities, resolved, room, count))
-        for index in range(count[0]):
-            if resolved[index]:
-                out = Out("nx_submission_outcome", lib.nx_submission_outcome_free)
-                check(
-                    lib.nx_producer_rejoin(self._handle.pointer, identities[index], NULL, out.place)
-                )
-                self._store(int(identities[index]), read_submission_outcome(out.take()))
-
-    def _store(self, identity: int, outcome: SubmissionOutcome) -> None:
-        with self._storing:
-            submission = self._under_way.pop(identity, None)
-            if submission is None:
-                self._early[identity] = outcome
+        turn, interval = Wakeup(), MIN_POLL_INTERVAL_S
+        tracker.enqueue(ticket, turn.set)
+        while True:
+            if first := tracker.is_next(ticket):
+                tracker.collect()
+                if tracker.reserve(ticket, self.grant):
+                    return
+            if self.state == EndpointState.CLOSED:
+                raise ClosedError("the producer was closed; nothing was submitted")
+            limit.check(
+                "nothing was submitted, because batches in flight hold all the credit. Check that "
+                "a consumer acknowledges the rows, or increase credit_batches or credit_bytes"
+            )
+            if not first:
+                turn.wait(min(POLL_INTERVAL_S if limit.cancel else 1, limit.remaining()))
+                continue
+            # The library can wait for only one batch, but a later one may finish first.
+            seconds, interval = min(interval, limit.remaining()), min(2 * interval, POLL_INTERVAL_S)
+            if in_flight := tracker.in_flight():
+                with suppress(DeadlineError, CancelledError):
+                    self._wait_for(in_flight[0], Limit(seconds, limit.cancel))
+            elif tracker.reserve(ticket, self.grant):
                 return
-            submission.outcome = outcome
-            if not outcome.completed and not submission._ignored:
-                self._failed += 1
-                submission._counted = self._errors
-                if len(self._failures) < MAX_LISTED:
-                    self._failures[identity] = submission
-                else:
-                    self._unlisted = submission
+            else:  # Other submits hold the credit while they wait for the connection.
+                sleep(seconds)
 
-    def _look_at(self, submission: Submission) -> None:
-        """Somebody called its ``result``, so that no error need be about it."""
-        with self._storing:
-            if submission._counted == self._errors:
-                self._failed -= 1
-                self._failures.pop(submission.identity, None)
-            submission._counted = None
+    def _wait_for(self, ticket: Ticket, limit: Limit) -> SubmissionOutcome:
+        while ticket.outcome is None:
+            with self._tracker.taking(ticket) as out:
+                arguments = ticket.identity, TOKEN, out.place
+                wait(ticket.handle, lib.nx_producer_rejoin, limit, *arguments)
+            if ticket.outcome is None:  # Another thread took it and is about to record it.
+                sleep(MIN_POLL_INTERVAL_S)
+        return ticket.outcome
 
-    def _drain(self, limit: Limit) -> None:
-        for submission in list(self._under_way.values()):
-            submission._wait(limit)
+    def _drain(self, tickets: list[Ticket], limit: Limit) -> None:
+        self._tracker.collect()
+        for ticket in tickets:
+            if ticket.identity:
+                self._wait_for(ticket, limit)
+
+    def _abort(self, seconds: float) -> None:
+        """Flush briefly, close and log what is left, while another exception propagates."""
+        try:
+            with suppress(Error):
+                self._drain(self._tracker.in_flight(), Limit(seconds, None))
+        finally:
+            try:
+                with suppress(Error):
+                    self._close(Limit(0, None))
+            finally:
+                self._tracker.log_unfinished("was closed with unfinished batches")
+                self._tracker.stop_timer()
 
     def _raise_failures(self) -> None:
-        with self._storing:
-            count, failures = (
-                self._failed,
-                list(self._failures.values()) or list(filter(None, [self._unlisted])),
-            )
-            self._failed = 0
-            self._failures.clear()
-            self._errors += 1
-        if count and failures and failures[0].outcome is not None:
-            raise failure_of(failures[0].outcome, failures, count)
+        if (report := self._tracker.take_failures()) is not None:
+            tickets = sorted(report.tickets, key=lambda ticket: ticket.identity)
+            first = tickets[0].outcome if tickets else None
+            submissions = [Submission(self, ticket) for ticket in tickets]
+            raise failure_of(first or report.latest, submissions, report.counts.total())
+
+
+def _attach_result(error: BaseException, result: LoadResult) -> None:
+    # Bypasses __setattr__, because the source may raise a frozen dataclass.
+    BaseException.__setattr__(error, "load_result", result)
 
 
 class Submission:
-    """A batch that was submitted. ``Producer.submit`` returns it.
+    """A submitted batch, returned by ``Producer.submit``.
 
-    >>> producer = session.open_producer("till", "item STRING, cents I64")
+    >>> producer = session.open_producer("till")
     >>> submission = producer.submit([{"item": "lamp", "cents": 4200}])
     >>> submission.result(timeout=10).completed
     True
 
-    If ``result`` times out, call it again. Do not submit the batch again.
+    Attributes:
+        producer: The producer that sent the batch.
     """
 
-    def __init__(self, producer: Producer, identity: int) -> None:
+    def __init__(self, producer: Producer, ticket: Ticket) -> None:
         self.producer = producer
-        self.identity = identity
-        #: What became of the batch, once that is known.
-        self.outcome: SubmissionOutcome | None = None
-        #: Which error of the producer will be about it, unless ``result`` is called before.
-        self._counted: int | None = None
-        self._ignored = False
+        self._ticket = ticket
 
     def __repr__(self) -> str:
         return f"<Submission {self.identity} of {self.producer.name}>"
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Submission) and self._ticket is other._ticket
+
+    def __hash__(self) -> int:
+        return hash(self._ticket)
+
+    @property
+    def identity(self) -> int:
+        """The number of the batch. Numbering restarts when the producer reopens."""
+        return self._ticket.identity
+
+    @property
+    def outcome(self) -> SubmissionOutcome | None:
+        """The outcome, or None if it has not arrived. Never waits."""
+        if self._ticket.outcome is None:
+            self.producer._tracker.collect()
+        return self._ticket.outcome
+
     def done(self) -> bool:
-        """Whether the outcome is there. Never waits."""
-        self.producer._collect()
+        """Return whether the outcome has arrived. Never waits."""
         return self.outcome is not None
 
     def ignore_failure(self) -> None:
-        """Has the producer raise nothing if this batch fails. ``result`` tells all the same."""
-        with self.producer._storing:
-            self._ignored = True
-            self.producer._look_at(self)
+        """Keep the producer from raising or logging for this batch. ``result`` still reports it."""
+        self.producer._tracker.ignore(self._ticket)
 
     def result(
         self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
     ) -> SubmissionOutcome:
-        """Waits for the outcome. Later calls return the same.
+        """Wait for the outcome (Client manual, P-7).
 
-        Raises BatchFailed for a batch that was not completed; with ``check=False`` it returns such an outcome. Raises
-        DeadlineError after ``timeout`` seconds. A graph may take any time, so there is no timeout by default.
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait. It does not recall the batch.
+            check: If false, return a failed outcome instead of raising BatchFailed.
+
+        Returns:
+            The outcome. Later calls return the same one.
+
+        Raises:
+            BatchFailed: The batch was refused, failed, or has an unknown outcome.
+            DeadlineError: The timeout expired. Call ``result`` again; do not resend the batch.
         """
         try:
-            outcome = self._wait(Limit(timeout, cancel, SHORTEST_WAIT))
-            self.producer._look_at(self)
+            limit = Limit(timeout, cancel, SHORTEST_WAIT)
+            outcome = self.producer._wait_for(self._ticket, limit)
+            self.ignore_failure()
             if check and not outcome.completed:
                 raise failure_of(outcome)
-        except Error as failure:
-            failure.submission = self
+        except Error as error:
+            error.submission = self
             raise
         return outcome
-
-    def _wait(self, limit: Limit) -> SubmissionOutcome:
-        if self.outcome is not None:
-            return self.outcome
-        out = Out("nx_submission_outcome", lib.nx_submission_outcome_free)
-        try:
-            self.producer._call(lib.nx_producer_rejoin, limit, self.identity, TOKEN, out.place)
-        except InvalidArgumentError:
-            self.producer._collect()  # Another thread was faster.
-            if self.outcome is None:
-                raise
-        finally:
-            # Also when the call was interrupted just then.
-            if out.pointer != NULL:
-                if self.producer._collects:
-                    self.producer._collect()
-                else:
-                    self.producer._store(self.identity, read_submission_outcome(out.take()))
-        return self._wait(limit)  # Which finds the outcome.

@@ -1,42 +1,89 @@
-"""What producers and consumers have in common: how they are opened, what the server granted, how they are closed."""
+"""Opening, reopening and closing, for both producers and consumers."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar
+import threading
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from nervix_ffi._handle import TOKEN, Handle
 from nervix_ffi._library import lib
+from nervix_ffi._log import logger
 from nervix_ffi._native import Out, check, encode, results
 from nervix_ffi._text import printable_name
+from nervix_ffi.aio._concurrency import sleep
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.cancel import Cancel, Limit
+from nervix_ffi.cancel import POLL_INTERVAL_S, Limit
 from nervix_ffi.contract import Grant, Policy
 from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason, read
-from nervix_ffi.errors import ClosedError, Error, ReopenRequiredError
+from nervix_ffi.errors import (
+    ClosedError,
+    ConnectError,
+    RejectedError,
+    ReopenRequiredError,
+    TransportError,
+)
 from nervix_ffi.schema import Schema, SchemaLike, native_fields, own_schema
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
+MAX_REOPEN_BACKOFF_S = 2.0
+
+_RESTARTS = (ReopenReason.DOMAIN_STOPPED, ReopenReason.GENERATION_CHANGED)
+_TEMPORARY_REFUSALS = (
+    OpenRefusal.DOMAIN_STOPPED,
+    OpenRefusal.ENDPOINT_UNAVAILABLE,
+    OpenRefusal.TOO_MANY_ENDPOINTS,
+    OpenRefusal.SESSION_CAPACITY_EXHAUSTED,
+    OpenRefusal.NODE_CAPACITY_EXHAUSTED,
+    OpenRefusal.IN_TRANSACTION,
+)
+_FINAL_REASONS: dict[int | None, ReopenReason] = {
+    OpenRefusal.SCHEMA_MISMATCH: ReopenReason.SCHEMA_CHANGED,
+    OpenRefusal.DOMAIN_NOT_FOUND: ReopenReason.ENDPOINT_REMOVED,
+    OpenRefusal.ENDPOINT_NOT_FOUND: ReopenReason.ENDPOINT_REMOVED,
+}
+
+
+class _Reopener(NamedTuple):
+    #: A handle of the endpoint's own, because an endpoint outlives ``Session.close``.
+    session: Handle
+    lock: threading.Lock
+
 
 class Endpoint:
-    """A producer or a consumer. What the server said when it was opened never changes."""
+    """A producer or a consumer.
 
-    #: The names of the library's type and of the function that opens one.
+    Attributes:
+        domain: The name of the domain.
+        name: The name of the ingestor or emitter.
+        schema: The fields of every batch.
+        generation: A number that increases each time the domain starts.
+        grant: The credit and the batch limits that the server granted.
+        policy: The acknowledgement window, timeout and backoff.
+    """
+
+    #: The library's name for the type, and its function that opens one.
     _kind: ClassVar[str]
     _opens: ClassVar[str]
 
-    def __init__(self, session: Handle, domain: str, name: str, pointer: CData) -> None:
+    def __init__(
+        self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
+    ) -> None:
         self.domain = domain
         self.name = name
-        self._handle = Handle(self._kind, pointer, session.log)
+        self._reopener = (
+            _Reopener(Handle(self._kind, session.pointer, session.log), threading.Lock())
+            if reopen
+            else None
+        )
         schema = Out("nx_schema", lib.nx_schema_free)
         check(self._function("schema")(pointer, schema.place))
-        #: The fields of the batches.
         self.schema: Schema = own_schema(schema.take())
-        #: A number that grows each time the domain starts.
+        self._attach(Handle(self._kind, pointer, session.log))
+
+    def _attach(self, handle: Handle) -> None:
+        pointer = handle.pointer
         self.generation = int(self._function("generation")(pointer))
         self.grant = Grant(
             *results(self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t")
@@ -47,6 +94,7 @@ class Endpoint:
             out="nx_ack_window uint64_t uint64_t uint64_t uint64_t",
         )
         self.policy = Policy(read(AckWindow, window), *numbers)
+        self._handle = handle
 
     @classmethod
     async def _open(
@@ -59,63 +107,97 @@ class Endpoint:
         size: int,
         limit: Limit,
     ) -> CData:
-        """Has the server open one."""
+        """Open the native endpoint. The server refuses unless it has exactly these fields."""
         scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
         wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
-        made = Out(f"nx_{cls._kind}", cls._function("free"))
-        await wait(session, getattr(lib, cls._opens), limit, *wanted, TOKEN, made.place)
-        return made.take()
+        out = Out(f"nx_{cls._kind}", cls._function("free"))
+        try:
+            await wait(session, getattr(lib, cls._opens), limit, *wanted, TOKEN, out.place)
+            return out.take()
+        finally:
+            del out  # Frees an endpoint that opened just as the call was interrupted.
 
     def __repr__(self) -> str:
         name = printable_name(f"{self.domain}.{self.name}")
         return f"<{type(self).__name__} {name} generation={self.generation} {self.state}>"
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        if kind is None:
-            await self.close()
-        else:
-            with suppress(Error):
-                await self.close(timeout=0)
-
     @property
     def state(self) -> EndpointState | int:
-        """Whether it is attached to the server now."""
-        return (
-            EndpointState.CLOSED
-            if self._handle.closed
-            else read(EndpointState, self._function("state")(self._handle.pointer))
-        )
+        """Whether the endpoint is attached, reconnecting, ended or closed."""
+        try:
+            return read(EndpointState, self._function("state")(self._handle.pointer))
+        except ClosedError:
+            return EndpointState.CLOSED
 
-    async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
-        """Closes it and waits until the server has closed it too. Closing again does nothing.
-
-        Raises DeadlineError after ``timeout`` seconds. Closing then goes on in the background.
-        """
-        if not self._handle.closed:
-            try:
-                await self._call(self._function("close"), Limit(timeout, cancel), TOKEN)
-            except ClosedError:
-                if not self._handle.closed:  # Otherwise another task closed it meanwhile.
-                    raise
-            self._handle.close()  # The native object keeps the connection open, so drop it now.
+    async def _close(self, limit: Limit) -> None:
+        """Close the endpoint. If the wait ends early, closing continues in the background."""
+        if self._reopener is not None:
+            self._reopener.session.close()
+        handle = self._handle
+        try:
+            if not handle.closed:
+                await wait(handle, self._function("close"), limit, TOKEN)
+        except ClosedError:
+            if not handle.closed:  # Otherwise another task closed it first.
+                raise
+        finally:
+            handle.close()  # The native object keeps the connection open.
 
     @classmethod
     def _function(cls, name: str) -> Any:
-        """The library's function of this name for this kind of endpoint."""
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
-    async def _call(self, function: Callable[..., CData], limit: Limit, *arguments: object) -> None:
-        """Makes a call that waits: see ``wait``. A ReopenRequiredError says why."""
+    async def _reopen_or_raise(
+        self, ended: Handle, error: ReopenRequiredError, limit: Limit
+    ) -> None:
+        """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
+        reason, refusal = results(
+            self._function("reopen_reason"), ended.pointer, out="nx_reopen_reason nx_open_refusal"
+        ) or (None, None)
+        if reason is None:
+            raise ClosedError(f"the {self._kind} was closed") from error
+        error.reason = read(ReopenReason, reason)
+        error.refusal = read(OpenRefusal, refusal) if reason == ReopenReason.REFUSED else None
+        if self._reopener is None or reason not in _RESTARTS:
+            raise error
+        session, lock = self._reopener
+        backoff = POLL_INTERVAL_S
+        while self._handle is ended:
+            if not lock.acquire(blocking=False):  # Another task is reopening it.
+                await self._pause(session, POLL_INTERVAL_S, limit)
+                continue
+            try:
+                while self._handle is ended and (obstacle := await self._reopen(session, limit)):
+                    if backoff == POLL_INTERVAL_S:
+                        logger.warning("%r is waiting to reopen: %s", self, obstacle)
+                    await self._pause(session, backoff, limit)
+                    backoff = min(2 * backoff, MAX_REOPEN_BACKOFF_S)
+            finally:
+                lock.release()
+
+    async def _reopen(self, session: Handle, limit: Limit) -> str | None:
+        """Make one attempt to reopen. Return the obstacle if a later attempt may succeed."""
+        credit = self.grant.batches, self.grant.bytes
         try:
-            await wait(self._handle, function, limit, *arguments)
-        except ReopenRequiredError as failure:
-            why = results(
-                self._function("reopen_reason"),
-                self._handle.pointer,
-                out="nx_reopen_reason nx_open_refusal",
-            )
-            failure.reason = read(ReopenReason, why[0])
-            failure.refusal = (
-                read(OpenRefusal, why[1]) if failure.reason == ReopenReason.REFUSED else None
-            )
-            raise
+            pointer = await self._open(session, self.domain, self.name, self.schema, *credit, limit)
+        except (ConnectError, TransportError) as error:
+            return str(error)
+        except RejectedError as error:
+            if error.refusal in _TEMPORARY_REFUSALS:
+                return str(error)
+            final = ReopenRequiredError(f"the {self._kind} cannot be reopened: {error}")
+            final.reason = _FINAL_REASONS.get(error.refusal, ReopenReason.REFUSED)
+            final.refusal = error.refusal
+            raise final from error
+        self._attach(Handle(self._kind, pointer, session.log))
+        if session.closed:  # Closing wins over a concurrent reopen (P-8).
+            self._handle.close()
+        logger.info("reopened %r", self)
+        return None
+
+    async def _pause(self, session: Handle, seconds: float, limit: Limit) -> None:
+        for _ in range(round(seconds / POLL_INTERVAL_S)):
+            await sleep(min(POLL_INTERVAL_S, limit.remaining()))
+            if session.closed:
+                raise ClosedError(f"the {self._kind} was closed")
+            limit.check(f"the {self._kind} is waiting for its domain to start")

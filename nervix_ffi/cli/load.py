@@ -16,7 +16,7 @@ from nervix_ffi._parts import json_lines
 from nervix_ffi.batch import arrow_schema
 from nervix_ffi.cli.app import FAILED, UNKNOWN, as_json, connects, opened
 from nervix_ffi.cli.output import err, out, print_json
-from nervix_ffi.loaded import Loaded
+from nervix_ffi.loaded import LoadResult
 
 #: After so many seconds without a processed row, the reason is guessed.
 PATIENCE = 5
@@ -50,7 +50,9 @@ def _rows_in(path: str) -> int | None:
     return sample.count(b"\n") * Path(path).stat().st_size // max(1, len(sample)) or None
 
 
-def _load(producer: Producer, path: str, skip: int, ordered: bool, progress: Progress) -> Loaded:
+def _load(
+    producer: Producer, path: str, skip: int, ordered: bool, progress: Progress
+) -> LoadResult:
     task = progress.add_task(Path(path).name, total=_rows_in(path), moved=time.monotonic())
     source = json_lines(sys.stdin.buffer, arrow_schema(producer.schema)) if path == "-" else path
     loaded = producer.load(
@@ -107,7 +109,7 @@ def load(
         TextColumn("{task.completed:,.0f} rows"),
         _Speed(),
     )
-    results: dict[str, Loaded] = {}
+    results: dict[str, LoadResult] = {}
     try:
         with (
             opened(given) as session,
@@ -118,25 +120,27 @@ def load(
                 try:
                     results[path] = _load(producer, path, skip, ordered, progress)
                 except BaseException as failure:
-                    results[path] = getattr(failure, "loaded", Loaded())
+                    results[path] = getattr(failure, "load_result", LoadResult())
                     raise
     finally:
         for path, loaded in results.items():
             _show(path, loaded, json)
     if not all(loaded.completed for loaded in results.values()):
         raise click.exceptions.Exit(
-            FAILED if any(loaded.failed for loaded in results.values()) else UNKNOWN
+            FAILED
+            if any(loaded.failed or loaded.not_admitted for loaded in results.values())
+            else UNKNOWN
         )
 
 
-def _show(path: str, loaded: Loaded, json: bool) -> None:
+def _show(path: str, loaded: LoadResult, json: bool) -> None:
     if json:
         parts = {
             name: [
                 {"first": part.first, "count": part.count, "outcome": str(part.outcome)}
                 for part in getattr(loaded, name)
             ]
-            for name in ("failed", "unknown")
+            for name in ("not_admitted", "failed", "unknown")
         }
         print_json({"file": path, "rows": loaded.rows, **parts})
     else:

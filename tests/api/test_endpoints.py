@@ -110,7 +110,7 @@ def test_a_submission_holds_credit_until_its_outcome_is_taken(with_fake: Run) ->
 raises(InvalidArgumentError, lambda: producer.submit_ipc(b""))
 first, second = producer.submit(ROWS), producer.submit_ipc(b"a stream")
 assert producer.pending() == [first, second]
-raises(DeadlineError, lambda: producer.submit(ROWS, timeout=0.05), "2 batches are under way")
+raises(DeadlineError, lambda: producer.submit(ROWS, timeout=0.05), "hold all the credit")
 assert producer.pending() == [first, second], "nothing was submitted"
 session.execute("outcome 2 2 0")
 assert second.result().completed

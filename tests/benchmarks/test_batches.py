@@ -66,7 +66,7 @@ class Way(NamedTuple):
         self.producer.flush(timeout=PATIENCE)
 
     def consume(self, wanted: int) -> int:
-        """Take so many rows as Arrow, and acknowledge each delivery."""
+        """Take so many rows as Arrow, and wait for the confirmation of each acknowledgement."""
         rows = 0
         for delivery in self.consumer:
             with delivery:
@@ -88,7 +88,7 @@ def way_through(uri: str, name: str, rows: int, under_way: int) -> Iterator[Way]
     with (
         nervix_ffi.connect(uri, domain="lab", timeout=PATIENCE) as session,
         session.open_producer("feed", fields, **credit) as feed,
-        session.open_consumer("taken", fields, **credit) as taken,
+        session.open_consumer("taken", fields, prefetch=True, **credit) as taken,
     ):
         yield Way(feed, taken, feed.batch([row(number) for number in range(rows)]).to_arrow())
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -786,19 +785,6 @@ def test_a_block_settles_nothing_when_its_program_does(
         assert settlements(node) == 0
 
 
-@pytest.mark.rule("B-15")
-def test_a_wait_tells_of_deliveries_that_were_not_settled(
-    feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
-) -> None:
-    feed.submit(rows(1), timeout=PATIENCE)
-    delivery = next_of(taking)
-    with pytest.raises(nervix_ffi.DeadlineError, match=r"1 deliveries are not settled.*ack"):
-        taking.next(timeout=0.1)
-    delivery.ack(timeout=PATIENCE)
-    with pytest.raises(nervix_ffi.DeadlineError, match=r"taken$"):
-        taking.next(timeout=0.1)
-
-
 #: What happens between a delivery and its acknowledgement.
 FAULTS: list[Callable[[LoopbackNode, nervix_ffi.Delivery], object]] = [
     lambda node, _: node.control("cut", how="abort"),
@@ -829,47 +815,3 @@ def test_a_loop_that_settles_by_itself_goes_on_however_an_acknowledgement_ends(
                         FAULTS[number](node, delivery)
             if all(seen.count(number) >= 2 for number in range(len(FAULTS))):
                 break  # Each came again.
-
-
-@pytest.mark.rule("B-15")
-def test_a_loop_waits_for_the_answers_to_its_acknowledgements_only_at_its_end(
-    node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer
-) -> None:
-    submissions = [feed.submit(rows(number), timeout=PATIENCE) for number in range(3)]
-    node.control("delay", kind="SettleEmitterBatchRequest", when="before", count=3)
-    seen: list[int] = []
-    over = threading.Event()
-
-    def loop() -> None:
-        for delivery in taking:
-            with delivery:
-                seen.extend(ids(delivery))
-            if len(seen) == 3:
-                break
-        over.set()
-
-    with consumer(session, settle="auto") as taking:
-        looping = Running(loop)
-        wait(node, frames={"in": {"SettleEmitterBatchRequest": 3}})
-        assert not over.wait(0.1)
-        node.control("release")
-        looping.result()
-        # As another program would find it after this one.
-        assert all(submission.result(timeout=PATIENCE).completed for submission in submissions)
-
-
-@pytest.mark.rule("B-15")
-def test_a_loop_logs_which_delivery_was_not_acknowledged(
-    node: LoopbackNode,
-    session: nervix_ffi.Session,
-    feed: nervix_ffi.Producer,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    feed.submit(rows(1), timeout=PATIENCE)
-    answer(node, "SettleEmitterBatchRequest", "StaleReference")
-    with consumer(session, settle="auto") as taking:
-        for delivery in taking:
-            with delivery:
-                pass
-            break
-    assert f"{delivery.identity.hex()} was not acknowledged, and may come again" in caplog.text

@@ -535,7 +535,7 @@ def test_credit_bounds_what_is_under_way(node: LoopbackNode, session: nervix_ffi
     )
     with pytest.raises(
         nervix_ffi.DeadlineError,
-        match=r"2 batches are under way.* Check that a consumer acknowledges",
+        match=r"hold all the credit.* Check that a consumer acknowledges",
     ) as caught:
         narrow.submit(rows(3), timeout=0.05)
     assert caught.value.submission is None
@@ -604,7 +604,7 @@ def test_bytes_are_credit_too(node: LoopbackNode, session: nervix_ffi.Session) -
     size = len(batch.ipc)
     narrow = producer(session, credit_batches=10, credit_bytes=2 * size + 1)
     held_back = [narrow.submit(batch, timeout=PATIENCE), narrow.submit(batch, timeout=PATIENCE)]
-    with pytest.raises(nervix_ffi.DeadlineError, match="2 batches are under way"):
+    with pytest.raises(nervix_ffi.DeadlineError, match="hold all the credit"):
         narrow.submit(batch, timeout=0.05)
     wait(node, batches={"exactly": 2})
     node.control("release")

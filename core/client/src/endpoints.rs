@@ -3,8 +3,7 @@
 //! Owns what is refused before anything is sent, and that each of them keeps its session running until it is dropped, which
 //! never waits. Knows nothing of attachments or credit, which are the engine's.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use nervix_batch::{difference, levels, Batch, Refusal};
@@ -15,8 +14,7 @@ use nervix_engine::{
 use nervix_wire::types::{ProducerAdmission, RowField};
 
 use crate::cancel::Cancel;
-use crate::locks::lock;
-use crate::session::{unexpected, Pending, Session};
+use crate::session::{unexpected, Session};
 
 /// The most batches that a host may ask credit for (P-1).
 const MAX_BATCHES: u32 = 1024;
@@ -253,24 +251,6 @@ impl Producer {
             .enter(|engine, _| engine.pending(endpoint.id))
     }
 
-    /// From now on a batch gives its credit back when its outcome arrives, and not when that is taken.
-    pub fn credit_on_arrival(&self) {
-        let endpoint = &self.endpoint;
-        // In a session that is over there is no credit.
-        let _ = endpoint
-            .session
-            .enter(|engine, _| engine.credit_on_arrival(endpoint.id));
-    }
-
-    /// Takes the oldest outcome that has arrived, with its submission.
-    pub fn arrived(&self) -> Option<(u64, SubmissionOutcome)> {
-        let endpoint = &self.endpoint;
-        let arrived = endpoint
-            .session
-            .enter(|engine, now| engine.arrived_outcome(now, endpoint.id));
-        arrived.ok().flatten()
-    }
-
     /// Lets a submission go: its outcome when it has one.
     pub fn release(&self, submission: u64) -> Result<Option<SubmissionOutcome>, Error> {
         let endpoint = &self.endpoint;
@@ -294,29 +274,6 @@ impl Producer {
 #[derive(Debug)]
 pub struct Consumer {
     endpoint: Endpoint,
-    acks: Arc<Mutex<Acks>>,
-}
-
-/// Acknowledgements that nobody waited for.
-#[derive(Debug, Default)]
-struct Acks {
-    /// Those without an answer so far, oldest first, each with the identity of its delivery.
-    begun: VecDeque<([u8; 16], Pending)>,
-    failed: VecDeque<Error>,
-}
-
-/// Why a delivery may come again although it was acknowledged.
-fn unconfirmed(identity: [u8; 16], answer: Result<Done, Error>) -> Option<Error> {
-    let (kind, why) = match answer {
-        Ok(Done::Settled(Settlement::Confirmed)) => return None,
-        Ok(Done::Settled(other)) => (ErrorKind::Rejected, format!("the server says {other:?}")),
-        Ok(other) => return Some(unexpected(&other)),
-        Err(error) => (error.kind, error.message),
-    };
-    let identity = u128::from_be_bytes(identity);
-    let message =
-        format!("the delivery {identity:032x} was not acknowledged, and may come again: {why}");
-    Some(Error::new(kind, message))
 }
 
 impl Consumer {
@@ -344,53 +301,17 @@ impl Consumer {
         }
     }
 
-    /// The next delivery if it was read ahead.
-    pub fn arrived(&self) -> Option<Delivery> {
-        let session = self.endpoint.session.share().ok()?;
-        let arrived = session.enter(|engine, now| engine.arrived_delivery(now, self.endpoint.id));
-        Some(self.delivery(session, arrived.ok()??))
-    }
-
-    /// Whether one delivery is read although nobody waits for it.
-    pub fn read_ahead(&self, reads_ahead: bool) {
+    /// Sets whether one delivery is fetched before a call asks for it.
+    pub fn set_prefetch(&self, prefetch: bool) {
         let endpoint = &self.endpoint;
         // In a session that is over there is nothing to read.
         let _ = endpoint
             .session
-            .enter(|engine, now| engine.read_ahead(now, endpoint.id, reads_ahead));
-    }
-
-    /// Waits until every acknowledgement is answered that [`Delivery::begin_ack`] began. An error is that of one acknowledgement, or of the
-    /// wait: call this again for the others.
-    pub fn wait_for_acks(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
-        // In a child of the process that opened the session there is nothing to wait for.
-        self.endpoint.session.visit()?;
-        // A slice begins. What is waited for is kept here, and not in the token.
-        let _ = cancel.and_then(Cancel::resume::<Pending>);
-        loop {
-            let mut acks = lock(&self.acks);
-            if let Some(error) = acks.failed.pop_front() {
-                return Err(error);
-            }
-            let Some((identity, mut pending)) = acks.begun.pop_front() else {
-                return Ok(());
-            };
-            drop(acks);
-            match pending.wait(cancel) {
-                Ok(answer) => lock(&self.acks)
-                    .failed
-                    .extend(unconfirmed(identity, answer)),
-                Err(stopped) => {
-                    lock(&self.acks).begun.push_front((identity, pending));
-                    return Err(stopped);
-                }
-            }
-        }
+            .enter(|engine, now| engine.set_prefetch(now, endpoint.id, prefetch));
     }
 
     fn delivery(&self, session: Session, delivery: nervix_engine::Delivery) -> Delivery {
         Delivery {
-            acks: Arc::clone(&self.acks),
             session,
             contract: Arc::clone(&self.endpoint.contract),
             delivery,
@@ -408,7 +329,6 @@ impl Consumer {
 #[derive(Debug)]
 pub struct Delivery {
     session: Session,
-    acks: Arc<Mutex<Acks>>,
     contract: Arc<Contract>,
     delivery: nervix_engine::Delivery,
     batch: OnceLock<Result<Arc<Batch>, Error>>,
@@ -449,25 +369,6 @@ impl Delivery {
     /// Has the delivery done, so that it does not come again.
     pub fn ack(&self, cancel: Option<&Cancel>) -> Result<Settlement, Error> {
         self.settle(Decision::Ack, cancel)
-    }
-
-    /// As [`Delivery::ack`], without waiting for the answer. [`Consumer::wait_for_acks`] does that, and has to be called when this is false:
-    /// then an acknowledgement failed.
-    pub fn begin_ack(&self) -> Result<bool, Error> {
-        let what = Call::Settle(self.delivery.clone(), Decision::Ack);
-        let pending = self.session.start_call(&what)?;
-        let mut acks = lock(&self.acks);
-        acks.begun.push_back((self.delivery.identity, pending));
-        while let Some(answer) = acks
-            .begun
-            .front_mut()
-            .and_then(|(_, pending)| pending.result())
-        {
-            if let Some((identity, _)) = acks.begun.pop_front() {
-                acks.failed.extend(unconfirmed(identity, answer));
-            }
-        }
-        Ok(acks.failed.is_empty())
     }
 
     /// Has the delivery come again, unchanged.
@@ -513,8 +414,7 @@ impl Session {
         cancel: Option<&Cancel>,
     ) -> Result<Consumer, Error> {
         let endpoint = Endpoint::open(self, Role::Consumer, expected, cancel)?;
-        let acks = Arc::default();
-        Ok(Consumer { endpoint, acks })
+        Ok(Consumer { endpoint })
     }
 }
 

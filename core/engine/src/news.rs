@@ -98,15 +98,11 @@ impl News {
             Done::Outcome(_) => &mut counts.commands,
             Done::Event(event) => return self.count_event(event),
             Done::Submitted(_) => &mut counts.batches_sent,
-            Done::Delivery(_) => return self.count_delivery(),
+            Done::Delivery(_) => &mut counts.deliveries,
             Done::Settled(_) => &mut counts.settlements,
             _ => return,
         };
         add(counted, 1);
-    }
-
-    pub(crate) fn count_delivery(&mut self) {
-        add(&mut self.counts.deliveries, 1);
     }
 
     pub(crate) fn count_event(&mut self, event: &Event) {

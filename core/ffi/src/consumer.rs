@@ -32,21 +32,8 @@ export! {
         out.share(Arc::new(consumer.next(cancel.as_ref())?))
     }
 
-    fn nxx_consumer_read_ahead(consumer: &Consumer, reads_ahead: bool) {
-        consumer.read_ahead(reads_ahead)
-    }
-
-    fn nxx_consumer_arrived(consumer: &Consumer, out: Out<*mut Delivery>) -> bool {
-        let delivery = consumer.arrived();
-        delivery.is_some_and(|delivery| out.share(Arc::new(delivery)).is_ok())
-    }
-
-    fn nxx_delivery_begin_ack(delivery: &Delivery, confirmed: Out<bool>) -> Outcome {
-        confirmed.put(delivery.begin_ack()?)
-    }
-
-    fn nxx_consumer_wait_for_acks(consumer: &Consumer, cancel: Option<Cancel>) -> Outcome {
-        consumer.wait_for_acks(cancel.as_ref())
+    fn nxx_consumer_set_prefetch(consumer: &Consumer, prefetch: bool) {
+        consumer.set_prefetch(prefetch)
     }
 
     fn nx_delivery_identity(delivery: &Delivery, (identity, identity_len): Text) {

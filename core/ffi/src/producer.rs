@@ -101,17 +101,6 @@ export! {
         count.put(pending.len())
     }
 
-    fn nxx_producer_credit_on_arrival(producer: &Producer) {
-        producer.credit_on_arrival()
-    }
-
-    fn nxx_producer_arrived(producer: &Producer, submission: Out<u64>, out: Out<*mut SubmissionOutcome>) -> bool {
-        let Some((arrived, outcome)) = producer.arrived() else {
-            return false;
-        };
-        submission.put(arrived).and_then(|()| out.give(outcome)).is_ok()
-    }
-
     fn nx_producer_release(producer: &Producer, submission: u64, out: Out<*mut SubmissionOutcome>) -> Outcome {
         may_block()?;
         match producer.release(submission)? {

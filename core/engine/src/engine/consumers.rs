@@ -51,24 +51,13 @@ impl Engine {
         }
     }
 
-    /// Whether one delivery is read although nobody waits for it. Its ACK timeout runs meanwhile.
-    pub fn read_ahead(&mut self, now: Now, id: EndpointId, reads_ahead: bool) {
+    /// Sets whether one delivery is fetched before a call asks for it. Its ACK timeout runs
+    /// while it waits.
+    pub fn set_prefetch(&mut self, now: Now, id: EndpointId, prefetch: bool) {
         if let Some(consumer) = self.consumer(id) {
-            consumer.reads_ahead = reads_ahead;
+            consumer.prefetch = prefetch;
         }
         self.drive(now);
-    }
-
-    /// Takes the delivery that was read ahead. None before the host was told of an interruption (EC-5).
-    pub fn arrived_delivery(&mut self, now: Now, id: EndpointId) -> Option<Delivery> {
-        let consumer = self.consumer(id)?;
-        if consumer.interrupted.is_some() {
-            return None;
-        }
-        let delivery = consumer.ready.take()?;
-        self.news.count_delivery();
-        self.drive(now);
-        Some(delivery)
     }
 
     pub(super) fn settle_delivery(

@@ -159,6 +159,7 @@ impl Endpoints {
         let submits = self
             .all
             .values()
+            .filter(|endpoint| !matches!(endpoint.place, Place::Attached(_)))
             .filter_map(|endpoint| match &endpoint.side {
                 Side::Producer(producer) => producer.next_deadline(),
                 Side::Consumer(_) => None,
@@ -237,7 +238,11 @@ pub(super) fn reopen_error(reason: ReopenReason, refusal: Option<OpenRefusal>) -
         ReopenReason::Refused => "the server refuses to open it again",
     };
     let refusal = refusal.map_or_else(String::new, |refusal| format!(" ({})", refusal.text()));
-    let message = format!("the handle is over: {why}{refusal}; check what you expect of the endpoint and open a new handle");
+    let fix = match reason {
+        ReopenReason::DomainStopped => "start it, then reopen the producer or consumer",
+        _ => "check the endpoint's definition, then reopen the producer or consumer",
+    };
+    let message = format!("{why}{refusal}; {fix}");
     Error::new(ErrorKind::ReopenRequired, message)
 }
 
@@ -250,9 +255,6 @@ pub(super) struct Producer {
     /// Batches that wait for credit or for an attachment.
     pub(super) submits: VecDeque<Submit>,
     pub(super) rejoins: Vec<(CallId, u64)>,
-    /// A batch gives its credit back when its outcome arrives, and not when that is taken (B-14). Calls that wait for the outcome
-    /// leave it there.
-    pub(super) credit_on_arrival: bool,
     /// How batches ended that were not counted yet.
     pub(super) ended: Vec<SubmissionResult>,
 }
@@ -261,6 +263,7 @@ pub(super) struct Producer {
 pub(super) struct Submit {
     pub(super) call: CallId,
     pub(super) batch: Bytes,
+    /// Applies only while the producer is detached. Backpressure has no time limit.
     pub(super) deadline: u64,
 }
 
@@ -294,7 +297,6 @@ impl Producer {
             held_bytes: 0,
             submits: VecDeque::new(),
             rejoins: Vec::new(),
-            credit_on_arrival: false,
             ended: Vec::new(),
         }
     }
@@ -328,7 +330,7 @@ impl Producer {
         ))
     }
 
-    /// Takes out the calls that waited for credit too long.
+    /// Takes out the calls that waited too long for the producer to be restored.
     pub(super) fn expire(&mut self, now: u64) -> Vec<CallId> {
         let (late, rest): (VecDeque<Submit>, VecDeque<Submit>) = std::mem::take(&mut self.submits)
             .into_iter()
@@ -395,28 +397,16 @@ impl Producer {
             .partition(|(_, wanted)| *wanted == submission);
         self.rejoins = others;
         // A call that waits is told even of a submission that another one let go.
-        if held.released || !(waiting.is_empty() || self.credit_on_arrival) {
+        if held.released || !waiting.is_empty() {
             self.forget(submission);
         } else {
             held.state = Sent::Resolved(outcome.clone());
             held.batch = Bytes::new();
-            if self.credit_on_arrival {
-                self.held_bytes = self
-                    .held_bytes
-                    .saturating_sub(std::mem::take(&mut held.bytes));
-            }
         }
         waiting
             .into_iter()
             .map(|(call, _)| (call, outcome.clone()))
             .collect()
-    }
-
-    /// How many batches hold credit.
-    pub(super) fn held(&self) -> usize {
-        let free =
-            |held: &Submission| self.credit_on_arrival && matches!(held.state, Sent::Resolved(_));
-        self.submissions.values().filter(|held| !free(held)).count()
     }
 
     pub(super) fn forget(&mut self, submission: u64) {
@@ -434,8 +424,8 @@ pub(super) struct Consumer {
     pub(super) due: u64,
     pub(super) backoff: Backoff,
     pub(super) ready: Option<Delivery>,
-    /// One delivery is read although nobody waits for it.
-    pub(super) reads_ahead: bool,
+    /// One delivery is fetched before a call asks for it.
+    pub(super) prefetch: bool,
     pub(super) waiting: VecDeque<CallId>,
     /// An attachment ended and no call was told.
     pub(super) interrupted: Option<String>,
@@ -460,7 +450,7 @@ impl Consumer {
     }
 
     pub(super) fn wants(&self) -> bool {
-        !self.waiting.is_empty() || (self.reads_ahead && self.ready.is_none())
+        !self.waiting.is_empty() || (self.prefetch && self.ready.is_none())
     }
 
     /// The host stops waiting; the read stays (EC-2). What to tell it, when it waited here.

@@ -488,6 +488,12 @@ impl Engine {
         endpoint.place = Place::Interrupted {
             due: now.mono.saturating_add(wait),
         };
+        if let Side::Producer(producer) = &mut endpoint.side {
+            // Time spent waiting for credit does not count against the restoration.
+            for submit in &mut producer.submits {
+                submit.deadline = now.mono.saturating_add(self.config.retry_timeout);
+            }
+        }
         if let Side::Consumer(consumer) = &mut endpoint.side {
             consumer.reading = false;
             consumer.ready = None;
@@ -623,21 +629,15 @@ impl Engine {
         self.expire_settlements(now);
         let mut late = Vec::new();
         for endpoint in self.endpoints.all.values_mut() {
-            let attached = matches!(endpoint.place, Place::Attached(_));
-            if let Side::Producer(producer) = &mut endpoint.side {
-                let calls = producer.expire(now.mono);
-                late.extend(calls.into_iter().map(|call| (call, attached)));
+            match (&mut endpoint.side, endpoint.place) {
+                (_, Place::Attached(_)) | (Side::Consumer(_), _) => {}
+                (Side::Producer(producer), _) => late.extend(producer.expire(now.mono)),
             }
         }
-        for (call, attached) in late {
-            let error = if attached {
-                let message = "nothing was submitted: no credit came free within the retry timeout; take outcomes to free it";
-                Error::new(ErrorKind::Deadline, message)
-            } else {
-                let message = "nothing was submitted: the producer could not be restored within the retry timeout";
-                Error::new(ErrorKind::Transport, message)
-            };
-            self.finish(call, Err(error));
+        for call in late {
+            let message = "nothing was submitted: the producer could not be restored within the \
+                           retry timeout";
+            self.finish(call, Err(Error::new(ErrorKind::Transport, message)));
         }
     }
 

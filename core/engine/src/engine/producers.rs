@@ -74,9 +74,7 @@ impl Engine {
                     ..
                 }) => {
                     let outcome = outcome.clone();
-                    if !producer.credit_on_arrival {
-                        producer.forget(submission);
-                    }
+                    producer.forget(submission);
                     self.finish(call, Ok(Done::Submission(outcome)));
                     return;
                 }
@@ -114,33 +112,6 @@ impl Engine {
                 .collect(),
             _ => Vec::new(),
         }
-    }
-
-    /// From now on a batch gives its credit back when its outcome arrives. Take the outcomes with [`Engine::arrived_outcome`].
-    pub fn credit_on_arrival(&mut self, id: EndpointId) {
-        if let Some(producer) = self.producer(id) {
-            producer.credit_on_arrival = true;
-        }
-    }
-
-    /// Takes the oldest outcome that has arrived and that no call waits for, with its submission.
-    pub fn arrived_outcome(
-        &mut self,
-        now: Now,
-        id: EndpointId,
-    ) -> Option<(u64, SubmissionOutcome)> {
-        let producer = self.producer(id)?;
-        let (submission, outcome) =
-            producer
-                .submissions
-                .iter()
-                .find_map(|(id, held)| match &held.state {
-                    Sent::Resolved(outcome) => Some((*id, outcome.clone())),
-                    _ => None,
-                })?;
-        producer.forget(submission);
-        self.drive(now);
-        Some((submission, outcome))
     }
 
     /// Lets a submission go: hands out its outcome when it has one, or drops it when it comes. None for one not held.
@@ -395,7 +366,7 @@ impl Engine {
         {
             while let Some(submit) = producer.submits.front() {
                 let bytes = u64::try_from(submit.batch.len()).unwrap_or(u64::MAX);
-                let held = u32::try_from(producer.held()).unwrap_or(u32::MAX);
+                let held = u32::try_from(producer.submissions.len()).unwrap_or(u32::MAX);
                 if held >= contract.batches
                     || producer.held_bytes.saturating_add(bytes) > contract.bytes
                 {

@@ -512,23 +512,22 @@ fn a_delivery_read_for_nobody_dies_with_its_attachment() {
 
 // rule: EC-2, EC-5
 #[test]
-fn a_host_that_reads_ahead_has_the_next_delivery_at_once() {
+fn prefetch_holds_one_delivery() {
     let (mut bench, conn, consumer, _) = consuming();
     let now = bench.time();
-    bench.engine.read_ahead(now, consumer, true);
+    bench.engine.set_prefetch(now, consumer, true);
     bench.pass(0);
     let (read, _) = bench.read(conn);
     bench.reply(conn, read, delivery(1, 1));
     bench.sends_nothing(conn);
-    let first = bench.engine.arrived_delivery(now, consumer).unwrap();
+    let call = bench.call(Call::NextDelivery(consumer));
+    let first = bench.delivery(call);
     assert_eq!(first.identity, sixteen(1));
     bench.pass(0);
     let (read, _) = bench.read(conn);
-    assert!(bench.engine.arrived_delivery(now, consumer).is_none());
     bench.reply(conn, read, delivery(2, 2));
     // What was read before a gap is gone, and nothing comes before the gap is told.
     bench.lose(conn);
-    assert!(bench.engine.arrived_delivery(now, consumer).is_none());
     let call = bench.call(Call::NextDelivery(consumer));
     bench.fails(call, ErrorKind::Interrupted);
 }

@@ -6,7 +6,7 @@ use nervix_engine::{
 };
 use nervix_wire::types::*;
 
-use crate::bench::{Bench, REQUEST_TIMEOUT};
+use crate::bench::{Bench, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
 
@@ -325,36 +325,20 @@ fn a_batch_holds_its_credit_until_its_outcome_is_taken() {
 
 // rule: P-4, B-14
 #[test]
-fn a_producer_can_have_its_credit_back_when_an_outcome_arrives() {
+fn submit_waits_for_credit_past_the_retry_timeout() {
     let (mut bench, conn, producer, _) = producing();
-    bench.engine.credit_on_arrival(producer);
-    let (first, second) = (bench.submit(producer, 1), bench.submit(producer, 2));
-    let requests = [bench.batch(conn).0, bench.batch(conn).0];
+    bench.submit(producer, 1);
+    bench.submit(producer, 2);
+    bench.all_sent(conn);
     let third = bench.call(Call::Submit(producer, content(3)));
-    let told = bench.call(Call::Rejoin(producer, second));
-    assert!(bench.is_waiting(third) && bench.is_waiting(told));
-    bench.reply(conn, requests[0], batch_completed());
-    let third = bench.submitted(third);
-    assert_eq!(bench.batch(conn).2, content(3));
-    bench.reply(conn, requests[1], batch_completed());
-    assert!(matches!(bench.result(told), Ok(Done::Submission(_))));
-    // Waiting for an outcome does not take it.
-    assert_eq!(
-        result(&mut bench, producer, second),
-        SubmissionResult::Completed
-    );
-    let now = bench.time();
-    for submission in [first, second] {
-        let (arrived, outcome) = bench.engine.arrived_outcome(now, producer).unwrap();
-        assert_eq!(
-            (arrived, outcome.result),
-            (submission, SubmissionResult::Completed)
-        );
-    }
-    assert_eq!(bench.engine.arrived_outcome(now, producer), None);
-    assert_eq!(bench.engine.pending(producer), [(third, false)]);
-    let counts = bench.engine.counts();
-    assert_eq!((counts.batches_sent, counts.batches_completed), (3, 2));
+    bench.quiet(conn, RETRY_TIMEOUT + SEC);
+    assert!(bench.is_waiting(third));
+    // The retry timeout starts when the connection is lost.
+    bench.lose(conn);
+    bench.pass(RETRY_TIMEOUT - SEC);
+    assert!(bench.is_waiting(third));
+    bench.pass(2 * SEC);
+    bench.fails(third, ErrorKind::Transport);
 }
 
 // rule: P-4

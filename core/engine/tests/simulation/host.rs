@@ -81,6 +81,7 @@ impl What {
             What::Reader
                 | What::ReaderOf(..)
                 | What::ClockReader
+                | What::Submit(..)
                 | What::Rejoin(..)
                 | What::Next(_)
                 | What::Close(_)

@@ -512,7 +512,7 @@ impl Play<'_> {
             },
             "generation" => self.generation,
             "key" => 1,
-            "reads_ahead" => self.one(u, &[1, 0])?,
+            "prefetch" => self.one(u, &[1, 0])?,
             "nullable" | "sensitive" | "cast" => self.one(u, &[0, 1])?,
             "utc" | "event" | "target" | "center" => {
                 let now = std::time::SystemTime::UNIX_EPOCH

@@ -386,13 +386,8 @@ impl<'n> Play<'n> {
         if part(5) && self.holds(Object::Delivery) {
             self.step("nx_delivery_ack", &[]);
             self.step("nx_producer_rejoin", &[]);
-            self.step("nxx_consumer_read_ahead", &[]);
+            self.step("nxx_consumer_set_prefetch", &[]);
             self.step("nx_producer_submit", &[]);
-            // Functions that never wait only find what has arrived.
-            std::thread::sleep(Duration::from_millis(20));
-            self.step("nxx_consumer_arrived", &[]);
-            self.step("nxx_delivery_begin_ack", &[]);
-            self.step("nxx_consumer_wait_for_acks", &[]);
         }
         if part(0) && self.holds(Object::Producer) && self.step("nx_session_next_event", &[]) {
             let at = |column| [("column", Wish::Number(column))];

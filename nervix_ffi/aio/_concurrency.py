@@ -1,0 +1,153 @@
+"""Scheduling for the asyncio API: parsing and conversion run off the event loop.
+
+``nervix_ffi/_concurrency.py`` has the same names for the blocking API.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from asyncio import sleep
+from collections.abc import AsyncIterable, Callable, Iterator, Sized
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+
+from nervix_ffi.arrow import import_pyarrow, is_arrow
+from nervix_ffi.batch import Batch
+from nervix_ffi.cancel import POLL_INTERVAL_S, Limit
+
+__all__ = ["BatchReader", "Wakeup", "convert", "sleep"]
+
+#: Up to this size, converting takes about as long as handing the work to a thread.
+MAX_INLINE_ROWS = 256
+#: Rows that are taken from an async iterable ahead of the conversion.
+MAX_BUFFERED_ROWS = 4096
+#: How long an interrupted load waits for its source to return control.
+CLOSE_TIMEOUT_S = 1.0
+
+
+class Wakeup:
+    """An event that any thread can set and one task waits for."""
+
+    def __init__(self) -> None:
+        self._future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def set(self) -> None:
+        """Wake the task."""
+        with suppress(RuntimeError):  # Its loop is closed.
+            self._future.get_loop().call_soon_threadsafe(self._future.cancel)
+
+    async def wait(self, seconds: float) -> None:
+        """Wait until the event is set, or for ``seconds``."""
+        await asyncio.wait([self._future], timeout=seconds)
+
+
+async def convert(to_batch: Callable[[Any], Batch], data: object) -> Batch:
+    """Convert data, in a thread unless it is small. Other tasks always get a turn."""
+    if isinstance(data, Batch) or (isinstance(data, Sized) and len(data) <= MAX_INLINE_ROWS):
+        batch = to_batch(data)
+        await sleep(0)
+        return batch
+
+    def convert_and_encode() -> Batch:
+        batch = to_batch(data)
+        batch.ipc.release()  # The batch caches its encoding.
+        return batch
+
+    return await asyncio.to_thread(convert_and_encode)
+
+
+class BatchReader:
+    """Reads the source of a load.
+
+    A blocking source is read in one worker thread. An async iterable is read by one task, and
+    whatever it has yielded is converted in that thread, so a slow source's rows are not held back.
+    """
+
+    def __init__(self, source: object, split: Callable[..., Iterator[tuple[int, Batch]]]) -> None:
+        self._split = split
+        self._thread = ThreadPoolExecutor(1, "nervix-load")
+        self._context = contextvars.copy_context()
+        self._reading: asyncio.Future[Any] | None = None
+        #: The number of the first row that is not known to have been taken from the source.
+        self.position = 0
+        self._items: list[Any] = []
+        self._filled, self._emptied = asyncio.Event(), asyncio.Event()
+        self._pump: asyncio.Task[None] | None = None
+        if isinstance(source, AsyncIterable):
+            self._batches: Iterator[tuple[int, Batch]] = iter(())
+            self._pump = asyncio.create_task(self._fill(source))
+        else:
+            self._batches = split(source)
+
+    async def read(self, limit: Limit) -> tuple[int, Batch] | None:
+        """Return the next batch and the number of its first row, or None at the end."""
+        limit.check("the load did not finish")
+        reading = self._reading = asyncio.create_task(self._read())
+        while not (await asyncio.wait([reading], timeout=POLL_INTERVAL_S))[0]:
+            limit.check("the load did not finish")
+        return reading.result()
+
+    async def close(self) -> None:
+        """Stop reading after an interruption, and count the rows that were taken."""
+        tasks = [task for task in (self._pump, self._reading) if task is not None]
+        if self._pump is not None:
+            self._pump.cancel()
+        try:
+            if tasks:
+                await asyncio.wait(tasks, timeout=CLOSE_TIMEOUT_S)
+        finally:
+            for task in tasks:
+                if not task.cancel() and not task.cancelled():
+                    task.exception()  # The load is already raising.
+            self._thread.shutdown(wait=False)
+            self._batches = iter(())
+            self.position += sum(
+                len(item) if is_arrow(item) and isinstance(item, Sized) else 1
+                for item in self._items
+            )
+
+    async def _read(self) -> tuple[int, Batch] | None:
+        run = asyncio.get_running_loop().run_in_executor
+        while (item := await run(self._thread, self._context.run, self._next_batch)) is None:
+            while self._pump is not None and not (self._items or self._pump.done()):
+                self._filled.clear()
+                await self._filled.wait()
+            if not self._items:
+                self._thread.shutdown(wait=False)
+                if self._pump is not None:
+                    self._pump.result()  # Raises the source's exception, after its last rows.
+                return None
+            self._batches, self._items = self._split_items(self._items), []
+            self._emptied.set()
+        return item
+
+    def _next_batch(self) -> tuple[int, Batch] | None:
+        item = next(self._batches, None)
+        if item is not None:
+            self.position = max(self.position, item[0] + len(item[1]))
+        return item
+
+    def _split_items(self, items: list[Any]) -> Iterator[tuple[int, Batch]]:
+        table = items.pop() if is_arrow(items[-1]) else None
+        if table is not None and not isinstance(table, Sized):
+            table = import_pyarrow().table(table)  # Its length numbers the rows after it.
+        start = self.position
+        self.position += len(items) + (0 if table is None else len(table))
+        if items:
+            yield from self._split(items, start=start)
+        if table is not None:
+            yield from self._split(table, start=start + len(items))
+
+    async def _fill(self, source: AsyncIterable[object]) -> None:
+        try:
+            async for item in source:
+                self._items.append(item)
+                self._filled.set()
+                is_table = not isinstance(item, dict) and is_arrow(item)
+                if is_table or len(self._items) >= MAX_BUFFERED_ROWS:
+                    self._emptied.clear()
+                    await self._emptied.wait()
+        finally:
+            self._filled.set()
