@@ -2,7 +2,7 @@
 
     @pytest.fixture
     def loopback_graph():
-        return Path(__file__).with_name("shop.nspl")
+        return Path(__file__).with_name("shop.plexus")
 
     def test_sales_are_seen(loopback_node, loopback_session):
         sales = loopback_session.subscribe("sales")

@@ -1,4 +1,4 @@
-"""Changes a graph: shows first what a file of statements would do, then does it. `python examples/deploy.py change.nspl`"""
+"""Changes a graph: shows first what a file of statements would do, then does it. `python examples/deploy.py change.plexus`"""
 
 import sys
 

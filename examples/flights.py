@@ -24,7 +24,7 @@ from nervix_ffi.testing import LoopbackNode
 
 HERE = Path(__file__).resolve().parent
 SAMPLE = HERE / "data" / "flights_sample.csv.gz"
-GRAPH = HERE / "flights.nspl"
+GRAPH = HERE / "flights.plexus"
 
 #: Minutes of delay from which a departure counts as late.
 LATE = 15

@@ -26,7 +26,7 @@ RECIPES = {
     "clock": ([], "", ":"),
     "consume": ([], "", "stored"),
     "dataframe": ([], "", "lamp"),
-    "deploy": (["change.nspl"], "y\n", "applied"),
+    "deploy": (["change.plexus"], "y\n", "applied"),
     "load": (["sales.csv"], "", "3 rows were processed"),
     "metrics": ([], "", "nervix.commands"),
     "once": ([], "", "COMPLETED"),
@@ -39,7 +39,7 @@ RECIPES = {
 def folder(tmp_path: Path) -> Path:
     """Where an example finds its files."""
     (tmp_path / "sales.csv").write_text("cents,item\n4200,lamp\n150,bulb\n9900,desk\n")
-    (tmp_path / "change.nspl").write_text(
+    (tmp_path / "change.plexus").write_text(
         "CREATE SCHEMA visit (page STRING);\nCREATE RELAY visits SCHEMA visit UNBRANCHED;\n"
     )
     return tmp_path

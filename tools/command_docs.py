@@ -23,7 +23,7 @@ PAGE = ROOT / "docs" / "command.md"
 FILES = {
     "trips.csv": "day,station,minutes\n2024-05-01,Harbour,12.5\n2024-05-01,Mill,31\n2024-05-02,Harbour,8\n",
     "sales.csv": "item,cents\nlamp,4200\ndesk,9900\nlamp,-4200\n",
-    "visits.nspl": "CREATE SCHEMA visit (page STRING);\nCREATE RELAY visits SCHEMA visit UNBRANCHED;\nDROP EMITTER refunds;\n",
+    "visits.plexus": "CREATE SCHEMA visit (page STRING);\nCREATE RELAY visits SCHEMA visit UNBRANCHED;\nDROP EMITTER refunds;\n",
     "prices/all.csv": "item,cents\nlamp,4200\n",
 }
 

@@ -83,8 +83,8 @@ def draft(file: str) -> None:
     """Write the statements of a graph for the rows of a file: CSV, JSON Lines or Parquet.
 
     \b
-    nervix draft sales.csv > sales.nspl    Look at it, and change what you like.
-    nervix run sales.nspl                  Then the server has it.
+    nervix draft sales.csv > sales.plexus    Look at it, and change what you like.
+    nervix run sales.plexus                  Then the server has it.
     nervix load sales_in sales.csv
     """
     if not _is_data(file):

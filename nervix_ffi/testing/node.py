@@ -116,7 +116,7 @@ class LoopbackNode:
             command += ["--form", form if isinstance(form, str) else ",".join(form)]
         with (
             tempfile.TemporaryFile() as errors,
-            tempfile.NamedTemporaryFile(suffix=".nspl") as text,
+            tempfile.NamedTemporaryFile(suffix=".plexus") as text,
         ):
             if isinstance(load, str) and is_script(load):
                 text.write(load.encode("utf-8"))

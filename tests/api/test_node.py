@@ -160,8 +160,8 @@ def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
 def test_a_node_that_cannot_start_says_why() -> None:
     with pytest.raises(LoopbackError, match=r"did not start: .*load:2: .*nonsense"):
         LoopbackNode(load="CREATE UNPACED DOMAIN d;\nnonsense;")
-    with pytest.raises(LoopbackError, match=r"did not start: .*no-such\.nspl cannot be read"):
-        LoopbackNode(load="no-such.nspl")
+    with pytest.raises(LoopbackError, match=r"did not start: .*no-such\.plexus cannot be read"):
+        LoopbackNode(load="no-such.plexus")
 
 
 def test_a_node_that_says_nothing_is_given_up(

@@ -113,7 +113,7 @@ def test_a_value_that_cannot_be_written_is_named(
 
 
 def test_a_script_is_a_text_or_a_file(tmp_path: Path) -> None:
-    file = tmp_path / "shop.nspl"
+    file = tmp_path / "shop.plexus"
     file.write_text("USE shop;")
     assert read_script(file) == read_script(str(file)) == read_script("USE shop;")
 

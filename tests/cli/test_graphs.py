@@ -19,7 +19,7 @@ CHANGE = "CREATE SCHEMA refund (item STRING);\nCREATE RELAY refunds SCHEMA refun
 
 @pytest.fixture
 def change(tmp_path: Path) -> Path:
-    path = tmp_path / "change.nspl"
+    path = tmp_path / "change.plexus"
     path.write_text(CHANGE)
     return path
 
@@ -49,7 +49,7 @@ def test_in_a_terminal_apply_asks_first(
 def test_a_refusal_names_the_file_and_the_line(
     nervix: Nervix, change: Path, tmp_path: Path
 ) -> None:
-    second = tmp_path / "second.nspl"
+    second = tmp_path / "second.plexus"
     second.write_text("// Not yet\nCREATE RELAY;\n")
     for command in ("plan", "run"):
         done = nervix(command, change, second)
@@ -68,7 +68,7 @@ def test_the_status_says_what_became_of_a_statement(nervix: Nervix, node: Loopba
 
 
 def test_a_password_in_a_statement_is_shown_nowhere(nervix: Nervix, tmp_path: Path) -> None:
-    script = tmp_path / "users.nspl"
+    script = tmp_path / "users.plexus"
     script.write_text("CREATE USER ada PASSWORD 'sesame'; STOP;")
     for arguments in (
         ["run", script],

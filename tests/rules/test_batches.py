@@ -45,7 +45,7 @@ def way(
 ) -> tuple[nervix_ffi.Producer, nervix_ffi.Consumer]:
     """An ingestor and an emitter of the fields, and their two ends."""
     number = next(SERIAL)
-    spelled = ", ".join(field.nspl() for field in fields)
+    spelled = ", ".join(field.plexus() for field in fields)
     hidden = [field.name for field in fields if field.sensitive]
     leaked = ", ".join(f"{name} = leak_sensitive(input.{name})" for name in hidden)
     taken = f"INHERIT ALL EXCEPT {', '.join(hidden)} SET {leaked}" if hidden else "INHERIT ALL"

@@ -123,12 +123,12 @@ def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case
     node, session = lab
     number = next(SERIAL)
     session.execute(
-        f"CREATE SCHEMA s{number} ({', '.join(field.nspl() for field in case.fields)});",
+        f"CREATE SCHEMA s{number} ({', '.join(field.plexus() for field in case.fields)});",
         timeout=PATIENCE,
     )
     branching = "UNBRANCHED"
     if case.key:
-        keys = [field.nspl() for name in case.key for field in case.fields if field.name == name]
+        keys = [field.plexus() for name in case.key for field in case.fields if field.name == name]
         session.execute(f"CREATE SCHEMA k{number} ({', '.join(keys)});", timeout=PATIENCE)
         session.execute(f"CREATE BRANCH b{number} SCHEMA k{number} TTL 1m;", timeout=PATIENCE)
         branching = f"BRANCHED BY b{number}"
@@ -171,7 +171,7 @@ def test_an_arrow_batch_that_is_published_comes_back_as_it_was(
     number = next(SERIAL)
     fields = [field._replace(sensitive=False) for field in case.fields]
     session.execute(
-        f"CREATE SCHEMA s{number} ({', '.join(field.nspl() for field in fields)});",
+        f"CREATE SCHEMA s{number} ({', '.join(field.plexus() for field in fields)});",
         timeout=PATIENCE,
     )
     session.execute(f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;", timeout=PATIENCE)

@@ -21,7 +21,7 @@ def exists(session: nervix_ffi.Session, what: str) -> bool:
 
 
 def test_a_file_runs_statement_by_statement(node: LoopbackNode, tmp_path: Path) -> None:
-    script = tmp_path / "new.nspl"
+    script = tmp_path / "new.plexus"
     script.write_text(
         f"// Everything a new domain needs.\nCREATE UNPACED DOMAIN new;\nUSE new;\n{SCHEMA}{RELAY}START;\n"
     )
@@ -49,17 +49,17 @@ def test_a_script_stops_at_the_first_statement_that_is_refused_and_says_its_line
 def test_a_refused_file_is_named_and_the_message_says_how_to_run_it_again(
     session: nervix_ffi.Session, tmp_path: Path
 ) -> None:
-    script = tmp_path / "shop.nspl"
+    script = tmp_path / "shop.plexus"
     script.write_text(f"{SCHEMA}CREATE RELAY;")
     with pytest.raises(
         CommandFailed,
-        match=r"/shop\.nspl: .*(?s:.*)2 \| CREATE RELAY;(?s:.*)before: CREATE SCHEMA visit\. .* CREATE IF NOT EXISTS",
+        match=r"/shop\.plexus: .*(?s:.*)2 \| CREATE RELAY;(?s:.*)before: CREATE SCHEMA visit\. .* CREATE IF NOT EXISTS",
     ):
         session.run_script(script)
     script.write_text(f"{SCHEMA.replace('CREATE', 'CREATE IF NOT EXISTS')}{RELAY}")
     assert session.run_script(script)[0].already_existed
     script.write_text("CREATE RELAY;")
-    with pytest.raises(CommandFailed, match=r"/shop\.nspl: "):
+    with pytest.raises(CommandFailed, match=r"/shop\.plexus: "):
         session.plan(script)
 
 

@@ -39,14 +39,14 @@ class Kind(NamedTuple):
     element: Kind | None = None
     length: int = 0
 
-    def nspl(self) -> str:
+    def plexus(self) -> str:
         """The type as the language spells it."""
         if self.element is None:
             return self.name
         return (
-            f"VEC<{self.element.nspl()}>"
+            f"VEC<{self.element.plexus()}>"
             if self.name == "VEC"
-            else f"ARRAY<{self.element.nspl()}, {self.length}>"
+            else f"ARRAY<{self.element.plexus()}, {self.length}>"
         )
 
     def arrow(self) -> pa.DataType:
@@ -63,8 +63,8 @@ class Field(NamedTuple):
     nullable: bool
     sensitive: bool
 
-    def nspl(self) -> str:
-        return f"{self.name} {self.kind.nspl()}{' OPTIONAL' if self.nullable else ''}{' SENSITIVE' if self.sensitive else ''}"
+    def plexus(self) -> str:
+        return f"{self.name} {self.kind.plexus()}{' OPTIONAL' if self.nullable else ''}{' SENSITIVE' if self.sensitive else ''}"
 
 
 class Case(NamedTuple):

@@ -1,4 +1,4 @@
-//! Which request a text of NSPL is (L-1, L-2).
+//! Which request a text of Plexus is (L-1, L-2).
 //!
 //! Owns the splitting into statements and the recognition of those that are requests of their own. Knows nothing else of the
 //! language: whatever it does not recognise is the server's to judge.

@@ -46,7 +46,7 @@ An embedded stand-in for a Nervix cluster, for development and tests. It is not 
                           Without it every call is accepted
   --tls-cert FILE.pem     serve sessions over TLS with this certificate chain, and with the key of
   --tls-key FILE.pem      the second file; all session addresses are https then
-  --load FILE.nspl        run the file's statements one by one before serving; USE is honoured
+  --load FILE.plexus        run the file's statements one by one before serving; USE is honoured
   --retry-validity 15m    how long a command's outcome can be recovered under its execution reference
   --transaction-idle 15m  how long a transaction stays open when nothing renews it
   --frozen-time           the node's clock stands still until the control endpoint moves it

@@ -520,7 +520,7 @@ async fn a_node_ends_with_the_process_that_started_it() {
 
 #[tokio::test]
 async fn a_file_of_statements_is_loaded_before_serving() {
-    let path = std::env::temp_dir().join(format!("{}.nspl", reference()));
+    let path = std::env::temp_dir().join(format!("{}.plexus", reference()));
     std::fs::write(
         &path,
         "// two domains\nCREATE UNPACED DOMAIN d; CREATE UNPACED DOMAIN e;\nUSE d; CREATE SCHEMA s (n U32);\n\

@@ -1,4 +1,4 @@
-//! NSPL, the statement language: text to statements and back.
+//! Plexus, the statement language: text to statements and back.
 //!
 //! Owns lexing, parsing, canonical printing and what is expected at a place in a text. Must not know what any statement
 //! does, or which names exist.

@@ -1,4 +1,4 @@
-//! Statements to canonical NSPL: one line, keywords in capitals, defaults left out. Read again it is the same statement.
+//! Statements to canonical Plexus: one line, keywords in capitals, defaults left out. Read again it is the same statement.
 //! `{:#}` prints a model in the words of newer servers.
 
 use std::fmt::{Display, Formatter, Result, Write};
