@@ -9,8 +9,9 @@ The enumerations are in ``nervix_ffi.enums``, and every exception is in ``nervix
 
 import typing
 
+from nervix_ffi import _adapter  # noqa: F401 - routes the C functions before any module uses them
 from nervix_ffi._include import get_include
-from nervix_ffi._library import library
+from nervix_ffi._library import Library, library
 from nervix_ffi.batch import Batch
 from nervix_ffi.cancel import Cancel
 from nervix_ffi.clock import Clock, ClockReading
@@ -73,6 +74,7 @@ __all__ = [
     "Gap",
     "InterruptedReadError",
     "InvalidArgumentError",
+    "Library",
     "LoadResult",
     "Outcome",
     "Pacing",

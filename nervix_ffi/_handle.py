@@ -1,15 +1,13 @@
-"""Objects of the library that can be closed, and calls that wait in them.
-
-``wait`` makes such a call. There are two of it: ``nervix_ffi._wait`` blocks the thread, ``nervix_ffi.aio._wait`` only the task.
-"""
+"""Closable native objects, and the blocking calls that both ``_wait`` modules make on them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from nervix_ffi._library import extension, ffi, lib
-from nervix_ffi._native import NULL, read_error
+from nervix_ffi._library import extension, lib
+from nervix_ffi._native import check
 from nervix_ffi.errors import CancelledError, ClosedError, Error
 
 if TYPE_CHECKING:
@@ -17,29 +15,29 @@ if TYPE_CHECKING:
     from nervix_ffi._log import Log
     from nervix_ffi.cancel import Limit
 
-#: Whether the library can interrupt a wait every 50 ms, so that Python runs signal handlers.
+#: Whether a call can return while it is still pending, to be resumed later.
 SLICES = extension("nxx_cancel_in_slices")
 
-#: Stands for the native cancellation token among the arguments of ``wait``.
+#: Placeholder for the call's native cancel token in the arguments of ``wait``.
 TOKEN: Final = object()
 
 
 class Handle:
-    """A native object. After ``close`` its calls raise ClosedError. The object is freed with the last reference to the pointer."""
+    """A native object that can be closed. It is freed after its last call has returned."""
 
     __slots__ = ("_calls", "_pointer", "log", "what")
 
     def __init__(self, what: str, pointer: CData, log: Log | None = None) -> None:
         self.what = what
         self._pointer: CData | None = pointer
-        #: The log of its session, which is read at each call.
+        #: The session's log, drained after each call.
         self.log = log
-        #: The tokens of the calls that wait in the object.
+        #: The tokens of its pending calls.
         self._calls: set[CData] = set()
 
     @property
     def pointer(self) -> CData:
-        """The object, to be passed to the library. Raises ClosedError after ``close``."""
+        """The native pointer. Raises ClosedError after ``close``."""
         pointer = self._pointer
         if pointer is None:
             raise ClosedError(f"the {self.what} was closed")
@@ -51,20 +49,20 @@ class Handle:
         return self._pointer is None
 
     def read_log(self) -> None:
-        """Logs what is new in the session."""
+        """Forward the session's new log records."""
         log = self.log
         if log is not None:
             log.read()
 
     def close(self) -> None:
-        """Ends the calls that wait in the object. Never waits. Any thread may call it."""
+        """Cancel the pending calls. Thread-safe and non-blocking."""
         self._pointer = self.log = None
         for token in list(self._calls):
             lib.nx_cancel_trigger(token)
 
 
 class Call:
-    """A call that waits. Make it until ``is_over``, then ``end`` it."""
+    """A blocking call. Poll ``is_over`` until it returns True, then call ``end``."""
 
     __slots__ = ("_arguments", "_function", "_handle", "_owners", "_token")
 
@@ -78,7 +76,7 @@ class Call:
     ) -> None:
         self._handle, self._function, self._token = handle, function, token
         self._arguments = [token if argument is TOKEN else argument for argument in arguments]
-        #: Each of them can end the call.
+        #: The objects that can cancel the call.
         self._owners: list[Any] = [owner for owner in (handle, limit.cancel) if owner is not None]
         for owner in self._owners:
             owner._calls.add(token)
@@ -86,31 +84,38 @@ class Call:
             self.stop()
 
     def is_over(self) -> bool:
-        """Makes the call. False when it goes on: then make it again. Raises its error."""
+        """Start or resume the call. Return False while it is pending, and raise if it fails."""
         handle = self._handle
-        if handle is None:
-            error = self._function(*self._arguments)
-        else:
-            error = self._function(handle.pointer, *self._arguments)
-            handle.read_log()
-        if error != NULL:
-            raise _failure(ffi.gc(error, lib.nx_error_free), handle)
+        try:
+            if handle is None:
+                error = self._function(*self._arguments)
+            else:
+                error = self._function(handle.pointer, *self._arguments)
+                handle.read_log()
+            check(error)
+        except Error as failure:
+            # The frames below this one would keep the native object alive after ``close``.
+            failure.__traceback__ = None
+            if isinstance(failure, CancelledError) and handle is not None and handle.closed:
+                message = f"the {handle.what} was closed while the call waited: {failure}"
+                raise ClosedError(message) from None
+            raise failure
         return not (SLICES and lib.nxx_cancel_goes_on(self._token))
 
     def stop(self) -> None:
-        """Has the call end as soon as it is made again, with what has arrived or with CancelledError."""
+        """Cancel the call. It still returns a result that has already arrived."""
         lib.nx_cancel_trigger(self._token)
 
+    def abandon(self) -> None:
+        """Cancel a pending call and resume it once, so that it writes a result that has arrived."""
+        if SLICES and lib.nxx_cancel_goes_on(self._token):
+            self.stop()
+            with suppress(Error):
+                self.is_over()
+
     def end(self) -> None:
-        """Releases the native token. A traceback may keep this object alive, and must not keep the token."""
+        """Release the native token now, because a traceback may keep this object alive."""
         for owner in self._owners:
             owner._calls.discard(self._token)
         self._arguments.clear()
         del self._token, self._function
-
-
-def _failure(error: CData, handle: Handle | None) -> Error:
-    failure = read_error(error)
-    if handle is not None and handle.closed and isinstance(failure, CancelledError):
-        return ClosedError(f"the {handle.what} was closed while the call waited: {failure}")
-    return failure

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from typing import TYPE_CHECKING
 
+from nervix_ffi._partial import reported
 from nervix_ffi._text import cut, printable_text
 from nervix_ffi.values import Redacted
 
@@ -40,7 +41,7 @@ def show_outcome(outcome: Outcome) -> str:
     """What the server said, and a line for each detail."""
     rows = []
     for part in ("subscription", "transaction", "upload", "backup", "restore"):
-        detail = getattr(outcome, part)
+        detail = reported(outcome, part)
         if detail is not None:
             rows += [
                 (f"{part}.{name}", value)

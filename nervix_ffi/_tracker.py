@@ -30,6 +30,8 @@ MAX_LISTED = 100
 WATCH_INTERVAL_S = 1.0
 #: The shortest time between two warnings about one producer's failures.
 LOG_INTERVAL_S = 10.0
+#: Not 0, which another library may use as an identity.
+_NOT_SUBMITTED = 2**64 - 1
 
 
 class Ticket:
@@ -45,7 +47,7 @@ class Ticket:
         self.size = size
         #: Whether the caller accounts for a failure, so that the producer need not.
         self.ignored = ignored
-        self.identity_ptr = ffi.new("uint64_t *")
+        self.identity_ptr = ffi.new("uint64_t *", _NOT_SUBMITTED)
         self.outcome: SubmissionOutcome | None = None
         #: The out-parameters of the calls that are trying to take the outcome.
         self.takers: list[Out] = []
@@ -55,8 +57,13 @@ class Ticket:
 
     @property
     def identity(self) -> int:
-        """The library's number for the batch, or 0 if it was not submitted."""
+        """The library's number for the batch, once it is submitted."""
         return int(self.identity_ptr[0])
+
+    @property
+    def submitted(self) -> bool:
+        """Whether the library has accepted the batch."""
+        return bool(self.identity_ptr[0] != _NOT_SUBMITTED)
 
 
 class FailureReport:
@@ -116,7 +123,7 @@ class SubmissionTracker:
     def end_submit(self, ticket: Ticket) -> None:
         """Watch the batch if it was submitted, and otherwise release what it reserved."""
         with self._lock:
-            if ticket.identity:
+            if ticket.submitted:
                 self._start_timer()
             else:
                 self._credit.pop(ticket, None)
@@ -126,7 +133,7 @@ class SubmissionTracker:
     def in_flight(self) -> list[Ticket]:
         """Return the submitted batches that have no outcome, oldest first."""
         with self._lock:
-            return [ticket for ticket in list(self._credit) if ticket.identity_ptr[0]]
+            return [ticket for ticket in list(self._credit) if ticket.submitted]
 
     def pending(self) -> list[Ticket]:
         """Return the listed failures and the batches in flight."""

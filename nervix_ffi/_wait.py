@@ -1,8 +1,4 @@
-"""Calls that block the thread.
-
-The library waits in slices of 50 ms. Between two slices Python runs signal handlers: Ctrl-C ends the call, and a handler that
-returns changes nothing.
-"""
+"""Blocking calls. They wait in slices, between which Python runs its signal handlers."""
 
 from __future__ import annotations
 
@@ -10,6 +6,7 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from nervix_ffi import _adapter
 from nervix_ffi._handle import SLICES, Call, Handle
 from nervix_ffi._library import lib
 from nervix_ffi._native import Out, check
@@ -18,21 +15,20 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
     from nervix_ffi.cancel import Limit
 
-#: Milliseconds.
-SLICE, ENDLESS = 50, 2**64 - 1
+SLICE_MS = 50
+NO_DEADLINE_MS = 2**64 - 1
 
 
 def milliseconds(seconds: float) -> int:
-    """A timeout as the library takes it."""
-    return ENDLESS if seconds > 1e9 else math.ceil(seconds * 1000)
+    """Convert a timeout for the bundled library's tokens."""
+    return NO_DEADLINE_MS if seconds > 1e9 else math.ceil(seconds * 1000)
 
 
 def _token(limit: Limit) -> CData:
+    if not SLICES:
+        return _adapter.new_token(limit)
     out = Out("nx_cancel", lib.nx_cancel_free)
-    if SLICES:
-        check(lib.nxx_cancel_in_slices(SLICE, milliseconds(limit.remaining()), out.place))
-    else:
-        check(lib.nx_cancel_with_deadline(milliseconds(limit.remaining()), out.place))
+    check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(limit.remaining()), out.place))
     return out.take()
 
 
@@ -43,14 +39,25 @@ def wait(
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
-    """Makes a call that waits: with the handle's object, if any, and ``arguments``, where TOKEN stands for the call's token.
+    """Call a blocking function of the library.
 
-    ``between`` is called between two slices.
+    Args:
+        handle: The object to pass as the first argument, if any. Closing it ends the call.
+        function: The C function.
+        limit: The deadline and the cancel token.
+        *arguments: The other arguments, with TOKEN in place of the native token.
+        between: Called after each slice while the call is pending.
     """
     call = Call(handle, function, limit, arguments, _token(limit))
     try:
+        if not SLICES:
+            _adapter.run(call.is_over, call.stop, limit, between)
+            return
         while not call.is_over():
             if between is not None:
                 between()
+    except BaseException:
+        call.abandon()
+        raise
     finally:
         call.end()

@@ -1,10 +1,4 @@
-"""What UPLOAD, BACKUP and RESTORE report.
-
-    outcome = session.execute("BACKUP CLUSTER TO '/var/backups/monday';")
-    print(outcome.backup.total_bytes, outcome.backup.digest)
-
-All instants are nanoseconds since 1970, in UTC.
-"""
+"""Results of UPLOAD, BACKUP and RESTORE. Timestamps are nanoseconds since the Unix epoch."""
 
 from __future__ import annotations
 
@@ -12,8 +6,9 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._library import ffi, lib
-from nervix_ffi._native import read_bytes
+from nervix_ffi._library import extension, lib
+from nervix_ffi._native import results
+from nervix_ffi._partial import partial_result
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -30,8 +25,8 @@ class Upload:
 class BackupDomain:
     """One domain of a backup.
 
-    ``cut`` is QUIESCED when the domain was paused for it, from ``engaged_at`` to ``released_at``; else LIVE, STOPPED or
-    CONFIGURATION_ONLY. The records and bytes count what arrived during the pause.
+    ``cut`` is QUIESCED if the domain was paused from ``engaged_at`` to ``released_at``, and
+    otherwise LIVE, STOPPED or CONFIGURATION_ONLY. The record counts cover that pause.
     """
 
     domain: str
@@ -49,7 +44,11 @@ class BackupDomain:
 
 @dataclass(frozen=True)
 class Backup:
-    """A backup whose archive is in the file that the statement names. ``digest`` is the archive's BLAKE3 digest in hex."""
+    """A backup whose archive was verified and written (Client manual, A-1).
+
+    ``digest`` is the archive's BLAKE3 digest in hex. Another library reports only ``total_bytes``
+    and ``digest`` (guide: "Other libraries").
+    """
 
     total_bytes: int
     digest: str
@@ -62,7 +61,7 @@ class Backup:
 
 @dataclass(frozen=True)
 class RestoredUsers:
-    """What a restore did with the users of its archive."""
+    """How many users a restore created, skipped and replaced."""
 
     created: int
     skipped: int
@@ -71,7 +70,10 @@ class RestoredUsers:
 
 @dataclass(frozen=True)
 class RestoredDomain:
-    """One domain of a restore: its name in the archive, its name now, and its ``status`` (STOPPED, RUNNING or PAUSED)."""
+    """One domain of a restore.
+
+    ``source`` is its name in the archive. ``status`` is STOPPED, RUNNING or PAUSED.
+    """
 
     source: str
     domain: str
@@ -95,9 +97,18 @@ class RestoreStep:
 
 @dataclass(frozen=True)
 class Restore:
-    """What a restore did. A failed step leaves the steps before it applied."""
+    """The report of a restore. A failed step leaves the earlier steps applied.
+
+    ``resource_versions`` and ``models`` are totals over all domains, and ``failed`` is True if a
+    step failed. Another library reports only these, ``dry_run`` and ``domain_count`` (guide:
+    "Other libraries").
+    """
 
     dry_run: bool
+    domain_count: int
+    resource_versions: int
+    models: int
+    failed: bool
     total_bytes: int
     digest: str
     captured_at: int
@@ -106,21 +117,41 @@ class Restore:
     steps: tuple[RestoreStep, ...]
 
 
-def read_archive(outcome: CData) -> Upload | Backup | Restore | None:
-    """What an outcome of the library says of an archive."""
-    text, length = ffi.new("const uint8_t **"), ffi.new("size_t *")
-    if not lib.nxx_outcome_archive(outcome, text, length):
+def _read_details(outcome: CData) -> dict[str, Any]:
+    text = results(lib.nxx_outcome_archive, outcome, out="text")
+    return json.loads(*text) if text else {}
+
+
+def read_upload(outcome: CData) -> Upload | None:
+    """Read the result of a completed upload from a native outcome."""
+    details = _read_details(outcome)
+    return Upload(**details) if "version" in details else None
+
+
+def read_backup(outcome: CData) -> Backup | None:
+    """Read the summary of a completed backup from a native outcome."""
+    values = results(lib.nx_outcome_backup, outcome, out="uint64_t bytes")
+    if values is None:
         return None
-    said: dict[str, Any] = json.loads(read_bytes(text, length))
-    if "version" in said:
-        return Upload(**said)
-    domains = said.pop("domains")
-    if "steps" not in said:
-        return Backup(domains=tuple(BackupDomain(**domain) for domain in domains), **said)
-    users, steps = said.pop("users"), said.pop("steps")
-    return Restore(
-        users=None if users is None else RestoredUsers(**users),
-        domains=tuple(RestoredDomain(**domain) for domain in domains),
-        steps=tuple(RestoreStep(**step) for step in steps),
-        **said,
-    )
+    summary = {"total_bytes": values[0], "digest": values[1].hex()}
+    if not extension("nxx_outcome_archive"):
+        return partial_result(Backup, summary)
+    details = _read_details(outcome)
+    details["domains"] = tuple(BackupDomain(**domain) for domain in details["domains"])
+    return Backup(**details | summary)
+
+
+def read_restore(outcome: CData) -> Restore | None:
+    """Read the report of a restore from a native outcome."""
+    values = results(lib.nx_outcome_restore, outcome, out="bool uint64_t uint64_t uint64_t bool")
+    if values is None:
+        return None
+    names = "dry_run", "domain_count", "resource_versions", "models", "failed"
+    summary = dict(zip(names, values, strict=True))
+    if not extension("nxx_outcome_archive"):
+        return partial_result(Restore, summary)
+    details = _read_details(outcome)
+    details["users"] = details["users"] and RestoredUsers(**details["users"])
+    details["domains"] = tuple(RestoredDomain(**domain) for domain in details["domains"])
+    details["steps"] = tuple(RestoreStep(**step) for step in details["steps"])
+    return Restore(**details | summary)

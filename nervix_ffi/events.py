@@ -227,15 +227,11 @@ def read_event(event: CData, schemas: SchemaCache) -> Event:
     count = int(lib.nx_event_row_count(event))
     if kind == EventKind.ROWS:
         return Rows(subscription, generation, count, event, schemas)
-    extended = extension("nxx_event_")
-    message = results(lib.nxx_event_message, event, out="text")[0] if extended else None
+    (message,) = results(lib.nxx_event_message, event, out="text") or (None,)
     if kind == EventKind.ENDED:
-        reason = (
-            read(EndReason, *results(lib.nxx_event_end_reason, event, out="nxx_end_reason"))
-            if extended
-            else None
-        )
-        return Ended(subscription, generation, message, reason)
+        reason = results(lib.nxx_event_end_reason, event, out="nxx_end_reason")
+        return Ended(subscription, generation, message, reason and read(EndReason, *reason))
+    extended = extension("nxx_event_")
     gap = Gap(subscription, generation, kind, message)
     if kind in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED):
         gap.count = count

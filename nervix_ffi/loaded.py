@@ -180,7 +180,7 @@ class LoadResult:
 
     def _finish(self, position: int) -> None:
         """Account for rows that were to be resent, or were read, but were never submitted."""
-        self._tickets = {ticket: rows for ticket, rows in self._tickets.items() if ticket.identity}
+        self._tickets = {ticket: rows for ticket, rows in self._tickets.items() if ticket.submitted}
         for candidates in (self._resending, [RowRange(0, position, _NOT_SENT)]):
             covered = self.ranges
             for rows in candidates:

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, TypeAlias
 from nervix_ffi._html import show_outcome
 from nervix_ffi._library import extension, lib
 from nervix_ffi._native import Out, check, results
+from nervix_ffi._partial import partial_result, reported
 from nervix_ffi._text import ELLIPSIS, cut, one_line, printable, printable_text
-from nervix_ffi.archives import Backup, Restore, Upload, read_archive
+from nervix_ffi.archives import Backup, Restore, Upload, read_backup, read_restore, read_upload
 from nervix_ffi.arrow import Exported, Table
 from nervix_ffi.enums import Disposition, Origin, TransactionState, read
 from nervix_ffi.errors import (
@@ -200,7 +201,10 @@ class Outcome:
                 f": {lines[0]}" if self.message else ""
             )
         remarks = dict.fromkeys(
-            chain(self.diagnostics, *(statement.diagnostics for statement in self.statements))
+            chain(
+                self.diagnostics,
+                *(statement.diagnostics for statement in reported(self, "statements") or ()),
+            )
         )
         for remark in islice(remarks, REMARKS):
             if remark.message != self.message:
@@ -291,18 +295,20 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         for index in range(lib.nx_outcome_diagnostic_count(outcome))
     ]
     if not extension("nxx_outcome_"):
-        return Outcome(
-            disposition,
-            message,
-            reference,
-            query,
-            tuple(remarks),
-            subscription=_subscription(outcome),
-            line=line,
-        )
+        known = {
+            "disposition": disposition,
+            "message": message,
+            "reference": reference,
+            "query": query,
+            "diagnostics": tuple(remarks),
+            "subscription": _subscription(outcome),
+            "backup": read_backup(outcome),
+            "restore": read_restore(outcome),
+            "line": line,
+        }
+        return partial_result(Outcome, known)
     found = results(lib.nxx_outcome_origin, outcome, out="nxx_origin")
     admission = results(lib.nxx_outcome_admission, outcome, out="uint64_t text uint64_t bytes")
-    archive = read_archive(outcome)
     return Outcome(
         disposition,
         message,
@@ -321,9 +327,9 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         transaction=_transaction(outcome),
         impact=_read_impact(outcome),
         fingerprint=None if admission is None else Fingerprint(*admission[1:]),
-        upload=archive if isinstance(archive, Upload) else None,
-        backup=archive if isinstance(archive, Backup) else None,
-        restore=archive if isinstance(archive, Restore) else None,
+        upload=read_upload(outcome),
+        backup=read_backup(outcome),
+        restore=read_restore(outcome),
         state=_state(outcome),
         line=line,
     )
@@ -354,7 +360,7 @@ def failure_of(outcome: Outcome) -> Error:
         uncertain = kind(one_line(outcome.message))
         uncertain.outcome = outcome
         return uncertain
-    status = outcome.transaction
+    status = reported(outcome, "transaction")
     over = status is not None and status.state not in (
         TransactionState.OPEN,
         TransactionState.COMMITTING,

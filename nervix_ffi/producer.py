@@ -381,7 +381,7 @@ class Producer(Endpoint):
     def _drain(self, tickets: list[Ticket], limit: Limit) -> None:
         self._tracker.collect()
         for ticket in tickets:
-            if ticket.identity:
+            if ticket.submitted:
                 self._wait_for(ticket, limit)
 
     def _abort(self, seconds: float) -> None:

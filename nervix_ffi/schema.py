@@ -8,15 +8,15 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from nervix_ffi._html import show_schema
-from nervix_ffi._library import ffi, lib
-from nervix_ffi._native import NULL, Out, check, encode, read_bytes, require, results
+from nervix_ffi._library import bundled, ffi, lib
+from nervix_ffi._native import NULL, Out, check, encode, read_bytes, results
 from nervix_ffi._text import one_line
 from nervix_ffi.arrow import ArrowSchemaExporter, schema_pointer
 from nervix_ffi.enums import Part, Type, read
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
-    from nervix_ffi._ffi import CData
+    from nervix_ffi._ffi import CData, Lib
 
 
 class Level(NamedTuple):
@@ -231,7 +231,7 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
 # ---- from and to the library
 
 
-def native_fields(source: SchemaLike) -> CData:
+def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
     """The fields as the library takes them. Raises InvalidArgumentError."""
     made = ffi.gc(lib.nx_fields_new(), lib.nx_fields_free)
     for field in Schema(source).fields:
@@ -247,30 +247,33 @@ def native_fields(source: SchemaLike) -> CData:
     return made
 
 
-def read_schema(schema: CData) -> Schema:
+def read_schema(schema: CData, lib: Lib = lib) -> Schema:
     """A copy of a schema of the library."""
     branch = results(lib.nx_schema_branch, schema, out="text")
     return Schema(
-        _read_fields(schema, Part.ROWS), _read_fields(schema, Part.BRANCH_KEY), branch and branch[0]
+        _read_fields(schema, Part.ROWS, lib),
+        _read_fields(schema, Part.BRANCH_KEY, lib),
+        branch and branch[0],
     )
 
 
 def batch_schema(source: SchemaLike) -> Schema:
     """A schema that batches can be built from, without a producer."""
-    require("nxx_fields_schema", "building a batch without a producer")
-    out = Out("nx_schema", lib.nx_schema_free)
-    check(lib.nxx_fields_schema(native_fields(source), out.place))
-    return own_schema(out.take())
+    out = Out("nx_schema", bundled.nx_schema_free)
+    check(bundled.nxx_fields_schema(native_fields(source, bundled), out.place))
+    return own_schema(out.take(), bundled)
 
 
-def own_schema(schema: CData) -> Schema:
-    """A copy of a schema of the library, which batches can be built from."""
-    made = read_schema(schema)
+def own_schema(schema: CData, lib: Lib = lib) -> Schema:
+    """Copy a native schema of ``lib``, so that the bundled library can build batches from it."""
+    made = read_schema(schema, lib)
+    if lib is not bundled:
+        return batch_schema(made)
     made._native = schema
     return made
 
 
-def _read_fields(schema: CData, part: Part) -> tuple[Field, ...]:
+def _read_fields(schema: CData, part: Part, lib: Lib) -> tuple[Field, ...]:
     name, length, kind = ffi.new("const uint8_t **"), ffi.new("size_t *"), ffi.new("nx_type *")
     nullable, sensitive = ffi.new("bool *"), ffi.new("bool *")
     count, elements = ffi.new("size_t *"), ffi.new("uint32_t *")

@@ -1,14 +1,9 @@
-"""Calls that block only the task.
-
-The library never waits in such a call. It names the calls that are worth making again, and makes one descriptor for each event loop
-readable then. So waiting takes no thread.
-"""
+"""Calls that suspend a task. One descriptor per event loop signals which calls to resume."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from contextlib import suppress
 from functools import wraps
 from itertools import count
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
@@ -17,8 +12,7 @@ from weakref import WeakKeyDictionary
 from nervix_ffi._handle import Call, Handle
 from nervix_ffi._library import ffi, lib
 from nervix_ffi._native import Out, check, require
-from nervix_ffi._wait import SLICE, milliseconds
-from nervix_ffi.errors import Error
+from nervix_ffi._wait import SLICE_MS, milliseconds
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -29,27 +23,27 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: How often a call that waits looks for something to log, in seconds.
-LOG_INTERVAL = 1.0
+#: How often a pending call drains the session's log.
+LOG_INTERVAL_S = 1.0
 
-#: How many calls are taken from the library at once.
+#: How many ready calls are fetched from the library at once.
 MAX_WOKEN = 64
 
 
 class _Waker:
-    """Wakes the tasks of one event loop when their calls can go on."""
+    """Wakes the tasks of one event loop when their calls can be resumed."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         require("nxx_waker_", "asyncio")
         descriptor, out = ffi.new("int32_t *"), Out("nxx_waker", lib.nxx_waker_free)
         check(lib.nxx_waker_new(descriptor, out.place))
         self._pointer = out.take()
-        self._keys, self._room = count(1), ffi.new("uint64_t[]", MAX_WOKEN)
+        self._keys, self._ready_keys = count(1), ffi.new("uint64_t[]", MAX_WOKEN)
         self._asleep: dict[int, asyncio.Future[None]] = {}
         loop.add_reader(descriptor[0], self._wake)
 
     def token(self, limit: Limit) -> tuple[int, CData]:
-        """A token for one call, and its key."""
+        """Return the key and the token for a new call."""
         key, out = next(self._keys), Out("nx_cancel", lib.nx_cancel_free)
         check(
             lib.nxx_cancel_woken_by(self._pointer, key, milliseconds(limit.remaining()), out.place)
@@ -57,11 +51,11 @@ class _Waker:
         return key, out.take()
 
     def _wake(self) -> None:
-        for index in range(lib.nxx_waker_take(self._pointer, self._room, MAX_WOKEN)):
-            _end(self._asleep.get(self._room[index]))
+        for index in range(lib.nxx_waker_take(self._pointer, self._ready_keys, MAX_WOKEN)):
+            _end(self._asleep.get(self._ready_keys[index]))
 
     async def sleep(self, key: int, seconds: float) -> None:
-        """Waits until the call can go on, or for ``seconds``."""
+        """Wait until the call can be resumed, for at most ``seconds``."""
         loop = asyncio.get_running_loop()
         self._asleep[key] = future = loop.create_future()
         timer = loop.call_later(seconds, _end, future)
@@ -87,24 +81,20 @@ async def wait(
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
-    """Makes a call that waits: see ``nervix_ffi._wait.wait``. A task that is cancelled ends its call, and loses nothing."""
+    """Await a call: see ``nervix_ffi._wait.wait``. Cancelling the task cancels the call."""
     loop = asyncio.get_running_loop()
     waker = _WAKERS.get(loop) or _WAKERS.setdefault(loop, _Waker(loop))
     key, token = waker.token(limit)
     call = Call(handle, function, limit, arguments, token)
-    longest = LOG_INTERVAL if between is None else SLICE / 1000
+    longest = LOG_INTERVAL_S if between is None else SLICE_MS / 1000
     try:
         while not call.is_over():
-            try:
-                await waker.sleep(key, min(longest, limit.remaining() + 0.001))
-            except BaseException:
-                # What has arrived meanwhile is written to the arguments, so that the caller can keep it.
-                call.stop()
-                with suppress(Error):
-                    call.is_over()
-                raise
+            await waker.sleep(key, min(longest, limit.remaining() + 0.001))
             if between is not None:
                 between()
+    except BaseException:
+        call.abandon()
+        raise
     finally:
         call.end()
 
@@ -159,5 +149,5 @@ def opens(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[
 
 
 async def result_of(value: T | Awaitable[T]) -> T:
-    """What a function of the user returned, which may be a coroutine function."""
+    """Await a callback's return value if it is awaitable."""
     return await value if isinstance(value, Awaitable) else value

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._handle import TOKEN, Handle
 from nervix_ffi._library import ffi, lib
-from nervix_ffi._native import NULL, Out, check, encode, require, results
+from nervix_ffi._native import NULL, Out, check, encode, results
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._stream import Source, Stream, of_session
 from nervix_ffi.aio._wait import wait
@@ -118,7 +118,6 @@ class ClockReading:
         Returns False as soon as the clock changed, or the connection was lost: then read the clock again, and plan anew. Raises
         DeadlineError after ``timeout`` seconds.
         """
-        require("nxx_session_sleep_until", "sleeping by a clock")
         came = ffi.new("bool *")
         instant = _nanoseconds(target)
         if 0 < instant < _EARLY < self.logical_time_at():
@@ -153,6 +152,8 @@ class Clock(Stream[ClockEvent]):
         self._session = session
         self._pointer = pointer
         self._events = Source("nx_clock_event", lib.nx_clock_event_release)
+        # Prepared now, because another library can only address the selected domain.
+        self._detach = session._prepare("DETACH DOMAIN CLOCK;", domain)
         self.domain = domain
 
     def __repr__(self) -> str:
@@ -167,7 +168,7 @@ class Clock(Stream[ClockEvent]):
 
     def read(self) -> ClockReading:
         """The clock as the session knows it now. Never waits. Raises ClosedError when the session follows it no longer."""
-        reading = self._session.domain_clock(self.domain)
+        reading = read_clock(self._session._handle, self.domain)
         if reading is None:
             raise ClosedError(self._over)
         return reading
@@ -180,10 +181,8 @@ class Clock(Stream[ClockEvent]):
 
     async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
         """Stops following the clock, which ends every Clock of the domain in this session. Closing again does nothing."""
-        if not self._session.closed and self._session.domain_clock(self.domain) is not None:
-            await self._session._prepare("DETACH DOMAIN CLOCK;", self.domain).run(
-                timeout=timeout, cancel=cancel
-            )
+        if not self._session.closed and read_clock(self._session._handle, self.domain) is not None:
+            await self._detach.run(timeout=timeout, cancel=cancel)
 
     async def _wait(self, limit: Limit) -> ClockEvent | None:
         event = await self._events.next(

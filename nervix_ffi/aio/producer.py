@@ -382,7 +382,7 @@ class Producer(Endpoint):
     async def _drain(self, tickets: list[Ticket], limit: Limit) -> None:
         self._tracker.collect()
         for ticket in tickets:
-            if ticket.identity:
+            if ticket.submitted:
                 await self._wait_for(ticket, limit)
 
     async def _abort(self, seconds: float) -> None:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from nervix_ffi._library import lib
+from nervix_ffi._partial import reported
 from nervix_ffi._statements import BOUNDARIES, Statement
 from nervix_ffi.aio._wait import result_of
 from nervix_ffi.aio.transaction import REVERT_TIMEOUT, Transaction
@@ -46,7 +47,7 @@ async def run_statements(
             failure.preceding = tuple(
                 one.head
                 for one, outcome in done
-                if one.kind != "USE" and not outcome.already_existed
+                if one.kind != "USE" and not reported(outcome, "already_existed")
             )
         if begun is not None:
             try:

@@ -43,44 +43,6 @@ def nothing_is_left():
 '''
 
 
-EXTENDED = """
-import os
-from nervix_ffi import *
-from nervix_ffi.enums import *
-from nervix_ffi.errors import *
-
-extended = "NERVIX_CLIENT_LIBRARY" not in os.environ
-assert extended == bool(library().extensions)
-
-def arrow_needs_the_extension(*calls):
-    for call in calls:
-        try:
-            call()
-        except UnsupportedError as failure:
-            assert not extended and "needs the library of this package" in str(failure), failure
-        else:
-            assert extended
-
-"""
-
-
-@pytest.fixture
-def same_without_extensions(
-    plain_library: Path, run_python: Callable[..., subprocess.CompletedProcess[str]]
-) -> Callable[[str], None]:
-    """Runs a script with the library of the package and with one that has no extensions. Both must print the same."""
-
-    def run(script: str) -> None:
-        printed = []
-        for environment in ({}, {"NERVIX_CLIENT_LIBRARY": str(plain_library)}):
-            done = run_python(EXTENDED + textwrap.dedent(script), **environment)
-            assert (done.returncode, done.stderr) == (0, "")
-            printed.append(done.stdout)
-        assert printed[0] == printed[1] != ""
-
-    return run
-
-
 @pytest.fixture
 def with_fake(
     fake_library: Path, run_python: Callable[..., subprocess.CompletedProcess[str]]

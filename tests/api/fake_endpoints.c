@@ -650,11 +650,15 @@ int64_t nx_delivery_execution_now(const nx_delivery *delivery) {
   (void)delivery;
   return -1;
 }
+/* The Arrow IPC stream of every delivery. The test sets it. */
+const uint8_t *fake_stream;
+size_t fake_stream_len;
 void nx_delivery_ipc(const nx_delivery *delivery, const uint8_t **ipc, size_t *ipc_len) {
   if (delivery->head.references <= 0) {
     bad_frees++;
   }
-  text("the stream", ipc, ipc_len);
+  *ipc = fake_stream;
+  *ipc_len = fake_stream_len;
 }
 nx_error *nx_delivery_batch(const nx_delivery *delivery, nx_batch **out) {
   *out = made(BATCH, sizeof(nx_batch));

@@ -65,10 +65,6 @@ struct nx_cancel {
   bool triggered;
   bool has_deadline;
   struct timespec deadline;
-  /* Of a token whose calls come back after a slice of time. */
-  uint64_t slice_millis;
-  struct timespec slice_end;
-  bool goes_on;
 };
 struct nx_execution {
   struct head head;
@@ -138,13 +134,7 @@ long fake_bad_frees(void) { return bad_frees; }
 long fake_waiting(void) { return waiting; }
 long fake_executed(void) { return executed; }
 
-/* Why a call ends that only its slice of time ended. */
-enum { GOES_ON = -1 };
-
 static nx_error *fail(int code, bool has_reference) {
-  if (code == GOES_ON) {
-    return NULL;
-  }
   nx_error *error = made(ERROR, sizeof *error);
   error->code = code;
   error->has_reference = has_reference;
@@ -186,18 +176,6 @@ static void from_now(struct timespec *when, uint64_t millis) {
     when->tv_nsec -= 1000000000;
   }
 }
-nx_error *nxx_cancel_in_slices(uint64_t slice_millis, uint64_t deadline_millis, nx_cancel **out) {
-  nx_cancel *cancel = made(CANCEL, sizeof *cancel);
-  cancel->has_deadline = deadline_millis != UINT64_MAX;
-  if (cancel->has_deadline) {
-    from_now(&cancel->deadline, deadline_millis);
-  }
-  cancel->slice_millis = slice_millis;
-  from_now(&cancel->slice_end, slice_millis);
-  *out = cancel;
-  return NULL;
-}
-bool nxx_cancel_goes_on(const nx_cancel *cancel) { return cancel->goes_on; }
 nx_error *nx_cancel_with_deadline(uint64_t deadline_millis, nx_cancel **out) {
   nx_cancel *cancel = made(CANCEL, sizeof *cancel);
   cancel->has_deadline = true;
@@ -226,18 +204,12 @@ static int over(const nx_cancel *cancel) {
   if (cancel == NULL) {
     return 0;
   }
-  ((nx_cancel *)cancel)->goes_on = false;
   if (cancel->triggered) {
     return NX_ERROR_CANCELLED;
   }
   clock_gettime(CLOCK_MONOTONIC, &now);
   if (cancel->has_deadline && passed(&now, &cancel->deadline)) {
     return NX_ERROR_DEADLINE;
-  }
-  if (cancel->slice_millis != 0 && passed(&now, &cancel->slice_end)) {
-    from_now(&((nx_cancel *)cancel)->slice_end, cancel->slice_millis);
-    ((nx_cancel *)cancel)->goes_on = true;
-    return GOES_ON;
   }
   return 0;
 }
@@ -246,9 +218,6 @@ static int over(const nx_cancel *cancel) {
 static void pause_for(const nx_cancel *cancel) {
   waiting++;
   const struct timespec *until = cancel == NULL ? NULL : cancel->has_deadline ? &cancel->deadline : NULL;
-  if (cancel != NULL && cancel->slice_millis != 0 && (until == NULL || passed(until, &cancel->slice_end))) {
-    until = &cancel->slice_end;
-  }
   if (until != NULL) {
     pthread_cond_timedwait(&changed, &lock, until);
   } else {

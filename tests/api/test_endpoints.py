@@ -27,7 +27,16 @@ def raises(kind, call, words=""):
 
 """
 PRODUCER = SESSION + 'producer = session.open_producer("in", FIELDS)\n'
-CONSUMER = SESSION + 'consumer = session.open_consumer("out", FIELDS)\n'
+CONSUMER = (
+    SESSION
+    + """
+consumer = session.open_consumer("out", FIELDS)
+rows = [{"id": 1, "name": "name", "secret": b"\\xff"}, {"id": 2, "name": None, "secret": b"\\xff"}]
+STREAM = bytes(Batch.from_data(consumer.schema, rows).ipc)
+ctypes.c_char_p.in_dll(fake, "fake_stream").value = STREAM
+ctypes.c_size_t.in_dll(fake, "fake_stream_len").value = len(STREAM)
+"""
+)
 
 
 @pytest.mark.rule("B-12")
@@ -242,14 +251,14 @@ assert delivery.identity == delivery.reference == bytes(15) + b"\\x01"
 assert len(delivery) == 2
 assert (delivery.source_relay, delivery.branch_fingerprint, delivery.execution_now) == ("relay", bytes(32), -1)
 stream, batch = delivery.batch().ipc, delivery.batch()
-assert stream.readonly and bytes(stream) == b"the stream" and delivery.batch() is batch and len(batch) == 2
+assert stream.readonly and bytes(stream) == STREAM and delivery.batch() is batch and len(batch) == 2
 rows = [{"id": 1, "name": "name", "secret": b"\\xff"}, {"id": 2, "name": None, "secret": b"\\xff"}]
 assert delivery.rows() == batch.rows() == rows
 assert delivery.ack() is Settlement.CONFIRMED is delivery.settlement
 delivery.close()
 raises(ClosedError, delivery.ack)
 other = batch.ipc
-assert bytes(stream) == bytes(other) == b"the stream"
+assert bytes(stream) == bytes(other) == STREAM
 del stream, other, delivery, batch, consumer
 session.close()
 nothing_is_left()
@@ -284,7 +293,7 @@ for name in {order!r}.split():
         thing.close()
     del thing
     gc.collect()
-assert bytes(view) == b"the stream"
+assert bytes(view) == STREAM
 del view, submission
 things.clear()
 nothing_is_left()

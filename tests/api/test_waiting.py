@@ -136,23 +136,6 @@ def test_each_kind_of_event_has_a_class(with_fake: Run) -> None:
     )
 
 
-def test_what_needs_the_library_of_this_package_says_so(with_fake: Run) -> None:
-    with_fake(
-        """
-        session = connect("http://fake", domain="lab")
-        session.execute("ATTACH DOMAIN CLOCK;")
-        clock = session.domain_clock()
-        for call in (lambda: session.subscribe("r"), session.attach_clock, lambda: clock.sleep_until(0)):
-            try:
-                call()
-            except UnsupportedError as failure:
-                assert "the library of this package" in str(failure)
-            else:
-                raise AssertionError(call)
-        """
-    )
-
-
 def test_bad_arguments_are_refused_with_what_to_do(with_fake: Run) -> None:
     with_fake(
         """
@@ -166,8 +149,8 @@ def test_bad_arguments_are_refused_with_what_to_do(with_fake: Run) -> None:
             (lambda: event.column(3), InvalidArgumentError, "id, name, secret"),
             (lambda: event.column(-1), InvalidArgumentError, "id, name, secret"),
             (lambda: event.column("none"), InvalidArgumentError, "id, name, secret"),
-            (lambda: connect(["http://fake", "http://other"]), UnsupportedError, "nxx_connect_options"),
-            (lambda: connect("http://fake", retry_timeout=1), UnsupportedError, "nxx_connect_options"),
+            (lambda: connect(["http://fake", "http://other"]), UnsupportedError, "bundled library"),
+            (lambda: connect("http://fake", retry_timeout=1), UnsupportedError, "bundled library"),
         ):
             try:
                 call()

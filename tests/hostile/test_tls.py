@@ -314,22 +314,6 @@ def test_a_file_that_cannot_be_used_is_named_before_anything_is_sent(
     assert counts(secure)["connections"]["opened"] == 0
 
 
-def test_a_library_without_the_extension_says_so(
-    plain_library: Path, ours: Authority, run_python: Callable[..., Any]
-) -> None:
-    script = f"""
-import nervix_ffi
-try:
-    nervix_ffi.connect("https://127.0.0.1:1", ca_file={str(ours.file)!r})
-except nervix_ffi.errors.UnsupportedError as failure:
-    assert "ca_file" in str(failure) and nervix_ffi.library().path in str(failure), failure
-else:
-    raise SystemExit("it connected")
-"""
-    done = run_python(script, NERVIX_CLIENT_LIBRARY=str(plain_library))
-    assert (done.returncode, done.stderr) == (0, "")
-
-
 # ---- TLS and none
 
 

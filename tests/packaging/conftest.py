@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+import nervix_ffi
+
 FILES = (
     "pyproject.toml",
     "setup.py",
@@ -95,7 +97,7 @@ class Tree:
 
 
 @pytest.fixture
-def tree(tmp_path: Path, root: Path, fake_library: Path) -> Tree:
+def tree(tmp_path: Path, root: Path) -> Tree:
     """A copy of the source tree with a cargo of its own."""
     path, programs, built = tmp_path / "tree", tmp_path / "programs", tmp_path / "built"
     for folder in (path, programs, built):
@@ -106,7 +108,7 @@ def tree(tmp_path: Path, root: Path, fake_library: Path) -> Tree:
     unbuilt = shutil.ignore_patterns("*.so", "*.dylib", "nervix-loopback", "__pycache__", "target")
     for folder in ("include", "nervix_ffi", "core"):
         shutil.copytree(root / folder, path / folder, ignore=unbuilt)
-    shutil.copy2(fake_library, built / "libnervix_client_ffi.so")
+    shutil.copy2(nervix_ffi.library().path, built / "libnervix_client_ffi.so")
     (built / "nervix-loopback").write_text("#!/bin/sh\n", encoding="utf-8")
     (built / "nervix-loopback").chmod(0o755)
     made = Tree(path, programs, tmp_path / "cargo.json")

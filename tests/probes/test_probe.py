@@ -75,8 +75,8 @@ def test_rows_probe_on_other_relays(name: str) -> None:
 
 @pytest.mark.rule("B-6", "R-5")
 @pytest.mark.parametrize("name", PROBES)
-def test_probe_on_official_library(name: str, plain_library: Path) -> None:
-    result = run_program(name, "--node", "--library", str(plain_library))
+def test_probe_on_official_library(name: str, imitation: Path) -> None:
+    result = run_program(name, "--node", "--library", str(imitation))
     assert (result.returncode, result.stderr) == (0, "")
     assert result.stdout == golden.expected_report(name)
 

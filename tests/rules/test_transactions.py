@@ -21,7 +21,6 @@ from nervix_ffi.testing import LoopbackNode
 from ..support import (
     DOMAIN,
     GIVES_UP,
-    GRAPH,
     PATIENCE,
     SILENCE,
     Running,
@@ -826,28 +825,6 @@ def test_faults_at_random_leave_every_transaction_whole(cluster: LoopbackNode, s
     assert forbidden(cluster) == {}
     assert not any(it["state"] == "OPEN" for it in transactions(cluster))
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
-
-
-@pytest.mark.rule("X-1")
-def test_a_library_without_the_extension_has_transactions_of_plain_commands(
-    plain_library: Path, run_python: Callable[..., subprocess.CompletedProcess[str]]
-) -> None:
-    script = f"""
-        import nervix_ffi
-        from nervix_ffi.testing import LoopbackNode
-        with LoopbackNode(load={GRAPH!r}) as node, nervix_ffi.connect(node.uri, domain="lab", timeout=30) as session:
-            for statement in ("BEGIN;", {SCHEMA!r}, "COMMIT;"):
-                session.execute(statement)
-            assert list(node.counts()["applied"].values()) == [1]
-            for call in (session.transaction, lambda: session.prepare("STOP;", position=1)):
-                try:
-                    call()
-                except nervix_ffi.errors.UnsupportedError as failure:
-                    assert "needs the library of this package" in str(failure)
-                    print("refused")
-        """
-    done = run_python(textwrap.dedent(script), NERVIX_CLIENT_LIBRARY=str(plain_library))
-    assert (done.returncode, done.stdout, done.stderr) == (0, "refused\nrefused\n", "")
 
 
 @pytest.mark.rule("E-3", "E-6", "X-1", "SM-3")

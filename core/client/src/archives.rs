@@ -95,6 +95,8 @@ impl Archives {
         (runtime, access, patience): (&'static Handle, Access, Patience),
         tell: impl Fn(ArchiveEnd) + Clone + Send + 'static,
     ) {
+        // An upload that runs again reports its progress from the start.
+        self.arrived.remove(&execution);
         let work = Arc::clone(self.works.entry(execution).or_default());
         let given_up = Arc::new(GivenUp::default());
         self.steps.insert(conn, Arc::clone(&given_up));

@@ -38,6 +38,8 @@ pub(crate) struct Execution {
     /// The exchange that a request of it is in flight on.
     pub(crate) flight: Option<ConnId>,
     pub(crate) outcome: Option<Arc<Outcome>>,
+    /// Whether a call has received the outcome.
+    pub(crate) reported: bool,
     /// What is known of its archive, if it has one.
     pub(crate) archive: Option<Archive>,
     /// Why the last attempt came to nothing.
@@ -67,6 +69,7 @@ impl Execution {
             doubtful: false,
             flight: None,
             outcome: None,
+            reported: false,
             archive: None,
             cause: None,
             released: false,

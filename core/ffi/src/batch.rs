@@ -9,7 +9,7 @@ use nervix_batch::{Batch, Refusal};
 use nervix_engine::{Error, ErrorKind};
 use nervix_wire::types::RowSchema;
 
-use crate::arguments::{counted, export, fill, invalid, Out, OutBytes, Outcome, Room};
+use crate::arguments::{counted, export, fill, invalid, Out, OutBytes, Outcome, Room, Shared};
 
 /// What a batch refuses, as a host reads it.
 pub(crate) fn refused(refusal: Refusal) -> Error {
@@ -45,6 +45,15 @@ pub(crate) fn varlen_rooms<'a>(
 }
 
 export! {
+    fn nxx_batch_from_ipc(
+        schema: Shared<RowSchema>,
+        (ipc, ipc_len): &[u8],
+        out: Out<*mut Batch>,
+    ) -> Outcome {
+        let batch = Batch::read(schema.0, ipc.to_vec().into()).map_err(refused)?;
+        out.share(Arc::new(batch))
+    }
+
     fn nx_batch_row_count(batch: &Batch) -> usize {
         batch.rows()
     }

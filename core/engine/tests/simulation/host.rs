@@ -335,7 +335,13 @@ impl World {
             45..=59 => {
                 let unfinished: Vec<usize> = (0..self.host.prepared.len())
                     .filter(|index| {
-                        self.host.prepared[*index].outcome.is_none() || self.rng.chance(5.0)
+                        let prepared = &self.host.prepared[*index];
+                        // A client-side statement would take effect again, like a new one.
+                        let keeps_outcome = matches!(
+                            prepared.kind,
+                            Kind::Command | Kind::Read | Kind::Begin | Kind::Commit | Kind::Revert
+                        );
+                        prepared.outcome.is_none() || (self.rng.chance(5.0) && keeps_outcome)
                     })
                     .collect();
                 if !unfinished.is_empty() {

@@ -376,6 +376,7 @@ impl<'n> Play<'n> {
             self.step("nx_delivery_batch", &[]);
             self.step("nx_batch_schema", &[]);
             self.step("nx_batch_ipc", &[]);
+            self.step("nxx_batch_from_ipc", &[]);
             self.step("nxx_batch_arrow", &[]);
             self.step("nxx_batch_from_stream", &[]);
             let at = |column| [("column", Wish::Number(column))];

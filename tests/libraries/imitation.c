@@ -1,0 +1,298 @@
+/* Where the official library is known to differ from the bundled one. See imitation.py. */
+#include <ctype.h>
+#include <dlfcn.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define nx_session_connect connect_of_generation_1
+#include "nervix_client_ext.h"
+#undef nx_session_connect
+
+#if GENERATION == 3
+#define nx_schema_branch nx_schema_parametrizer
+#endif
+
+#define DAY_MS 86400000
+#define TAG ((uintptr_t)1 << 54)
+
+static void *base;
+
+__attribute__((constructor)) static void load_base(void) {
+  base = dlopen(BASE, RTLD_NOW | RTLD_LOCAL);
+  if (base == NULL) abort();
+}
+
+static void *lookup(const char *name) { return dlsym(base, name); }
+
+static void *tag(const void *pointer) {
+  return pointer ? (void *)((uintptr_t)pointer | TAG) : NULL;
+}
+
+static void *untag(const void *pointer) {
+  if (pointer != NULL && !((uintptr_t)pointer & TAG)) {
+    fputs("imitation: received an object of another library\n", stderr);
+    abort();
+  }
+  return (void *)((uintptr_t)pointer & ~TAG);
+}
+
+#include "forwarders.h"
+
+/* Errors have no constructor, so these provoke them. */
+
+static nx_error *invalid_argument(void) { return base_nx_cancel_with_deadline(1, NULL); }
+
+/* CANCELLED or DEADLINE if the token has expired, and otherwise CONNECT. */
+static nx_error *connect_error(const nx_cancel *cancel) {
+  static const uint8_t server[] = "http://127.0.0.1:1";
+  nx_session *out;
+  return base_nx_session_connect(
+      server, sizeof server - 1, NULL, 0, NULL, 0, NULL, 0, cancel, &out);
+}
+
+static bool starts_with(const uint8_t *text, size_t length, const char *prefix) {
+  return length >= strlen(prefix) && memcmp(text, prefix, strlen(prefix)) == 0;
+}
+
+nx_error *nx_cancel_with_deadline(uint64_t millis, nx_cancel **out) {
+  return millis > DAY_MS ? invalid_argument() : base_nx_cancel_with_deadline(millis, out);
+}
+
+nx_error *nx_fields_add(nx_fields *fields, const uint8_t *name, size_t name_len, int32_t type,
+    uint32_t length, bool nullable, bool sensitive) {
+  uint8_t lower[name_len + 1];
+  for (size_t index = 0; index < name_len; index++) lower[index] = tolower(name[index]);
+  return base_nx_fields_add(fields, lower, name_len, type, length, nullable, sensitive);
+}
+
+/* With an expired token, closing does not begin. */
+
+static nx_error *token_error(const nx_cancel *cancel) {
+  nx_error *error = connect_error(cancel);
+  if (base_nx_error_kind_of(error) != NX_ERROR_CONNECT) return error;
+  base_nx_error_free(error);
+  return NULL;
+}
+
+nx_error *nx_producer_close(const nx_producer *producer, const nx_cancel *cancel) {
+  nx_error *error = token_error(cancel);
+  return error ? error : base_nx_producer_close(producer, cancel);
+}
+
+nx_error *nx_consumer_close(const nx_consumer *consumer, const nx_cancel *cancel) {
+  nx_error *error = token_error(cancel);
+  return error ? error : base_nx_consumer_close(consumer, cancel);
+}
+
+/* Nothing specifies the first submission identity. Here it is 0, and in the base library 1. */
+
+nx_error *nx_producer_submit(
+    const nx_producer *producer, const nx_batch *batch, const nx_cancel *cancel, uint64_t *id) {
+  uint64_t inner;
+  nx_error *error = base_nx_producer_submit(producer, batch, cancel, &inner);
+  if (error == NULL) *id = inner - 1;
+  return error;
+}
+
+nx_error *nx_producer_submit_ipc(const nx_producer *producer, const uint8_t *ipc, size_t ipc_len,
+    const nx_cancel *cancel, uint64_t *id) {
+  uint64_t inner;
+  nx_error *error = base_nx_producer_submit_ipc(producer, ipc, ipc_len, cancel, &inner);
+  if (error == NULL) *id = inner - 1;
+  return error;
+}
+
+nx_error *nx_producer_rejoin(const nx_producer *producer, uint64_t id, const nx_cancel *cancel,
+    nx_submission_outcome **out) {
+  return base_nx_producer_rejoin(producer, id + 1, cancel, out);
+}
+
+nx_error *nx_producer_release(
+    const nx_producer *producer, uint64_t id, nx_submission_outcome **out) {
+  return base_nx_producer_release(producer, id + 1, out);
+}
+
+nx_error *nx_producer_pending(
+    const nx_producer *producer, uint64_t *ids, bool *resolved, size_t capacity, size_t *count) {
+  nx_error *error = base_nx_producer_pending(producer, ids, resolved, capacity, count);
+  for (size_t index = 0; !error && ids && index < capacity && index < *count; index++) ids[index]--;
+  return error;
+}
+
+/* A read fails once no server was reachable for the retry timeout. A test sets this instead of
+ * waiting that long. */
+int imitation_outages;
+
+static bool in_outage(void) { return imitation_outages > 0 && imitation_outages--; }
+
+nx_error *nx_session_next_event(nx_session *session, const nx_cancel *cancel, nx_event **out) {
+  return in_outage() ? connect_error(NULL) : base_nx_session_next_event(session, cancel, out);
+}
+
+nx_error *nx_session_next_clock_event(
+    nx_session *session, const nx_cancel *cancel, nx_clock_event **out) {
+  return in_outage() ? connect_error(NULL) : base_nx_session_next_clock_event(session, cancel, out);
+}
+
+nx_error *nx_consumer_next(
+    const nx_consumer *consumer, const nx_cancel *cancel, nx_delivery **out) {
+  return in_outage() ? connect_error(NULL) : base_nx_consumer_next(consumer, cancel, out);
+}
+
+/* No outcome is stored, so each run of a CREATE SUBSCRIPTION sends a new request. */
+
+struct nx_execution {
+  nx_execution *inner;
+  int runs;
+  size_t query_len;
+  uint8_t query[];
+};
+
+nx_error *nx_session_prepare(nx_session *session, const uint8_t *query, size_t query_len,
+    const nx_cancel *cancel, nx_execution **out) {
+  nx_execution *inner;
+  nx_error *error = base_nx_session_prepare(session, query, query_len, cancel, &inner);
+  if (error) return error;
+  nx_execution *execution = malloc(sizeof *execution + query_len);
+  *execution = (nx_execution){inner, 0, query_len};
+  memcpy(execution->query, query, query_len);
+  *out = tag(execution);
+  return NULL;
+}
+
+nx_error *nx_session_execute(
+    nx_session *session, const nx_execution *tagged, const nx_cancel *cancel, nx_outcome **out) {
+  nx_execution *execution = untag(tagged), *again = NULL;
+  const uint8_t *query = execution->query;
+  nx_error *error = NULL;
+  if (starts_with(query, execution->query_len, "CREATE SUBSCRIPTION") && execution->runs++) {
+    error = base_nx_session_prepare(session, query, execution->query_len, NULL, &again);
+  }
+  if (error) return error;
+  error = base_nx_session_execute(session, again ? again : execution->inner, cancel, out);
+  base_nx_execution_free(again);
+  return error;
+}
+
+void nx_execution_reference(const nx_execution *tagged, const uint8_t **text, size_t *text_len) {
+  base_nx_execution_reference(((nx_execution *)untag(tagged))->inner, text, text_len);
+}
+
+void nx_execution_free(nx_execution *tagged) {
+  nx_execution *execution = untag(tagged);
+  if (execution) base_nx_execution_free(execution->inner);
+  free(execution);
+}
+
+#if GENERATION == 1
+
+nx_error *nx_session_connect(const uint8_t *server, size_t server_len, const uint8_t *domain,
+    size_t domain_len, const uint8_t *username, size_t username_len, const uint8_t *password,
+    size_t password_len, const nx_cancel *cancel, nx_session **out) {
+  if (starts_with(server, server_len, "https:")) return connect_error(NULL); /* No trusted CA. */
+  return base_nx_session_connect(server, server_len, domain, domain_len, username, username_len,
+      password, password_len, cancel, out);
+}
+
+#else
+
+typedef struct {
+  nxx_connect_options *inner;
+  char *username, *password;
+  size_t username_len, password_len;
+  char ca_file[32];
+  bool requires_tls, has_invalid_timeout;
+} nx_connect_options;
+
+nx_connect_options *nx_connect_options_new(void) {
+  nx_connect_options *options = calloc(1, sizeof *options);
+  options->inner = base_nxx_connect_options_new();
+  return options;
+}
+
+void nx_connect_options_free(nx_connect_options *options) {
+  if (options == NULL) return;
+  if (options->ca_file[0]) unlink(options->ca_file);
+  base_nxx_connect_options_free(options->inner);
+  free(options->username);
+  free(options->password);
+  free(options);
+}
+
+nx_error *nx_connect_options_basic_auth(nx_connect_options *options, const char *username,
+    size_t username_len, const char *password, size_t password_len) {
+  if (username == NULL || password == NULL) return invalid_argument();
+  options->username = strndup(username, options->username_len = username_len);
+  options->password = strndup(password, options->password_len = password_len);
+  return NULL;
+}
+
+nx_error *nx_connect_options_tls_requirement(nx_connect_options *options, int32_t requirement) {
+  options->requires_tls = requirement == 2;
+  return requirement == 1 || requirement == 2 ? NULL : invalid_argument();
+}
+
+nx_error *nx_connect_options_ca_certificate(
+    nx_connect_options *options, const uint8_t *pem, size_t pem_len) {
+  char *path = strcpy(options->ca_file, "/tmp/nervix-ca-XXXXXX");
+  int file = mkstemp(path);
+  if (write(file, pem, pem_len) != (ssize_t)pem_len) abort();
+  close(file);
+  return base_nxx_connect_options_ca_file(options->inner, (uint8_t *)path, strlen(path));
+}
+
+nx_error *nx_connect_options_add_seed(
+    nx_connect_options *options, const uint8_t *server, size_t server_len) {
+  return base_nxx_connect_options_add_seed(options->inner, server, server_len);
+}
+
+/* The last value of each nx_timeout_kind, for tests to read. */
+uint64_t imitation_timeouts[5];
+
+nx_error *nx_connect_options_timeout(nx_connect_options *options, int32_t kind, uint64_t millis) {
+  if (kind < 1 || kind > 4) return invalid_argument();
+  imitation_timeouts[kind] = millis;
+  if (millis == 0 || millis > DAY_MS) {
+    options->has_invalid_timeout = true; /* Reported by connect. */
+    return NULL;
+  }
+  switch (kind) {
+    case 2: return base_nxx_connect_options_request_timeout(options->inner, millis);
+    case 3: return base_nxx_connect_options_retry_timeout(options->inner, millis);
+    case 4: return base_nxx_connect_options_archive_timeout(options->inner, millis);
+    default: return NULL;
+  }
+}
+
+nx_error *nx_session_connect(const uint8_t *server, size_t server_len, const uint8_t *domain,
+    size_t domain_len, const nx_connect_options *options, const nx_cancel *cancel,
+    nx_session **out) {
+  if (options == NULL || options->has_invalid_timeout) return invalid_argument();
+  if (starts_with(server, server_len, "https:") ? !options->ca_file[0] : options->requires_tls) {
+    return connect_error(NULL);
+  }
+  return base_nxx_session_connect(server, server_len, domain, domain_len,
+      (uint8_t *)options->username, options->username_len, (uint8_t *)options->password,
+      options->password_len, options->inner, cancel, out);
+}
+
+#endif
+
+#if GENERATION == 3
+
+/* For another kind of event, the official library's error is TYPE. */
+
+nx_error *nx_event_end_reason(const nx_event *event, nxx_end_reason *reason) {
+  return base_nxx_event_end_reason(event, reason) ? NULL : invalid_argument();
+}
+
+nx_error *nx_event_restoration_message(
+    const nx_event *event, const uint8_t **message, size_t *message_len) {
+  if (base_nx_event_kind_of(event) != NX_EVENT_RESTORATION_FAILED) return invalid_argument();
+  base_nxx_event_message(event, message, message_len);
+  return NULL;
+}
+
+#endif
