@@ -298,7 +298,8 @@ class Producer(Endpoint):
             # Other threads may have submitted during the flush.
             self._drain(self._tracker.in_flight(), limit)
         except BaseException as error:
-            seconds = 0 if isinstance(error, Error) else EXIT_FLUSH_TIMEOUT_S
+            # A timeout, a token or Ctrl-C asks to end this very flush.
+            seconds = 0 if isinstance(error, (Error, KeyboardInterrupt)) else EXIT_FLUSH_TIMEOUT_S
             self._abort(min(seconds, limit.remaining()))
             raise
         self._tracker.stop_timer()

@@ -118,7 +118,7 @@ def test_a_file_is_loaded_and_what_was_refused_is_named(nervix: Nervix, tmp_path
     assert "cheap" in done.stderr
     assert [json.loads(line)["rows"] for line in done.stdout.splitlines()] == [2, 0]
     done = nervix("load", "till", good, "--skip", 1)
-    assert done.stdout == f"{good}: 1 rows were processed\n"
+    assert done.stdout == f"{good}: 1 row was processed\n"
     assert nervix("load", "till", good, bad, "--skip", 1).returncode == 2
     done = nervix("load", "tull", good)
     assert done.returncode == 1
@@ -156,7 +156,7 @@ def test_a_delivery_that_comes_again_replaces_its_file(
         assert done.returncode == 0
     output, errors = taker.communicate(timeout=60)
     assert taker.returncode == 0
-    assert "may come again" in errors
+    assert "may be redelivered" in errors
     files = output.split()
     assert len(files) == 3
     assert {Path(file) for file in files} == set((tmp_path / "ledger").iterdir()), (

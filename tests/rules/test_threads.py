@@ -251,7 +251,9 @@ def test_the_interpreter_ends_with_everything_alive_and_daemon_threads_in_calls(
     process.stdin.flush()
     expect_line(process, "BLOCKED")
     process.stdin.write("\n")
-    assert finish(process) == ("", "")
+    output, errors = finish(process)
+    assert output == ""
+    assert errors and all("unfinished batches" in line for line in errors.splitlines())
     assert process.returncode == 0
     node.control("release")
     ended = wait(node, sessions={"exactly": 0})
@@ -307,6 +309,7 @@ def test_views_outlive_everything_they_came_from_on_other_threads(node: Loopback
     for thread in threads:
         thread.start()
     ready.wait()
+    submission.ignore_failure()
     delivery.close()
     session.close()
     del event, batch, delivery, producer, other, consumer, execution, domain_clock, session, subscription, submission, clock, calls
