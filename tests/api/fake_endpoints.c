@@ -337,9 +337,9 @@ static void contract(const uint8_t **digest, size_t *digest_len) {
 }
 static void grant(uint32_t *batches, uint64_t *bytes, uint32_t *max_batch_rows, uint64_t *max_batch_bytes) {
   *batches = CREDIT;
-  *bytes = 1024;
+  *bytes = 8192;
   *max_batch_rows = 16;
-  *max_batch_bytes = 512;
+  *max_batch_bytes = 4096;
 }
 static void policy(nx_ack_window *window, uint64_t *outstanding, uint64_t *timeout, uint64_t *backoff, uint64_t *longest) {
   *window = NX_ACK_PARALLEL;
