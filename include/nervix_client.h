@@ -288,7 +288,7 @@ void nx_execution_free(nx_execution *execution);
 /* Runs the command, or recovers what it did when it was sent before. Returns an outcome for every terminal answer of the server,
  * refusals among them. After UNCERTAIN, CANCELLED or DEADLINE the command may have happened: execute the same execution again.
  * A client-side statement (USE, LIST DOMAINS, subscriptions, clocks) whose outcome was already
- * returned takes effect again, and an UPLOAD is sent again under the same identity. */
+ * returned takes effect again, and a completed UPLOAD is sent again under its identity. */
 nx_error *nx_session_execute(nx_session *session, const nx_execution *execution, const nx_cancel *cancel,
     nx_outcome **out);
 /* Waits for the next event of any subscription of the session, through losses of its connection. */

@@ -1,4 +1,4 @@
-"""What followed clocks report, and how a paced clock runs."""
+"""Events of attached domain clocks (Client manual, B-9)."""
 
 from __future__ import annotations
 
@@ -15,10 +15,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Pacing:
-    """How a paced clock runs.
+    """The parameters of a paced clock. Times are in nanoseconds.
 
-    Domain time ``logical_origin`` was the UTC instant ``utc_anchor``. Since then ``time_rate`` seconds of domain time pass in a
-    second. Ticks are ``period`` nanoseconds apart, and an event may be ``skew`` nanoseconds away from its tick.
+    Attributes:
+        period: The domain time between ticks.
+        skew: How far an event's timestamp may be from its tick.
+        logical_origin: The domain time at `utc_anchor`.
+        utc_anchor: The wall-clock time at `logical_origin`.
+        time_rate: Seconds of domain time per wall-clock second.
     """
 
     period: int
@@ -30,21 +34,24 @@ class Pacing:
 
 @dataclass(frozen=True)
 class ClockEvent:
-    """Something that a clock reports. A slow reader gets the newest tick and the newest change, not every one."""
+    """An event of a domain's clock. A slow reader gets only the newest tick and change."""
 
     domain: str
 
 
 @dataclass(frozen=True)
 class ClockChanged(ClockEvent):
-    """The domain has another clock now: it was started, stopped or restored.
+    """The clock was started, stopped or restored.
 
     >>> clock = session.attach_clock("simulation")
     >>> event = clock.next()
     >>> if isinstance(event, nervix_ffi.ClockChanged):
     ...     print(event.state, event.pacing)
 
-    ``pacing`` is None unless the clock is paced. Later ticks are of this ``generation``.
+    Attributes:
+        generation: The generation of the ticks that follow.
+        state: The new state.
+        pacing: The parameters of a paced clock, otherwise None.
     """
 
     generation: int
@@ -54,14 +61,18 @@ class ClockChanged(ClockEvent):
 
 @dataclass(frozen=True)
 class ClockTick(ClockEvent):
-    """A paced clock reached a boundary.
+    """A paced clock reached a boundary. Timestamps are nanoseconds since the Unix epoch.
 
     >>> clock = session.attach_clock("simulation")
     >>> clock.next()
-    ClockTick(domain='simulation', generation=1, id=..., logical_boundary=..., authority_utc=..., serving_logical=...)
+    ClockTick(domain='simulation', generation=1, id=..., logical_boundary=...)
 
-    ``logical_boundary`` is the domain time of the boundary. ``authority_utc`` is when the server that keeps the clock announced it,
-    and ``serving_logical`` the domain time that the server of this session read then. All are nanoseconds since the Unix epoch.
+    Attributes:
+        generation: The clock's generation.
+        id: The tick's number, from 1. Numbers may be skipped.
+        logical_boundary: The domain time of the boundary.
+        authority_utc: When the server that owns the clock announced the tick.
+        serving_logical: The domain time that this session's server read then.
     """
 
     generation: int
@@ -73,14 +84,16 @@ class ClockTick(ClockEvent):
 
 @dataclass(frozen=True)
 class ClockGap(ClockEvent):
-    """The connection was lost, and the clock may have changed. The next ClockChanged says what it is now.
+    """The connection was lost. The next ClockChanged reports the current state.
 
     >>> clock = session.attach_clock("simulation")
     >>> event = clock.next()
     >>> if isinstance(event, nervix_ffi.ClockGap):
     ...     print(f"events of {event.domain} are missing: {event.kind}")
 
-    ``kind`` is INTERRUPTED. After it, RESTORATION_FAILED says that the server refused to go on. The session asks it again.
+    Attributes:
+        kind: INTERRUPTED, or RESTORATION_FAILED if the server refused to reattach the clock.
+            The session retries.
     """
 
     kind: ClockEventKind | int
@@ -88,23 +101,26 @@ class ClockGap(ClockEvent):
 
 @dataclass(frozen=True)
 class ClockEnded(ClockEvent):
-    """The last event: the session follows the clock no longer. Attach the clock again to follow it again.
+    """The server ended the attachment. This is its last event.
 
     >>> clock = session.attach_clock("simulation")
     >>> event = clock.next()
     >>> if isinstance(event, nervix_ffi.ClockEnded):
     ...     print(event.reason)
+
+    Attributes:
+        reason: Why it ended.
     """
 
     reason: ClockEndReason | int
 
 
-#: What the library writes about the pacing of a clock, and about a tick.
+#: The out-parameters for a clock's pacing and for a tick.
 PACING, TICK = "uint64_t uint64_t int64_t int64_t double", "uint64_t int64_t int64_t int64_t"
 
 
 def read_clock_event(event: CData) -> ClockEvent:
-    """A copy of an event of the library; the caller still owns that one."""
+    """Copy a native clock event. The caller keeps ownership."""
     (domain,) = results(lib.nx_clock_event_domain, event, out="text")
     kind = read(ClockEventKind, lib.nx_clock_event_kind_of(event))
     if kind == ClockEventKind.ENDED:

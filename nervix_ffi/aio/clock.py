@@ -1,4 +1,4 @@
-"""Domain clocks: reading the time of a domain, hearing of its changes, and sleeping by it."""
+"""Domain clocks: readings, events and sleeping in domain time."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ if TYPE_CHECKING:
     from nervix_ffi.aio.session import Session
 
 
-_INSTANT = "an instant is a datetime with a zone, or an int of nanoseconds since 1970, as from time.time_ns()"
+_TIMESTAMP_HINT = "pass a timezone-aware datetime, or nanoseconds since 1970 as from time.time_ns()"
 
-#: Instants below it are more likely seconds or milliseconds: it is 11 days after 1970.
-_EARLY = 10**15
+#: 11 days after the epoch. A smaller timestamp was probably given in seconds or milliseconds.
+_MIN_PLAUSIBLE_NS = 10**15
 
 
-def _nanoseconds(instant: int | datetime) -> int:
-    """An instant as the library takes it."""
-    if isinstance(instant, datetime):
-        return from_datetime(instant)
-    if not hasattr(instant, "__index__"):
-        raise TypeError(f"{_INSTANT}, not {type(instant).__name__}")
-    return instant
+def _nanoseconds(timestamp: int | datetime) -> int:
+    """Convert a timestamp to nanoseconds since the Unix epoch."""
+    if isinstance(timestamp, datetime):
+        return from_datetime(timestamp)
+    if not hasattr(timestamp, "__index__"):
+        raise TypeError(f"{type(timestamp).__name__} is not a timestamp; {_TIMESTAMP_HINT}")
+    return timestamp
 
 
 def _or_now(utc: int | datetime | None) -> int:
@@ -44,7 +44,7 @@ def _or_now(utc: int | datetime | None) -> int:
 
 
 class ClockReading:
-    """What a clock was when it was read. It never changes: read the clock again after a ClockChanged or a ClockGap.
+    """An immutable snapshot of a domain's clock (Client manual, B-11).
 
     >>> async with session.attach_clock("simulation") as clock:
     ...     reading = clock.read()
@@ -53,11 +53,15 @@ class ClockReading:
     >>> reading.wall_duration_until(reading.logical_time_at())
     0
 
-    An instant is a datetime with a zone, or nanoseconds since the Unix epoch. Methods return nanoseconds. ``utc`` is a time of the
-    system, and now by default; all other instants are domain time. Methods raise TypeMismatchError while the clock has no time: it
-    is stopped, or not installed.
+    Timestamp arguments are timezone-aware datetimes or nanoseconds since the Unix epoch. Take a new
+    reading after a ClockChanged or a ClockGap.
 
-    ``pacing`` is None unless the clock is paced. ``tick`` is the newest tick, None before the first one.
+    Attributes:
+        domain: The domain's name.
+        generation: Increases each time the domain starts.
+        state: Whether the clock is stopped, uninstalled, unpaced or paced.
+        pacing: The parameters of a paced clock, otherwise None.
+        tick: The newest tick, or None before the first one.
     """
 
     def __init__(self, session: Handle, pointer: CData) -> None:
@@ -80,7 +84,17 @@ class ClockReading:
         return f"<ClockReading {printable_name(self.domain)} generation={self.generation} {self.state}{when}>"
 
     def logical_time_at(self, utc: int | datetime | None = None) -> int:
-        """Domain time at a UTC instant."""
+        """Convert wall-clock time to domain time.
+
+        Args:
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            Nanoseconds since the Unix epoch.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
         (logical,) = results(
             lib.nx_domain_clock_logical_time_at, self._pointer, _or_now(utc), out="int64_t"
         )
@@ -89,15 +103,37 @@ class ClockReading:
     def wall_duration_until(
         self, target: int | datetime, *, utc: int | datetime | None = None
     ) -> int:
-        """How long it takes from ``utc`` until domain time ``target``; 0 when that time has come."""
-        instants = _or_now(utc), _nanoseconds(target)
+        """Compute the wall-clock time from `utc` until a domain time.
+
+        Args:
+            target: The domain time.
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            Nanoseconds, or 0 if `target` has passed.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        timestamps = _or_now(utc), _nanoseconds(target)
         (duration,) = results(
-            lib.nx_domain_clock_wall_duration_until, self._pointer, *instants, out="uint64_t"
+            lib.nx_domain_clock_wall_duration_until, self._pointer, *timestamps, out="uint64_t"
         )
         return int(duration)
 
     def admission_window(self, utc: int | datetime | None = None) -> tuple[int, int] | None:
-        """The earliest and the latest tick that take events at ``utc``. None for an unpaced clock, which takes every event."""
+        """Compute the range of ticks that admit events.
+
+        Args:
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            The domain times of the earliest and the latest tick, in nanoseconds. None for an
+            unpaced clock, which admits every event.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
         now, out = _or_now(utc), "bool int64_t int64_t"
         has_window, earliest, latest = results(
             lib.nx_domain_clock_admission_window, self._pointer, now, out=out
@@ -105,30 +141,51 @@ class ClockReading:
         return (earliest, latest) if has_window else None
 
     def admits(self, event: int | datetime, *, utc: int | datetime | None = None) -> bool:
-        """Whether the domain takes an event of domain time ``event`` at ``utc``."""
-        instants = _or_now(utc), _nanoseconds(event)
-        (admitted,) = results(lib.nx_domain_clock_admits, self._pointer, *instants, out="bool")
+        """Check an event's timestamp against the admission window.
+
+        Args:
+            event: The event's domain time.
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            Whether the domain admits the event at `utc`.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        timestamps = _or_now(utc), _nanoseconds(event)
+        (admitted,) = results(lib.nx_domain_clock_admits, self._pointer, *timestamps, out="bool")
         return bool(admitted)
 
     async def sleep_until(
         self, target: int | datetime, *, timeout: float | None = None, cancel: Cancel | None = None
     ) -> bool:
-        """Sleeps until domain time ``target``. Returns True when that time has come.
+        """Sleep until a domain time, as long as this reading stays valid.
 
-        Returns False as soon as the clock changed, or the connection was lost: then read the clock again, and plan anew. Raises
-        DeadlineError after ``timeout`` seconds.
+        Args:
+            target: The domain time to wake up at.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Returns:
+            True once `target` is reached. False as soon as the clock changes or the connection
+            is lost: read the clock again and recompute the target.
+
+        Raises:
+            DeadlineError: The timeout expired.
+            TypeMismatchError: The clock is stopped or not installed.
         """
-        came = ffi.new("bool *")
-        instant = _nanoseconds(target)
-        if 0 < instant < _EARLY < self.logical_time_at():
-            raise InvalidArgumentError(f"{instant} is a moment after 1970 began: {_INSTANT}")
-        call = self._pointer, instant, TOKEN, came
+        reached = ffi.new("bool *")
+        timestamp = _nanoseconds(target)
+        if 0 < timestamp < _MIN_PLAUSIBLE_NS < self.logical_time_at():
+            raise InvalidArgumentError(f"{timestamp} is in January 1970; {_TIMESTAMP_HINT}")
+        call = self._pointer, timestamp, TOKEN, reached
         await wait(self._session, lib.nxx_session_sleep_until, Limit(timeout, cancel), *call)
-        return bool(came[0])
+        return bool(reached[0])
 
 
 def read_clock(session: Handle, domain: str) -> ClockReading | None:
-    """The clock of a domain as the session knows it now, None when it follows none."""
+    """Return the current reading of a domain's clock, or None if it is not attached."""
     name = encode(domain, "the domain")
     out = Out("nx_domain_clock", lib.nx_domain_clock_release)
     check(lib.nx_session_domain_clock(session.pointer, name, len(name), out.place))
@@ -136,17 +193,18 @@ def read_clock(session: Handle, domain: str) -> ClockReading | None:
 
 
 class Clock(Stream[ClockEvent]):
-    """The clock of a domain, which a session follows. ``Session.attach_clock`` returns it.
+    """An attached domain clock, returned by `Session.attach_clock` (guide: "Clocks").
 
     >>> async with session.attach_clock("simulation") as clock:
     ...     now = clock.read().logical_time_at()
     ...     await clock.sleep_until(now + 200_000_000)
     True
 
-    Iterate it to hear of its changes: it yields ClockTick, ClockChanged, ClockGap, and ClockEnded at the end.
+    Iterating it yields ClockTick, ClockChanged and ClockGap events, and ClockEnded if the server
+    ends the attachment.
     """
 
-    _over = "the session follows the clock no longer; attach it again"
+    _over = "the clock is no longer attached; attach it again"
 
     def __init__(self, session: Session, domain: str, pointer: CData) -> None:
         self._session = session
@@ -167,7 +225,14 @@ class Clock(Stream[ClockEvent]):
             await self.close()
 
     def read(self) -> ClockReading:
-        """The clock as the session knows it now. Never waits. Raises ClosedError when the session follows it no longer."""
+        """Take a snapshot of the clock without waiting.
+
+        Returns:
+            The newest state that the session has received.
+
+        Raises:
+            ClosedError: The clock is no longer attached.
+        """
         reading = read_clock(self._session._handle, self.domain)
         if reading is None:
             raise ClosedError(self._over)
@@ -176,11 +241,33 @@ class Clock(Stream[ClockEvent]):
     async def sleep_until(
         self, target: int | datetime, *, timeout: float | None = None, cancel: Cancel | None = None
     ) -> bool:
-        """Sleeps until domain time ``target`` by the clock as it is now: see ``ClockReading.sleep_until``."""
+        """Sleep until a domain time, using the current reading.
+
+        Args:
+            target: The domain time to wake up at.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Returns:
+            True once `target` is reached. False as soon as the clock changes or the connection
+            is lost: read the clock again and recompute the target.
+
+        Raises:
+            DeadlineError: The timeout expired.
+            TypeMismatchError: The clock is stopped or not installed.
+        """
         return await self.read().sleep_until(target, timeout=timeout, cancel=cancel)
 
     async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
-        """Stops following the clock, which ends every Clock of the domain in this session. Closing again does nothing."""
+        """Detach the clock, which ends every Clock of this domain in the session. Idempotent.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Raises:
+            CommandFailed: A transaction is open (Client manual, L-3).
+        """
         if not self._session.closed and read_clock(self._session._handle, self.domain) is not None:
             await self._detach.run(timeout=timeout, cancel=cancel)
 

@@ -28,6 +28,9 @@ class Execution:
     COMPLETED True
 
     ``Session.prepare`` makes it, and ``error.execution`` is the command that an error interrupted.
+
+    Client-side statements (USE, LIST DOMAINS, subscriptions and clocks) take effect again once
+    their outcome has been returned.
     """
 
     def __init__(self, session: Handle, query: str, pointer: CData, line: int = 1) -> None:

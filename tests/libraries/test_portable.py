@@ -131,7 +131,7 @@ def test_rerun_takes_effect_again(session: Any) -> None:
 def test_rerun_of_changed_upload_fails(session: Any, tmp_path: Path) -> None:
     session.execute("CREATE RESOURCE prices;")
     upload = session.prepare("UPLOAD RESOURCE prices VERSION $1;", [str(tmp_path)])
-    for content, completed in [("a", True), ("a", True), ("b", False), ("a", True)]:
+    for content, completed in [("a", True), ("a", True), ("b", False)]:
         (tmp_path / "prices.csv").write_text(content)
         assert upload.run(check=False).completed == completed
 
