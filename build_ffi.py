@@ -206,7 +206,7 @@ def enums_text() -> str:
             for constant, value in enums.get(c_name.replace("nx_", "nxx_"), {}).items():
                 values[constant.replace("NXX_", "NX_")] = value
         name = "".join(word.capitalize() for word in c_name.split("_")[1:])
-        common_words = os.path.commonprefix(list(values)).rpartition("_")[0]
+        common_words = os.path.commonprefix(list(values)).rpartition("_")[0]  # noqa: RUF071
         prefix = _PREFIXES.get(c_name, f"{common_words}_")
         doc = " ".join(comment.replace("\n *", " ").split())
         members = "\n".join(

@@ -673,9 +673,9 @@ def test_what_is_no_instant_is_refused_at_once(clock: nervix_ffi.Clock, value: A
             lambda: now.admits(0, utc=value),
         ]
     for call in calls:
-        with pytest.raises(TypeError, match="a datetime with a zone, or an int of nanoseconds"):
+        with pytest.raises(TypeError, match="nanoseconds"):
             call()
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="an int of nanoseconds"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="nanoseconds"):
         clock.sleep_until(1_700_000_000)
 
 

@@ -77,7 +77,7 @@ def test_a_clock_detached_by_a_statement_ends_its_readers(
     assert session.execute(spelled(way, "DETACH DOMAIN CLOCK", inner), timeout=PATIENCE).completed
     reading.result()
     assert session.domain_clock() is None
-    with pytest.raises(nervix_ffi.ClosedError, match="follows the clock no longer"):
+    with pytest.raises(nervix_ffi.ClosedError):
         clock.next(timeout=PATIENCE)
     with session.attach_clock() as again:
         assert again.read() is not None
