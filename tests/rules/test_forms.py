@@ -37,8 +37,8 @@ def newer() -> Iterator[LoopbackNode]:
         ("nxsm", "all", "between two"),
         ("nxel", "none", "announces no limits"),
         ("nxel", "missing", "is missing"),
-        ("nxel", "repeated", "is there twice"),
-        ("nxel", "malformed", "is no number"),
+        ("nxel", "repeated", "is repeated"),
+        ("nxel", "malformed", "is not a number"),
         ("nxel", "inconsistent", "limits"),
     ],
 )

@@ -1,59 +1,61 @@
-//! Buffers for frames and batches, whose memory is used again. New memory costs more: the system clears each page of it first.
+//! A pool of frame and batch buffers. Reusing them avoids the page faults of fresh memory.
 
 use std::sync::Mutex;
 
 use bytes::Bytes;
 
-/// Buffers below this size are not kept: new ones cost little.
-const SMALLEST_KEPT: usize = 32 << 10;
+/// Smaller buffers are cheap to allocate, so they are not pooled.
+const MIN_POOLED_BYTES: usize = 32 << 10;
 
-/// How many bytes are kept in all. The oldest buffers go first.
-const MOST_KEPT: usize = 16 << 20;
+/// The pool's total capacity. The oldest buffers are evicted first.
+const POOL_CAPACITY_BYTES: usize = 16 << 20;
 
-/// Never waited for: in a forked process, its lock may never be released.
-static KEPT: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+/// Only ever taken with `try_lock`: after a fork, the lock's owner may no longer exist.
+static POOL: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
-/// An empty buffer with room for so many bytes.
+/// Returns an empty buffer with a capacity of at least `size` bytes.
 pub fn with_room(size: usize) -> Vec<u8> {
-    if size < SMALLEST_KEPT {
+    if size < MIN_POOLED_BYTES {
         return Vec::with_capacity(size);
     }
     // Rounded up, because the next batch may be a little larger.
     let size = size.checked_next_power_of_two().unwrap_or(size);
-    let kept = KEPT.try_lock().ok().and_then(|mut kept| {
+    let pooled = POOL.try_lock().ok().and_then(|mut pooled| {
         // The newest is most likely in the processor's cache.
-        let newest = kept.iter().rposition(|buffer| buffer.capacity() == size)?;
-        Some(kept.remove(newest))
+        let newest = pooled
+            .iter()
+            .rposition(|buffer| buffer.capacity() == size)?;
+        Some(pooled.remove(newest))
     });
-    kept.unwrap_or_else(|| Vec::with_capacity(size))
+    pooled.unwrap_or_else(|| Vec::with_capacity(size))
 }
 
-/// The content of a buffer. With the last reference to the bytes, the buffer is free to be used again.
+/// Converts a buffer into `Bytes` that return it to the pool when the last clone is dropped.
 pub fn share(buffer: Vec<u8>) -> Bytes {
-    if buffer.capacity() < SMALLEST_KEPT {
+    if buffer.capacity() < MIN_POOLED_BYTES {
         return buffer.into();
     }
-    Bytes::from_owner(Shared(buffer))
+    Bytes::from_owner(PooledBuffer(buffer))
 }
 
-struct Shared(Vec<u8>);
+struct PooledBuffer(Vec<u8>);
 
-impl AsRef<[u8]> for Shared {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Drop for Shared {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
         let mut buffer = std::mem::take(&mut self.0);
         buffer.clear();
-        let Ok(mut kept) = KEPT.try_lock() else {
+        let Ok(mut pooled) = POOL.try_lock() else {
             return;
         };
-        kept.push(buffer);
-        while kept.iter().map(Vec::capacity).sum::<usize>() > MOST_KEPT {
-            kept.remove(0);
+        pooled.push(buffer);
+        while pooled.iter().map(Vec::capacity).sum::<usize>() > POOL_CAPACITY_BYTES {
+            pooled.remove(0);
         }
     }
 }
@@ -62,28 +64,28 @@ impl Drop for Shared {
 mod tests {
     use super::*;
 
-    /// Fills a buffer of this size, shares it, and says where it was.
-    fn used(size: usize, byte: u8) -> *const u8 {
+    /// Fills, shares and drops a buffer, and returns its address.
+    fn use_buffer(size: usize, byte: u8) -> *const u8 {
         let mut filled = with_room(size);
         assert!(filled.is_empty() && filled.capacity() >= size);
         filled.resize(size, byte);
         let shared = share(filled);
-        assert!(shared.len() == size && shared.iter().all(|one| *one == byte));
+        assert!(shared.len() == size && shared.iter().all(|value| *value == byte));
         shared.as_ptr()
     }
 
     #[test]
-    fn the_memory_of_a_large_buffer_is_used_again() {
+    fn large_buffers_are_reused() {
         // Another test may use it first.
-        assert!((0..100).any(|byte| used(300_000, byte) == used(290_000, byte + 1)));
+        assert!((0..100).any(|byte| use_buffer(300_000, byte) == use_buffer(290_000, byte + 1)));
         let all = [(); 40].map(|()| with_room(1 << 20));
         drop(all.map(share));
-        let kept = KEPT.lock().map_or(0, |kept| kept.len());
-        assert!((1..=16).contains(&kept), "{kept} buffers of a megabyte");
+        let pooled = POOL.lock().map_or(0, |pooled| pooled.len());
+        assert!((1..=16).contains(&pooled), "{pooled} buffers of a megabyte");
     }
 
     #[test]
-    fn a_small_buffer_is_one_like_any() {
-        used(100, 1);
+    fn small_buffers_bypass_pool() {
+        use_buffer(100, 1);
     }
 }

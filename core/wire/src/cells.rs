@@ -1,5 +1,5 @@
-//! Rows as they stand in a frame: their slots, their verification without building a value, and what a cell holds. What a cell must
-//! be it does not know.
+//! The encoding of row cells: vtable slots, verification and raw reads. `rows` checks cells against
+//! a schema.
 
 use std::marker::PhantomData;
 
@@ -13,9 +13,9 @@ pub(crate) const BATCH: u16 = 6;
 /// The slots of a RowBatch.
 pub(crate) const KEY: u16 = 4;
 pub(crate) const ROWS: u16 = 6;
-/// The first slot of a Cell: its kind. Its value is in the next.
+/// The slot of a Cell's kind. The next slot has its value.
 pub(crate) const CELL: u16 = 4;
-/// The slot of the one field that a Row, a BranchKey and a kind of cell have.
+/// The slot of the only field of a Row, a BranchKey or a cell value.
 pub(crate) const ONLY: u16 = 4;
 
 /// Kinds of cells, in the order of the union CellValue.
@@ -43,9 +43,9 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The kind with this number in a frame, where 0 is no kind.
+    /// Returns the kind for a union tag. Tag 0 means none.
     #[rustfmt::skip]
-    pub(crate) fn of(number: u8) -> Option<Self> {
+    pub(crate) fn from_tag(number: u8) -> Option<Self> {
         use Kind::*;
         const ALL: [Kind; 18] = [
             NullCell, RedactedCell, U8Cell, I8Cell, U16Cell, I16Cell, U32Cell, I32Cell, U64Cell,
@@ -55,7 +55,7 @@ impl Kind {
         ALL.get(usize::from(number).checked_sub(1)?).copied()
     }
 
-    /// How many bytes the field of its value takes in its table.
+    /// Returns the inline size of the value field, in bytes.
     pub(crate) fn width(self) -> usize {
         match self {
             Self::NullCell | Self::RedactedCell => 0,
@@ -69,7 +69,8 @@ impl Kind {
     }
 }
 
-/// A cell: its kind, and the bits of its value. For text, bytes and lists, `value` says where their entries are: see `entries`.
+/// A cell's kind and the bits of its value. For strings, bytes and lists, `value` packs a position
+/// and a length; see `entries`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct RawCell {
     pub(crate) kind: Kind,
@@ -82,20 +83,20 @@ impl RawCell {
         value: 0,
     };
 
-    /// The value of a cell with so many entries, which begin at `first`.
+    /// Packs the position and length of a vector into a cell value.
     pub(crate) fn entries_at(first: usize, length: u32) -> Option<u64> {
         let first = u32::try_from(first).ok()?;
         Some(u64::from(length) << 32 | u64::from(first))
     }
 
-    /// Where the entries of a text, of bytes or of a list begin in the frame, and how many there are. No entries for a null.
+    /// Returns the frame position and length of a string, bytes or list value. A null has length 0.
     pub(crate) fn entries(self) -> (usize, usize) {
         let [first, length] = [self.value, self.value >> 32].map(|half| half as u32 as usize);
         (first, length)
     }
 }
 
-/// Many cells. Their kinds and their values are apart, since most readers need one of the two.
+/// Cells in struct-of-arrays form, since most readers need only the kinds or only the values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct RawCells {
     pub(crate) kinds: Vec<Kind>,
@@ -110,7 +111,7 @@ impl RawCells {
         }
     }
 
-    /// The bytes of memory that they take.
+    /// Returns the heap memory in use, in bytes.
     pub(crate) fn held_bytes(&self) -> usize {
         size_of_val(self.kinds.as_slice()).saturating_add(size_of_val(self.values.as_slice()))
     }
@@ -132,7 +133,7 @@ impl Extend<RawCell> for RawCells {
     }
 }
 
-/// The bits of the number of so many bytes at `at`.
+/// Reads a little-endian number of `width` bytes.
 #[inline(always)]
 pub(crate) fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
     Some(match width {
@@ -143,9 +144,9 @@ pub(crate) fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
     })
 }
 
-/// Reads the cell at `cell`. None when its kind is undeclared or a float is absent (F-4); everything else was seen by the verifier.
+/// Reads a verified cell. Returns `None` if its kind is undeclared or a float is absent (F-4).
 pub(crate) fn read_cell(bytes: &[u8], cell: usize) -> Option<RawCell> {
-    let kind = Kind::of(*bytes.get(field(bytes, cell, CELL)?)?)?;
+    let kind = Kind::from_tag(*bytes.get(field(bytes, cell, CELL)?)?)?;
     let at = || field(bytes, follow(bytes, field(bytes, cell, CELL + 2)?)?, ONLY);
     let value = match kind {
         Kind::NullCell | Kind::RedactedCell => 0,
@@ -163,13 +164,13 @@ pub(crate) fn read_cell(bytes: &[u8], cell: usize) -> Option<RawCell> {
     Some(RawCell { kind, value })
 }
 
-type Verified = Result<(), InvalidFlatbuffer>;
+type VerifyResult = Result<(), InvalidFlatbuffer>;
 
-/// A RowBatch, to the verifier.
+/// The verifier for a RowBatch.
 pub(crate) struct Batch;
 
 impl Verifiable for Batch {
-    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> Verified {
+    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
         v.visit_table(at)?
             .visit_field::<ForwardsUOffset<Cells>>("branch_key", KEY, false)?
             .visit_field::<Tables<Cells>>("rows", ROWS, true)?
@@ -178,16 +179,16 @@ impl Verifiable for Batch {
     }
 }
 
-/// The reference to a vector of tables.
+/// An offset to a vector of tables.
 type Tables<T> = ForwardsUOffset<Vector<'static, ForwardsUOffset<T>>>;
 /// A Row, a BranchKey or a ListCell.
-type Cells = Only<Tables<Cell>>;
+type Cells = SingleField<Tables<Cell>>;
 
 /// A table with one field.
-struct Only<T, const REQUIRED: bool = true>(PhantomData<T>);
+struct SingleField<T, const REQUIRED: bool = true>(PhantomData<T>);
 
-impl<T: Verifiable, const REQUIRED: bool> Verifiable for Only<T, REQUIRED> {
-    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> Verified {
+impl<T: Verifiable, const REQUIRED: bool> Verifiable for SingleField<T, REQUIRED> {
+    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
         v.visit_table(at)?
             .visit_field::<T>("value", ONLY, REQUIRED)?
             .finish();
@@ -198,7 +199,7 @@ impl<T: Verifiable, const REQUIRED: bool> Verifiable for Only<T, REQUIRED> {
 struct Cell;
 
 impl Verifiable for Cell {
-    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> Verified {
+    fn run_verifier(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
         v.visit_table(at)?
             .visit_union::<u8, _>("value_type", CELL, "value", CELL + 2, true, verify_value)?
             .finish();
@@ -206,8 +207,8 @@ impl Verifiable for Cell {
     }
 }
 
-fn verify_value(kind: u8, v: &mut Verifier<'_, '_>, at: usize) -> Verified {
-    match Kind::of(kind) {
+fn verify_value(kind: u8, v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
+    match Kind::from_tag(kind) {
         Some(Kind::NullCell | Kind::RedactedCell) => {
             let table = v.get_uoffset(at)? as usize;
             v.visit_table(at.saturating_add(table))?.finish();
@@ -222,15 +223,15 @@ fn verify_value(kind: u8, v: &mut Verifier<'_, '_>, at: usize) -> Verified {
         Some(Kind::StringCell) => only::<ForwardsUOffset<&str>>(v, at),
         Some(Kind::BytesCell) => only::<ForwardsUOffset<Vector<'_, u8>>>(v, at),
         Some(Kind::ListCell) => only::<Tables<Cell>>(v, at),
-        // Whoever looks at the cell refuses it (F-4).
+        // `read_cell` rejects it later (F-4).
         None => Ok(()),
     }
 }
 
-fn scalar<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> Verified {
-    <ForwardsUOffset<Only<T, false>>>::run_verifier(v, at)
+fn scalar<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
+    <ForwardsUOffset<SingleField<T, false>>>::run_verifier(v, at)
 }
 
-fn only<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> Verified {
-    <ForwardsUOffset<Only<T>>>::run_verifier(v, at)
+fn only<T: Verifiable>(v: &mut Verifier<'_, '_>, at: usize) -> VerifyResult {
+    <ForwardsUOffset<SingleField<T>>>::run_verifier(v, at)
 }

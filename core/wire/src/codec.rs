@@ -1,5 +1,5 @@
-//! Whole frames of each root: what is checked before any field is read (F-3), which identifier ends
-//! a frame that is sent (F-2), and a reply cut into parts. What stands inside is up to `types`.
+//! Encoding and decoding of whole frames: size and identifier checks (F-2, F-3), and splitting
+//! replies into parts (F-7).
 
 use bytes::Bytes;
 use flatbuffers::{Verifier, VerifierOptions};
@@ -17,19 +17,19 @@ use crate::types::{
 use crate::violation::{EncodeError, Violation};
 
 macro_rules! roots {
-    ($($what:literal, $table:ident, $identifiers:expr, $decode:ident, $encode:ident, $encode_in:ident;)*) => {$(
-        #[doc = concat!("Reads ", $what, ".\n\n# Errors\nA protocol violation: F-3 or F-4.")]
+    ($($description:literal, $table:ident, $identifiers:expr, $decode:ident, $encode:ident, $encode_in:ident;)*) => {$(
+        #[doc = concat!("Decodes ", $description, ".\n\n# Errors\nA protocol violation: F-3 or F-4.")]
         pub fn $decode(frame: &Frame) -> Result<$table, Violation> {
             let dialect = frame.dialect();
             decode(frame, dialect.form.pick($identifiers), dialect.limits.frame)
         }
 
-        #[doc = concat!("As [`", stringify!($encode_in), "`], in the oldest form with its usual limits.")]
+        #[doc = concat!("[`", stringify!($encode_in), "`] with the default dialect.")]
         pub fn $encode(message: &$table) -> Result<Vec<u8>, EncodeError> {
             $encode_in(message, &Dialect::default())
         }
 
-        #[doc = concat!("The frame of ", $what, " (F-2, F-6).\n\n# Errors\nWhat F-6 refuses to send, and what the form has no place for.")]
+        #[doc = concat!("Encodes ", $description, " (F-2).\n\n# Errors\nIt exceeds a limit (F-6).")]
         pub fn $encode_in(message: &$table, dialect: &Dialect) -> Result<Vec<u8>, EncodeError> {
             encode(message, dialect.form.pick($identifiers), dialect, dialect.limits.frame)
         }
@@ -37,18 +37,24 @@ macro_rules! roots {
 }
 
 roots! {
-    "a message of a client on a session", ClientMessage, ["NXCM"; 2], decode_client, encode_client, encode_client_in;
-    "a message of a server on a session. Rows are only checked as far as no schema is needed", ServerMessage, ["NXSM", "NXEL"],
+    "a client message", ClientMessage, ["NXCM"; 2],
+        decode_client, encode_client, encode_client_in;
+    "a server message", ServerMessage, ["NXSM", "NXEL"],
         decode_server, encode_server, encode_server_in;
-    "a message of an upload", UploadMessage, ["NXUM"; 2], decode_upload, encode_upload, encode_upload_in;
-    "the reply to an upload", UploadReply, ["NXUR"; 2], decode_upload_reply, encode_upload_reply, encode_upload_reply_in;
-    "the request of a backup download", BackupDownloadRequest, ["NXBQ"; 2], decode_backup_request, encode_backup_request,
-        encode_backup_request_in;
-    "a message of a backup download", BackupDownloadMessage, ["NXBD"; 2], decode_backup, encode_backup, encode_backup_in;
-    "a message of a restore", RestoreMessage, ["NXRM"; 2], decode_restore, encode_restore, encode_restore_in;
-    "the reply to a restore", RestoreReply, ["NXRR"; 2], decode_restore_reply, encode_restore_reply, encode_restore_reply_in;
-    "rows of an inspected state, which stand inside of a reply", RowBatch, ["NXRB"; 2], decode_state_rows, encode_state_rows,
-        encode_state_rows_in;
+    "an upload message", UploadMessage, ["NXUM"; 2],
+        decode_upload, encode_upload, encode_upload_in;
+    "the reply to an upload", UploadReply, ["NXUR"; 2],
+        decode_upload_reply, encode_upload_reply, encode_upload_reply_in;
+    "the request of a backup download", BackupDownloadRequest, ["NXBQ"; 2],
+        decode_backup_request, encode_backup_request, encode_backup_request_in;
+    "a message of a backup download", BackupDownloadMessage, ["NXBD"; 2],
+        decode_backup, encode_backup, encode_backup_in;
+    "a message of a restore", RestoreMessage, ["NXRM"; 2],
+        decode_restore, encode_restore, encode_restore_in;
+    "the reply to a restore", RestoreReply, ["NXRR"; 2],
+        decode_restore_reply, encode_restore_reply, encode_restore_reply_in;
+    "the rows nested in a state inspection", RowBatch, ["NXRB"; 2],
+        decode_state_rows, encode_state_rows, encode_state_rows_in;
 }
 
 fn decode<T: Table>(frame: &Frame, identifier: &str, limit: usize) -> Result<T, Violation> {
@@ -59,14 +65,14 @@ fn decode<T: Table>(frame: &Frame, identifier: &str, limit: usize) -> Result<T, 
     }
     match frame.get(4..8) {
         None => Err(Violation::new("F-3", "a frame has fewer than 8 bytes")),
-        Some(found) if found != identifier.as_bytes() => {
-            Err(Violation::new("F-3", "a frame carries another identifier"))
+        Some(actual) if actual != identifier.as_bytes() => {
+            Err(Violation::new("F-3", "a frame has the wrong identifier"))
         }
         Some(_) => read(frame, follow(frame, 0).unwrap_or(len)),
     }
 }
 
-/// Reads the table at this place within the limits of F-3.
+/// Reads the table at position `at`, within the verifier limits of F-3.
 pub(crate) fn read<T: Table>(frame: &Frame, at: usize) -> Result<T, Violation> {
     let options = VerifierOptions {
         max_depth: frame.dialect().limits.depth,
@@ -88,19 +94,19 @@ fn encode<T: Table>(
     encoder.finish(root, identifier)
 }
 
-/// As [`decode_server`], for a frame joined from parts, which may be larger.
+/// Like [`decode_server`], with the larger size limit of a reassembled reply.
 pub(crate) fn decode_joined(frame: &Frame) -> Result<ServerMessage, Violation> {
     let dialect = frame.dialect();
     decode(frame, dialect.form.identifier(), dialect.limits.transfer)
 }
 
-/// A request on its way out. A large batch in it is shared and not copied.
+/// An encoded request. A large batch is referenced instead of copied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outgoing {
-    /// The frame, or what of it comes before the batch.
+    /// The bytes before the batch, or the whole frame if `batch` is empty.
     pub head: Vec<u8>,
     pub batch: Bytes,
-    /// So many zeros end the frame.
+    /// The number of zero bytes after the batch.
     pub padding: usize,
 }
 
@@ -115,7 +121,7 @@ impl From<Vec<u8>> for Outgoing {
 }
 
 impl Outgoing {
-    /// The frame in one piece.
+    /// Copies the frame into one buffer.
     pub fn to_vec(&self) -> Vec<u8> {
         let mut frame = [self.head.as_slice(), &self.batch].concat();
         frame.resize(frame.len().saturating_add(self.padding), 0);
@@ -123,24 +129,27 @@ impl Outgoing {
     }
 }
 
-/// Batches from this length on are shared.
-const LARGE: usize = 4096;
+/// Smaller batches are copied into the frame.
+const MIN_SHARED_BATCH_BYTES: usize = 4096;
 
-/// As [`encode_client_in`].
+/// Like [`encode_client_in`], but does not copy a large batch.
 ///
 /// # Errors
-/// What F-6 refuses to send, and what the form has no place for.
+/// The message exceeds a limit (F-6), or the protocol version cannot represent it.
 pub fn encode_request(
     mut message: ClientMessage,
     dialect: &Dialect,
 ) -> Result<Outgoing, EncodeError> {
     let batch = match &mut message.request {
-        ClientRequest::SubmitBatchRequest(submit) if submit.batch.len() >= LARGE => {
+        ClientRequest::SubmitBatchRequest(submit)
+            if submit.batch.len() >= MIN_SHARED_BATCH_BYTES =>
+        {
             &mut submit.batch
         }
         _ => return Ok(encode_client_in(&message, dialect)?.into()),
     };
-    // The batch is the last value of the frame. With 8 bytes more or less of it, everything before stays as it is.
+    // The batch comes last in the frame, so a short placeholder whose length is equal modulo 8
+    // produces the same head.
     let short = batch.slice(..8 + batch.len() % 8);
     let batch = std::mem::replace(batch, short.clone());
     let padding = batch.len().next_multiple_of(4) - batch.len();
@@ -149,8 +158,8 @@ pub fn encode_request(
     let limit = dialect.limits.frame;
     let too_large = || EncodeError::TooLarge { limit };
     let length = u32::try_from(batch.len()).map_err(|_| too_large())?;
-    if let Some(place) = head.last_chunk_mut() {
-        *place = length.to_le_bytes();
+    if let Some(length_field) = head.last_chunk_mut() {
+        *length_field = length.to_le_bytes();
     }
     if head.len().saturating_add(batch.len() + padding) > limit {
         return Err(too_large());
@@ -162,11 +171,11 @@ pub fn encode_request(
     })
 }
 
-/// A reply as the frames of its parts, each with at most `part_bytes` bytes of it (F-7). A part is
-/// made no larger than a frame can carry and never empty.
+/// Encodes a reply as transfer parts of at most `part_bytes` bytes each (F-7). `part_bytes` is
+/// clamped so that each part is non-empty and fits a frame.
 ///
 /// # Errors
-/// A message that is not a Reply, and a reply above the transfer limit.
+/// The message is not a Reply, or exceeds the transfer limit.
 pub fn encode_server_reply_parts(
     message: &ServerMessage,
     dialect: &Dialect,
@@ -176,22 +185,22 @@ pub fn encode_server_reply_parts(
         return Err(EncodeError::NotAReply);
     };
     let identifier = dialect.form.identifier();
-    let whole = Bytes::from(encode(
+    let encoded = Bytes::from(encode(
         message,
         identifier,
         dialect,
         dialect.limits.transfer,
     )?);
-    split_reply(reply.request_id, &whole, dialect, part_bytes)
+    split_reply(reply.request_id, &encoded, dialect, part_bytes)
 }
 
-/// A finished reply frame as the frames of its parts, as [`encode_server_reply_parts`] makes them.
+/// Splits an encoded reply into transfer parts, like [`encode_server_reply_parts`].
 ///
 /// # Errors
-/// What F-6 refuses to send.
+/// A part exceeds a limit (F-6).
 pub fn split_reply(
     request_id: u64,
-    whole: &Bytes,
+    encoded: &Bytes,
     dialect: &Dialect,
     part_bytes: usize,
 ) -> Result<Vec<Vec<u8>>, EncodeError> {
@@ -200,12 +209,12 @@ pub fn split_reply(
     let part_bytes = part_bytes.clamp(1, dialect.limits.frame.saturating_sub(OVERHEAD).max(1));
     let mut parts = Vec::new();
     let mut offset = 0;
-    while offset < whole.len() {
-        let end = offset.saturating_add(part_bytes).min(whole.len());
+    while offset < encoded.len() {
+        let end = offset.saturating_add(part_bytes).min(encoded.len());
         let part = TransferPart {
-            total_bytes: whole.len() as u64,
+            total_bytes: encoded.len() as u64,
             offset: offset as u64,
-            chunk: whole.slice(offset..end),
+            chunk: encoded.slice(offset..end),
         };
         let body = ReplyBody::TransferPart(part);
         let body = ServerBody::Reply(Reply { request_id, body });
@@ -215,8 +224,8 @@ pub fn split_reply(
     Ok(parts)
 }
 
-/// The request identity of a client's frame that has only a value wrong (F-4), so that a server can
-/// refuse the request and not the session.
+/// Returns the request id of a frame that is well-formed but may have an invalid value (F-4), so
+/// that a server can reject the request and keep the session.
 pub fn client_request_id(frame: &Frame) -> Option<u64> {
     match decode_client(frame) {
         Err(violation) if violation.rule() != "F-4" => None,

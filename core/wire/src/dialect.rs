@@ -1,10 +1,11 @@
-//! What differs between servers of different builds: where a value stands in a frame, and how large frames may be (F-10).
+//! Protocol versions, and the size limits that a server announces (F-10).
 //!
-//! Owns the forms and the limits that a server announces. A form more is one more column in `schema.rs`, and one more member here.
+//! A new version needs a variant here and a column in `schema.rs`.
 
 use crate::{DEPTH_LIMIT, ENTRIES_LIMIT, FRAME_LIMIT, STRING_LIMIT, TRANSFER_LIMIT};
 
-/// The forms of the protocol, called by the identifier of a server's frames. Oldest first, as the columns of `schema.rs`.
+/// A protocol version, named after the identifier of its server frames. Variants are ordered oldest
+/// first, like the columns of `schema.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Form {
     #[default]
@@ -15,12 +16,12 @@ pub enum Form {
 impl Form {
     pub const ALL: [Self; 2] = [Self::Nxsm, Self::Nxel];
 
-    /// The identifier of a server's frames on a session.
+    /// Returns the file identifier of server frames.
     pub fn identifier(self) -> &'static str {
         self.pick(["NXSM", "NXEL"])
     }
 
-    /// What holds for this form.
+    /// Selects this version's entry.
     pub(crate) const fn pick<T: Copy>(self, [nxsm, nxel]: [T; 2]) -> T {
         match self {
             Self::Nxsm => nxsm,
@@ -29,18 +30,18 @@ impl Form {
     }
 }
 
-/// How large what is sent and received may be (F-3, F-6, F-7).
+/// Size limits for frames in both directions (F-3, F-6, F-7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Limits {
-    /// Bytes of a frame.
+    /// The maximum frame size, in bytes.
     pub frame: usize,
-    /// Bytes of a reply that arrives in parts.
+    /// The maximum size of a reassembled reply, in bytes.
     pub transfer: usize,
-    /// How deep tables nest.
+    /// The maximum nesting depth of tables.
     pub depth: usize,
-    /// Entries of a vector of anything but bytes, as far as they are sent.
+    /// The maximum length of an outgoing vector, other than bytes.
     pub entries: usize,
-    /// Bytes of a text, as far as they are sent.
+    /// The maximum size of an outgoing string, in bytes.
     pub string: usize,
 }
 
@@ -57,10 +58,10 @@ impl Default for Limits {
 }
 
 /// The largest frame or transfer that a server may announce.
-const LARGEST: usize = 256 << 20;
+const MAX_ANNOUNCED_BYTES: usize = 256 << 20;
 
 impl Limits {
-    /// The metadata that announces each limit.
+    /// The gRPC metadata key of each limit.
     pub const KEYS: [&'static str; 5] = [
         "nervix-session-frame-bytes",
         "nervix-session-transfer-bytes",
@@ -80,26 +81,27 @@ impl Limits {
         ]
     }
 
-    /// Reads the limits from metadata, given as what each of [`Limits::KEYS`] holds. None when a server announces none.
+    /// Parses the limits from metadata. `values` returns all values of a key. Returns `None` if the
+    /// server announces no limits.
     ///
     /// # Errors
-    /// Limits that are missing, repeated, malformed or inconsistent (F-10).
+    /// A limit is missing, repeated, malformed or inconsistent with the others (F-10).
     pub fn announced<'a>(values: impl Fn(&str) -> Vec<&'a [u8]>) -> Result<Option<Self>, String> {
-        let found = Self::KEYS.map(&values);
-        if found.iter().all(Vec::is_empty) {
+        let metadata = Self::KEYS.map(&values);
+        if metadata.iter().all(Vec::is_empty) {
             return Ok(None);
         }
         let mut read = [0; 5];
-        for ((key, values), place) in Self::KEYS.iter().zip(found).zip(&mut read) {
-            *place = match values.as_slice() {
-                [value] => number(value).ok_or_else(|| format!("{key} is no number"))?,
+        for ((key, values), limit) in Self::KEYS.iter().zip(metadata).zip(&mut read) {
+            *limit = match values.as_slice() {
+                [value] => number(value).ok_or_else(|| format!("{key} is not a number"))?,
                 [] => return Err(format!("{key} is missing")),
-                _ => return Err(format!("{key} is there twice")),
+                _ => return Err(format!("{key} is repeated")),
             };
         }
         let [frame, transfer, depth, entries, string] = read;
-        let consistent = (1024..=LARGEST).contains(&frame)
-            && (frame..=LARGEST).contains(&transfer)
+        let consistent = (1024..=MAX_ANNOUNCED_BYTES).contains(&frame)
+            && (frame..=MAX_ANNOUNCED_BYTES).contains(&transfer)
             && (16..=128).contains(&depth)
             && entries > 0
             && (1..=transfer).contains(&string);
@@ -111,18 +113,18 @@ impl Limits {
                 entries,
                 string,
             }))
-            .ok_or_else(|| format!("the announced limits {read:?} do not go together"))
+            .ok_or_else(|| format!("the announced limits {read:?} are inconsistent"))
     }
 }
 
-/// Digits alone, not zero.
+/// Parses a positive decimal number, without sign or whitespace.
 fn number(value: &[u8]) -> Option<usize> {
     let text = std::str::from_utf8(value).ok()?;
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|number| digits && *number != 0)
 }
 
-/// What one exchange speaks.
+/// The protocol version and limits of one exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Dialect {
     pub form: Form,
@@ -130,7 +132,7 @@ pub struct Dialect {
 }
 
 impl Dialect {
-    /// That of a form with its usual limits.
+    /// Returns the dialect with the default limits.
     pub fn of(form: Form) -> Self {
         Self {
             form,
@@ -157,14 +159,14 @@ mod tests {
     // rule: F-10
     #[test]
     fn limits_are_all_announced_or_none() {
-        let usual: [&[&str]; 5] = [
+        let defaults: [&[&str]; 5] = [
             &["4194304"],
             &["67108864"],
             &["64"],
             &["262144"],
             &["67108864"],
         ];
-        assert_eq!(announced(usual), Ok(Some(Limits::default())));
+        assert_eq!(announced(defaults), Ok(Some(Limits::default())));
         assert_eq!(announced([&[]; 5]), Ok(None));
         let defects: [(usize, &[&str]); 14] = [
             (0, &[]),
@@ -182,12 +184,12 @@ mod tests {
             (2, &["15"]),
             (4, &["67108865"]),
         ];
-        for (place, values) in defects {
-            let mut changed = usual;
-            if let Some(one) = changed.get_mut(place) {
-                *one = values;
+        for (index, values) in defects {
+            let mut changed = defaults;
+            if let Some(entry) = changed.get_mut(index) {
+                *entry = values;
             }
-            assert!(announced(changed).is_err(), "{place} {values:?}");
+            assert!(announced(changed).is_err(), "{index} {values:?}");
         }
     }
 }

@@ -1,15 +1,15 @@
-//! A frame under construction, and the limits that it must stay within while it grows (F-6), so
-//! that a value too large is refused before memory is spent on it. It knows no table.
+//! A frame builder that enforces the limits of F-6 as it goes, so that an oversized value is
+//! rejected before it is copied.
 
 use flatbuffers::{FlatBufferBuilder, TableFinishedWIPOffset, WIPOffset};
 
 use crate::dialect::{Dialect, Form};
 use crate::violation::EncodeError;
 
-/// Where a table, text or vector stands that is finished.
+/// The offset of a finished table, string or vector.
 pub(crate) type Offset = WIPOffset<TableFinishedWIPOffset>;
 
-/// What a field of a table holds.
+/// The encoded value of a table field. Scalar variants are named after their size in bytes.
 pub(crate) enum Value {
     Absent,
     One([u8; 1]),
@@ -19,12 +19,12 @@ pub(crate) enum Value {
     Fours([u32; 2]),
     Eights([u64; 2]),
     Offset(Offset),
-    /// The number of the member, and the member.
+    /// A union tag and its member.
     Union(u8, Offset),
 }
 
-/// The room for a frame without a large value.
-const SMALL: usize = 1024;
+/// The initial buffer size, which fits any frame without a large value.
+const INITIAL_CAPACITY_BYTES: usize = 1024;
 
 pub(crate) struct Encoder {
     builder: FlatBufferBuilder<'static>,
@@ -34,10 +34,10 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// An encoder of one frame of at most `limit` bytes.
+    /// Creates an encoder for one frame of at most `limit` bytes.
     pub(crate) fn new(dialect: Dialect, limit: usize) -> Self {
         Self {
-            builder: FlatBufferBuilder::with_capacity(SMALL),
+            builder: FlatBufferBuilder::with_capacity(INITIAL_CAPACITY_BYTES),
             depth: 0,
             dialect,
             limit,
@@ -48,7 +48,7 @@ impl Encoder {
         self.dialect.form
     }
 
-    /// A table of these fields, each with its slot. What they refer to is written by `fields`.
+    /// Writes a table. `fields` writes its children, and returns each slot with its value.
     pub(crate) fn table<const N: usize>(
         &mut self,
         fields: impl FnOnce(&mut Self) -> Result<[(u16, Value); N], EncodeError>,
@@ -59,14 +59,14 @@ impl Encoder {
         self.depth += 1;
         let fields = fields(self)?;
         self.depth -= 1;
-        self.room(0)?;
-        Ok(self.put(&fields))
+        self.check_size(0)?;
+        Ok(self.write_table(&fields))
     }
 
-    fn put(&mut self, fields: &[(u16, Value)]) -> Offset {
+    fn write_table(&mut self, fields: &[(u16, Value)]) -> Offset {
         let builder = &mut self.builder;
         let table = builder.start_table();
-        // The largest first, so that none needs padding.
+        // Writing the largest fields first avoids padding.
         for size in [8, 4, 2, 1] {
             for (slot, value) in fields {
                 let slot = *slot;
@@ -75,13 +75,13 @@ impl Encoder {
                         builder.push_slot_always(slot, u64::from_le_bytes(*bytes));
                     }
                     // A frame is written from its end to its beginning.
-                    (8, Value::Eights([one, two])) => {
-                        builder.push(*two);
-                        builder.push_slot_always(slot, *one);
+                    (8, Value::Eights([first, second])) => {
+                        builder.push(*second);
+                        builder.push_slot_always(slot, *first);
                     }
-                    (4, Value::Fours([one, two])) => {
-                        builder.push(*two);
-                        builder.push_slot_always(slot, *one);
+                    (4, Value::Fours([first, second])) => {
+                        builder.push(*second);
+                        builder.push_slot_always(slot, *first);
                     }
                     (4, Value::Four(bytes)) => {
                         builder.push_slot_always(slot, u32::from_le_bytes(*bytes));
@@ -106,15 +106,17 @@ impl Encoder {
         if text.len() > limit {
             return Err(EncodeError::TooLarge { limit });
         }
-        self.room(text.len())?;
+        self.check_size(text.len())?;
         Ok(WIPOffset::new(self.builder.create_string(text).value()))
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<Offset, EncodeError> {
-        self.room(bytes.len())?;
-        if self.builder.unfinished_data().is_empty() && bytes.len() > SMALL {
-            // A builder that grows copies what it has, again and again.
-            self.builder = FlatBufferBuilder::with_capacity(bytes.len().saturating_add(SMALL));
+        self.check_size(bytes.len())?;
+        if self.builder.unfinished_data().is_empty() && bytes.len() > INITIAL_CAPACITY_BYTES {
+            // Allocate once, since the builder copies its contents each time it grows.
+            self.builder = FlatBufferBuilder::with_capacity(
+                bytes.len().saturating_add(INITIAL_CAPACITY_BYTES),
+            );
         }
         Ok(WIPOffset::new(self.builder.create_vector(bytes).value()))
     }
@@ -124,18 +126,21 @@ impl Encoder {
         Ok(WIPOffset::new(self.builder.create_vector(numbers).value()))
     }
 
-    /// A vector of the tables that `one` writes.
+    /// Writes a vector, encoding each entry with `write_entry`.
     pub(crate) fn each<T>(
         &mut self,
         values: &[T],
-        one: impl Fn(&mut Self, &T) -> Result<Offset, EncodeError>,
+        write_entry: impl Fn(&mut Self, &T) -> Result<Offset, EncodeError>,
     ) -> Result<Offset, EncodeError> {
         self.entries(values.len())?;
-        let tables: Result<Vec<Offset>, _> = values.iter().map(|value| one(self, value)).collect();
+        let tables: Result<Vec<Offset>, _> = values
+            .iter()
+            .map(|value| write_entry(self, value))
+            .collect();
         Ok(WIPOffset::new(self.builder.create_vector(&tables?).value()))
     }
 
-    /// Ends the frame with its root and identifier.
+    /// Finishes the frame with its root table and file identifier.
     pub(crate) fn finish(mut self, root: Offset, identifier: &str) -> Result<Vec<u8>, EncodeError> {
         self.builder.finish(root, Some(identifier));
         let (mut bytes, start) = self.builder.collapse();
@@ -151,12 +156,12 @@ impl Encoder {
             return Err(EncodeError::TooManyEntries { entries });
         }
         // No entry of a vector is smaller than the 4 bytes of an offset.
-        self.room(entries * 4)
+        self.check_size(entries * 4)
     }
 
-    fn room(&self, wanted: usize) -> Result<(), EncodeError> {
+    fn check_size(&self, additional: usize) -> Result<(), EncodeError> {
         let used = self.builder.unfinished_data().len();
-        if used.saturating_add(wanted) > self.limit {
+        if used.saturating_add(additional) > self.limit {
             return Err(EncodeError::TooLarge { limit: self.limit });
         }
         Ok(())

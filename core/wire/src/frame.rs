@@ -1,5 +1,4 @@
-//! One received frame: immutable bytes at a fixed, aligned place, shared by everything read from it
-//! in place (F-9). It knows nothing of what the bytes say.
+//! A received frame: immutable, aligned bytes that decoded values share without copying (F-9).
 
 use std::fmt;
 use std::ops::Deref;
@@ -12,7 +11,7 @@ use crate::peek::batch_at;
 
 const ALIGNMENT: usize = 64;
 
-/// Immutable bytes whose first one (or a chosen one) is 64-byte aligned. Cloning shares them.
+/// Immutable bytes with 64-byte alignment at the start, or at a chosen offset. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Frame {
     bytes: Bytes,
@@ -20,18 +19,18 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// A frame of its own with these bytes, so that it does not pin the buffer they came from.
+    /// Copies `bytes`, so that the frame does not keep their buffer alive.
     pub fn copy_from(bytes: &[u8]) -> Self {
         Self::from_chunks(bytes.len(), std::iter::once(bytes))
     }
 
-    /// The chunks joined with one copy. `len` reserves their total; chunks past it are joined too.
+    /// Concatenates chunks with one copy. `len` is their expected total size.
     pub fn from_chunks<'a>(len: usize, chunks: impl Iterator<Item = &'a [u8]>) -> Self {
         Self::from_chunks_aligned_at(len, 0, chunks)
     }
 
-    /// As [`Frame::from_chunks`], with byte `aligned` of the frame at a 64-byte boundary instead of
-    /// its first: column buffers inside a batch are aligned relative to the batch.
+    /// Like [`Frame::from_chunks`], but aligns the byte at offset `aligned`, because column buffers
+    /// are aligned relative to their batch.
     pub fn from_chunks_aligned_at<'a>(
         len: usize,
         aligned: usize,
@@ -45,14 +44,14 @@ impl Frame {
         for chunk in chunks {
             buffer.extend_from_slice(chunk);
         }
-        // The buffer does not move from here on: Bytes takes the allocation over as it is.
+        // `Bytes` takes over the allocation, so the alignment is preserved.
         Self {
             bytes: buffers::share(buffer).slice(lead..),
             dialect: Dialect::default(),
         }
     }
 
-    /// The same frame, from an exchange that speaks so.
+    /// Sets the dialect used to decode the frame.
     pub fn in_dialect(self, dialect: Dialect) -> Self {
         Self { dialect, ..self }
     }
@@ -61,8 +60,8 @@ impl Frame {
         &self.dialect
     }
 
-    /// The received pieces of one frame, joined with one copy so that the batch of a reply to a read, or the frame's first byte
-    /// when it holds none, is 64-byte aligned.
+    /// Concatenates received pieces with one copy, aligning the Arrow batch if there is one and the
+    /// start otherwise.
     pub fn received(len: usize, pieces: &[&[u8]]) -> Self {
         let aligned = batch_at(pieces).unwrap_or(0);
         Self::from_chunks_aligned_at(len, aligned, pieces.iter().copied())
@@ -72,12 +71,12 @@ impl Frame {
         &self.bytes
     }
 
-    /// The same bytes, sharing this frame's memory.
+    /// Returns the bytes without copying them.
     pub fn to_bytes(&self) -> Bytes {
         self.bytes.clone()
     }
 
-    /// A part of this frame, sharing its memory. `part` must have been read from this frame.
+    /// Returns `part`, which must be a subslice of this frame, without copying it.
     pub(crate) fn share(&self, part: &[u8]) -> Bytes {
         self.bytes.slice_ref(part)
     }

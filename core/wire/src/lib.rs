@@ -1,9 +1,7 @@
-//! The session protocol's frames: the schema and the code made from it, the limits, checking and
-//! decoding what was received (F-3, F-4, F-5, R-2), encoding what is sent (F-2, F-5, F-6), and
-//! joining the parts of a reply (F-7).
+//! The session protocol's wire format: generated types, limits, validation and decoding (F-3, F-4,
+//! F-5, R-2), encoding (F-2, F-5, F-6), and reassembly of multi-part replies (F-7).
 //!
-//! It owns every decision about bytes and must not know sessions: which request waits, what a
-//! violation ends, and when anything is sent is decided by those who use it.
+//! This crate has no session state. The engine correlates requests and reacts to violations.
 
 #![forbid(unsafe_code)]
 
@@ -23,7 +21,7 @@ mod transfer;
 mod violation;
 mod walk;
 
-// Some owned values are far larger than others of their union; they are moved rarely.
+// Some union members are much larger than others, but they are rarely moved.
 #[allow(clippy::large_enum_variant)]
 pub mod types;
 
@@ -42,13 +40,13 @@ pub use rows::{encode_rows, CellRef, Cells, CheckedRows, ListIter, ListRef, Part
 pub use transfer::Reassembler;
 pub use violation::{EncodeError, Violation};
 
-/// The most bytes of one frame, either way (F-3, F-6).
+/// The default maximum frame size, in bytes (F-3, F-6).
 pub const FRAME_LIMIT: usize = 4 * 1024 * 1024;
-/// The most bytes of a reply that arrives in parts (F-7).
+/// The default maximum size of a reassembled reply, in bytes (F-7).
 pub const TRANSFER_LIMIT: usize = 64 * 1024 * 1024;
-/// The most bytes of a string that may be sent (F-6).
+/// The default maximum size of an outgoing string, in bytes (F-6).
 pub const STRING_LIMIT: usize = 64 * 1024 * 1024;
-/// The most entries of a vector of anything but bytes that may be sent (F-6).
+/// The default maximum length of an outgoing vector, other than bytes (F-6).
 pub const ENTRIES_LIMIT: usize = 262_144;
-/// How deep tables may nest, either way (F-3, F-6).
+/// The default maximum nesting depth of tables (F-3, F-6).
 pub const DEPTH_LIMIT: usize = 64;

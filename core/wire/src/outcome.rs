@@ -1,11 +1,9 @@
-//! The plainest outcome of a command.
-//!
-//! Owns what an outcome holds when it says nothing but its disposition. Knows nothing of who decides it.
+//! A convenience constructor for command outcomes.
 
 use crate::types::{CommandDisposition, CommandOutcome, OutcomeOrigin};
 
 impl CommandOutcome {
-    /// An outcome of this disposition, executed now, that carries nothing else.
+    /// Creates a freshly executed outcome with no diagnostics or attachments.
     pub fn plain(
         reference: impl Into<String>,
         disposition: CommandDisposition,

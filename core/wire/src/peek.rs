@@ -1,24 +1,24 @@
-//! Where the batch of a reply begins, before the reply is put together, so that it can be put where the columns of the batch
-//! are aligned (design of receiving: one copy). Nothing is believed here: what cannot be read is no batch, and a wrong place costs
-//! alignment and nothing else, since the frame is verified and decoded afterwards.
+//! Locates a reply's Arrow batch before its pieces are concatenated, so that one copy can align it.
+//!
+//! The input is unverified. A wrong answer only costs alignment, since the frame is verified later.
 
-/// The unions between a ServerMessage and its batch, each with its slot and the number of the member that leads there:
-/// ServerMessage.body, Reply.body, ReadEmitterBatchOutcome.disposition.
-const WAY: [(u16, u8); 3] = [(4, 1), (6, 20), (4, 1)];
+/// The slot and tag of each union between the root and the batch: ServerMessage.body, Reply.body
+/// and ReadEmitterBatchOutcome.disposition.
+const UNION_PATH: [(u16, u8); 3] = [(4, 1), (6, 20), (4, 1)];
 /// EmitterBatchReceived.batch.
 const BATCH: u16 = 12;
 
-/// The place of the batch in a frame that comes in these pieces; none when it carries none.
+/// Returns the offset of the batch, if the frame has one.
 pub(crate) fn batch_at(pieces: &[&[u8]]) -> Option<usize> {
     let frame = Pieces(pieces);
     let mut table = frame.reference(0)?;
-    for (slot, member) in WAY {
+    for (slot, member) in UNION_PATH {
         if frame.byte(frame.field(table, slot)?)? != member {
             return None;
         }
         table = frame.reference(frame.field(table, slot + 2)?)?;
     }
-    // Behind the vector's length.
+    // Skip the vector's length prefix.
     frame.reference(frame.field(table, BATCH)?)?.checked_add(4)
 }
 
@@ -43,20 +43,20 @@ impl Pieces<'_> {
         Some(bytes)
     }
 
-    /// Where the reference at a place leads.
+    /// Follows the offset at `at`.
     fn reference(&self, at: usize) -> Option<usize> {
         at.checked_add(usize::try_from(u32::from_le_bytes(self.bytes(at)?)).ok()?)
     }
 
-    /// The place of a table's field, when the table has it.
+    /// Returns the position of a table's field, if it is present.
     fn field(&self, table: usize, field: u16) -> Option<usize> {
         let back = isize::try_from(i32::from_le_bytes(self.bytes(table)?)).ok()?;
-        let layout = table.checked_add_signed(back.checked_neg()?)?;
-        let size = u16::from_le_bytes(self.bytes(layout)?);
+        let vtable = table.checked_add_signed(back.checked_neg()?)?;
+        let size = u16::from_le_bytes(self.bytes(vtable)?);
         if field >= size {
             return None;
         }
-        match u16::from_le_bytes(self.bytes(layout.checked_add(usize::from(field))?)?) {
+        match u16::from_le_bytes(self.bytes(vtable.checked_add(usize::from(field))?)?) {
             0 => None,
             offset => table.checked_add(usize::from(offset)),
         }

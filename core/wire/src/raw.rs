@@ -1,13 +1,12 @@
-//! Reading a frame's tables by position with every access bounded, at places remembered from a
-//! verified frame, where flatc's accessors cannot be used. It checks nothing but bounds, so its callers
-//! read only what a verifier has seen.
+//! Positional reads from a FlatBuffer. Only bounds are checked, so callers must verify the frame
+//! first.
 
-/// The bytes of a scalar.
+/// Reads `N` bytes at `at`.
 pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk::<N>().copied()
 }
 
-/// Where a field of the table at `table` stands, None when it is absent.
+/// Returns the position of a table's field, if it is present.
 pub(crate) fn field(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
     let back = i64::from(i32::from_le_bytes(array(bytes, table)?));
     let vtable = usize::try_from(i64::try_from(table).ok()?.checked_sub(back)?).ok()?;
@@ -22,7 +21,7 @@ pub(crate) fn field(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
     table.checked_add(usize::from(offset))
 }
 
-/// What the forward offset at `at` points to.
+/// Follows the offset at `at`.
 pub(crate) fn follow(bytes: &[u8], at: usize) -> Option<usize> {
     at.checked_add(u32::from_le_bytes(array(bytes, at)?) as usize)
 }
@@ -38,7 +37,7 @@ pub(crate) fn string(bytes: &[u8], at: usize) -> Option<&str> {
     std::str::from_utf8(vector(bytes, at)?).ok()
 }
 
-/// Where each table of the vector at `at` stands; none without a vector.
+/// Returns the position of each table in a vector. An absent vector is empty.
 pub(crate) fn tables(bytes: &[u8], at: Option<usize>) -> impl ExactSizeIterator<Item = usize> + '_ {
     let at = at.unwrap_or(bytes.len());
     let len = array(bytes, at).map_or(0, |len| u32::from_le_bytes(len) as usize);

@@ -1,6 +1,5 @@
-//! Rows of a subscription, read in place: a received frame, the check of its batch against the
-//! schema of its generation, and its cells without conversion. It must not
-//! know which generations exist: whoever owns them picks the schema.
+//! Zero-copy access to subscription rows: validation against a schema, and unconverted cell
+//! values.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -19,25 +18,25 @@ use crate::encoder::{Encoder, Offset, Value};
 use crate::frame::Frame;
 use crate::raw::{field, follow, tables};
 use crate::rules::refused;
-use crate::table::{Field, Place, Table};
+use crate::table::{Field, FieldCursor, Table};
 use crate::types::{
     self, CellValue, FieldType, FieldTypeShape, RowField, RowSchema, ScalarType,
     SubscriptionHandle, SubscriptionRows,
 };
 use crate::violation::{EncodeError, Violation};
-use crate::walk::{walk, Found};
+use crate::walk::{walk, ScannedRows};
 
-/// A SubscriptionRows frame whose cells have not been looked at: it says which generation they are
-/// of and gives them only through [`RowsFrame::check`].
+/// A SubscriptionRows frame that has not been checked against a schema yet. It exposes its
+/// generation; [`RowsFrame::check`] gives access to the cells.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RowsFrame {
     /// The generation whose schema the rows must be read against.
     pub subscription: SubscriptionHandle,
     frame: Frame,
-    /// Where the SubscriptionRows stand in the frame.
+    /// The position of the SubscriptionRows table.
     table: usize,
-    /// The cells, if they were found while the frame was verified.
-    found: Option<Found>,
+    /// The cells, if the fast path extracted them during verification.
+    scanned: Option<ScannedRows>,
 }
 
 impl Table for RowsFrame {
@@ -48,12 +47,12 @@ impl Table for RowsFrame {
     ) -> Result<Self, Violation> {
         let mut table = verifier.visit_table(at)?;
         let name = "SubscriptionRows.subscription";
-        let place = Place::of::<SubscriptionHandle>(frame, &mut table, SUBSCRIPTION, name);
-        let subscription = Field::read(&mut place?)?;
-        // The message and the SubscriptionRows are around it.
+        let cursor = FieldCursor::new::<SubscriptionHandle>(frame, &mut table, SUBSCRIPTION, name);
+        let subscription = Field::read(&mut cursor?)?;
+        // The ServerMessage and the SubscriptionRows use up two levels.
         let depth = frame.dialect().limits.depth.saturating_sub(2);
-        let found = table.deref(BATCH)?.and_then(|at| walk(frame, at, depth));
-        if found.is_none() {
+        let scanned = table.deref(BATCH)?.and_then(|at| walk(frame, at, depth));
+        if scanned.is_none() {
             table = table.visit_field::<ForwardsUOffset<Batch>>("batch", BATCH, true)?;
         }
         table.finish();
@@ -61,7 +60,7 @@ impl Table for RowsFrame {
             subscription,
             frame: frame.clone(),
             table: at,
-            found,
+            scanned,
         };
         if rows.row_count() == 0 {
             return Err(refused("RowBatch.rows", "is empty"));
@@ -69,7 +68,7 @@ impl Table for RowsFrame {
         Ok(rows)
     }
 
-    /// Rows that were received, written anew.
+    /// Re-encodes received rows.
     fn write(&self, encoder: &mut Encoder) -> Result<Offset, EncodeError> {
         let values = self.to_values().map_err(EncodeError::InvalidRows)?;
         Table::write(&values, encoder)
@@ -86,16 +85,16 @@ impl RowsFrame {
         self.rows().len()
     }
 
-    /// Checks the whole batch against the schema of its generation, and makes its cells readable.
+    /// Checks the whole batch against its generation's schema, and makes the cells readable.
     ///
     /// # Errors
-    /// A batch that R-2 refuses, and any value in it that F-4 refuses.
+    /// The batch violates R-2, or a value violates F-4.
     pub fn check(mut self, schema: Arc<RowSchema>) -> Result<CheckedRows, Violation> {
-        let found = self.found.take();
-        if let Some(found) = found.filter(|found| conforms(&self.frame, &schema, found)) {
-            return Ok(self.checked(schema, found.rows, found.cells, found.key));
+        let scanned = self.scanned.take();
+        if let Some(scanned) = scanned.filter(|scanned| conforms(&self.frame, &schema, scanned)) {
+            return Ok(self.checked(schema, scanned.rows, scanned.cells, scanned.key));
         }
-        // Whatever is wrong is said here.
+        // The slow path, which also produces the error messages.
         let bytes = self.frame.as_slice();
         let key = match (&schema.branch, self.batch(KEY)) {
             (None, None) => None,
@@ -121,14 +120,14 @@ impl RowsFrame {
         };
         let columns = columns(&schema.fields);
         let count = self.row_count();
-        // All rows before any memory: cells that are all there are bounded by the verified frame,
-        // a product of two declared numbers is not.
+        // Check every row's length before allocating. The frame size bounds the number of actual
+        // cells, but not the product of two declared counts.
         for row in self.rows() {
             check_length(bytes, &columns, row, "a row")?;
         }
         let mut cells = RawCells::nulls(count.saturating_mul(columns.len()));
         for (number, row) in self.rows().enumerate() {
-            // Column by column, as a reader of whole columns goes.
+            // Stored in column-major order.
             check_row(bytes, &columns, row, |column, cell| {
                 cells.set(column * count + number, cell);
             })?;
@@ -155,35 +154,36 @@ impl RowsFrame {
         }
     }
 
-    /// The rows as owned values, unchecked by any schema: for tools that show or resend frames.
+    /// Decodes the rows into owned values without a schema, for tools that display or resend
+    /// frames.
     ///
     /// # Errors
-    /// A value that F-4 refuses.
+    /// A value violates F-4.
     pub fn to_values(&self) -> Result<SubscriptionRows, Violation> {
         codec::read(&self.frame, self.table)
     }
 
-    /// What a field of the RowBatch refers to.
+    /// Follows an offset field of the RowBatch.
     fn batch(&self, slot: u16) -> Option<usize> {
         let batch = follow(&self.frame, field(&self.frame, self.table, BATCH)?)?;
         follow(&self.frame, field(&self.frame, batch, slot)?)
     }
 
-    /// Where each row stands.
+    /// Returns the position of each row.
     fn rows(&self) -> impl ExactSizeIterator<Item = usize> + '_ {
         tables(&self.frame, self.batch(ROWS))
     }
 }
 
-/// Whether cells that were found are what a schema says.
-fn conforms(bytes: &[u8], schema: &RowSchema, found: &Found) -> bool {
+/// Returns whether scanned cells match a schema.
+fn conforms(bytes: &[u8], schema: &RowSchema, scanned: &ScannedRows) -> bool {
     let fit = |fields: &[RowField], cells: &RawCells, rows: usize| {
         cells.kinds.len() == fields.len().saturating_mul(rows)
             && columns(fields).iter().enumerate().all(|(index, column)| {
                 let part = index * rows..(index + 1) * rows;
                 let kinds = cells.kinds.get(part.clone()).unwrap_or_default();
                 let values = cells.values.get(part).unwrap_or_default();
-                // The cells of most columns are of one kind, which says all.
+                // Most columns have a single scalar kind and need no per-cell check.
                 let plain = column.kind != Kind::ListCell && !column.field.sensitive;
                 plain
                     && kinds
@@ -194,19 +194,19 @@ fn conforms(bytes: &[u8], schema: &RowSchema, found: &Found) -> bool {
                     })
             })
     };
-    let key = match (&schema.branch, &found.key) {
+    let key = match (&schema.branch, &scanned.key) {
         (None, None) => true,
         (Some(branch), Some(key)) => fit(&branch.fields, key, 1),
         _ => false,
     };
-    key && fit(&schema.fields, &found.cells, found.rows)
+    key && fit(&schema.fields, &scanned.cells, scanned.rows)
 }
 
 fn nonconforming(message: impl Into<String>) -> Violation {
     Violation::new("R-2", message.into())
 }
 
-/// What one column must hold.
+/// A field and the cell kind that it requires.
 struct Column<'s> {
     field: &'s RowField,
     kind: Kind,
@@ -245,7 +245,7 @@ fn kind_of(field_type: &FieldType) -> Kind {
     }
 }
 
-/// Where each cell of a Row or BranchKey stands.
+/// Returns the position of each cell of a Row or BranchKey.
 fn cells(bytes: &[u8], row: usize) -> impl ExactSizeIterator<Item = usize> + '_ {
     tables(
         bytes,
@@ -257,18 +257,18 @@ fn check_length(
     bytes: &[u8],
     columns: &[Column<'_>],
     row: usize,
-    what: &str,
+    subject: &str,
 ) -> Result<(), Violation> {
-    let (found, wanted) = (cells(bytes, row).len(), columns.len());
-    if found == wanted {
+    let (actual, expected) = (cells(bytes, row).len(), columns.len());
+    if actual == expected {
         return Ok(());
     }
     Err(nonconforming(format!(
-        "{what} has {found} cells where its schema has {wanted} fields"
+        "{subject} has {actual} cells but its schema has {expected} fields"
     )))
 }
 
-/// Checks the cells of a row of the right length and hands out where each stands.
+/// Checks the cells of a row whose length is valid, and passes each to `put`.
 fn check_row(
     bytes: &[u8],
     columns: &[Column<'_>],
@@ -276,8 +276,8 @@ fn check_row(
     mut put: impl FnMut(usize, RawCell),
 ) -> Result<(), Violation> {
     for (index, (column, cell)) in columns.iter().zip(cells(bytes, row)).enumerate() {
-        let cell =
-            read_cell(bytes, cell).ok_or_else(|| refused("Cell.value", "is no declared value"))?;
+        let cell = read_cell(bytes, cell)
+            .ok_or_else(|| refused("Cell.value", "is not a declared value"))?;
         check_cell(bytes, column, cell)?;
         put(index, cell);
     }
@@ -305,7 +305,7 @@ fn check_cell(bytes: &[u8], column: &Column<'_>, cell: RawCell) -> Result<(), Vi
         )));
     }
     if cell.kind != column.kind {
-        return Err(another_type(name, cell.kind, column.kind));
+        return Err(type_mismatch(name, cell.kind, column.kind));
     }
     if cell.kind == Kind::ListCell {
         check_elements(bytes, name, &column.field.field_type, cell)?;
@@ -313,14 +313,13 @@ fn check_cell(bytes: &[u8], column: &Column<'_>, cell: RawCell) -> Result<(), Vi
     Ok(())
 }
 
-fn another_type(name: &str, found: Kind, wanted: Kind) -> Violation {
+fn type_mismatch(name: &str, actual: Kind, expected: Kind) -> Violation {
     nonconforming(format!(
-        "the field {name:?} holds a {found:?} where its type is a {wanted:?}"
+        "the field {name:?} holds a {actual:?} but its type is a {expected:?}"
     ))
 }
 
-/// Checks the elements of a list, which are never null or redacted: those are other kinds than any
-/// type has.
+/// Checks the elements of a list. Null and redacted elements fail as type mismatches.
 fn check_elements(
     bytes: &[u8],
     name: &str,
@@ -332,9 +331,9 @@ fn check_elements(
         FieldTypeShape::ListFieldType(list) => &list.element,
         FieldTypeShape::FixedListFieldType(fixed) => {
             if usize::try_from(fixed.length) != Ok(list.len()) {
-                let (found, wanted) = (list.len(), fixed.length);
+                let (actual, expected) = (list.len(), fixed.length);
                 return Err(nonconforming(format!(
-                    "a list of the field {name:?} has {found} elements, not {wanted}"
+                    "a list of the field {name:?} has {actual} elements, not {expected}"
                 )));
             }
             &fixed.element
@@ -347,7 +346,7 @@ fn check_elements(
             .raw(index)
             .ok_or_else(|| refused("ListCell.elements", "hold no declared value"))?;
         if cell.kind != kind {
-            return Err(another_type(name, cell.kind, kind));
+            return Err(type_mismatch(name, cell.kind, kind));
         }
         if kind == Kind::ListCell {
             check_elements(bytes, name, element, cell)?;
@@ -356,16 +355,18 @@ fn check_elements(
     Ok(())
 }
 
-/// The low bytes of a value: the whole of it where it is a number of N bytes.
+/// Returns the `N` least significant bytes.
 fn low<const N: usize>(value: u64) -> [u8; N] {
     value.to_le_bytes().first_chunk().copied().unwrap_or([0; N])
 }
 
-/// The bytes of a text, or of bytes.
+/// Returns the contents of a string or bytes cell.
 fn octets(bytes: &[u8], cell: RawCell) -> &[u8] {
     let (first, length) = cell.entries();
-    let found = bytes.get(first..).and_then(|found| found.get(..length));
-    found.unwrap_or_default()
+    let contents = bytes
+        .get(first..)
+        .and_then(|contents| contents.get(..length));
+    contents.unwrap_or_default()
 }
 
 fn read(bytes: &[u8], cell: RawCell) -> CellRef<'_> {
@@ -386,7 +387,7 @@ fn read(bytes: &[u8], cell: RawCell) -> CellRef<'_> {
         Kind::BoolCell => CellRef::Bool(value != 0),
         Kind::DatetimeCell => CellRef::Datetime(i64::from_le_bytes(low(value))),
         Kind::DurationCell => CellRef::Duration(i64::from_le_bytes(low(value))),
-        // The verifier refused what is not UTF-8.
+        // The verifier has already checked the UTF-8.
         Kind::StringCell => {
             CellRef::String(std::str::from_utf8(octets(bytes, cell)).unwrap_or_default())
         }
@@ -414,7 +415,7 @@ struct Inner {
     frame: Frame,
     schema: Arc<RowSchema>,
     rows: usize,
-    /// By column, then by row.
+    /// In column-major order.
     cells: RawCells,
     key: Option<RawCells>,
 }
@@ -436,7 +437,7 @@ impl CheckedRows {
         self.inner.rows
     }
 
-    /// The bytes of memory that the rows hold: their frame, and the kinds and values of their cells.
+    /// Returns the memory retained by the frame and the cell index, in bytes.
     pub fn held_bytes(&self) -> usize {
         let key = self.inner.key.as_ref().map_or(0, RawCells::held_bytes);
         self.inner
@@ -450,7 +451,7 @@ impl CheckedRows {
         self.inner.key.is_some()
     }
 
-    /// The fields that a part's columns are of; none for a key that is not there.
+    /// Returns the fields of a part. An unbranched relay has no key fields.
     pub fn fields(&self, part: Part) -> &[RowField] {
         match part {
             Part::Rows => &self.inner.schema.fields,
@@ -463,12 +464,12 @@ impl CheckedRows {
         }
     }
 
-    /// One cell, or None outside the part.
+    /// Returns one cell, or `None` if it is out of range.
     pub fn cell(&self, part: Part, row: usize, column: usize) -> Option<CellRef<'_>> {
         self.column(part, column)?.nth(row)
     }
 
-    /// The cells of one column from the first row to the last, or None outside the part.
+    /// Iterates over a column's cells, or returns `None` if it is out of range.
     pub fn column(
         &self,
         part: Part,
@@ -480,7 +481,7 @@ impl CheckedRows {
         Some(cells.map(move |(&kind, &value)| read(bytes, RawCell { kind, value })))
     }
 
-    /// The cells of one column for readers of whole columns, or None outside the part.
+    /// Returns a column for bulk reads, or `None` if it is out of range.
     pub fn cells(&self, part: Part, column: usize) -> Option<Cells<'_>> {
         let (kinds, values) = self.raw(part, column)?;
         Some(Cells {
@@ -513,7 +514,7 @@ impl fmt::Debug for CheckedRows {
     }
 }
 
-/// Cells of one type. Each reader gives a value for every cell, also for those that are null or redacted.
+/// Cells of one type. The iterators yield an item for every cell, including null and redacted ones.
 #[derive(Clone)]
 pub struct Cells<'a> {
     bytes: &'a [u8],
@@ -536,22 +537,22 @@ impl<'a> Cells<'a> {
         self.kinds.iter().map(move |kind| !missing(kind))
     }
 
-    /// Scalars, in the little-endian bytes of their width. Zero where there is none.
+    /// Yields scalars as little-endian bytes, with zero for absent values.
     pub fn fixed<const N: usize>(&self) -> impl ExactSizeIterator<Item = [u8; N]> + '_ {
         self.values.iter().map(|value| low(*value))
     }
 
-    /// Text or bytes. Empty where there is none.
+    /// Yields string or bytes contents, with an empty slice for absent values.
     pub fn octets(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + '_ {
         self.raw().map(|cell| octets(self.bytes, cell))
     }
 
-    /// The number of bytes of each text, or of elements of each list. 0 where there is none.
+    /// Yields the length of each string, bytes or list value, with 0 for absent values.
     pub fn lengths(&self) -> impl ExactSizeIterator<Item = usize> + '_ {
         self.raw().map(|cell| cell.entries().1)
     }
 
-    /// The elements of all lists, one after the other, and so many nulls for each list that is not there.
+    /// Flattens lists by one level. Each absent list contributes `nulls` null elements.
     pub fn elements(&self, nulls: usize) -> Self {
         let mut all = RawCells::default();
         for cell in self.raw() {
@@ -575,8 +576,8 @@ impl<'a> Cells<'a> {
     }
 }
 
-/// One value, read in place. Null, redacted and present stay apart, widths and bits stay as
-/// they were sent.
+/// A borrowed cell. Null, redacted and present are distinct, and widths and bits are
+/// preserved.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum CellRef<'a> {
     Null,
@@ -732,11 +733,10 @@ impl<'a> Iterator for ListIter<'a> {
 impl ExactSizeIterator for ListIter<'_> {}
 impl FusedIterator for ListIter<'_> {}
 
-/// The frame of one batch: the branch key's cells when the relay is branched, and the cells of each
-/// row, in the order of the schema.
+/// Encodes one batch, with cells in schema order. `key` is the branch key of a branched relay.
 ///
 /// # Errors
-/// What F-6 refuses to send, and a batch without rows.
+/// The batch is empty or exceeds a limit (F-6).
 pub fn encode_rows(
     subscription: &SubscriptionHandle,
     dialect: &Dialect,
@@ -778,9 +778,9 @@ mod tests {
     use super::*;
     use crate::types::{Cell, I64Cell, ListCell, ServerBody, StringCell};
 
-    /// Otherwise the verifier reads them, which takes far longer.
+    /// Falling back to the verifier would be correct, but much slower.
     #[test]
-    fn rows_with_nulls_zeros_and_lists_are_found_in_one_walk() {
+    fn fast_path_handles_nulls_zeros_and_lists() {
         let number = |value| CellValue::I64Cell(I64Cell { value });
         let text = |value: &str| {
             let value = value.to_owned();
@@ -801,10 +801,10 @@ mod tests {
         ];
         let bytes = encode_rows(&handle, &Dialect::default(), Some(&[text("key")]), &rows);
         let frame = Frame::copy_from(&bytes.unwrap_or_default());
-        let found = match codec::decode_server(&frame).map(|message| message.body) {
-            Ok(ServerBody::SubscriptionRows(rows)) => rows.found.map(|found| found.rows),
+        let scanned = match codec::decode_server(&frame).map(|message| message.body) {
+            Ok(ServerBody::SubscriptionRows(rows)) => rows.scanned.map(|scanned| scanned.rows),
             _ => None,
         };
-        assert_eq!(found, Some(3));
+        assert_eq!(scanned, Some(3));
     }
 }

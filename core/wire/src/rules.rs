@@ -1,4 +1,4 @@
-//! The rules of F-4 for tables whose fields constrain each other, one function for each. They see values, not frames.
+//! Validation of tables whose fields constrain each other (F-4), one function per table.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -6,15 +6,15 @@ use std::hash::Hash;
 use crate::types;
 use crate::violation::Violation;
 
-pub(crate) fn refused(at: &str, what: &str) -> Violation {
-    Violation::new("F-4", format!("{at} {what}"))
+pub(crate) fn refused(location: &str, problem: &str) -> Violation {
+    Violation::new("F-4", format!("{location} {problem}"))
 }
 
 fn strictly_ascending<T: PartialOrd>(values: impl Iterator<Item = T> + Clone) -> bool {
     values
         .clone()
         .zip(values.skip(1))
-        .all(|(one, next)| one < next)
+        .all(|(previous, next)| previous < next)
 }
 
 fn unique<T: Eq + Hash>(mut values: impl Iterator<Item = T>) -> bool {
@@ -22,11 +22,11 @@ fn unique<T: Eq + Hash>(mut values: impl Iterator<Item = T>) -> bool {
     values.all(|value| seen.insert(value))
 }
 
-fn require(holds: bool, at: &str, what: &str) -> Result<(), Violation> {
-    if holds {
+fn require(condition: bool, location: &str, problem: &str) -> Result<(), Violation> {
+    if condition {
         Ok(())
     } else {
-        Err(refused(at, what))
+        Err(refused(location, problem))
     }
 }
 
@@ -70,16 +70,20 @@ pub(crate) fn emitter_opened(value: &types::EmitterOpened) -> Result<(), Violati
     )
 }
 
-fn retry_and_credit(at: &str, backoff: (u64, u64), bytes: (u64, u64)) -> Result<(), Violation> {
+fn retry_and_credit(
+    location: &str,
+    backoff: (u64, u64),
+    bytes: (u64, u64),
+) -> Result<(), Violation> {
     require(
         backoff.0 <= backoff.1,
-        at,
-        "has a largest backoff below its first",
+        location,
+        "has a maximum backoff below its initial backoff",
     )?;
     require(
         bytes.0 <= bytes.1,
-        at,
-        "has batches above the bytes granted",
+        location,
+        "has a batch size limit above the granted bytes",
     )
 }
 
@@ -92,13 +96,17 @@ pub(crate) fn transaction_status(value: &types::TransactionStatus) -> Result<(),
 }
 
 pub(crate) fn backup_cut(value: &types::BackupCut) -> Result<(), Violation> {
-    let at = "BackupCut";
+    let location = "BackupCut";
     if value.kind == types::BackupCutKind::Quiesced {
         let ordered = match (value.engaged_at, value.released_at) {
             (Some(engaged), Some(released)) => engaged <= released,
             _ => false,
         };
-        return require(ordered, at, "is quiesced without an ordered pair of times");
+        return require(
+            ordered,
+            location,
+            "is quiesced without an ordered pair of times",
+        );
     }
     let counters = [
         value.buffered_records,
@@ -108,8 +116,8 @@ pub(crate) fn backup_cut(value: &types::BackupCut) -> Result<(), Violation> {
     ];
     require(
         value.engaged_at.is_none() && value.released_at.is_none() && counters == [0; 4],
-        at,
-        "has what only a quiesced cut has",
+        location,
+        "has times or counters but is not quiesced",
     )
 }
 

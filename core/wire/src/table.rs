@@ -1,7 +1,7 @@
-//! How owned values are read from a frame and written to one: the traits and macros that `types` is made of.
+//! The traits and macros behind the generated `types`.
 //!
-//! Everything is read through the verifier of the flatbuffers crate, one table after the other. Whatever the bytes are, they end in
-//! a value that keeps the rules of its schema, or in a violation (F-3, F-4).
+//! All reads go through the flatbuffers verifier, so arbitrary input yields either a valid value or
+//! a violation (F-3, F-4).
 
 use bytes::Bytes;
 use flatbuffers::{ForwardsUOffset, InvalidFlatbuffer, TableVerifier, Verifiable, Verifier};
@@ -13,7 +13,7 @@ use crate::raw::{array, follow, string};
 use crate::rules::refused;
 use crate::violation::{EncodeError, Violation};
 
-/// A value that stands in a table of its own.
+/// A value encoded as a table.
 pub(crate) trait Table: Sized {
     fn read<'x>(
         frame: &Frame,
@@ -23,40 +23,40 @@ pub(crate) trait Table: Sized {
     fn write(&self, encoder: &mut Encoder) -> Result<Offset, EncodeError>;
 }
 
-/// A value that stands in a field of a table.
+/// A value encoded as a table field.
 pub(crate) trait Field: Sized {
-    /// A union takes two slots: the number of its member, then the member.
+    /// A union takes two slots: its tag, then its member.
     const UNION: bool = false;
 
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation>;
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation>;
     fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError>;
 
-    /// Whether absence reads as this value, which is then left out unless its field must be present.
+    /// Returns whether this is the default value, which is omitted unless the field is required.
     fn is_default(&self) -> bool {
         false
     }
 }
 
-/// Where a field stands in a received frame.
-pub(crate) struct Place<'p, 'x> {
+/// A reader positioned at one field of a received table.
+pub(crate) struct FieldCursor<'p, 'x> {
     frame: &'p Frame,
     verifier: &'p mut Verifier<'x, 'x>,
-    /// The table and the field, for messages.
+    /// `Table.field`, for error messages.
     name: &'static str,
     at: Option<usize>,
-    /// Where the second slot of a union stands.
+    /// The position of a union's member offset.
     member: Option<usize>,
 }
 
-impl<'p, 'x> Place<'p, 'x> {
-    pub(crate) fn of<T: Field>(
+impl<'p, 'x> FieldCursor<'p, 'x> {
+    pub(crate) fn new<T: Field>(
         frame: &'p Frame,
         table: &'p mut TableVerifier<'_, 'x, 'x>,
         slot: u16,
         name: &'static str,
     ) -> Result<Self, Violation> {
         let at = match slot {
-            0 => None, // The form has no such field.
+            0 => None, // This protocol version has no such field.
             slot => table.deref(slot)?,
         };
         let member = if T::UNION && slot != 0 {
@@ -80,14 +80,14 @@ impl<'p, 'x> Place<'p, 'x> {
         }
     }
 
-    /// The bytes of a scalar of type `T`, which has `N` of them.
+    /// Reads the `N` bytes of a scalar of type `T`.
     fn scalar<T, const N: usize>(&mut self) -> Result<Option<[u8; N]>, Violation> {
         let Some(at) = self.at else { return Ok(None) };
         self.verifier.in_buffer::<T>(at)?;
         Ok(array(self.frame, at))
     }
 
-    /// Where the entries of a vector begin, and how many there are.
+    /// Returns the position of a vector's first entry, and its length.
     fn vector<T>(&mut self) -> Result<(usize, usize), Violation> {
         let at = self.required()?;
         let vector = at.saturating_add(self.verifier.get_uoffset(at)? as usize);
@@ -114,13 +114,13 @@ impl<'p, 'x> Place<'p, 'x> {
         Ok([at, at + N].map(|at| array(self.frame, at).unwrap_or([0; N])))
     }
 
-    /// The table that the reference at `at` leads to.
+    /// Follows the offset at `at` and reads the table there.
     pub(crate) fn table<T: Table>(&mut self, at: usize) -> Result<T, Violation> {
         let table = at.saturating_add(self.verifier.get_uoffset(at)? as usize);
         T::read(self.frame, self.verifier, table)
     }
 
-    /// The number of a union's member, and where the member stands.
+    /// Returns a union's tag and the position of its member offset.
     pub(crate) fn union(&mut self) -> Result<(u8, usize), Violation> {
         match (self.at, self.member) {
             (Some(tag), Some(member)) => Ok((self.verifier.get_u8(tag)?, member)),
@@ -142,7 +142,7 @@ impl<'p, 'x> Place<'p, 'x> {
         })
     }
 
-    /// One of the declared values of an enum, which is never absent.
+    /// Reads a required enum, given its variants in wire order.
     pub(crate) fn declared<T: Copy>(&mut self, all: &[T]) -> Result<T, Violation> {
         self.present(&())?;
         let [number] = self.scalar::<u8, 1>()?.unwrap_or_default();
@@ -156,8 +156,8 @@ impl<'p, 'x> Place<'p, 'x> {
     }
 }
 
-/// What the schema says of a value in braces, under the same names.
-impl Place<'_, '_> {
+/// The value constraints, named as in the schema.
+impl FieldCursor<'_, '_> {
     pub(crate) fn present<T>(&self, _: &T) -> Result<(), Violation> {
         self.require(self.at.is_some(), "is absent")
     }
@@ -175,7 +175,7 @@ impl Place<'_, '_> {
 
     pub(crate) fn ascending(&self, value: &[u64]) -> Result<(), Violation> {
         self.require(
-            value.is_sorted_by(|one, next| one < next),
+            value.is_sorted_by(|previous, next| previous < next),
             "is not in strictly ascending order",
         )
     }
@@ -184,11 +184,11 @@ impl Place<'_, '_> {
         self.require((low..=high).contains(value), "is out of range")
     }
 
-    fn require(&self, holds: bool, what: &str) -> Result<(), Violation> {
-        if holds {
+    fn require(&self, condition: bool, problem: &str) -> Result<(), Violation> {
+        if condition {
             return Ok(());
         }
-        Err(refused(self.name, what))
+        Err(refused(self.name, problem))
     }
 }
 
@@ -199,8 +199,8 @@ pub(crate) trait Number {
 macro_rules! scalars {
     ($($type:ident $slot:ident;)*) => {$(
         impl Field for $type {
-            fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-                let bytes = place.scalar::<$type, { size_of::<$type>() }>()?;
+            fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+                let bytes = cursor.scalar::<$type, { size_of::<$type>() }>()?;
                 Ok(Self::from_le_bytes(bytes.unwrap_or_default()))
             }
 
@@ -232,8 +232,8 @@ impl<T: Number> Number for Option<T> {
 }
 
 impl Field for bool {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        Ok(u8::read(place)? != 0)
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        Ok(u8::read(cursor)? != 0)
     }
 
     fn write(&self, _: &mut Encoder) -> Result<Value, EncodeError> {
@@ -246,10 +246,10 @@ impl Field for bool {
 }
 
 impl Field for String {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        let at = place.required()?;
-        <ForwardsUOffset<&str>>::run_verifier(place.verifier, at)?;
-        let text = follow(place.frame, at).and_then(|at| string(place.frame, at));
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        let at = cursor.required()?;
+        <ForwardsUOffset<&str>>::run_verifier(cursor.verifier, at)?;
+        let text = follow(cursor.frame, at).and_then(|at| string(cursor.frame, at));
         Ok(text.unwrap_or_default().to_owned())
     }
 
@@ -260,9 +260,9 @@ impl Field for String {
 
 /// Bytes are shared with the frame (F-9).
 impl Field for Bytes {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        let bytes = place.bytes()?;
-        Ok(place.frame.share(bytes))
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        let bytes = cursor.bytes()?;
+        Ok(cursor.frame.share(bytes))
     }
 
     fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
@@ -271,9 +271,9 @@ impl Field for Bytes {
 }
 
 impl<const N: usize> Field for [u8; N] {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        let bytes = place.bytes()?;
-        let wrong = |_| refused(place.name, &format!("has {} bytes, not {N}", bytes.len()));
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        let bytes = cursor.bytes()?;
+        let wrong = |_| refused(cursor.name, &format!("has {} bytes, not {N}", bytes.len()));
         bytes.try_into().map_err(wrong)
     }
 
@@ -283,9 +283,9 @@ impl<const N: usize> Field for [u8; N] {
 }
 
 impl Field for Vec<u64> {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        let (first, len) = place.vector::<u64>()?;
-        let entries = place
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        let (first, len) = cursor.vector::<u64>()?;
+        let entries = cursor
             .frame
             .get(first..first.saturating_add(len * 8))
             .unwrap_or_default();
@@ -303,13 +303,13 @@ impl Field for Vec<u64> {
 }
 
 impl Field for Vec<String> {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        let (first, len) = place.vector::<u32>()?;
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        let (first, len) = cursor.vector::<u32>()?;
         (0..len)
             .map(|index| {
                 let at = first + 4 * index;
-                <ForwardsUOffset<&str>>::run_verifier(place.verifier, at)?;
-                let text = follow(place.frame, at).and_then(|at| string(place.frame, at));
+                <ForwardsUOffset<&str>>::run_verifier(cursor.verifier, at)?;
+                let text = follow(cursor.frame, at).and_then(|at| string(cursor.frame, at));
                 Ok(text.unwrap_or_default().to_owned())
             })
             .collect()
@@ -323,10 +323,10 @@ impl Field for Vec<String> {
 }
 
 impl<T: Table> Field for Vec<T> {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        let (first, len) = place.vector::<u32>()?;
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        let (first, len) = cursor.vector::<u32>()?;
         (0..len)
-            .map(|index| place.table(first + 4 * index))
+            .map(|index| cursor.table(first + 4 * index))
             .collect()
     }
 
@@ -337,10 +337,10 @@ impl<T: Table> Field for Vec<T> {
     }
 }
 
-/// Absent and zero are two things (F-5).
+/// Absent is distinct from zero (F-5).
 impl<T: Field> Field for Option<T> {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        place.at.map(|_| T::read(place)).transpose()
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        cursor.at.map(|_| T::read(cursor)).transpose()
     }
 
     fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
@@ -350,9 +350,9 @@ impl<T: Field> Field for Option<T> {
 }
 
 impl<T: Table> Field for T {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        let at = place.required()?;
-        place.table(at)
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        let at = cursor.required()?;
+        cursor.table(at)
     }
 
     fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
@@ -374,7 +374,8 @@ impl<T: Table> Table for Box<T> {
     }
 }
 
-/// What is written and not read in the newest form, whose builds differ in it. Nothing here needs it.
+/// A field that is encoded, but skipped when decoding `nxel`, where its layout varies between
+/// builds.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Unread<T>(pub Option<T>);
 
@@ -385,9 +386,9 @@ impl<T> From<T> for Unread<T> {
 }
 
 impl<T: Field> Field for Unread<T> {
-    fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-        match place.form() {
-            Form::Nxsm => T::read(place).map(Self::from),
+    fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+        match cursor.form() {
+            Form::Nxsm => T::read(cursor).map(Self::from),
             Form::Nxel => Ok(Self(None)),
         }
     }
@@ -397,7 +398,7 @@ impl<T: Field> Field for Unread<T> {
     }
 }
 
-/// A table without fields: that it is there is all it says.
+/// A table without fields.
 impl Table for () {
     fn read<'x>(_: &Frame, verifier: &mut Verifier<'x, 'x>, at: usize) -> Result<Self, Violation> {
         verifier.visit_table(at)?.finish();
@@ -409,19 +410,19 @@ impl Table for () {
     }
 }
 
-/// Declarations as they stand in the schema.
+/// Expands a list of schema declarations.
 macro_rules! types {
-    ($($(#[$about:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* } $(+ { $($later:tt)* })? $([$($listed:tt)*])*)*) => {
-        $($kind! { $(#[$about])* $name $(where $check)? { $($body)* } $(+ { $($later)* })? $([$($listed)*])* })*
+    ($($(#[$attribute:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* } $(+ { $($later:tt)* })? $([$($listed:tt)*])*)*) => {
+        $($kind! { $(#[$attribute])* $name $(where $check)? { $($body)* } $(+ { $($later)* })? $([$($listed)*])* })*
     };
 }
 
-/// A table: each field with its slot, and the rules that the schema has for it.
+/// Declares a table, with each field's slot and constraints.
 macro_rules! table {
-    ($(#[$about:meta])* $name:ident $(where $check:ident)? {$(
+    ($(#[$attribute:meta])* $name:ident $(where $check:ident)? {$(
         $field:ident: $type:ty = $slot:tt $([$($rule:ident $(($($limit:literal),*))?),*])?,
     )*}) => {
-        $(#[$about])*
+        $(#[$attribute])*
         #[derive(Debug, Clone, PartialEq)]
         pub struct $name {
             $(pub $field: $type,)*
@@ -433,11 +434,11 @@ macro_rules! table {
                 let value = Self {$(
                     $field: {
                         let name = concat!(stringify!($name), ".", stringify!($field));
-                        let slot = frame.dialect().form.pick(in_forms!($slot));
-                        let mut place = Place::of::<$type>(frame, &mut table, slot, name)?;
-                        let value = <$type as Field>::read(&mut place)?;
+                        let slot = frame.dialect().form.pick(per_version!($slot));
+                        let mut cursor = FieldCursor::new::<$type>(frame, &mut table, slot, name)?;
+                        let value = <$type as Field>::read(&mut cursor)?;
                         if slot != 0 {
-                            $($(place.$rule(&value $($(, $limit)*)?)?;)*)?
+                            $($(cursor.$rule(&value $($(, $limit)*)?)?;)*)?
                         }
                         value
                     },
@@ -450,7 +451,7 @@ macro_rules! table {
             fn write(&self, encoder: &mut Encoder) -> Result<Offset, EncodeError> {
                 let form = encoder.form();
                 encoder.table(|encoder| Ok([$(
-                    match form.pick(in_forms!($slot)) {
+                    match form.pick(per_version!($slot)) {
                         0 => (0, Value::Absent),
                         slot if Field::is_default(&self.$field) $($(&& !is_present!($rule))*)? => (slot, Value::Absent),
                         slot => (slot, Field::write(&self.$field, encoder)?),
@@ -461,8 +462,8 @@ macro_rules! table {
     };
 }
 
-/// A number for each form, the same for all unless the schema says otherwise.
-macro_rules! in_forms {
+/// Expands to one number per protocol version, repeating a single number.
+macro_rules! per_version {
     ([$($number:literal),*]) => {
         [$($number),*]
     };
@@ -481,35 +482,35 @@ macro_rules! is_present {
     };
 }
 
-/// Two numbers that stand in a table themselves.
+/// Declares an inline struct of two numbers.
 macro_rules! pair {
-    ($(#[$about:meta])* $name:ident where $check:ident { $one:ident, $two:ident: [$type:ident; 2] as $slot:ident }) => {
-        $(#[$about])*
+    ($(#[$attribute:meta])* $name:ident where $check:ident { $first:ident, $second:ident: [$type:ident; 2] as $slot:ident }) => {
+        $(#[$attribute])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name {
-            pub $one: $type,
-            pub $two: $type,
+            pub $first: $type,
+            pub $second: $type,
         }
 
         impl Field for $name {
-            fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-                let [$one, $two] = place.pair()?.map($type::from_le_bytes);
-                let value = Self { $one, $two };
+            fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+                let [$first, $second] = cursor.pair()?.map($type::from_le_bytes);
+                let value = Self { $first, $second };
                 rules::$check(&value)?;
                 Ok(value)
             }
 
             fn write(&self, _: &mut Encoder) -> Result<Value, EncodeError> {
-                Ok(Value::$slot([self.$one, self.$two]))
+                Ok(Value::$slot([self.$first, self.$second]))
             }
         }
     };
 }
 
-/// One of several tables. A member without fields has no value.
+/// Declares a union. A member without fields becomes a unit variant.
 macro_rules! union {
-    ($(#[$about:meta])* $name:ident { $($member:ident $(($type:ty))? = $tag:tt,)* }) => {
-        $(#[$about])*
+    ($(#[$attribute:meta])* $name:ident { $($member:ident $(($type:ty))? = $tag:tt,)* }) => {
+        $(#[$attribute])*
         #[derive(Debug, Clone, PartialEq)]
         pub enum $name {
             $($member $(($type))?,)*
@@ -519,20 +520,20 @@ macro_rules! union {
             const UNION: bool = true;
 
             #[allow(unused_variables)]
-            fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-                let (tag, at) = place.union()?;
-                let form = place.form();
-                $(if tag != 0 && tag == form.pick(in_forms!($tag)) {
-                    let value = place.table::<member!($($type)?)>(at)?;
+            fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+                let (tag, at) = cursor.union()?;
+                let form = cursor.form();
+                $(if tag != 0 && tag == form.pick(per_version!($tag)) {
+                    let value = cursor.table::<member!($($type)?)>(at)?;
                     return Ok(Self::$member $((member!($type, value)))?);
                 })*
-                place.undeclared_member(tag)
+                cursor.undeclared_member(tag)
             }
 
             fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
                 let (tags, table) = match self {
                     $(Self::$member $((member!($type, value)))? => {
-                        (in_forms!($tag), Table::write(member!(& $($type, value)?), encoder)?)
+                        (per_version!($tag), Table::write(member!(& $($type, value)?), encoder)?)
                     })*
                 };
                 match encoder.form().pick(tags) {
@@ -563,17 +564,17 @@ macro_rules! member {
     };
 }
 
-/// One of several names.
+/// Declares an enum.
 macro_rules! choice {
-    ($(#[$about:meta])* $name:ident { $($value:ident),* $(,)? }) => {
-        choice!($(#[$about])* $name { $($value),* } [$($value),*] [$($value),*]);
+    ($(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? }) => {
+        choice!($(#[$attribute])* $name { $($value),* } [$($value),*] [$($value),*]);
     };
-    ($(#[$about:meta])* $name:ident { $($value:ident),* $(,)? } + { $($later:ident),* $(,)? }) => {
-        choice!($(#[$about])* $name { $($value,)* $($later),* } [$($value),*] [$($value,)* $($later),*]);
+    ($(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? } + { $($later:ident),* $(,)? }) => {
+        choice!($(#[$attribute])* $name { $($value,)* $($later),* } [$($value),*] [$($value,)* $($later),*]);
     };
-    // The values of each form, in wire order, where the forms differ.
-    ($(#[$about:meta])* $name:ident { $($value:ident),* $(,)? } $([$($listed:ident),* $(,)?])+) => {
-        $(#[$about])*
+    // The general case lists each protocol version's variants in wire order.
+    ($(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? } $([$($listed:ident),* $(,)?])+) => {
+        $(#[$attribute])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum $name {
             $($value,)*
@@ -581,13 +582,13 @@ macro_rules! choice {
 
         impl $name {
             pub const ALL: &'static [Self] = &[$(Self::$value),*];
-            /// The values of each form, in wire order.
+            /// Each protocol version's variants, in wire order.
             const LISTED: [&'static [Self]; 2] = [$(&[$(Self::$listed),*]),+];
         }
 
         impl Field for $name {
-            fn read(place: &mut Place<'_, '_>) -> Result<Self, Violation> {
-                place.declared(place.form().pick(Self::LISTED))
+            fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
+                cursor.declared(cursor.form().pick(Self::LISTED))
             }
 
             fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
@@ -602,4 +603,4 @@ macro_rules! choice {
     };
 }
 
-pub(crate) use {choice, in_forms, is_present, member, pair, table, types, union};
+pub(crate) use {choice, is_present, member, pair, per_version, table, types, union};

@@ -1,5 +1,4 @@
-//! Joining the parts of a reply (F-7). One reassembler serves one request; which request a part is
-//! for is said by the Reply around it.
+//! Reassembly of multi-part replies (F-7).
 
 use crate::codec::decode_joined;
 use crate::dialect::Dialect;
@@ -7,8 +6,8 @@ use crate::frame::Frame;
 use crate::types::{ReplyBody, ServerBody, ServerMessage, TransferPart};
 use crate::violation::Violation;
 
-/// Collects the parts of the reply to one request. Memory grows with what arrives, whatever total a
-/// peer declares.
+/// Collects the parts of one reply. Memory grows with the bytes received, not with the declared
+/// total.
 #[derive(Debug)]
 pub struct Reassembler {
     request_id: u64,
@@ -27,15 +26,15 @@ impl Reassembler {
         }
     }
 
-    /// The bytes joined so far.
+    /// Returns the number of bytes received so far.
     pub fn received(&self) -> usize {
         self.received.len()
     }
 
-    /// Takes the next part of the reply to `request_id`; the whole reply comes back with the last.
+    /// Adds the next part, and returns the reply once it is complete.
     ///
     /// # Errors
-    /// What F-7 refuses. The reassembler is of no further use then, nor after the whole reply.
+    /// The part violates F-7. Discard the reassembler after an error or a complete reply.
     pub fn push(
         &mut self,
         request_id: u64,
@@ -49,7 +48,7 @@ impl Reassembler {
         }
         let total = *self.total.get_or_insert(part.total_bytes);
         if part.total_bytes != total {
-            return refuse("a part names another total than the first".into());
+            return refuse("the parts declare different totals".into());
         }
         if total == 0 || total > self.dialect.limits.transfer as u64 {
             return refuse(format!("a reply of {total} bytes cannot be transferred"));
@@ -63,7 +62,7 @@ impl Reassembler {
         }
         let end = offset.saturating_add(part.chunk.len() as u64);
         if end > total {
-            return refuse("the parts are more than their total".into());
+            return refuse("the parts exceed their declared total".into());
         }
         self.received.extend_from_slice(&part.chunk);
         if end < total {
@@ -71,10 +70,10 @@ impl Reassembler {
         }
         let received = std::mem::take(&mut self.received);
         let frame = Frame::received(received.len(), &[&received]).in_dialect(self.dialect);
-        self.joined(&frame).map(Some)
+        self.decode_reply(&frame).map(Some)
     }
 
-    fn joined(&self, frame: &Frame) -> Result<ServerMessage, Violation> {
+    fn decode_reply(&self, frame: &Frame) -> Result<ServerMessage, Violation> {
         let message = decode_joined(frame)?;
         match &message.body {
             ServerBody::Reply(reply) if reply.request_id != self.request_id => refuse(format!(
@@ -85,7 +84,7 @@ impl Reassembler {
                 refuse("the joined reply is itself a part".into())
             }
             ServerBody::Reply(_) => Ok(message),
-            _ => refuse("the joined frame is no reply".into()),
+            _ => refuse("the joined frame is not a reply".into()),
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::rows::RowsFrame;
 use crate::rules;
 pub use crate::table::Unread;
 use crate::table::{
-    choice, in_forms, is_present, member, pair, table, types, union, Field, Place, Table,
+    choice, is_present, member, pair, per_version, table, types, union, Field, FieldCursor, Table,
 };
 use crate::violation::{EncodeError, Violation};
 

@@ -1,10 +1,10 @@
-//! What a received frame can be refused for, and what can be refused to send.
+//! Decoding and encoding errors.
 
 use std::borrow::Cow;
 use std::error::Error;
 use std::fmt;
 
-/// A received frame that breaks the protocol. Whoever reads a session ends it on one (F-8).
+/// A protocol violation in a received frame. It ends the session (F-8).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     rule: &'static str,
@@ -12,7 +12,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// A violation of the rule with this identity, such as `F-4`.
+    /// Creates a violation of a rule such as `F-4`.
     pub fn new(rule: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
         Self {
             rule,
@@ -20,8 +20,8 @@ impl Violation {
         }
     }
 
-    /// The identity of the broken rule: `F-3` for a frame that is none, `F-4` for a value, `F-7`
-    /// for a transfer part, `R-2` for rows.
+    /// Returns the violated rule: `F-3` for a malformed frame, `F-4` for a value, `F-7` for a
+    /// transfer part, or `R-2` for rows.
     pub fn rule(&self) -> &'static str {
         self.rule
     }
@@ -39,7 +39,7 @@ impl fmt::Display for Violation {
 
 impl Error for Violation {}
 
-/// What the verifier found (F-3). Its own text is many lines; the first one is enough.
+/// Keeps only the first line of the verifier's multi-line report (F-3).
 impl From<flatbuffers::InvalidFlatbuffer> for Violation {
     fn from(problem: flatbuffers::InvalidFlatbuffer) -> Self {
         let text = problem.to_string();
@@ -51,19 +51,19 @@ impl From<flatbuffers::InvalidFlatbuffer> for Violation {
 /// A message that must not be sent (F-6).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EncodeError {
-    /// The finished frame would be above `limit` bytes.
+    /// The frame would exceed `limit` bytes.
     TooLarge { limit: usize },
     /// A vector has more entries than a peer accepts.
     TooManyEntries { entries: usize },
     /// Tables would nest deeper than a peer accepts.
     TooDeep,
-    /// The value, of this type, has no place in the form of the protocol that the peer speaks.
+    /// The peer's protocol version cannot represent this value of the named type.
     NotInForm(&'static str),
     /// Only a Reply can be sent in parts.
     NotAReply,
-    /// Rows must be at least one.
+    /// A batch needs at least one row.
     NoRows,
-    /// Rows to be sent on are not rows.
+    /// Received rows could not be re-encoded.
     InvalidRows(Violation),
 }
 
@@ -82,10 +82,13 @@ impl fmt::Display for EncodeError {
                 crate::DEPTH_LIMIT
             ),
             Self::NotInForm(name) => {
-                write!(out, "the peer's protocol has no place for this {name}")
+                write!(
+                    out,
+                    "the peer's protocol version cannot represent this {name}"
+                )
             }
             Self::NotAReply => write!(out, "only a reply can be sent in parts"),
-            Self::NoRows => write!(out, "a batch holds at least one row"),
+            Self::NoRows => write!(out, "a batch needs at least one row"),
             Self::InvalidRows(problem) => write!(out, "the rows are malformed: {problem}"),
         }
     }

@@ -1,41 +1,42 @@
-//! Rows in one walk: whether the verifier would accept them, and what their cells hold.
+//! The fast path for rows: verifies a batch and extracts its cells in a single pass.
 //!
-//! Rows are thousands of small tables of a few layouts. The layout of a cell is read when it is first met in a column, and recognised
-//! afterwards. Whatever is not plainly right is left to the verifier and the checks in `rows`, which say what is wrong: None
-//! means "ask them", never "refused". Every offset is bounded here, and so is the work, while walking: by the limits of the verifier,
-//! except that what it counts before it comes to the rows is only estimated (F-3).
+//! A batch consists of thousands of small tables with few distinct vtables, so layouts are cached
+//! per column. `None` means "fall back to the verifier", never "invalid". All offsets are
+//! bounds-checked, and the work is capped by the verifier's limits (F-3), with an estimate for the
+//! enclosing tables.
 
 use crate::cells::{number, Kind, RawCell, RawCells};
 
-/// The cells of a batch in which every row has as many.
+/// The cells of a batch whose rows all have the same length.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Found {
+pub(crate) struct ScannedRows {
     pub(crate) rows: usize,
-    /// By column, then by row.
+    /// In column-major order.
     pub(crate) cells: RawCells,
     pub(crate) key: Option<RawCells>,
 }
 
-/// Tables and bytes that the verifier usually counted before it comes to the rows.
-const BEFORE: (usize, usize) = (8, 1024);
+/// An estimate of the tables and bytes that the verifier counts before it reaches the rows.
+const ENVELOPE_COST: (usize, usize) = (8, 1024);
 
-/// Every table here has one field, in the first slot, or two.
+/// The tables read here have at most two fields.
 const FIRST: usize = 4;
 const SECOND: usize = 6;
 
-/// Wider rows are left to the verifier. The layouts of each column take far more memory than a cell.
-const MOST_COLUMNS: usize = 4096;
+/// Wider rows use the verifier, because a column's layout cache is much larger than a cell.
+const MAX_COLUMNS: usize = 4096;
 
-/// Where every known builder puts the kind of a cell, and the offset of its value.
+/// The positions at which all known builders put a cell's tag and value offset.
 const TAG: usize = 7;
 const VALUE: usize = 8;
 
-/// Walks the RowBatch that the offset at `at` leads to. `depth` is how deep tables may nest from there, that one included.
-pub(crate) fn walk(bytes: &[u8], at: usize, depth: usize) -> Option<Found> {
+/// Scans the RowBatch referenced at `at`. `depth` is the remaining nesting limit, including the
+/// batch.
+pub(crate) fn walk(bytes: &[u8], at: usize, depth: usize) -> Option<ScannedRows> {
     let mut walk = Walk {
         bytes,
-        tables: (bytes.len() / 4).checked_sub(BEFORE.0)?,
-        apparent: bytes.len().checked_mul(8)?.checked_sub(BEFORE.1)?,
+        tables: (bytes.len() / 4).checked_sub(ENVELOPE_COST.0)?,
+        apparent: bytes.len().checked_mul(8)?.checked_sub(ENVELOPE_COST.1)?,
     };
     // The batch, a row, a cell and its value.
     let depth = depth.checked_sub(4)?;
@@ -46,9 +47,9 @@ pub(crate) fn walk(bytes: &[u8], at: usize, depth: usize) -> Option<Found> {
     let key = match key {
         0 => None,
         key => {
-            let vector = walk.cells_of(&mut layout, batch + key)?;
+            let vector = walk.cell_vector(&mut layout, batch + key)?;
             let width = walk.count(vector)?;
-            (width <= MOST_COLUMNS).then_some(())?;
+            (width <= MAX_COLUMNS).then_some(())?;
             let mut cells = RawCells::nulls(width);
             walk.row(
                 vector,
@@ -68,12 +69,12 @@ pub(crate) fn walk(bytes: &[u8], at: usize, depth: usize) -> Option<Found> {
     let mut cells = RawCells::default();
     let mut columns = Vec::new();
     for row in 0..count {
-        let vector = walk.cells_of(&mut layout, rows + 4 + 4 * row)?;
+        let vector = walk.cell_vector(&mut layout, rows + 4 + 4 * row)?;
         let width = walk.count(vector)?;
         if row == 0 {
-            // A cell takes two of the tables that are left, so no two declared numbers make more memory than the frame allows.
+            // Each cell costs two tables, so the frame size bounds this allocation.
             let total = count.checked_mul(width)?;
-            (width <= MOST_COLUMNS && total <= walk.tables / 2).then_some(())?;
+            (width <= MAX_COLUMNS && total <= walk.tables / 2).then_some(())?;
             cells = RawCells::nulls(total);
             columns.resize(width, RecentLayouts::default());
         }
@@ -82,14 +83,14 @@ pub(crate) fn walk(bytes: &[u8], at: usize, depth: usize) -> Option<Found> {
         }
         walk.row(vector, &mut columns, &mut cells, (row, count), depth)?;
     }
-    Some(Found {
+    Some(ScannedRows {
         rows: count,
         cells,
         key,
     })
 }
 
-/// Where the two fields that matter stand in a table, for the vtable that was met last. 0 is a field that is absent.
+/// A cached vtable, with the offsets of its first two fields. An absent field has offset 0.
 #[derive(Debug, Clone, Copy)]
 struct Layout {
     vtable: usize,
@@ -98,7 +99,7 @@ struct Layout {
 }
 
 impl Layout {
-    /// No layout yet. A table that matches it has no fields, so it is refused.
+    /// An empty cache entry. It has no fields, so an accidental match falls back to the verifier.
     const UNKNOWN: Self = Self {
         vtable: usize::MAX,
         length: 0,
@@ -106,30 +107,31 @@ impl Layout {
     };
 }
 
-/// The kind of a cell, and the layouts of its table and of its value's.
+/// A cell's kind, and the layouts of its two tables.
 #[derive(Debug, Clone, Copy)]
 struct CellLayout {
     kind: Kind,
     vtables: [usize; 2],
-    /// Where the value's field stands, and how many bytes it takes. 0 where there is none.
+    /// The offset and size of the value field, or 0 if it is absent.
     field: usize,
     width: usize,
-    /// What the verifier counts for both tables.
+    /// The apparent size of both tables, as the verifier counts it.
     apparent: usize,
 }
 
-/// The last three layouts in a column. Most columns have two: one for values, and one for nulls or for zeros, which are left out.
+/// A column's last three layouts. Most have two: one for values, and one for nulls or omitted
+/// zeros.
 type RecentLayouts = [Option<CellLayout>; 3];
 
 struct Walk<'f> {
     bytes: &'f [u8],
-    /// What is left of the limits.
+    /// The remaining verifier budgets.
     tables: usize,
     apparent: usize,
 }
 
 impl Walk<'_> {
-    /// The bytes at `at`. Sums of offsets may wrap around, since every position is checked here.
+    /// Reads `N` bytes. Offset arithmetic elsewhere may wrap, because every access is checked here.
     #[inline(always)]
     fn array<const N: usize>(&self, at: usize) -> Option<[u8; N]> {
         let bytes = self.bytes.get(at..at.wrapping_add(N))?;
@@ -143,7 +145,7 @@ impl Walk<'_> {
         Some(())
     }
 
-    /// Where the offset at `at` leads.
+    /// Follows the offset at `at`.
     #[inline(always)]
     fn follow(&self, at: usize) -> Option<usize> {
         let offset = u32::from_le_bytes(self.array(at)?);
@@ -151,7 +153,7 @@ impl Walk<'_> {
             .then_some(at.wrapping_add(offset as usize))
     }
 
-    /// Where the vtable of a table stands.
+    /// Returns the position of a table's vtable.
     #[inline(always)]
     fn vtable(&self, table: usize) -> Option<usize> {
         let back = i32::from_le_bytes(self.array(table)?);
@@ -181,17 +183,17 @@ impl Walk<'_> {
         })
     }
 
-    /// Recognises the layout of a table.
+    /// Updates the cached layout for a table, and charges the table to the budgets.
     #[inline(always)]
     fn enter(&mut self, layout: &mut Layout, table: usize) -> Option<()> {
         let vtable = self.vtable(table)?;
         if vtable != layout.vtable {
             *layout = self.layout(vtable)?;
         }
-        self.spend(1, counted(layout))
+        self.spend(1, apparent_size(layout))
     }
 
-    /// The length of the vector of offsets at `at`, all of which are there.
+    /// Returns the length of a vector of offsets, after checking its bounds.
     #[inline(always)]
     fn count(&mut self, at: usize) -> Option<usize> {
         let count = u32::from_le_bytes(self.array(at)?) as usize;
@@ -201,9 +203,9 @@ impl Walk<'_> {
         Some(count)
     }
 
-    /// The vector of a Row or BranchKey that the offset at `at` leads to.
+    /// Returns the cell vector of the Row or BranchKey referenced at `at`.
     #[inline(always)]
-    fn cells_of(&mut self, layout: &mut Layout, at: usize) -> Option<usize> {
+    fn cell_vector(&mut self, layout: &mut Layout, at: usize) -> Option<usize> {
         let row = self.follow(at)?;
         self.enter(layout, row)?;
         self.spend(0, 4)?;
@@ -213,7 +215,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Puts the cells of one row, whose offsets are in the vector at `vector`, behind each other in their columns.
+    /// Reads one row's cell vector into the column-major `cells`.
     #[inline(never)]
     fn row(
         &mut self,
@@ -223,7 +225,7 @@ impl Walk<'_> {
         (row, rows): (usize, usize),
         depth: usize,
     ) -> Option<()> {
-        // The compiler leaves checks out when it knows that no position is large.
+        // Narrowing to u32 lets the compiler drop overflow checks.
         let mut at = u32::try_from(vector).ok()?;
         let mut index = row;
         for recent in columns {
@@ -235,15 +237,16 @@ impl Walk<'_> {
         Some(())
     }
 
-    /// The cell that the offset at `at` leads to. It likely has a layout that was met in its column.
+    /// Reads the cell referenced at `at`, using its column's layout cache.
     #[inline(always)]
     fn cell(&mut self, at: usize, recent: &mut RecentLayouts, depth: usize) -> Option<RawCell> {
         let cell = self.follow(at)?;
         let [tag] = self.array(cell.wrapping_add(TAG))?;
         let value = self.follow(cell.wrapping_add(VALUE))?;
         let vtables = [self.vtable(cell)?, self.vtable(value)?];
-        let alike = |one: &&CellLayout| one.vtables == vtables && one.kind as u8 + 1 == tag;
-        let layout = match recent.iter().flatten().find(alike) {
+        let is_match =
+            |cached: &&CellLayout| cached.vtables == vtables && cached.kind as u8 + 1 == tag;
+        let layout = match recent.iter().flatten().find(is_match) {
             Some(layout) => layout,
             None => {
                 recent.rotate_right(1);
@@ -268,14 +271,14 @@ impl Walk<'_> {
 
     #[cold]
     fn cell_layout(&self, tag: u8, vtables: [usize; 2]) -> Option<CellLayout> {
-        let kind = Kind::of(tag)?;
+        let kind = Kind::from_tag(tag)?;
         let [cell, value] = [self.layout(vtables[0])?, self.layout(vtables[1])?];
         if cell.fields != [TAG, VALUE] {
             return None;
         }
         let [field, _] = value.fields;
         let width = match (kind, field) {
-            // Only numbers may be left out.
+            // These kinds have no default value.
             (
                 Kind::F32Cell | Kind::F64Cell | Kind::StringCell | Kind::BytesCell | Kind::ListCell,
                 0,
@@ -288,11 +291,11 @@ impl Walk<'_> {
             vtables,
             field,
             width,
-            apparent: counted(&cell) + counted(&value) + 9,
+            apparent: apparent_size(&cell) + apparent_size(&value) + 9,
         })
     }
 
-    /// The vector of cells that the offset at `at` leads to.
+    /// Verifies the list referenced at `at`, and returns its packed position and length.
     #[inline(never)]
     fn list(&mut self, at: usize, depth: usize) -> Option<u64> {
         let depth = depth.checked_sub(2)?;
@@ -305,7 +308,7 @@ impl Walk<'_> {
         RawCell::entries_at(vector + 4, u32::try_from(count).ok()?)
     }
 
-    /// The text or bytes that the offset at `at` leads to.
+    /// Verifies the string or bytes referenced at `at`, and returns the packed position and length.
     #[inline(never)]
     fn octets(&mut self, at: usize, is_text: bool) -> Option<u64> {
         let vector = self.follow(at)?;
@@ -314,7 +317,7 @@ impl Walk<'_> {
         let end = first.checked_add(count as usize)?;
         let value = self.bytes.get(first..end)?;
         vector.is_multiple_of(4).then_some(())?;
-        // Most text is ASCII, and that is checked much quicker.
+        // Most text is ASCII, which is much faster to check.
         let is_utf8 = || value.is_ascii() || std::str::from_utf8(value).is_ok();
         if is_text && !(self.bytes.get(end) == Some(&0) && is_utf8()) {
             return None;
@@ -324,8 +327,8 @@ impl Walk<'_> {
     }
 }
 
-/// What the verifier counts for a table: the offset that leads to it, the one to its vtable, the vtable, its length, and the places of
-/// two fields.
-fn counted(layout: &Layout) -> usize {
+/// Returns a table's apparent size as the verifier counts it: its offset, its vtable offset, the
+/// vtable, the vtable's length and two field offsets.
+fn apparent_size(layout: &Layout) -> usize {
     14 + layout.length
 }

@@ -88,7 +88,7 @@ fn a_frame_carries_the_identifier_of_its_stream() {
     bytes[4..8].copy_from_slice(b"NXCM");
     assert_eq!(
         refusal(&bytes),
-        ("F-3", "a frame carries another identifier".into())
+        ("F-3", "a frame has the wrong identifier".into())
     );
     let server = encode_server(&notice("hello".into())).unwrap();
     assert!(decode_client(&Frame::copy_from(&server)).is_err());

@@ -105,7 +105,7 @@ fn a_part_for_another_request_is_refused() {
 fn a_part_with_another_total_is_refused() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     reassembler.push(9, &part(10, 0, b"five!")).unwrap();
-    assert!(refused(reassembler.push(9, &part(11, 5, b"five!"))).contains("another total"));
+    assert!(refused(reassembler.push(9, &part(11, 5, b"five!"))).contains("different totals"));
 }
 
 // rule: F-7
@@ -188,7 +188,7 @@ fn the_joined_frame_replies_to_the_same_request_with_a_whole_reply() {
         }),
     };
     let bytes = encode_server(&notice).unwrap();
-    assert_eq!(refused(joined(bytes)), "the joined frame is no reply");
+    assert_eq!(refused(joined(bytes)), "the joined frame is not a reply");
 }
 
 // rule: F-7
