@@ -1,0 +1,65 @@
+# This workflow passes actionlint, but it has not run yet.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { python: "3.10", rust: "1.88", dependencies: lowest }
+          - { python: "3.10", rust: stable, dependencies: latest }
+          - { python: "3.14", rust: stable, dependencies: latest }
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: rustup default ${{ matrix.rust }}
+      - run: sudo apt-get update && sudo apt-get install -y valgrind
+      - run: pip install -e '.[test]'
+      - if: matrix.dependencies == 'lowest'
+        run: |
+          pip install uv
+          uv pip compile pyproject.toml --extra cli --resolution lowest-direct -o lowest.txt
+          pip install -r lowest.txt
+      - run: python -m pytest -n 4 --dist worksteal --cov
+
+  lint:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: rustup default 1.95 && rustup component add clippy rustfmt
+      - run: pip install -e '.[test]'
+      - run: tools/lint
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          manifest-path: core/Cargo.toml
+          arguments: --locked
+          command: check advisories licenses sources
+      - uses: docker://rhysd/actionlint:1.7.7
+
+  real-server:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.14"
+      - run: pip install -e '.[test]'
+      - run: .github/start-nervix
+      - run: python -m pytest -m real_server --nervix-server=nervix://default:trial@127.0.0.1
+      - if: failure()
+        run: docker logs nervix
