@@ -1,7 +1,4 @@
-"""The build: the Rust library and node, then the cffi extension that opens the library.
-
-Everything that can be said in pyproject.toml is said there.
-"""
+"""Build the Rust library, the loopback node and the cffi extension. See also pyproject.toml."""
 
 from __future__ import annotations
 
@@ -17,122 +14,99 @@ from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 
 ROOT = Path(__file__).resolve().parent
-sys.path.insert(0, str(ROOT))
+sys.path.insert(0, str(ROOT))  # An isolated build does not have the source tree on its path.
 
-import build_ffi  # noqa: E402 - lies beside this file, which an isolated build does not import from by itself
+import build_ffi  # noqa: E402
 
-#: What cargo builds: one library and one program.
-PACKAGES = ("nervix-client-ffi", "nervix-loopback")
-
-#: The cargo command that builds. wheels/build.py names another one, which builds for older systems.
-CARGO_COMMAND = os.environ.get("NERVIX_CARGO_COMMAND", "build").split()
-
-#: The cargo profile. Wheels use "dist", which takes several times as long to compile.
+#: Wheels use "dist", which takes several times as long to compile.
 CARGO_PROFILE = os.environ.get("NERVIX_CARGO_PROFILE", "release")
 
-
-class BuildError(SystemExit):
-    """Ends the build with one sentence."""
-
-    def __init__(self, sentence: str) -> None:
-        super().__init__(f"error: {sentence}")
+#: wheels/build.py cross-compiles the binaries itself, and passes their folder and platform.
+PREBUILT = os.environ.get("NERVIX_PREBUILT")
+PLATFORM_TAG = os.environ.get("NERVIX_PLATFORM_TAG")
 
 
-def build_core() -> list[Path]:
-    """Builds the library and the node, and returns their files."""
-    cargo = os.environ.get("CARGO") or shutil.which("cargo")
-    if cargo is None or shutil.which(cargo) is None:
-        raise BuildError(
-            "building nervix-ffi needs Rust's cargo, which is not on PATH; install Rust, then try again."
-        )
-    command = [
-        cargo,
-        *CARGO_COMMAND,
-        "--profile",
-        CARGO_PROFILE,
-        "--locked",
-        "--manifest-path",
-        str(ROOT / "core" / "Cargo.toml"),
-    ]
-    for package in PACKAGES:
-        command += ["-p", package]
-    done = subprocess.run(
-        [*command, "--message-format=json-render-diagnostics"],
-        stdout=subprocess.PIPE,
-        encoding="utf-8",
-        check=False,
+def require(program: str, description: str) -> str:
+    """Return the path of a build tool, or exit with a one-line error."""
+    return shutil.which(program) or sys.exit(
+        f"error: building nervix-ffi needs {description}, but {program} is not on PATH; "
+        "install it, then try again."
     )
-    if done.returncode != 0:
-        raise BuildError(
-            "cargo could not build the client library; its own messages above say why."
-        )
-    built = []
-    for line in done.stdout.splitlines():
-        message = json.loads(line) if line.startswith("{") else {}
-        if (
-            message.get("reason") != "compiler-artifact"
-            or Path(message.get("manifest_path", "")).parent.parent != ROOT / "core"
-        ):
-            continue
-        if message.get("executable"):
-            built.append(Path(message["executable"]))
-        elif "cdylib" in message["target"]["kind"]:
-            built += [
-                Path(name) for name in message["filenames"] if name.endswith((".so", ".dylib"))
+
+
+def build_core(cargo: str) -> list[Path]:
+    """Build the library and the node, and return their paths."""
+    command = [cargo, "build", "--profile", CARGO_PROFILE, "--locked"]
+    command += ["-p", "nervix-client-ffi", "-p", "nervix-loopback"]
+    command += ["--message-format=json-render-diagnostics"]
+    result = subprocess.run(command, cwd=ROOT / "core", stdout=subprocess.PIPE, check=False)
+    if result.returncode != 0:
+        sys.exit("error: cargo could not build the client library; see its messages above.")
+    files = []
+    for line in result.stdout.splitlines():
+        message = json.loads(line) if line.startswith(b"{") else {}
+        if message.get("reason") == "compiler-artifact" and "nervix" in message["target"]["name"]:
+            files += [
+                Path(name)
+                for name in message["filenames"]
+                if name == message["executable"] or name.endswith((".so", ".dylib", ".dll"))
             ]
-    if len(built) != len(PACKAGES):
-        raise BuildError(f"cargo built {' and '.join(PACKAGES)}, and named {len(built)} files.")
-    return built
+    if len(files) != 2:
+        sys.exit(f"error: expected a library and a program from cargo, got {files}.")
+    return files
 
 
 class BuildExtension(build_ext):
-    """Puts the library and the node beside the extension, in the source tree when the install is editable."""
+    """Install the library, the node and the headers next to the extension."""
 
     def build_extension(self, ext: Extension) -> None:
-        compiler = self.compiler.compiler_so[0]
-        if shutil.which(compiler) is None:
-            raise BuildError(
-                f"building nervix-ffi needs a C compiler, and {compiler} is not on PATH; install one, then try again."
-            )
-        # An interpreter's own folder is no place that another machine has.
-        linker = self.compiler.linker_so
-        self.compiler.linker_so = [
-            word for word in linker if not word.startswith(("-Wl,-rpath", "-Wl,-R"))
-        ]
-        files = build_core()
+        package = Path(self.get_ext_fullpath(ext.name)).parent
+        shutil.copytree(ROOT / "include", package / "include", dirs_exist_ok=True)
+        if PREBUILT:
+            files = list(Path(PREBUILT).iterdir())
+        else:
+            cargo = require(os.environ.get("CARGO", "cargo"), "Rust")
+            self.compile_extension(ext)
+            files = build_core(cargo)
+        destination = ROOT / "nervix_ffi" if self.editable_mode else package
+        for file in files:
+            # Overwriting in place would crash a process that has the old file mapped.
+            temporary = shutil.copy2(file, destination / f".{file.name}.new")
+            os.replace(temporary, destination / file.name)
+
+    def compile_extension(self, ext: Extension) -> None:
+        # setuptools itself reports a missing MSVC in one line.
+        if self.compiler.compiler_type == "unix":
+            require(self.compiler.compiler_so[0], "a C compiler")
+            # The interpreter's rpath does not exist on other machines.
+            self.compiler.linker_so = [
+                flag
+                for flag in self.compiler.linker_so
+                if not flag.startswith(("-Wl,-rpath", "-Wl,-R"))
+            ]
         source = Path(self.build_temp) / "_ffi.c"
         source.parent.mkdir(parents=True, exist_ok=True)
         build_ffi.make_builder().emit_c_code(str(source))
         ext.sources = [str(source)]
+        self.force = True  # The headers and the glue code may have changed.
         super().build_extension(ext)
-        package = Path(self.get_ext_fullpath(ext.name)).parent
-        folders = {package}
-        shutil.copytree(ROOT / "include", package / "include", dirs_exist_ok=True)
-        if getattr(self, "editable_mode", False) or "develop" in self.distribution.commands:
-            folders.add(ROOT / "nervix_ffi")
-        for folder in folders:
-            for file in files:
-                # Written aside and renamed: a process that has the old file mapped keeps it.
-                fresh = folder / f".{file.name}.new"
-                shutil.copy2(file, fresh)
-                os.replace(fresh, folder / file.name)
 
 
-# The library tells servers its version too, so the number is cargo's.
-version = re.search(r'^version = "(.+)"', (ROOT / "core" / "Cargo.toml").read_text(), re.M)
-assert version is not None
-arguments = build_ffi.compile_arguments()
+# The library reports its version to servers, so Cargo.toml is the single source.
+manifest = (ROOT / "core" / "Cargo.toml").read_text(encoding="utf-8")
+wheel_options = {"py_limited_api": "cp310"} if build_ffi.uses_limited_api() else {}
+if PLATFORM_TAG:
+    wheel_options["plat_name"] = PLATFORM_TAG
 setup(
-    version=version[1],
+    version=re.findall(r'^version = "(.+)"', manifest, re.M)[0],
     cmdclass={"build_ext": BuildExtension},
     ext_modules=[
         Extension(
             build_ffi.MODULE,
             sources=[],
-            depends=[str(header) for header in build_ffi.HEADERS],
             py_limited_api=build_ffi.uses_limited_api(),
-            **arguments,
+            **build_ffi.compile_arguments(),
         )
     ],
-    options={"bdist_wheel": {"py_limited_api": "cp310"}} if build_ffi.uses_limited_api() else {},
+    options={"bdist_wheel": wheel_options},
 )

@@ -1,54 +1,102 @@
-"""Builds the sdist, and from the sdist the wheel for x86-64 Linux with glibc 2.17 or newer.
-
-    pip install -r wheels/requirements.txt
-    python wheels/build.py
-
-Both files go to dist/. The build needs Rust. Zig is the C compiler and the linker, so no container is needed.
-"""
+"""Build an optimised wheel into dist/, on x86-64 Linux. Zig is the C compiler and linker."""
 
 from __future__ import annotations
 
+import argparse
 import os
+import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from pathlib import Path
 
-import ziglang
+from targets import (
+    ARM,
+    EXPORTS,
+    LINUX,
+    MACOS,
+    MUSL,
+    ROOT,
+    TARGETS,
+    WINDOWS,
+    ZIG,
+    Target,
+    build_ffi,
+    find_toolchain,
+)
 
-ROOT = Path(__file__).resolve().parent.parent
-ZIG = Path(ziglang.__file__).with_name("zig")
+CARGO_TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "core" / "target")).resolve()
+
+
+def build_core(target: Target, profile: str, output: Path) -> None:
+    """Compile the library and the node, and copy them to ``output``."""
+    path = [str(Path(sys.executable).parent), os.environ["PATH"]]
+    environment = {"CARGO_ZIGBUILD_ZIG_PATH": ZIG, "CARGO_TARGET_DIR": str(CARGO_TARGET_DIR)}
+    glibc = ".2.17" if target in (LINUX, ARM) else ""
+    command = ["cargo-zigbuild", "zigbuild", "--locked", f"--target={target.rust_triple}{glibc}"]
+    command += [f"--profile={profile}", "-p", "nervix-client-ffi", "-p", "nervix-loopback"]
+    if target != LINUX:
+        path.insert(0, str(find_toolchain("rust") / "bin"))
+        # conda-forge has no prebuilt standard library for some targets.
+        environment["RUSTC_BOOTSTRAP"] = "1"
+    if target in (MUSL, WINDOWS):
+        command.append("-Zbuild-std")
+    if target == MUSL:
+        # Rust only builds shared libraries for musl if it links the C library dynamically.
+        environment["RUSTFLAGS"] = "-Ctarget-feature=-crt-static"
+    elif target == MACOS:
+        environment["MACOSX_DEPLOYMENT_TARGET"] = "11.0"
+        environment["CARGO_ENCODED_RUSTFLAGS"] = f"-Lframework={ROOT / 'wheels' / 'frameworks'}"
+    elif target == WINDOWS:
+        exports = CARGO_TARGET_DIR / "exports.def"
+        exports.parent.mkdir(parents=True, exist_ok=True)
+        exports.write_text("\n".join(["EXPORTS", *EXPORTS, ""]))
+        environment["NERVIX_EXPORTS"] = str(exports)
+    environment["PATH"] = os.pathsep.join(path)
+    subprocess.run(command, cwd=ROOT / "core", env=os.environ | environment, check=True)
+    for name in (target.library, target.node):
+        shutil.copy2(CARGO_TARGET_DIR / target.rust_triple / profile / name, output)
+
+
+def build_extension(target: Target, output: Path) -> None:
+    """Compile the cffi extension for the stable ABI into ``output``."""
+    if target == WINDOWS:
+        python = find_toolchain(target.name)
+        flags = [f"-I{python}/include", f"{python}/libs/python3.lib"]
+    elif target in (ARM, MACOS):
+        flags = [f"-I{find_toolchain(target.name)}/include/python3.12"]
+    else:
+        flags = [f"-I{sysconfig.get_path('include')}", "-idirafter", "/usr/include"]
+    if target == MACOS:
+        flags += ["-undefined", "dynamic_lookup"]
+    flags += [f"-I{folder}" for folder in build_ffi.compile_arguments()["include_dirs"]]
+    flags += [f"-DPy_LIMITED_API={build_ffi.LIMITED_API}", "-shared", "-O2", "-s"]
+    with tempfile.TemporaryDirectory() as folder:
+        build_ffi.make_builder().emit_c_code(f"{folder}/_ffi.c")
+        command = [ZIG, "cc", "-target", target.zig_triple, "_ffi.c", "-o", target.extension]
+        subprocess.run([*command, *flags], cwd=folder, check=True)
+        shutil.copy2(Path(folder, target.extension), output)
 
 
 def main() -> None:
-    """Builds, and lets auditwheel check the files and name the platform."""
-    environment = {
-        **os.environ,
-        # cargo finds cargo-zigbuild here, and auditwheel patchelf, also where the virtual environment is not active.
-        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-        "NERVIX_CARGO_COMMAND": "zigbuild --target x86_64-unknown-linux-gnu.2.17",
-        "NERVIX_CARGO_PROFILE": "dist",
-        "CARGO_ZIGBUILD_ZIG_PATH": str(ZIG),
-        "CARGO_TARGET_DIR": str(ROOT / "core" / "target"),
-        "CC": f"{ZIG} cc -target x86_64-linux-gnu.2.17",
-    }
-    with tempfile.TemporaryDirectory() as folder:
+    """Build the binaries, then pack them with the Python files of a fresh sdist."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--target", choices=TARGETS, default=LINUX.name)
+    parser.add_argument(
+        "--profile", choices=("dist", "release"), default="dist", help="release compiles faster"
+    )
+    options = parser.parse_args()
+    target = TARGETS[options.target]
+    with tempfile.TemporaryDirectory() as binaries:
+        build_core(target, options.profile, Path(binaries))
+        build_extension(target, Path(binaries))
+        environment = {"NERVIX_PREBUILT": binaries, "NERVIX_PLATFORM_TAG": target.wheel_tag}
         subprocess.run(
-            [sys.executable, "-m", "build", "--outdir", folder, ROOT], env=environment, check=True
+            [sys.executable, "-m", "build", "--quiet", ROOT],
+            env=os.environ | environment,
+            check=True,
         )
-        (sdist,) = Path(folder).glob("*.tar.gz")
-        (wheel,) = Path(folder).glob("*.whl")
-        repair = [
-            "auditwheel",
-            "repair",
-            "--plat",
-            "manylinux_2_17_x86_64",
-            "--wheel-dir",
-            str(ROOT / "dist"),
-            str(wheel),
-        ]
-        subprocess.run([sys.executable, "-m", *repair], env=environment, check=True)
-        sdist.replace(ROOT / "dist" / sdist.name)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-//! Gives the library the name that C hosts link against, wherever it lies.
+//! Sets the install name that C hosts link against.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
@@ -6,7 +6,13 @@ fn main() {
         Ok("macos") => println!(
             "cargo:rustc-cdylib-link-arg=-Wl,-install_name,@rpath/libnervix_client_ffi.dylib"
         ),
-        Ok("windows") => {}
+        // Zig does not receive rustc's export list, so wheels/build.py provides one.
+        Ok("windows") => {
+            println!("cargo:rerun-if-env-changed=NERVIX_EXPORTS");
+            if let Ok(file) = std::env::var("NERVIX_EXPORTS") {
+                println!("cargo:rustc-cdylib-link-arg={file}");
+            }
+        }
         _ => println!("cargo:rustc-cdylib-link-arg=-Wl,-soname,libnervix_client_ffi.so"),
     }
 }

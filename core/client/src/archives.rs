@@ -313,15 +313,5 @@ impl Kept {
 fn reserve(file: &mut File, size: u64) -> io::Result<()> {
     file.rewind()?;
     file.set_len(0)?;
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::fs::{fallocate, FallocateFlags};
-        use rustix::io::Errno;
-        match fallocate(&*file, FallocateFlags::empty(), 0, size) {
-            // Some file systems cannot; the disk is found full while writing then.
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
+    crate::platform::preallocate(file, size)
 }

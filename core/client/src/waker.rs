@@ -3,14 +3,13 @@
 //! Owns one descriptor, which is readable while there is something to tell. Knows nothing of what the calls wait for.
 
 use std::io::{Read, Write};
-use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 
 use nervix_engine::{Error, ErrorKind};
 
 use crate::fork;
 use crate::locks::lock;
+use crate::platform::{descriptor, socket_pair, Socket};
 
 /// One event loop of the host. Calls under its tokens never wait: the loop is told when to make them again.
 #[derive(Debug, Clone)]
@@ -24,13 +23,13 @@ struct Shared {
     /// The keys of the calls to make again.
     keys: Mutex<Vec<u64>>,
     /// The two ends of a socket, with one byte in it while there are keys. Given up, not closed, in a later generation.
-    socket: Option<(UnixStream, UnixStream)>,
+    socket: Option<(Socket, Socket)>,
 }
 
 impl Waker {
     pub fn new() -> Result<Self, Error> {
         let open = || {
-            let (reader, writer) = UnixStream::pair()?;
+            let (reader, writer) = socket_pair()?;
             reader.set_nonblocking(true)?;
             writer.set_nonblocking(true)?;
             Ok((reader, writer))
@@ -50,9 +49,9 @@ impl Waker {
     }
 
     /// What the event loop watches.
-    pub fn descriptor(&self) -> RawFd {
+    pub fn descriptor(&self) -> i32 {
         let socket = self.shared.socket.as_ref();
-        socket.map_or(-1, |(reader, _)| reader.as_raw_fd())
+        socket.map_or(-1, |(reader, _)| descriptor(reader))
     }
 
     /// Takes the keys of calls that can go on, as many as there is room for. The descriptor stays readable while there are more.
@@ -81,7 +80,7 @@ impl Waker {
     }
 
     /// None in a child of the process that made it.
-    fn socket(&self) -> Option<(&UnixStream, &UnixStream)> {
+    fn socket(&self) -> Option<(&Socket, &Socket)> {
         let socket = self.shared.socket.as_ref();
         let socket = socket.filter(|_| self.shared.generation == fork::generation());
         socket.map(|(reader, writer)| (reader, writer))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nervix_client::{Cancel, Waker};
 
 use crate::arguments::{export, fill, freed, Out, Room};
-use crate::process;
+use crate::platform;
 
 fn deadline(millis: u64) -> Option<Duration> {
     (millis != u64::MAX).then(|| Duration::from_millis(millis))
@@ -17,7 +17,7 @@ fn deadline(millis: u64) -> Option<Duration> {
 #[no_mangle]
 pub extern "C" fn nx_cancel_new() -> *mut Cancel {
     std::panic::catch_unwind(|| {
-        process::watch();
+        platform::watch();
         Box::into_raw(Box::new(Cancel::new()))
     })
     .unwrap_or(null_mut())
@@ -25,17 +25,17 @@ pub extern "C" fn nx_cancel_new() -> *mut Cancel {
 
 export! {
     fn nx_cancel_with_deadline(deadline_millis: u64, out: Out<*mut Cancel>) -> Outcome {
-        process::watch();
+        platform::watch();
         out.give(Cancel::with_deadline(Duration::from_millis(deadline_millis)))
     }
 
     fn nxx_cancel_in_slices(slice_millis: u64, deadline_millis: u64, out: Out<*mut Cancel>) -> Outcome {
-        process::watch();
+        platform::watch();
         out.give(Cancel::in_slices(Duration::from_millis(slice_millis), deadline(deadline_millis)))
     }
 
     fn nxx_waker_new(descriptor: Out<i32>, out: Out<*mut Waker>) -> Outcome {
-        process::watch();
+        platform::watch();
         let waker = Waker::new()?;
         descriptor.put(waker.descriptor())?;
         out.give(waker)

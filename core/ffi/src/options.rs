@@ -2,9 +2,6 @@
 //!
 //! Owns what a host may choose about a session, until it connects.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::ptr::null_mut;
 use std::time::Duration;
 
@@ -56,8 +53,8 @@ export! {
         if path.is_empty() {
             return Err(invalid("path is empty: name the CA file"));
         }
-        // A name of a file is any bytes.
-        options.ca_file = Some(PathBuf::from(OsStr::from_bytes(path)));
+        let path = crate::platform::decode_path(path);
+        options.ca_file = Some(path.ok_or_else(|| invalid("path is not valid UTF-8"))?);
         Ok(())
     }
 }

@@ -27,6 +27,7 @@ mod lang;
 mod load;
 mod opening;
 mod outbox;
+mod platform;
 mod records;
 mod server;
 mod session;
@@ -38,7 +39,6 @@ mod transactions;
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
-use std::os::unix::process::parent_id;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -46,8 +46,6 @@ use std::time::Duration;
 
 use nervix_wire::types::SessionEndReason;
 use serde_json::{json, Value};
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 use tokio::sync::oneshot;
 
 use crate::args::{Options, Parsed};
@@ -56,9 +54,6 @@ use crate::control::Control;
 use crate::faults::Scope;
 use crate::outbox::Finish;
 use crate::server::Server;
-
-/// How often the node looks whether its parent is still there.
-const PARENT_CHECK: Duration = Duration::from_millis(500);
 
 /// How long sessions get to take their last frame.
 const LAST_WORDS: Duration = Duration::from_millis(500);
@@ -101,15 +96,14 @@ pub fn main() -> ExitCode {
 }
 
 async fn serve(options: Options) -> Result<(), String> {
-    let mut signals = Signals::new([SIGTERM, SIGINT])
-        .map_err(|error| format!("no signal can be heard: {error}"))?;
+    let wait_for_signal = platform::signal_waiter()
+        .map_err(|error| format!("cannot install signal handlers: {error}"))?;
     let exit_with_parent = options.exit_with_parent;
-    let parent = parent_id();
     let mut end = pin!(async {
         tokio::select! {
-            () = ended(move || { signals.forever().next(); }) => {}
+            () = ended(wait_for_signal) => {}
             () = ended(end_of_input), if exit_with_parent => {}
-            () = end_of_parent(parent), if exit_with_parent => {}
+            () = platform::parent_exit(), if exit_with_parent => {}
         }
     });
     // A file to load may be a pipe that nobody writes to.
@@ -226,13 +220,6 @@ fn end_of_input() {
     let mut buffer = [0; 256];
     let mut input = std::io::stdin().lock();
     while matches!(input.read(&mut buffer), Ok(read) if read > 0) {}
-}
-
-/// Standard input says too little: a child that the parent forked may keep it open.
-async fn end_of_parent(parent: u32) {
-    while parent_id() == parent {
-        tokio::time::sleep(PARENT_CHECK).await;
-    }
 }
 
 async fn say_goodbye(cluster: &Cluster) {

@@ -3,7 +3,6 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::FileExt;
 
 /// An archive that is complete.
 #[derive(Debug)]
@@ -79,7 +78,7 @@ impl Read for SpoolReader<'_> {
         let Some(buffer) = buffer.get_mut(..room) else {
             return Ok(0);
         };
-        let read = self.file.read_at(buffer, self.at)?;
+        let read = crate::platform::read_at(self.file, buffer, self.at)?;
         self.at = self.at.saturating_add(read as u64);
         Ok(read)
     }

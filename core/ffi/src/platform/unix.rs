@@ -3,7 +3,10 @@
 //! Owns learning of forks, and keeping the host's signal handlers off the library's threads. Knows nothing of what the client
 //! does about either.
 
+use std::ffi::OsStr;
 use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -55,4 +58,9 @@ pub(crate) fn start() -> Outcome {
         }
     }
     started
+}
+
+/// A Unix path is any sequence of bytes.
+pub(crate) fn decode_path(bytes: &[u8]) -> Option<PathBuf> {
+    Some(OsStr::from_bytes(bytes).into())
 }
