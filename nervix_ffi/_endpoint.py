@@ -152,8 +152,8 @@ class Endpoint:
         """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
         reason, refusal = results(
             self._function("reopen_reason"), ended.pointer, out="nx_reopen_reason nx_open_refusal"
-        ) or (None, None)
-        if reason is None:
+        ) or (0, 0)
+        if not reason:
             raise ClosedError(f"the {self._kind} was closed") from error
         error.reason = read(ReopenReason, reason)
         error.refusal = read(OpenRefusal, refusal) if reason == ReopenReason.REFUSED else None

@@ -38,6 +38,10 @@ _STATUSES: dict[int, str] = {
 class RowRange:
     """Consecutive rows of a source that share an outcome.
 
+    >>> rows = nervix_ffi.RowRange(first=2, count=3, outcome=None)
+    >>> "abcdefg"[rows.first : rows.stop]
+    'cde'
+
     Attributes:
         first: The number of the first row, counted from 0.
         count: The number of rows.
@@ -63,6 +67,11 @@ class RowRange:
 
 class LoadResult:
     """The outcome of every row that a load took from its source (guide: "Producers").
+
+    >>> with session.open_producer("till") as till:
+    ...     result = till.load([{"item": "lamp", "cents": 4200}])
+    >>> result.rows, result.failed, result.completed
+    (1, [], True)
 
     Pass it to ``Producer.load`` as ``resume`` to send the remaining rows. Results can be pickled,
     and those of different sources can be totalled with ``+`` or ``sum``.

@@ -69,7 +69,7 @@ class BatchReader:
         self._split = split
         self._thread = ThreadPoolExecutor(1, "nervix-load")
         self._context = contextvars.copy_context()
-        self._reading: asyncio.Future[Any] | None = None
+        self._reading: asyncio.Task[tuple[int, Batch] | None] | None = None
         #: The number of the first row that is not known to have been taken from the source.
         self.position = 0
         self._items: list[Any] = []

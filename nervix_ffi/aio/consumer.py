@@ -417,7 +417,7 @@ class Delivery(Table):
         if check and self.settlement != Settlement.CONFIRMED:
             raise SettlementFailed(
                 f"{self!r} was not settled: {self.settlement}. "
-                "It is redelivered unless it was settled earlier",
+                "It is redelivered unless it was settled before",
                 self.settlement,
             )
         return self.settlement
