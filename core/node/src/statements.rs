@@ -101,7 +101,7 @@ pub fn use_domain(statement: &str) -> Option<String> {
         .join(" ");
     let mut words = code.trim().trim_end_matches(';').split_whitespace();
     match (words.next(), words.next(), words.next()) {
-        (Some(_), Some(domain), None) => Some(domain.to_owned()),
+        (Some(_), Some(domain), None) => Some(domain.to_ascii_lowercase()),
         _ => None,
     }
 }

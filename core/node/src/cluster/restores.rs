@@ -392,7 +392,7 @@ impl Cluster {
         let before = domain.start_version.saturating_sub(1);
         state.world.set_start_version(&domain.name, before);
         let start = match domain.time_rate {
-            Some(rate) => format!("START TIME RATE {rate:?};"),
+            Some(rate) => format!("START AT NOW TIME RATE {rate};"),
             None => "START;".to_owned(),
         };
         self.must(state, Some(&domain.name), &start)

@@ -17,7 +17,7 @@ use arrow_schema::{ArrowError, DataType, SchemaRef};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take;
 
-use super::expr::Value;
+use super::eval::Value;
 use super::fields::{arrow_type, fixed_size, item_field, UTC};
 use crate::lang::ast::{FieldType, Scalar};
 

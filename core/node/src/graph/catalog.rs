@@ -12,6 +12,8 @@ pub struct Catalog {
     pub(super) models: BTreeMap<(Kind, String), Model>,
     /// How often they changed.
     pub revision: u64,
+    /// Whether the domain is paced, so that every ingestor needs TIMESTAMP.
+    pub paced: bool,
 }
 
 /// A relay with everything it refers to.

@@ -7,8 +7,8 @@ use super::construct;
 use super::failure::Failure;
 use super::fields::field_hint;
 use crate::lang::ast::{
-    Branch, Emitter, FieldType, Ingestor, Kind, MessageError, Model, Name, Relay, RelayChange,
-    Schema, SchemaChange,
+    Branch, Emitter, Field, FieldType, Kind, MessageError, Model, Name, Relay, RelayChange, Schema,
+    SchemaChange,
 };
 
 /// More fields than this would make replies that list them too large for any reader.
@@ -75,6 +75,11 @@ impl Catalog {
                     self.find_branch(branch)?;
                     after.branch = Some(branch.clone());
                 }
+                RelayChange::Materialized(false) if !after.materialized => {
+                    let message = format!("the relay `{name}` has no materialized state");
+                    return Err(Failure::name(message, name));
+                }
+                RelayChange::Materialized(keep) => after.materialized = *keep,
                 RelayChange::Capacity(capacity) => after.capacity = Some(*capacity),
             }
         }
@@ -86,26 +91,9 @@ impl Catalog {
     pub fn alter_schema(&mut self, name: &Name, changes: &[SchemaChange]) -> Result<(), Failure> {
         let mut after = self.find_schema(name)?.clone();
         for change in changes {
-            match change {
-                SchemaChange::Add(field) => after.fields.push(field.clone()),
-                SchemaChange::Drop(field) => {
-                    let before = after.fields.len();
-                    after.fields.retain(|existing| existing.name != *field);
-                    if after.fields.len() == before {
-                        let hint = field_hint(&field.text, &after.fields);
-                        let message = format!(
-                            "the schema `{}` has no field `{}`{hint}",
-                            name.text, field.text
-                        );
-                        return Err(Failure::name(message, field));
-                    }
-                    if after.fields.is_empty() {
-                        return Err(Failure::name("a schema keeps at least one field", field));
-                    }
-                }
-            }
+            change_field(&mut after, change)?;
+            check_schema(&after)?;
         }
-        check_schema(&after)?;
         self.replace(Model::Schema(after))
     }
 
@@ -165,6 +153,45 @@ impl Catalog {
     }
 }
 
+fn change_field(schema: &mut Schema, change: &SchemaChange) -> Result<(), Failure> {
+    match change {
+        SchemaChange::Add(field) => schema.fields.push(field.clone()),
+        SchemaChange::Drop(name) => {
+            field_mut(schema, name)?;
+            schema.fields.retain(|field| field.name != *name);
+            if schema.fields.is_empty() {
+                return Err(Failure::name("a schema keeps at least one field", name));
+            }
+        }
+        SchemaChange::Rename(_, to) if schema.fields.iter().any(|field| field.name == *to) => {
+            return Err(Failure::name(
+                format!("the field `{to}` already exists"),
+                to,
+            ));
+        }
+        SchemaChange::Rename(name, to) => field_mut(schema, name)?.name = to.clone(),
+        SchemaChange::Type(name, to) => {
+            let field = field_mut(schema, name)?;
+            field.field_type = to.clone();
+            // A diagnostic about the new type must point into this statement.
+            field.name.span = name.span;
+        }
+        SchemaChange::Optional(name, set) => field_mut(schema, name)?.optional = *set,
+        SchemaChange::Sensitive(name, set) => field_mut(schema, name)?.sensitive = *set,
+    }
+    Ok(())
+}
+
+fn field_mut<'a>(schema: &'a mut Schema, name: &Name) -> Result<&'a mut Field, Failure> {
+    let hint = field_hint(&name.text, &schema.fields);
+    let message = format!("the schema `{}` has no field `{name}`{hint}", schema.name);
+    schema
+        .fields
+        .iter_mut()
+        .find(|field| field.name == *name)
+        .ok_or_else(|| Failure::name(message, name))
+}
+
 fn check_schema(schema: &Schema) -> Result<(), Failure> {
     if let Some(field) = schema.fields.get(MAX_FIELDS) {
         return Err(Failure::name(
@@ -221,23 +248,14 @@ fn uses(model: &Model) -> Vec<(Kind, &str)> {
             used
         }
         Model::Ingestor(ingestor) => {
-            let Ingestor {
-                schema,
-                relay,
-                branching,
-                message_error,
-                ..
-            } = ingestor.as_ref();
-            let mut used = vec![
-                (Kind::Schema, schema.text.as_str()),
-                (Kind::Relay, relay.text.as_str()),
-            ];
-            used.extend(
-                branching
-                    .iter()
-                    .map(|branching| (Kind::Branch, branching.branch.text.as_str())),
-            );
-            used.extend(error_relay(message_error));
+            let mut used = vec![(Kind::Schema, ingestor.schema.text.as_str())];
+            for route in &ingestor.routes {
+                used.push((Kind::Relay, &route.relay.text));
+                if let Some(branching) = &route.branching {
+                    used.push((Kind::Branch, &branching.branch.text));
+                }
+                used.extend(error_relay(&route.message_error));
+            }
             used
         }
         Model::Emitter(emitter) => {

@@ -13,7 +13,7 @@ use nervix_wire::types::{
     I32Cell, I64Cell, I8Cell, ListCell, StringCell, U16Cell, U32Cell, U64Cell, U8Cell,
 };
 
-use super::expr::Value;
+use super::eval::Value;
 use crate::lang::ast::{FieldType, Scalar};
 
 /// A column of a batch, borrowed.
@@ -214,7 +214,7 @@ impl<'a> Column<'a> {
             Column::F64(array) => Value::F64(array.value(row)),
             Column::Bool(array) => Value::Bool(array.value(row)),
             Column::String(array) => Value::Text(array.value(row).into()),
-            Column::Bytes(array) => Value::Bytes(array.value(row)),
+            Column::Bytes(array) => Value::Bytes(array.value(row).into()),
             Column::Datetime(array) => Value::Datetime(array.value(row)),
             Column::Duration(array) => Value::Duration(i128::from(array.value(row))),
             Column::List(..) | Column::FixedList(..) => Value::List,

@@ -12,12 +12,9 @@ use super::{
     describe, resources, state, ClusterStatus, Disposition, Now, StatementResult, SubscriptionId,
     World,
 };
-use crate::lang::ast::{
-    Field, FieldType, Kind, Model, Name, Pace, RelayChange, Scalar, SchemaChange, StartAt,
-    Statement,
-};
+use crate::lang::ast::{Kind, Model, Name, Pace, RelayChange, SchemaChange, StartAt, Statement};
 use crate::lang::lex::{tokenize, TokenKind};
-use crate::lang::parse::parse;
+use crate::lang::parse::parse_as;
 use crate::lang::print::print_domain;
 
 /// What a completed statement leaves.
@@ -127,7 +124,7 @@ fn run(
     selected: Option<&str>,
     query: &str,
 ) -> Result<Done, Failure> {
-    match parse(query)? {
+    match parse_as(query, cluster.form)? {
         Statement::Use { .. } => Err(Failure::new(
             "USE is no command: put the domain into the requests that need it",
         )),
@@ -291,12 +288,7 @@ fn in_domain(
         Statement::CreateModel {
             if_not_exists,
             model,
-        } => {
-            if let Model::Schema(schema) = &model {
-                check_types(cluster.form, &schema.fields)?;
-            }
-            create_model(domain, if_not_exists, model)
-        }
+        } => create_model(domain, if_not_exists, model),
         Statement::Drop { kind, name } => {
             domain.catalog.drop_model(kind, &name)?;
             if kind == Kind::Resource {
@@ -326,14 +318,7 @@ fn in_domain(
             })
         }
         Statement::AlterRelay { name, changes } => alter_relay(domain, &name, &changes),
-        Statement::AlterSchema { name, changes } => {
-            for change in &changes {
-                if let SchemaChange::Add(field) = change {
-                    check_types(cluster.form, std::slice::from_ref(field))?;
-                }
-            }
-            alter_schema(domain, &name, &changes)
-        }
+        Statement::AlterSchema { name, changes } => alter_schema(domain, &name, &changes),
         Statement::Start { at, rate } => start(domain, now, at, rate),
         Statement::Stop => {
             let Some(flow) = &mut domain.flow else {
@@ -382,26 +367,6 @@ fn in_domain(
             })
         }
         other => Err(unsupported(&other.to_string())),
-    }
-}
-
-/// Older servers have no DURATION, and no frame of theirs has a place for one.
-fn check_types(form: Form, fields: &[Field]) -> Result<(), Failure> {
-    fn has_duration(field_type: &FieldType) -> bool {
-        match field_type {
-            FieldType::Scalar(scalar) => *scalar == Scalar::Duration,
-            FieldType::List(element) | FieldType::FixedList { element, .. } => {
-                has_duration(element)
-            }
-        }
-    }
-    let newer = fields.iter().find(|field| has_duration(&field.field_type));
-    match newer.filter(|_| form == Form::Nxsm) {
-        None => Ok(()),
-        Some(field) => Err(Failure::name(
-            "only newer servers have the type DURATION: start the node with --form nxel",
-            &field.name,
-        )),
     }
 }
 

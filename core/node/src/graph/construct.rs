@@ -1,313 +1,289 @@
-//! How endpoints make rows out of rows: INHERIT, SET, BRANCHED BY, WHERE and error routes, checked against the schemas
-//! they connect. Must not know how rows flow.
+//! Checks the clauses of a route (INHERIT, SET, WHERE, BRANCHED BY, ON MESSAGE ERROR) against the
+//! schemas that it connects, and compiles them.
 
 use std::collections::BTreeSet;
 
-use super::catalog::Catalog;
-use super::expr::{check_as, check_filter, Checked, Scope, Type};
+use nervix_wire::types::{ModelKind, NodeRef};
+
+use super::catalog::{Catalog, RelayView};
+use super::eval::Slot;
+use super::expr::{check_filter, check_value, Checked, Context, Scope};
 use super::failure::Failure;
 use super::fields::field_hint;
+use super::program::Program;
+use super::relay::ErrorPolicy;
+use crate::lang::absent;
 use crate::lang::ast::{
-    Assignment, Emitter, Field, Ingestor, Inherit, MessageError, Name, Scalar, Timestamp,
+    Assignment, Emitter, Expr, Field, FieldType, Ingestor, Inherit, MessageError, Name, Route,
+    Scalar, Timestamp,
 };
 
-/// What becomes of sensitive values on the way.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sensitivity {
-    /// They stay inside: a sensitive value goes into a sensitive field only.
-    Kept,
-    /// They leave: only what leak_sensitive() lets through does.
-    Leaves,
+/// A compiled route of an ingestor, or input of an emitter.
+#[derive(Debug, Clone)]
+pub struct CompiledRoute {
+    pub program: Program,
+    pub filter: Option<Checked>,
+    pub key: Option<Program>,
+    pub errors: ErrorPolicy,
 }
 
 pub fn check_ingestor(catalog: &Catalog, ingestor: &Ingestor) -> Result<(), Failure> {
     let input = &catalog.find_schema(&ingestor.schema)?.fields;
-    let relay = catalog.find_relay(&ingestor.relay)?;
-    if let Timestamp::At(name) = &ingestor.timestamp {
-        let field = find_field(input, name, &ingestor.schema)?;
-        if Type::of(&field.field_type) != Type::Scalar(Scalar::Datetime) || field.optional {
-            return Err(Failure::name(
-                format!(
-                    "TIMESTAMP AT needs a required DATETIME, and `{}` is none",
-                    name.text
-                ),
-                name,
-            ));
+    match &ingestor.timestamp {
+        Some(Timestamp::At(name)) => {
+            let (_, field) = find_field(input, name, &ingestor.schema)?;
+            if field.field_type != FieldType::Scalar(Scalar::Datetime) || field.optional {
+                let message = format!("TIMESTAMP AT needs a required DATETIME, not `{field}`");
+                return Err(Failure::name(message, name));
+            }
         }
+        None if catalog.paced => {
+            let message = "an ingestor of a paced domain needs TIMESTAMP NOW or TIMESTAMP AT";
+            return Err(Failure::name(message, &ingestor.name));
+        }
+        _ => (),
     }
-    let scope = Scope {
-        input: Some(input),
-        message: Some(relay.fields),
-        ..Scope::default()
-    };
-    check_construction(
-        &ingestor.inherit,
-        &ingestor.set,
-        input,
-        &scope,
-        &Target::of(relay.fields, &ingestor.relay),
-        Sensitivity::Kept,
-    )?;
-    match (&ingestor.branching, relay.branch) {
-        (None, None) => (),
-        (Some(branching), Some((branch, key))) if branching.branch == branch.name => {
-            let target = Target::of(key, &branching.branch);
-            let assigned = check_set(&branching.set, &scope, &target, Sensitivity::Kept)?;
-            check_complete(&target, &assigned)?;
-        }
-        (Some(branching), Some((branch, _))) => {
-            return Err(Failure::name(
-                format!(
-                    "the relay `{}` is branched by `{}`",
-                    ingestor.relay.text, branch.name.text
-                ),
-                &branching.branch,
-            ))
-        }
-        (Some(branching), None) => {
-            return Err(Failure::name(
-                format!("the relay `{}` is not branched", ingestor.relay.text),
-                &branching.branch,
-            ))
-        }
-        (None, Some((branch, _))) => {
-            return Err(Failure::name(
-                format!(
-                    "the relay `{}` is branched: say BRANCHED BY {} SET its key fields",
-                    ingestor.relay.text, branch.name.text
-                ),
-                &ingestor.relay,
-            ))
-        }
-    }
-    if let Some(filter) = &ingestor.filter {
-        check_filter(filter, &scope)?;
-    }
-    check_message_error(catalog, &ingestor.message_error, input)
-}
-
-pub fn check_emitter(catalog: &Catalog, emitter: &Emitter) -> Result<(), Failure> {
-    let output = &catalog.find_schema(&emitter.schema)?.fields;
-    let mut seen = BTreeSet::new();
-    for name in &emitter.relays {
-        if !seen.insert(name.text.as_str()) {
-            return Err(Failure::name(
-                format!("the relay `{}` is named twice", name.text),
-                name,
-            ));
-        }
-        let relay = catalog.find_relay(name)?;
-        let scope = Scope {
-            input: Some(relay.fields),
-            message: Some(output),
-            ..Scope::default()
-        };
-        check_construction(
-            &emitter.inherit,
-            &emitter.set,
-            relay.fields,
-            &scope,
-            &Target::of(output, &emitter.schema),
-            Sensitivity::Leaves,
-        )?;
-        if let Some(filter) = &emitter.filter {
-            check_filter(filter, &scope)?;
-        }
-        check_message_error(catalog, &emitter.message_error, relay.fields)?;
+    for route in &ingestor.routes {
+        compile_route(catalog, ingestor, route)?;
     }
     Ok(())
 }
 
-/// What is to be constructed, and the name in the statement that stands for it.
-struct Target<'a> {
-    fields: &'a [Field],
-    name: &'a Name,
-}
-
-impl<'a> Target<'a> {
-    fn of(fields: &'a [Field], name: &'a Name) -> Self {
-        Self { fields, name }
+pub fn check_emitter(catalog: &Catalog, emitter: &Emitter) -> Result<(), Failure> {
+    let mut seen = BTreeSet::new();
+    for name in &emitter.relays {
+        if !seen.insert(&name.text) {
+            return Err(Failure::name(
+                format!("the relay `{name}` is named twice"),
+                name,
+            ));
+        }
+        compile_input(catalog, emitter, name)?;
     }
+    Ok(())
 }
 
-fn find_field<'a>(fields: &'a [Field], name: &Name, of: &Name) -> Result<&'a Field, Failure> {
-    fields
-        .iter()
-        .find(|field| field.name == *name)
+pub fn compile_route(
+    catalog: &Catalog,
+    ingestor: &Ingestor,
+    route: &Route,
+) -> Result<CompiledRoute, Failure> {
+    let input = &catalog.find_schema(&ingestor.schema)?.fields;
+    let relay = catalog.find_relay(&route.relay)?;
+    let endpoint = (ModelKind::Ingestor, &ingestor.name);
+    Ok(CompiledRoute {
+        program: Builder::new(input, relay.fields, &route.relay)
+            .inherit(route.inherit.as_ref(), &ingestor.schema)?
+            .build(&route.set, Context::Set)?,
+        filter: compile_filter(route.filter.as_ref(), input, relay.fields)?,
+        key: compile_key(route, input, &relay)?,
+        errors: compile_errors(catalog, &route.message_error, input, endpoint)?,
+    })
+}
+
+pub fn compile_input(
+    catalog: &Catalog,
+    emitter: &Emitter,
+    relay: &Name,
+) -> Result<CompiledRoute, Failure> {
+    let output = &catalog.find_schema(&emitter.schema)?.fields;
+    let input = catalog.find_relay(relay)?.fields;
+    let endpoint = (ModelKind::Emitter, &emitter.name);
+    let builder = Builder {
+        external: true,
+        ..Builder::new(input, output, &emitter.schema)
+    };
+    Ok(CompiledRoute {
+        program: builder
+            .inherit(emitter.inherit.as_ref(), relay)?
+            .build(&emitter.set, Context::Set)?,
+        filter: compile_filter(emitter.filter.as_ref(), input, output)?,
+        key: None,
+        errors: compile_errors(catalog, &emitter.message_error, input, endpoint)?,
+    })
+}
+
+fn compile_filter(
+    filter: Option<&Expr>,
+    input: &[Field],
+    output: &[Field],
+) -> Result<Option<Checked>, Failure> {
+    let scope = Scope::new(Context::Where(output), input);
+    filter
+        .map(|filter| check_filter(filter, &scope))
+        .transpose()
+}
+
+fn compile_key(
+    route: &Route,
+    input: &[Field],
+    relay: &RelayView<'_>,
+) -> Result<Option<Program>, Failure> {
+    let needed = match (&route.branching, relay.branch) {
+        (None, None) => return Ok(None),
+        (Some(branching), Some((branch, key))) if branching.branch == branch.name => {
+            return Builder::new(input, key, &branching.branch)
+                .build(&branching.set, Context::Key(relay.fields))
+                .map(Some);
+        }
+        (_, Some((branch, _))) => format!("BRANCHED BY {}", branch.name),
+        (_, None) => "UNBRANCHED".to_owned(),
+    };
+    let place = route
+        .branching
+        .as_ref()
+        .map_or(&route.relay, |branching| &branching.branch);
+    Err(Failure::name(
+        format!("a route to the relay `{}` must be {needed}", route.relay),
+        place,
+    ))
+}
+
+fn compile_errors(
+    catalog: &Catalog,
+    policy: &MessageError,
+    input: &[Field],
+    (kind, endpoint): (ModelKind, &Name),
+) -> Result<ErrorPolicy, Failure> {
+    Ok(match policy {
+        MessageError::Log => ErrorPolicy::Log(NodeRef {
+            kind,
+            name: endpoint.text.clone(),
+        }),
+        MessageError::Ignore => ErrorPolicy::Ignore,
+        MessageError::SendTo { relay: name, set } => {
+            let relay = catalog.find_relay(name)?;
+            if relay.branch.is_some() {
+                return Err(Failure::name(
+                    absent::message("SEND TO a branched relay"),
+                    name,
+                ));
+            }
+            ErrorPolicy::SendTo {
+                relay: name.text.clone(),
+                program: Builder::new(input, relay.fields, name)
+                    .build(set, Context::ErrorSet(&endpoint.text))?,
+            }
+        }
+    })
+}
+
+/// Returns a field with its column. `owner` names the schema or relay in the error.
+fn find_field<'a>(
+    fields: &'a [Field],
+    name: &Name,
+    owner: &Name,
+) -> Result<(usize, &'a Field), Failure> {
+    (0..)
+        .zip(fields)
+        .find(|(_, field)| field.name == *name)
         .ok_or_else(|| {
             let hint = field_hint(&name.text, fields);
-            let message = format!("`{}` has no field `{}`{hint}", of.text, name.text);
-            Failure::name(message, name)
+            Failure::name(format!("`{owner}` has no field `{name}`{hint}"), name)
         })
 }
 
-fn check_construction(
-    inherit: &Inherit,
-    set: &[Assignment],
-    input: &[Field],
-    scope: &Scope<'_>,
-    target: &Target<'_>,
-    sensitivity: Sensitivity,
-) -> Result<(), Failure> {
-    let mut assigned = BTreeSet::new();
-    let known = |name: &Name| {
-        input
-            .iter()
-            .find(|field| field.name == *name)
-            .ok_or_else(|| {
-                let hint = field_hint(&name.text, input);
-                let message = format!("there is no field `{}` to inherit{hint}", name.text);
-                Failure::name(message, name)
-            })
-    };
-    let mut take = |field: &Field, at: &Name| -> Result<(), Failure> {
-        check_inherited(field, target, sensitivity)
-            .map_err(|message| Failure::name(message, at))?;
-        assigned.insert(field.name.text.clone());
+/// Collects the assignments that construct one row.
+struct Builder<'a> {
+    input: &'a [Field],
+    target: &'a [Field],
+    target_name: &'a Name,
+    /// Whether the row leaves Nervix, so that not even a SENSITIVE field protects a value.
+    external: bool,
+    columns: Vec<usize>,
+    values: Vec<Checked>,
+}
+
+impl<'a> Builder<'a> {
+    fn new(input: &'a [Field], target: &'a [Field], target_name: &'a Name) -> Self {
+        Self {
+            input,
+            target,
+            target_name,
+            external: false,
+            columns: Vec::new(),
+            values: Vec::new(),
+        }
+    }
+
+    fn inherit(mut self, inherit: Option<&Inherit>, source: &Name) -> Result<Self, Failure> {
+        match inherit {
+            None => (),
+            Some(Inherit::All { except }) => {
+                for name in except {
+                    find_field(self.input, name, source)?;
+                }
+                for (column, field) in self.input.iter().enumerate() {
+                    if !except.contains(&field.name) {
+                        self.copy(column, field)
+                            .map_err(|message| Failure::name(message, self.target_name))?;
+                    }
+                }
+            }
+            Some(Inherit::Fields(names)) => {
+                for name in names {
+                    let (column, field) = find_field(self.input, name, source)?;
+                    self.copy(column, field)
+                        .map_err(|message| Failure::name(message, name))?;
+                }
+            }
+        }
+        Ok(self)
+    }
+
+    fn copy(&mut self, from: usize, field: &Field) -> Result<(), String> {
+        let (name, owner) = (&field.name, self.target_name);
+        let (column, into) = find_field(self.target, name, owner)
+            .map_err(|_| format!("`{owner}` has no field `{name}`; leave it out of INHERIT"))?;
+        if into.field_type != field.field_type || into.optional != field.optional {
+            return Err(format!(
+                "cannot inherit `{field}` as `{into}`; leave it out of INHERIT and use SET"
+            ));
+        }
+        self.assign(column, into, Checked::column(Slot::Input(from), field))
+    }
+
+    fn assign(&mut self, column: usize, field: &Field, value: Checked) -> Result<(), String> {
+        let name = &field.name;
+        if value.nullable && !field.optional {
+            return Err(format!(
+                "the field `{name}` is required, but the value can be NULL; use coalesce()"
+            ));
+        }
+        if value.sensitive && (self.external || !field.sensitive) {
+            return Err(format!(
+                "the field `{name}` would expose a sensitive value; \
+                 leave it out, or SET it with leak_sensitive()"
+            ));
+        }
+        self.columns.push(column);
+        self.values.push(value);
         Ok(())
-    };
-    match inherit {
-        Inherit::All { except } => {
-            for name in except {
-                known(name)?;
+    }
+
+    fn build(mut self, set: &[Assignment], context: Context<'_>) -> Result<Program, Failure> {
+        let owner = self.target_name;
+        for Assignment { target, value } in set {
+            let (column, field) = find_field(self.target, target, owner)?;
+            let scope = Scope {
+                context,
+                input: self.input,
+                target: self.target,
+                assigned: &self.columns,
+            };
+            let checked = check_value(value, &scope, &field.field_type)?;
+            self.assign(column, field, checked)
+                .map_err(|message| Failure::at(message, value.span))?;
+        }
+        for (column, Field { name, optional, .. }) in self.target.iter().enumerate() {
+            if !optional && !self.columns.contains(&column) {
+                let message = format!("the required field `{name}` of `{owner}` has no value");
+                return Err(Failure::name(message, owner));
             }
-            for field in input.iter().filter(|field| !except.contains(&field.name)) {
-                take(field, target.name)?;
-            }
         }
-        Inherit::Fields(names) => {
-            for name in names {
-                take(known(name)?, name)?;
-            }
-        }
+        Ok(Program::new(
+            self.target,
+            self.columns.into_iter().zip(self.values).collect(),
+        ))
     }
-    assigned.extend(check_set(set, scope, target, sensitivity)?);
-    check_complete(target, &assigned)
-}
-
-fn check_inherited(
-    field: &Field,
-    target: &Target<'_>,
-    sensitivity: Sensitivity,
-) -> Result<(), String> {
-    let name = &field.name.text;
-    let Some(into) = target.fields.iter().find(|into| into.name == field.name) else {
-        return Err(format!(
-            "`{}` has no field `{name}`: leave it out with EXCEPT",
-            target.name.text
-        ));
-    };
-    if into.field_type != field.field_type {
-        return Err(format!(
-            "the field `{name}` is {} in `{}` and cannot be inherited from {}",
-            into.field_type, target.name.text, field.field_type
-        ));
-    }
-    if field.optional && !into.optional {
-        return Err(format!(
-            "the field `{name}` is required in `{}` and cannot be inherited from an OPTIONAL one",
-            target.name.text
-        ));
-    }
-    if !field.sensitive {
-        return Ok(());
-    }
-    match sensitivity {
-        Sensitivity::Leaves => Err(format!(
-            "the field `{name}` is sensitive and cannot be inherited: leave it out with EXCEPT, or SET it with leak_sensitive()"
-        )),
-        Sensitivity::Kept if !into.sensitive => Err(format!(
-            "the field `{name}` is sensitive and cannot go into a field of `{}` that is not",
-            target.name.text
-        )),
-        Sensitivity::Kept => Ok(()),
-    }
-}
-
-/// Checks assignments and says which fields they give a value.
-fn check_set(
-    set: &[Assignment],
-    scope: &Scope<'_>,
-    target: &Target<'_>,
-    sensitivity: Sensitivity,
-) -> Result<BTreeSet<String>, Failure> {
-    let mut assigned = BTreeSet::new();
-    for Assignment {
-        target: name,
-        value,
-    } in set
-    {
-        let field = find_field(target.fields, name, target.name)?;
-        let Checked {
-            sensitive,
-            nullable,
-            ..
-        } = check_as(value, scope, &Type::of(&field.field_type))?;
-        if nullable && !field.optional {
-            return Err(Failure::at(
-                format!(
-                    "this can be NULL, and the field `{}` is required",
-                    name.text
-                ),
-                value.span,
-            ));
-        }
-        if sensitive && (sensitivity == Sensitivity::Leaves || !field.sensitive) {
-            return Err(Failure::at(
-                format!(
-                    "this is sensitive: only leak_sensitive() lets it into the field `{}`",
-                    name.text
-                ),
-                value.span,
-            ));
-        }
-        assigned.insert(name.text.clone());
-    }
-    Ok(assigned)
-}
-
-/// Every required field has a value.
-fn check_complete(target: &Target<'_>, assigned: &BTreeSet<String>) -> Result<(), Failure> {
-    match target
-        .fields
-        .iter()
-        .find(|field| !field.optional && !assigned.contains(&field.name.text))
-    {
-        Some(field) => Err(Failure::name(
-            format!(
-                "the field `{}` of `{}` is required and is given no value",
-                field.name.text, target.name.text
-            ),
-            target.name,
-        )),
-        None => Ok(()),
-    }
-}
-
-fn check_message_error(
-    catalog: &Catalog,
-    error: &MessageError,
-    input: &[Field],
-) -> Result<(), Failure> {
-    let MessageError::SendTo { relay: name, set } = error else {
-        return Ok(());
-    };
-    let relay = catalog.find_relay(name)?;
-    if relay.branch.is_some() {
-        return Err(Failure::name(
-            format!(
-                "errors go to unbranched relays, and `{}` is branched",
-                name.text
-            ),
-            name,
-        ));
-    }
-    let scope = Scope {
-        input: Some(input),
-        error: true,
-        ..Scope::default()
-    };
-    let target = Target::of(relay.fields, name);
-    let assigned = check_set(set, &scope, &target, Sensitivity::Kept)?;
-    check_complete(&target, &assigned)
 }

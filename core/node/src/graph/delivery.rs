@@ -13,7 +13,8 @@ use nervix_wire::{Dialect, EncodeError, Form};
 use super::branch::{self, Group};
 use super::catalog::RelayView;
 use super::columns::{Column, CELL_BYTES};
-use super::expr::{Checked, EvalError, Row, Slot, Value};
+use super::eval::{EvalError, Row, Slot, Value};
+use super::expr::Checked;
 use super::fields::{arrow_schema, wire_fields};
 use super::ids::SubscriptionId;
 use super::program;
@@ -264,13 +265,12 @@ struct BatchRow<'a> {
 
 impl Row for BatchRow<'_> {
     fn value(&self, slot: Slot) -> Value<'_> {
-        // A relay's row is both the input and the message of those who read it.
         match slot {
-            Slot::Input(column) | Slot::Message(column) => self
+            Slot::Input(column) => self
                 .columns
                 .get(column)
                 .map_or(Value::Null, |column| column.value(self.row)),
-            Slot::ErrorCode | Slot::ErrorMessage => Value::Null,
+            _ => Value::Null,
         }
     }
 }

@@ -9,7 +9,7 @@ use super::emit::EmitterState;
 use super::ledger::SourceCounts;
 use super::{ClusterStatus, Now};
 use crate::lang::ast::{Field, Ingestor, Kind, Model, Pace};
-use crate::lang::instant;
+use crate::lang::units;
 use crate::lang::units::print_duration;
 
 #[derive(Default)]
@@ -57,11 +57,14 @@ pub fn domain(domain: &Domain, now: Now) -> String {
     }
     if let Some(clock) = &domain.clock {
         lines.add("time rate", format_args!("{:?}", clock.rate));
-        lines.add("logical origin", instant::print(clock.logical_origin));
-        lines.add("utc anchor", instant::print(clock.utc_anchor));
+        lines.add(
+            "logical origin",
+            units::print_timestamp(clock.logical_origin),
+        );
+        lines.add("utc anchor", units::print_timestamp(clock.utc_anchor));
     }
     if let Some(time) = domain.time(now) {
-        lines.add("time", instant::print(time));
+        lines.add("time", units::print_timestamp(time));
     }
     for (key, kind) in [
         ("schemas", Kind::Schema),

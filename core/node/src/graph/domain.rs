@@ -56,7 +56,10 @@ impl Domain {
             flow: None,
             ticked: 0,
             uninstalled: false,
-            catalog: Catalog::default(),
+            catalog: Catalog {
+                paced: pace != Pace::Unpaced,
+                ..Catalog::default()
+            },
             readers: BTreeMap::new(),
             states: BTreeMap::new(),
             resources: BTreeMap::new(),

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use bytes::Bytes;
-use nervix_wire::types::ModelKind;
 
 use super::arrays;
 use super::branch::BranchKey;
 use super::catalog::Catalog;
-use super::expr::{check_filter, Checked, Scope};
+use super::construct::compile_input;
+use super::expr::Checked;
 use super::failure::Failure;
 use super::fields::arrow_schema;
 use super::ids::{ConsumerId, Now};
@@ -152,27 +152,14 @@ impl EmitterState {
             .iter()
             .map(|name| {
                 let relay = catalog.find_relay(name)?;
-                let scope = Scope {
-                    input: Some(relay.fields),
-                    message: Some(&fields),
-                    ..Scope::default()
-                };
+                let route = compile_input(catalog, emitter, name)?;
                 Ok(Inlet {
                     relay: name.text.clone(),
                     fields: relay.fields.into(),
                     schema: arrow_schema(relay.fields),
-                    program: Program::new(Some(&emitter.inherit), &emitter.set, &scope, &fields)?,
-                    filter: emitter
-                        .filter
-                        .as_ref()
-                        .map(|filter| check_filter(filter, &scope))
-                        .transpose()?,
-                    errors: ErrorPolicy::new(
-                        catalog,
-                        &emitter.message_error,
-                        relay.fields,
-                        (ModelKind::Emitter, &emitter.name),
-                    )?,
+                    program: route.program,
+                    filter: route.filter,
+                    errors: route.errors,
                     position: (0, 0),
                 })
             })
@@ -189,8 +176,7 @@ impl EmitterState {
             max_bytes: usize::try_from(emitter.max_bytes).unwrap_or(usize::MAX),
             close_bytes: match emitter.flush {
                 Flush::Each {
-                    max_bytes: Some(bytes),
-                    ..
+                    max_bytes: bytes, ..
                 } => usize::try_from(bytes.min(emitter.max_bytes)),
                 _ => usize::try_from(emitter.max_bytes),
             }
@@ -642,6 +628,7 @@ impl EmitterState {
             (ErrorPolicy::SendTo { .. }, Some(rows)) => {
                 let failure = RowFailure {
                     code: REJECTED,
+                    operation: "encode",
                     message: reason.to_string(),
                 };
                 let failed = Failed {
@@ -773,6 +760,7 @@ fn write(
             *row,
             RowFailure {
                 code: TOO_LARGE,
+                operation: "encode",
                 message: format!(
                     "a batch of this row alone takes {} bytes, and {max_bytes} are allowed",
                     stream.len()

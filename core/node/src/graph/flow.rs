@@ -92,7 +92,14 @@ fn contract(catalog: &Catalog, model: &Model) -> [u8; 32] {
     };
     add(Some(model));
     let (schema, relays) = match model {
-        Model::Ingestor(ingestor) => (&ingestor.schema, vec![&ingestor.relay]),
+        Model::Ingestor(ingestor) => (
+            &ingestor.schema,
+            ingestor
+                .routes
+                .iter()
+                .map(|route| &route.relay)
+                .collect::<Vec<_>>(),
+        ),
         Model::Emitter(emitter) => (&emitter.schema, emitter.relays.iter().collect()),
         _ => return *hasher.finalize().as_bytes(),
     };
@@ -317,13 +324,11 @@ impl Flow {
             let name = &model.name().text;
             match model {
                 Model::Ingestor(ingestor)
-                    if on_relay(&ingestor.relay.text)
-                        || schema == Some(ingestor.schema.text.as_str())
+                    if schema == Some(ingestor.schema.text.as_str())
                         || self
                             .ingestors
                             .get(name)
-                            .and_then(|state| state.errors.relay())
-                            .is_some_and(on_relay) =>
+                            .is_some_and(|state| state.relays().any(on_relay)) =>
                 {
                     ingestors.push(name.clone());
                 }
@@ -479,9 +484,8 @@ impl Flow {
             );
         }
         // Rows of batches that timed out are still there: without this they would pile up before a relay that is full.
-        let held_back = [Some(ingestor.relay.as_str()), ingestor.errors.relay()]
-            .into_iter()
-            .flatten()
+        let held_back = ingestor
+            .relays()
             .filter_map(|relay| self.relays.get(relay))
             .any(|relay| relay.waiting_bytes >= MAX_WAITING_BYTES);
         if held_back {

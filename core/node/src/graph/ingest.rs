@@ -1,4 +1,4 @@
-//! A client ingestor at work: a batch becomes rows of its relay, told apart by branch, buffered until they are flushed.
+//! A running client ingestor. Each route builds rows, groups them by branch and buffers them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,19 +7,18 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampNanosecondType;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use nervix_wire::types::ModelKind;
 
 use super::arrays;
 use super::branch::{self, BranchKey, Group};
 use super::catalog::Catalog;
 use super::clock::Admission;
-use super::expr::{check_filter, Checked, Scope};
+use super::construct::{compile_route, CompiledRoute};
 use super::failure::Failure;
 use super::fields::arrow_schema;
 use super::ids::Now;
 use super::ledger::{push_origin, slice_origins, Ledger, Origin, SubmissionId};
-use super::program::{self, Failures, Program, Reads, RowFailure};
-use super::relay::{fail_rows, ErrorPolicy, Failed, Outbox, RelayBatch};
+use super::program::{self, Failures, Reads, RowFailure};
+use super::relay::{fail_rows, Failed, Outbox, RelayBatch};
 use crate::lang::ast::{AckMode, Field, Flush, Ingestor, Timestamp};
 
 /// The code of a row whose time is not admitted.
@@ -43,14 +42,17 @@ pub struct IngestorState {
     pub mode: AckMode,
     pub fields: Arc<[Field]>,
     pub schema: SchemaRef,
-    pub relay: String,
     pub contract: [u8; 32],
     pub suspended: bool,
-    pub errors: ErrorPolicy,
     timestamp: Option<(usize, String)>,
-    program: Program,
-    key: Option<Program>,
-    filter: Option<Checked>,
+    routes: Vec<RouteState>,
+}
+
+#[derive(Debug, Clone)]
+struct RouteState {
+    relay: String,
+    input: Arc<[Field]>,
+    compiled: CompiledRoute,
     flush: Flush,
     buffers: BTreeMap<BufferKey, Buffer>,
     due: BTreeSet<(i64, BufferKey)>,
@@ -75,50 +77,41 @@ impl IngestorState {
             .fields
             .as_slice()
             .into();
-        let relay = catalog.find_relay(&ingestor.relay)?;
-        let scope = Scope {
-            input: Some(&fields),
-            message: Some(relay.fields),
-            ..Scope::default()
-        };
         let timestamp = match &ingestor.timestamp {
-            Timestamp::Now => None,
-            Timestamp::At(name) => fields
+            None | Some(Timestamp::Now) => None,
+            Some(Timestamp::At(name)) => fields
                 .iter()
                 .position(|field| field.name == *name)
                 .map(|column| (column, name.text.clone())),
         };
-        let key = match (&ingestor.branching, relay.branch) {
-            (Some(branching), Some((_, key))) => {
-                Some(Program::new(None, &branching.set, &scope, key)?)
-            }
-            _ => None,
-        };
+        let mut routes = Vec::new();
+        for route in &ingestor.routes {
+            routes.push(RouteState {
+                relay: route.relay.text.clone(),
+                input: Arc::clone(&fields),
+                compiled: compile_route(catalog, ingestor, route)?,
+                flush: route.flush,
+                buffers: BTreeMap::new(),
+                due: BTreeSet::new(),
+            });
+        }
         Ok(Self {
             mode: ingestor.mode,
             schema: arrow_schema(&fields),
-            relay: ingestor.relay.text.clone(),
             contract,
             suspended: false,
-            errors: ErrorPolicy::new(
-                catalog,
-                &ingestor.message_error,
-                &fields,
-                (ModelKind::Ingestor, &ingestor.name),
-            )?,
             timestamp,
-            program: Program::new(Some(&ingestor.inherit), &ingestor.set, &scope, relay.fields)?,
-            key,
-            filter: ingestor
-                .filter
-                .as_ref()
-                .map(|filter| check_filter(filter, &scope))
-                .transpose()?,
-            flush: ingestor.flush,
-            buffers: BTreeMap::new(),
-            due: BTreeSet::new(),
+            routes,
             fields,
         })
+    }
+
+    /// Returns every relay that the ingestor writes to, including those of error routes.
+    pub fn relays(&self) -> impl Iterator<Item = &str> {
+        self.routes
+            .iter()
+            .flat_map(|route| [Some(route.relay.as_str()), route.compiled.errors.relay()])
+            .flatten()
     }
 
     /// Takes the rows of an admitted batch, whose submission owes one share so far. `admission` is of their
@@ -134,9 +127,80 @@ impl IngestorState {
     ) -> Result<(), String> {
         let mut failures = Failures::new();
         self.check_times(batch, admission, &mut failures);
+        for route in &mut self.routes {
+            route.take(batch, submission, failures.clone(), moment, ledger, outbox)?;
+        }
+        Ok(())
+    }
+
+    fn check_times(&self, batch: &RecordBatch, admission: Admission, failures: &mut Failures) {
+        let Some((column, name)) = &self.timestamp else {
+            return;
+        };
+        let Some(times) = batch
+            .columns()
+            .get(*column)
+            .and_then(|array| array.as_primitive_opt::<TimestampNanosecondType>())
+        else {
+            return;
+        };
+        for (row, time) in times.values().iter().enumerate() {
+            if !admission.admits(*time) {
+                failures.insert(
+                    row,
+                    RowFailure {
+                        code: VALIDATION,
+                        operation: "timestamp",
+                        message: format!(
+                            "the time in `{name}` is further from every kept center of the domain's clock than its skew"
+                        ),
+                    },
+                );
+            }
+        }
+    }
+
+    pub fn flush_due(&mut self, time: Option<i64>, outbox: &mut Outbox) {
+        for route in &mut self.routes {
+            route.flush_due(time, outbox);
+        }
+    }
+
+    pub fn flush_all(&mut self, outbox: &mut Outbox) {
+        self.flush_due(None, outbox);
+    }
+
+    /// When something is to be flushed, in logical time.
+    pub fn next_flush(&self) -> Option<i64> {
+        self.routes
+            .iter()
+            .filter_map(|route| route.due.first())
+            .map(|(deadline, _)| *deadline)
+            .min()
+    }
+
+    #[cfg(test)]
+    pub fn buffered(&self) -> impl Iterator<Item = &Origin> {
+        self.routes
+            .iter()
+            .flat_map(|route| route.buffers.values())
+            .flat_map(|buffer| &buffer.origins)
+    }
+}
+
+impl RouteState {
+    fn take(
+        &mut self,
+        batch: &RecordBatch,
+        submission: SubmissionId,
+        mut failures: Failures,
+        moment: Moment,
+        ledger: &mut Ledger,
+        outbox: &mut Outbox,
+    ) -> Result<(), String> {
         let rows = batch.num_rows();
         let columns =
-            program::columns(&self.fields, batch.columns()).ok_or("a column has another type")?;
+            program::columns(&self.input, batch.columns()).ok_or("a column has another type")?;
         let reads = Reads {
             input: batch,
             input_columns: &columns,
@@ -144,13 +208,18 @@ impl IngestorState {
             errors: &[],
             now: moment.time,
         };
-        let made = self.program.run(&reads, &mut failures)?;
-        let made =
-            arrays::batch(self.program.schema(), made, rows).map_err(|error| error.to_string())?;
-        let message = program::columns(self.program.fields(), made.columns())
+        let made = self.compiled.program.run(&reads, &mut failures)?;
+        let made = arrays::batch(self.compiled.program.schema(), made, rows)
+            .map_err(|error| error.to_string())?;
+        let message = program::columns(self.compiled.program.fields(), made.columns())
             .ok_or("a column has another type")?;
-        let mut kept = program::kept(self.filter.as_ref(), &reads, &message, &mut failures);
-        let groups = match &self.key {
+        let mut kept = program::kept(
+            self.compiled.filter.as_ref(),
+            &reads,
+            &message,
+            &mut failures,
+        );
+        let groups = match &self.compiled.key {
             None => vec![Group {
                 key: None,
                 rows: kept,
@@ -184,7 +253,7 @@ impl IngestorState {
             self.buffer(rows, group.key, origin, moment, outbox);
         }
         let failed = Failed {
-            fields: &self.fields,
+            fields: &self.input,
             batch,
             origins: &whole,
             time: moment.time,
@@ -195,34 +264,8 @@ impl IngestorState {
             rows: failed.failures.len(),
         }];
         ledger.owe(&owed, 1);
-        fail_rows(&self.errors, failed, moment.now, ledger, outbox);
+        fail_rows(&self.compiled.errors, failed, moment.now, ledger, outbox);
         Ok(())
-    }
-
-    fn check_times(&self, batch: &RecordBatch, admission: Admission, failures: &mut Failures) {
-        let Some((column, name)) = &self.timestamp else {
-            return;
-        };
-        let Some(times) = batch
-            .columns()
-            .get(*column)
-            .and_then(|array| array.as_primitive_opt::<TimestampNanosecondType>())
-        else {
-            return;
-        };
-        for (row, time) in times.values().iter().enumerate() {
-            if !admission.admits(*time) {
-                failures.insert(
-                    row,
-                    RowFailure {
-                        code: VALIDATION,
-                        message: format!(
-                            "the time in `{name}` is further from every kept center of the domain's clock than its skew"
-                        ),
-                    },
-                );
-            }
-        }
     }
 
     fn buffer(
@@ -235,7 +278,7 @@ impl IngestorState {
     ) {
         let max_bytes = self.flush_bytes();
         let Flush::Each { every_nanos, .. } = self.flush else {
-            let batch = RelayBatch::new(rows, self.program.fields(), key, vec![origin]);
+            let batch = RelayBatch::new(rows, self.compiled.program.fields(), key, vec![origin]);
             outbox.push((self.relay.clone(), batch));
             return;
         };
@@ -268,10 +311,9 @@ impl IngestorState {
     fn flush_bytes(&self) -> usize {
         match self.flush {
             Flush::Each {
-                max_bytes: Some(bytes),
-                ..
+                max_bytes: bytes, ..
             } => usize::try_from(bytes).unwrap_or(usize::MAX),
-            Flush::Each { .. } | Flush::Immediate => usize::MAX,
+            Flush::Immediate => usize::MAX,
         }
     }
 
@@ -280,7 +322,7 @@ impl IngestorState {
             return;
         };
         self.due.remove(&(buffer.deadline, place.clone()));
-        let batches = match arrays::join(self.program.schema(), &buffer.batches) {
+        let batches = match arrays::join(self.compiled.program.schema(), &buffer.batches) {
             Ok(joined) => vec![joined],
             // Too much text for one batch.
             Err(_) => buffer.batches,
@@ -296,7 +338,7 @@ impl IngestorState {
                 let origins = slice_origins(&buffer.origins, start, rows);
                 let part = batch.slice(row, rows);
                 let key = buffer.key.clone();
-                let part = RelayBatch::new(part, self.program.fields(), key, origins);
+                let part = RelayBatch::new(part, self.compiled.program.fields(), key, origins);
                 outbox.push((self.relay.clone(), part));
                 row += rows;
                 start += rows;
@@ -305,7 +347,7 @@ impl IngestorState {
     }
 
     /// Flushes the branches whose time has come.
-    pub fn flush_due(&mut self, time: Option<i64>, outbox: &mut Outbox) {
+    fn flush_due(&mut self, time: Option<i64>, outbox: &mut Outbox) {
         let time = time.unwrap_or(i64::MAX);
         while let Some((deadline, place)) = self.due.first() {
             if *deadline > time {
@@ -314,19 +356,5 @@ impl IngestorState {
             let place = place.clone();
             self.flush_one(&place, outbox);
         }
-    }
-
-    pub fn flush_all(&mut self, outbox: &mut Outbox) {
-        self.flush_due(None, outbox);
-    }
-
-    /// When something is to be flushed, in logical time.
-    pub fn next_flush(&self) -> Option<i64> {
-        self.due.first().map(|(deadline, _)| *deadline)
-    }
-
-    #[cfg(test)]
-    pub fn buffered(&self) -> impl Iterator<Item = &Origin> {
-        self.buffers.values().flat_map(|buffer| &buffer.origins)
     }
 }

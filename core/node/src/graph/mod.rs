@@ -18,6 +18,7 @@ mod domain;
 mod effects;
 mod emit;
 mod endpoints;
+mod eval;
 mod expr;
 mod failure;
 mod fields;
@@ -60,7 +61,7 @@ use crate::spelling::hint;
 use delivery::{Reader, RelayShape, Source};
 use domain::Domain;
 use endpoints::Endpoints;
-use expr::Scope;
+use expr::{Context, Scope};
 
 /// Where a statement is run: the graph knows nothing of nodes by itself.
 #[derive(Debug, Clone, Default)]
@@ -224,14 +225,7 @@ impl World {
             .catalog
             .find_relay(&declared.relay)
             .map_err(refused(SubscriptionRefusal::RelayNotFound))?;
-        // Rows reach a subscription with sensitive values withheld. A filter over such a value would tell it bit by bit,
-        // leak_sensitive() or not, since whoever may subscribe may write any filter.
-        let scope = Scope {
-            input: Some(view.fields),
-            message: Some(view.fields),
-            error: false,
-            refuses_sensitive: Some("a subscription"),
-        };
+        let scope = Scope::new(Context::Subscription, view.fields);
         let filter = declared
             .filter
             .as_ref()

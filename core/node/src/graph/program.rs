@@ -11,15 +11,17 @@ use arrow_schema::SchemaRef;
 
 use super::arrays::{self, ScalarBuilder};
 use super::columns::Column;
-use super::expr::{check_as, Checked, Row, Scope, Shape, Slot, Type, Value};
-use super::failure::Failure;
+use super::eval::{Row, Slot, Value};
+use super::expr::Checked;
 use super::fields::arrow_schema;
-use crate::lang::ast::{Assignment, Field, FieldType, Inherit};
+use crate::lang::ast::{Field, FieldType};
 
 /// Why there is no row made of this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowFailure {
     pub code: &'static str,
+    /// The clause that failed, as `error.operation` reads it.
+    pub operation: &'static str,
     pub message: String,
 }
 
@@ -29,19 +31,13 @@ pub type Failures = BTreeMap<usize, RowFailure>;
 /// The code of a row that an expression has no value for.
 pub const EVALUATION: &str = "evaluation";
 
-#[derive(Debug, Clone)]
-enum Source {
-    Input(usize),
-    Value(Checked),
-}
-
 /// A construction.
 #[derive(Debug, Clone)]
 pub struct Program {
     fields: Arc<[Field]>,
     schema: SchemaRef,
     /// In order; a later one of the same column wins.
-    steps: Vec<(usize, Source)>,
+    steps: Vec<(usize, Checked)>,
 }
 
 /// The rows a construction reads.
@@ -49,7 +45,7 @@ pub struct Program {
 pub struct Reads<'a> {
     pub input: &'a RecordBatch,
     pub input_columns: &'a [Column<'a>],
-    /// Finished rows that `message.` reads; None while it reads the ones under construction.
+    /// The route's finished rows, while their branch keys are computed.
     pub message: Option<&'a [Column<'a>]>,
     /// What `error.` reads, row by row.
     pub errors: &'a [RowFailure],
@@ -60,29 +56,25 @@ pub struct Reads<'a> {
 /// One row of them.
 pub struct ReadRow<'a> {
     pub input: &'a [Column<'a>],
+    pub target: &'a [Column<'a>],
     pub message: &'a [Column<'a>],
     pub error: Option<&'a RowFailure>,
     pub row: usize,
 }
 
-impl Row for ReadRow<'_> {
+impl<'a> Row for ReadRow<'a> {
     fn value(&self, slot: Slot) -> Value<'_> {
-        match slot {
-            Slot::Input(column) => self
-                .input
-                .get(column)
-                .map_or(Value::Null, |column| column.value(self.row)),
-            Slot::Message(column) => self
-                .message
-                .get(column)
-                .map_or(Value::Null, |column| column.value(self.row)),
-            Slot::ErrorCode => self
-                .error
-                .map_or(Value::Null, |error| Value::Text(error.code.into())),
-            Slot::ErrorMessage => self
-                .error
-                .map_or(Value::Null, |error| Value::Text((&error.message).into())),
-        }
+        let cell = |column: Option<&Column<'a>>| column.map(|column| column.value(self.row));
+        let text = |text: &'a str| Value::Text(text.into());
+        let value = match slot {
+            Slot::Input(column) => cell(self.input.get(column)),
+            Slot::Target(column) => cell(self.target.get(column)),
+            Slot::Message(column) => cell(self.message.get(column)),
+            Slot::ErrorCode => self.error.map(|error| text(error.code)),
+            Slot::ErrorMessage => self.error.map(|error| text(&error.message)),
+            Slot::ErrorOperation => self.error.map(|error| text(error.operation)),
+        };
+        value.unwrap_or(Value::Null)
     }
 }
 
@@ -96,46 +88,12 @@ pub fn columns<'a>(fields: &[Field], arrays: &'a [ArrayRef]) -> Option<Vec<Colum
 }
 
 impl Program {
-    /// Compiles what the catalog checked already.
-    pub fn new(
-        inherit: Option<&Inherit>,
-        set: &[Assignment],
-        scope: &Scope<'_>,
-        target: &[Field],
-    ) -> Result<Self, Failure> {
-        let input = scope.input.unwrap_or_default();
-        let place =
-            |fields: &[Field], name: &str| fields.iter().position(|field| field.name.text == name);
-        let inherited = |name: &str| match inherit {
-            None => false,
-            Some(Inherit::All { except }) => except.iter().all(|left_out| left_out.text != name),
-            Some(Inherit::Fields(names)) => names.iter().any(|taken| taken.text == name),
-        };
-        let mut steps = Vec::new();
-        for (index, field) in input.iter().enumerate() {
-            if inherited(&field.name.text) {
-                if let Some(column) = place(target, &field.name.text) {
-                    steps.push((column, Source::Input(index)));
-                }
-            }
-        }
-        for assignment in set {
-            let Some((column, field)) = place(target, &assignment.target.text)
-                .and_then(|column| Some((column, target.get(column)?)))
-            else {
-                return Err(Failure::name(
-                    format!("there is no field `{}`", assignment.target.text),
-                    &assignment.target,
-                ));
-            };
-            let value = check_as(&assignment.value, scope, &Type::of(&field.field_type))?;
-            steps.push((column, Source::Value(value)));
-        }
-        Ok(Self {
+    pub fn new(target: &[Field], steps: Vec<(usize, Checked)>) -> Self {
+        Self {
             fields: target.into(),
             schema: arrow_schema(target),
             steps,
-        })
+        }
     }
 
     pub fn schema(&self) -> &SchemaRef {
@@ -155,22 +113,17 @@ impl Program {
             .enumerate()
             .map(|(column, field)| {
                 let first = self.steps.iter().find(|(target, _)| *target == column);
-                if let Some((_, Source::Input(input))) = first {
-                    return Ok(Arc::clone(reads.input.column(*input)));
+                if let Some(Slot::Input(input)) = first.and_then(|(_, value)| value.slot()) {
+                    return Ok(Arc::clone(reads.input.column(input)));
                 }
                 arrays::nulls(&field.field_type, rows).map_err(|error| error.to_string())
             })
             .collect::<Result<Vec<ArrayRef>, String>>()?;
-        for (column, source) in &self.steps {
-            let array = match source {
-                Source::Input(input) => Arc::clone(reads.input.column(*input)),
-                Source::Value(value) => {
-                    let Some(field) = self.fields.get(*column) else {
-                        continue;
-                    };
-                    self.evaluate(field, value, reads, &made, failures)?
-                }
+        for (column, value) in &self.steps {
+            let Some(field) = self.fields.get(*column) else {
+                continue;
             };
+            let array = self.evaluate(field, value, reads, &made, failures)?;
             if let Some(place) = made.get_mut(*column) {
                 *place = array;
             }
@@ -187,11 +140,9 @@ impl Program {
         failures: &mut Failures,
     ) -> Result<ArrayRef, String> {
         let rows = reads.input.num_rows();
-        match value.shape() {
-            Shape::Column(Slot::Input(column)) => {
-                return Ok(Arc::clone(reads.input.column(column)))
-            }
-            Shape::Column(Slot::Message(column)) if reads.message.is_none() => {
+        match value.slot() {
+            Some(Slot::Input(column)) => return Ok(Arc::clone(reads.input.column(column))),
+            Some(Slot::Target(column)) => {
                 if let Some(array) = made.get(column) {
                     return Ok(Arc::clone(array));
                 }
@@ -202,14 +153,7 @@ impl Program {
             // A list is read from somewhere, or it is NULL.
             return arrays::nulls(&field.field_type, rows).map_err(|error| error.to_string());
         };
-        let own;
-        let message = match reads.message {
-            Some(message) => message,
-            None => {
-                own = columns(&self.fields, made).ok_or("a column has another type")?;
-                own.as_slice()
-            }
-        };
+        let target = columns(&self.fields, made).ok_or("a column has another type")?;
         let mut builder = ScalarBuilder::new(scalar, rows);
         for row in 0..rows {
             if failures.contains_key(&row) {
@@ -218,7 +162,8 @@ impl Program {
             }
             let read = ReadRow {
                 input: reads.input_columns,
-                message,
+                target: &target,
+                message: reads.message.unwrap_or_default(),
                 error: reads.errors.get(row),
                 row,
             };
@@ -233,6 +178,7 @@ impl Program {
                 row,
                 RowFailure {
                     code: EVALUATION,
+                    operation: "set",
                     message: format!("the field `{}`: {failure}", field.name.text),
                 },
             );
@@ -259,6 +205,7 @@ pub fn kept(
         };
         let read = ReadRow {
             input: reads.input_columns,
+            target: &[],
             message,
             error: None,
             row,
@@ -271,6 +218,7 @@ pub fn kept(
                     row,
                     RowFailure {
                         code: EVALUATION,
+                        operation: "where",
                         message: format!("WHERE: {error}"),
                     },
                 );

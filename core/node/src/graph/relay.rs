@@ -5,18 +5,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow_array::RecordBatch;
-use nervix_wire::types::{ModelKind, NodeRef};
+use nervix_wire::types::NodeRef;
 
 use super::arrays;
 use super::branch::BranchKey;
-use super::catalog::Catalog;
 use super::delivery::Source;
-use super::expr::Scope;
-use super::failure::Failure;
 use super::ids::Now;
 use super::ledger::{push_origin, select_origins, Ledger, Origin};
 use super::program::{self, Failures, Program, Reads, RowFailure};
-use crate::lang::ast::{Field, MessageError, Name, Relay};
+use crate::lang::ast::{Field, Relay};
 
 /// Batches in a relay whose declaration names no CAPACITY.
 const DEFAULT_CAPACITY: usize = 16;
@@ -142,34 +139,6 @@ pub enum ErrorPolicy {
 }
 
 impl ErrorPolicy {
-    /// `input` is what the rows of this endpoint are made of.
-    pub fn new(
-        catalog: &Catalog,
-        error: &MessageError,
-        input: &[Field],
-        endpoint: (ModelKind, &Name),
-    ) -> Result<Self, Failure> {
-        Ok(match error {
-            MessageError::Log => ErrorPolicy::Log(NodeRef {
-                kind: endpoint.0,
-                name: endpoint.1.text.clone(),
-            }),
-            MessageError::Ignore => ErrorPolicy::Ignore,
-            MessageError::SendTo { relay: name, set } => {
-                let relay = catalog.find_relay(name)?;
-                let scope = Scope {
-                    input: Some(input),
-                    error: true,
-                    ..Scope::default()
-                };
-                ErrorPolicy::SendTo {
-                    relay: name.text.clone(),
-                    program: Program::new(None, set, &scope, relay.fields)?,
-                }
-            }
-        })
-    }
-
     pub fn relay(&self) -> Option<&str> {
         match self {
             ErrorPolicy::SendTo { relay, .. } => Some(relay),

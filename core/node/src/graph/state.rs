@@ -22,10 +22,11 @@ use super::columns::Column;
 use super::delivery::{row_schema, Source};
 use super::describe::owner;
 use super::domain::Domain;
-use super::expr::{check_as, Row as ExprRow, Scope, Slot, Type, Value as Evaluated};
+use super::eval::{Row as ExprRow, Slot, Value as Evaluated};
+use super::expr::check_key_literal;
 use super::ClusterStatus;
 use crate::lang::ast::{Assignment, Branches, Field, FieldType as Declared, ShowState};
-use crate::lang::{instant, units};
+use crate::lang::units;
 
 /// The most rows of a page, and how many it has when nobody says.
 const MAX_ROWS: u64 = 10_000;
@@ -290,7 +291,7 @@ fn selection(view: &RelayView<'_>, branches: &Branches) -> Option<Option<Vec<Cel
     let cell = |field: &Field| {
         let named = |it: &&Assignment| it.target == field.name;
         let value = &wanted.iter().find(named)?.value;
-        let value = check_as(value, &Scope::default(), &Type::of(&field.field_type)).ok()?;
+        let value = check_key_literal(value, &field.field_type).ok()?;
         let Declared::Scalar(scalar) = field.field_type else {
             return None;
         };
@@ -358,7 +359,7 @@ fn told_cell(cell: &CellValue) -> Value {
         CellValue::F64Cell(cell) => float(cell.value.to_string()),
         CellValue::BoolCell(cell) => json!(cell.value),
         CellValue::StringCell(cell) => json!(cell.value),
-        CellValue::DatetimeCell(cell) => json!(instant::print(cell.unix_nanos)),
+        CellValue::DatetimeCell(cell) => json!(units::print_timestamp(cell.unix_nanos)),
         CellValue::DurationCell(cell) => json!(units::duration_text(cell.nanoseconds)),
         CellValue::BytesCell(cell) => {
             json!(cell

@@ -1,7 +1,4 @@
-//! What Nervix has and this node has not, by the words that it begins with.
-
-/// Where the list for users is.
-const LIST: &str = "core/node/README.md lists what it has";
+//! The parts of Plexus that the loopback node does not support, by their first words.
 
 /// Whole statements, looked up where a statement begins.
 pub const STATEMENTS: &[&str] = &[
@@ -13,6 +10,13 @@ pub const STATEMENTS: &[&str] = &[
     "ALTER INGESTOR",
     "ALTER PARAMETRIZER",
     "DESCRIBE LICENSE",
+    "ACTIVATE LICENSE",
+    "CORDON",
+    "DRAIN",
+    "DROP NODE",
+    "RELOCATE",
+    "RESET WASM PROCESSOR",
+    "UNCORDON",
     "REBIND RESOURCE",
     "SET LABELS",
     "SHOW EMITTERS",
@@ -31,6 +35,7 @@ pub const PARTS: &[&str] = &[
     "DEDUPLICATOR",
     "ENDPOINT",
     "GENERATOR",
+    "HASH MAP",
     "INFERENCER",
     "JUNCTION",
     "LOOKUP",
@@ -66,12 +71,24 @@ pub const PARTS: &[&str] = &[
     "FILTER WHERE",
     "FORMAT",
     "GIVE UP AFTER",
-    "LABELS",
-    "MAX INSTANCES",
-    "PARTITIONS",
+    "COLLECT FOR",
+    "INVOKE",
+    "LEAK SENSITIVE",
+    "USING MATERIALIZED STATE",
 ];
 
-/// What is said of one of them.
-pub fn message(absent: &str) -> String {
-    format!("the stand-in node has no {absent}: try this statement on a Nervix server; {LIST}")
+/// Expressions, looked up where an operand begins.
+pub const EXPRESSIONS: &[&str] = &[
+    "CASE",
+    "IF",
+    "JSON_EXISTS",
+    "JSON_VALUE",
+    "TRY_CAST",
+    "TRY_JSON_VALUE",
+    "UDF",
+];
+
+/// Returns the message that refuses an unsupported feature.
+pub fn message(feature: &str) -> String {
+    format!("the loopback node does not support {feature}; try this on a Nervix server")
 }

@@ -2,7 +2,7 @@
 
 use super::Span;
 
-/// A name as written.
+/// A name, in lower case.
 #[derive(Debug, Clone)]
 pub struct Name {
     pub text: String,
@@ -74,6 +74,25 @@ impl Scalar {
             Scalar::Duration => "DURATION",
         }
     }
+
+    /// Returns the Arrow spelling, which AS accepts but a schema does not.
+    pub fn arrow_name(self) -> Option<&'static str> {
+        Some(match self {
+            Scalar::U8 => "UINT8",
+            Scalar::I8 => "INT8",
+            Scalar::U16 => "UINT16",
+            Scalar::I16 => "INT16",
+            Scalar::U32 => "UINT32",
+            Scalar::I32 => "INT32",
+            Scalar::U64 => "UINT64",
+            Scalar::I64 => "INT64",
+            Scalar::F32 => "FLOAT32",
+            Scalar::F64 => "FLOAT64",
+            Scalar::Bool => "BOOLEAN",
+            Scalar::String => "UTF8",
+            Scalar::Bytes | Scalar::Datetime | Scalar::Duration => return None,
+        })
+    }
 }
 
 /// `ARRAY<T, D1, D2>` is a fixed list of D1 fixed lists of D2.
@@ -106,6 +125,9 @@ pub struct Branch {
     pub name: Name,
     pub schema: Name,
     pub ttl_nanos: u64,
+    pub partitions: Option<u64>,
+    pub inherits_partitions: bool,
+    pub max_instances: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,11 +177,7 @@ pub struct Assignment {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flush {
     Immediate,
-    Each {
-        every_nanos: u64,
-        /// An ingestor always says so; an emitter has its BATCH limits beside.
-        max_bytes: Option<u64>,
-    },
+    Each { every_nanos: u64, max_bytes: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -186,15 +204,21 @@ pub struct Ingestor {
     pub name: Name,
     pub schema: Name,
     pub mode: AckMode,
-    pub timestamp: Timestamp,
+    pub timestamp: Option<Timestamp>,
+    pub routes: Vec<Route>,
+    pub general_error: GeneralError,
+}
+
+/// One `TO relay …` of an ingestor.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Route {
     pub relay: Name,
-    pub inherit: Inherit,
+    pub inherit: Option<Inherit>,
     pub set: Vec<Assignment>,
     pub branching: Option<Branching>,
     pub filter: Option<Expr>,
     pub flush: Flush,
     pub message_error: MessageError,
-    pub general_error: GeneralError,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -204,7 +228,7 @@ pub struct Emitter {
     pub relays: Vec<Name>,
     pub schema: Name,
     pub mode: AckMode,
-    pub inherit: Inherit,
+    pub inherit: Option<Inherit>,
     pub set: Vec<Assignment>,
     pub filter: Option<Expr>,
     pub max_messages: u64,
@@ -316,12 +340,17 @@ pub enum RelayChange {
     Unbranched,
     BranchedBy(Name),
     Capacity(u64),
+    Materialized(bool),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SchemaChange {
     Add(Field),
     Drop(Name),
+    Rename(Name, Name),
+    Type(Name, FieldType),
+    Optional(Name, bool),
+    Sensitive(Name, bool),
 }
 
 /// Which branches of a relay are shown.
@@ -354,7 +383,7 @@ pub struct Subscription {
     pub name: Name,
     pub relay: Name,
     pub delivery: DeliveryMode,
-    /// The share of relay batches delivered, over 0 and at most 1.
+    /// The share of relay batches delivered, from 0 to 1.
     pub sample_rate: Option<f64>,
     pub filter: Option<Expr>,
 }
@@ -481,7 +510,46 @@ pub enum Source {
     Bare,
     Input,
     Message,
+    Output,
     Error,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Function {
+    Coalesce,
+    HexDecode,
+    IsNull,
+    LeakSensitive,
+    Lower,
+    Now,
+    Trim,
+    Upper,
+}
+
+impl Function {
+    pub const ALL: [Self; 8] = [
+        Self::Coalesce,
+        Self::HexDecode,
+        Self::IsNull,
+        Self::LeakSensitive,
+        Self::Lower,
+        Self::Now,
+        Self::Trim,
+        Self::Upper,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Coalesce => "coalesce",
+            Self::HexDecode => "hex_decode",
+            Self::IsNull => "is_null",
+            Self::LeakSensitive => "leak_sensitive",
+            Self::Lower => "lower",
+            Self::Now => "now",
+            Self::Trim => "trim",
+            Self::Upper => "upper",
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -492,6 +560,8 @@ pub enum BinaryOp {
     LessEqual,
     Greater,
     GreaterEqual,
+    Distinct,
+    NotDistinct,
     Add,
     Subtract,
     Multiply,
@@ -507,6 +577,8 @@ impl BinaryOp {
             BinaryOp::LessEqual => "<=",
             BinaryOp::Greater => ">",
             BinaryOp::GreaterEqual => ">=",
+            BinaryOp::Distinct => "IS DISTINCT FROM",
+            BinaryOp::NotDistinct => "IS NOT DISTINCT FROM",
             BinaryOp::Add => "+",
             BinaryOp::Subtract => "-",
             BinaryOp::Multiply => "*",
@@ -515,14 +587,9 @@ impl BinaryOp {
     }
 
     pub fn is_comparison(self) -> bool {
-        matches!(
+        !matches!(
             self,
-            BinaryOp::Equal
-                | BinaryOp::NotEqual
-                | BinaryOp::Less
-                | BinaryOp::LessEqual
-                | BinaryOp::Greater
-                | BinaryOp::GreaterEqual
+            Self::Add | Self::Subtract | Self::Multiply | Self::Divide
         )
     }
 }
@@ -531,7 +598,7 @@ impl BinaryOp {
 pub enum ExprKind {
     Null,
     Bool(bool),
-    Integer(i128),
+    Integer(i64),
     Float(f64),
     Text(String),
     /// In nanoseconds. A sign before it is an operator.
@@ -540,15 +607,27 @@ pub enum ExprKind {
         source: Source,
         name: String,
     },
-    Now,
-    LeakSensitive(Box<Expr>),
+    Call {
+        function: Function,
+        arguments: Vec<Expr>,
+    },
+    Cast {
+        operand: Box<Expr>,
+        to: Scalar,
+    },
     /// Two operands or more, all at one level.
     And(Vec<Expr>),
     Or(Vec<Expr>),
     Not(Box<Expr>),
     Negate(Box<Expr>),
-    IsNull {
+    In {
         operand: Box<Expr>,
+        items: Vec<Expr>,
+        negated: bool,
+    },
+    Between {
+        /// The value, its lower bound and its upper bound.
+        operands: Box<[Expr; 3]>,
         negated: bool,
     },
     Binary {
@@ -562,6 +641,26 @@ pub enum ExprKind {
 pub struct Expr {
     pub kind: ExprKind,
     pub span: Span,
+}
+
+impl Expr {
+    /// Returns the direct subexpressions, in source order.
+    pub fn operands(&self) -> Vec<&Expr> {
+        match &self.kind {
+            ExprKind::And(all) | ExprKind::Or(all) | ExprKind::Call { arguments: all, .. } => {
+                all.iter().collect()
+            }
+            ExprKind::Not(operand) | ExprKind::Negate(operand) | ExprKind::Cast { operand, .. } => {
+                vec![operand]
+            }
+            ExprKind::In { operand, items, .. } => {
+                std::iter::once(&**operand).chain(items).collect()
+            }
+            ExprKind::Between { operands, .. } => operands.iter().collect(),
+            ExprKind::Binary { left, right, .. } => vec![left, right],
+            _ => Vec::new(),
+        }
+    }
 }
 
 impl PartialEq for Expr {

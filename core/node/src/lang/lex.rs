@@ -1,11 +1,34 @@
-//! Text to tokens. Keywords are not reserved, so a word is only a word here.
+//! Text to tokens. Keywords are reserved only in expressions, so the parser recognises them.
 
 use super::{Span, SyntaxError};
+
+const RESERVED: &str = "ALL AND AS BETWEEN CASE DISTINCT ELSE END EXCEPT FALSE FROM IF IN INHERIT \
+    INVOKE IS JSON_EXISTS JSON_VALUE LEAK NOT NULL OR SENSITIVE SET THEN TRUE TRY_CAST \
+    TRY_JSON_VALUE UDF WHEN WHERE";
+
+/// Returns whether a field of this name needs backquotes in an expression.
+pub fn is_reserved(word: &str) -> bool {
+    RESERVED
+        .split(' ')
+        .any(|reserved| reserved.eq_ignore_ascii_case(word))
+}
+
+/// Writes a field name for an expression, in backquotes if it needs them.
+pub fn quote_field(name: &str, scoped: bool) -> String {
+    let is_word = name.starts_with(starts_word) && name.chars().all(continues_word);
+    if is_word && (scoped || !is_reserved(name)) {
+        name.to_owned()
+    } else {
+        format!("`{name}`")
+    }
+}
 
 /// What a token is; its text is the source's at its span.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TokenKind {
     Word,
+    /// A name in backquotes.
+    QuotedName,
     /// A number without a unit: an integer, or a decimal.
     Number,
     /// A number with letters directly behind it, such as `100ms`; `digits` is the length of its numeric part.
@@ -71,12 +94,10 @@ pub struct Token {
 }
 
 /// Longer spellings first.
-const SYMBOLS: [(&str, Symbol); 19] = [
+const SYMBOLS: [(&str, Symbol); 17] = [
     ("<=", Symbol::LessEqual),
     (">=", Symbol::GreaterEqual),
-    ("<>", Symbol::NotEqual),
     ("!=", Symbol::NotEqual),
-    ("==", Symbol::Equal),
     ("=", Symbol::Equal),
     ("<", Symbol::Less),
     (">", Symbol::Greater),
@@ -148,7 +169,12 @@ fn next(rest: &str, at: usize) -> Result<(TokenKind, usize), SyntaxError> {
         let length = value.len() + 2 * delimiter.len();
         return Ok((TokenKind::Text(value.to_owned()), length));
     }
-    // `<>` is an operator, but a list type never has the two side by side, so nothing is lost.
+    if let Some(quoted) = rest.strip_prefix('`') {
+        let length = run(quoted, |c| continues_word(c) || "-~.".contains(c));
+        if length > 0 && quoted.as_bytes().get(length) == Some(&b'`') {
+            return Ok((TokenKind::QuotedName, length + 2));
+        }
+    }
     if let Some((spelling, symbol)) = SYMBOLS.iter().find(|(text, _)| rest.starts_with(text)) {
         return Ok((TokenKind::Symbol(*symbol), spelling.len()));
     }
@@ -160,7 +186,12 @@ fn number(rest: &str) -> (TokenKind, usize) {
         rest.get(from..)
             .map_or(0, |tail| run(tail, |c| c.is_ascii_digit()))
     };
-    let mut digits = digit_run(0);
+    // A leading zero is a number of its own, so that `01` does not parse.
+    let mut digits = if rest.starts_with('0') {
+        1
+    } else {
+        digit_run(0)
+    };
     if rest.get(digits..).is_some_and(|tail| tail.starts_with('.')) {
         let fraction = digit_run(digits + 1);
         if fraction > 0 {
@@ -182,6 +213,7 @@ fn number(rest: &str) -> (TokenKind, usize) {
     }
     let unit = rest
         .get(digits..)
+        .filter(|tail| tail.starts_with(starts_word))
         .map_or(0, |tail| run(tail, continues_word));
     if unit > 0 {
         (TokenKind::Quantity { digits }, digits + unit)

@@ -3,10 +3,9 @@
 //! Owns lexing, parsing, canonical printing and what is expected at a place in a text. Must not know what any statement
 //! does, or which names exist.
 
-mod absent;
+pub mod absent;
 pub mod ast;
 pub mod canonical;
-pub mod instant;
 pub mod lex;
 pub mod parse;
 pub mod print;
@@ -30,13 +29,6 @@ impl Span {
     /// The empty span where something is missing.
     pub fn point(at: usize) -> Self {
         Self { start: at, end: at }
-    }
-
-    pub fn to(self, end: Span) -> Self {
-        Self {
-            start: self.start,
-            end: end.end.max(self.start),
-        }
     }
 }
 

@@ -1,19 +1,23 @@
 //! Tokens to statements, by recursive descent. Every test for what may come next is remembered at the furthest place
 //! reached: error messages and completion both read it.
 
+mod expression;
+
+use std::collections::BTreeSet;
+
+use nervix_wire::Form;
+
 use super::ast::{
-    AckMode, Assignment, BackupScope, BinaryOp, Branch, Branches, Branching, Cut, DeliveryMode,
-    Emitter, ExistingUser, Expr, ExprKind, Field, FieldType, Flush, GeneralError, Ingestor,
-    Inherit, Kind, LeftOut, MessageError, Model, Name, Pace, Relay, RelayChange, RestoreScope,
-    Scalar, Schema, SchemaChange, ShowState, Source, StartAt, Statement, Subscription, Timestamp,
-    Window,
+    AckMode, Assignment, BackupScope, Branch, Branches, Branching, Cut, DeliveryMode, Emitter,
+    ExistingUser, Expr, Field, FieldType, Flush, GeneralError, Ingestor, Inherit, Kind, LeftOut,
+    MessageError, Model, Name, Pace, Relay, RelayChange, RestoreScope, Route, Scalar, Schema,
+    SchemaChange, ShowState, StartAt, Statement, Subscription, Timestamp, Window,
 };
 use super::lex::{tokenize, Symbol, Token, TokenKind};
-use super::{absent, instant, units, Span, SyntaxError};
+use super::{absent, units, Span, SyntaxError};
 use crate::spelling::closest;
 
-/// Deeper expressions are refused, since everything that walks one recurses.
-const MAX_EXPRESSION_DEPTH: usize = 96;
+const MAX_NAME_BYTES: usize = 128;
 
 /// List levels of one type: each costs two levels of nesting in a frame, which allows 64.
 const MAX_TYPE_DEPTH: usize = 16;
@@ -67,9 +71,20 @@ pub struct Located {
     pub span: Span,
 }
 
-/// Reads exactly one statement; its closing semicolon may be missing.
+/// Parses exactly one statement as a server of this protocol version does.
+pub fn parse_as(text: &str, form: Form) -> Parsed<Statement> {
+    let mut parser = Parser::new(text)?;
+    parser.form = Some(form);
+    only_statement(parser.script()?)
+}
+
+/// Parses exactly one statement of either protocol version. The semicolon is optional.
 pub fn parse(text: &str) -> Parsed<Statement> {
-    let mut statements = parse_script(text)?.into_iter();
+    only_statement(parse_script(text)?)
+}
+
+fn only_statement(statements: Vec<Located>) -> Parsed<Statement> {
+    let mut statements = statements.into_iter();
     let Some(first) = statements.next() else {
         return Err(SyntaxError::new(
             "there is no statement here",
@@ -112,6 +127,8 @@ struct Parser<'a> {
     expected: Vec<Expected>,
     expected_at: usize,
     depth: usize,
+    /// The protocol version whose grammar applies. None accepts both.
+    form: Option<Form>,
 }
 
 impl<'a> Parser<'a> {
@@ -123,6 +140,7 @@ impl<'a> Parser<'a> {
             expected: Vec::new(),
             expected_at: 0,
             depth: 0,
+            form: None,
         })
     }
 
@@ -294,12 +312,77 @@ impl<'a> Parser<'a> {
         let Some(text) = self.word_at(self.at) else {
             return self.unexpected();
         };
-        let span = self.token().map_or(Span::default(), |token| token.span);
+        self.take_name(text)
+    }
+
+    /// Consumes the next token as a name with this spelling.
+    fn take_name(&mut self, text: &str) -> Parsed<Name> {
+        let start = self.start();
         self.at += 1;
+        if text.len() > MAX_NAME_BYTES {
+            return self.refuse(format!("a name has at most {MAX_NAME_BYTES} bytes"), start);
+        }
         Ok(Name {
-            text: text.to_string(),
-            span,
+            text: text.to_ascii_lowercase(),
+            span: self.since(start),
         })
+    }
+
+    /// Refuses the tokens taken since `start`.
+    fn refuse<T>(&self, message: impl Into<String>, start: usize) -> Parsed<T> {
+        Err(SyntaxError::new(message, self.since(start)))
+    }
+
+    /// Refuses the tokens taken since `start` unless the grammar is that of `form`.
+    fn require(&self, form: Form, start: usize) -> Parsed<()> {
+        let Some(own) = self.form.filter(|own| *own != form) else {
+            return Ok(());
+        };
+        let [own, form] = [own, form].map(|form| form.identifier().to_ascii_lowercase());
+        let found = self.source(self.since(start));
+        self.refuse(
+            format!("`{found}` needs protocol version {form}, but this server speaks {own}"),
+            start,
+        )
+    }
+
+    /// Takes words that only one protocol version has.
+    fn take_versioned(&mut self, words: &'static str, form: Form) -> Parsed<bool> {
+        if self.form.unwrap_or(Form::Nxel) == form {
+            self.note(Expected::Keyword(words));
+        }
+        let start = self.start();
+        let found = self.take_new(words);
+        if found {
+            self.require(form, start)?;
+        }
+        Ok(found)
+    }
+
+    /// Parses one or more items separated by commas.
+    fn list<T>(&mut self, item: impl Fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
+        let mut items = vec![item(self)?];
+        while self.take_symbol(Symbol::Comma) {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    /// Parses any number of items and the closing symbol. A trailing comma is allowed.
+    fn list_until<T>(
+        &mut self,
+        close: Symbol,
+        item: impl Fn(&mut Self) -> Parsed<T>,
+    ) -> Parsed<Vec<T>> {
+        let mut items = Vec::new();
+        while !self.take_symbol(close) {
+            items.push(item(self)?);
+            if !self.take_symbol(Symbol::Comma) {
+                self.expect_symbol(close)?;
+                break;
+            }
+        }
+        Ok(items)
     }
 
     fn existing(&mut self, kind: Kind) -> Parsed<Name> {
@@ -325,14 +408,6 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn names(&mut self, expected: Expected) -> Parsed<Vec<Name>> {
-        let mut names = vec![self.name(expected)?];
-        while self.take_symbol(Symbol::Comma) {
-            names.push(self.name(expected)?);
-        }
-        Ok(names)
-    }
-
     // ---- numbers
 
     fn number_text(&mut self, expected: Expected) -> Parsed<(&'a str, Span)> {
@@ -344,6 +419,10 @@ impl<'a> Parser<'a> {
             }) => {
                 let span = *span;
                 self.at += 1;
+                if self.source(span).contains(['e', 'E']) {
+                    // Only the newest servers accept one.
+                    return self.refuse(absent::message("numbers with an exponent"), span.start);
+                }
                 Ok((self.source(span), span))
             }
             _ => self.unexpected(),
@@ -362,36 +441,44 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn positive_decimal(&mut self, at_most: f64) -> Parsed<f64> {
+    fn decimal(&mut self, valid: fn(f64) -> bool, message: &str) -> Parsed<f64> {
         let (text, span) = self.number_text(Expected::Number)?;
-        match text.parse::<f64>() {
-            Ok(value) if value.is_finite() && value > 0.0 && value <= at_most => Ok(value),
-            _ if at_most < f64::MAX => Err(SyntaxError::new(
-                format!("expected a number over 0 and at most {at_most}"),
-                span,
-            )),
-            _ => Err(SyntaxError::new("expected a positive finite number", span)),
-        }
+        text.parse()
+            .ok()
+            .filter(|value| valid(*value))
+            .ok_or_else(|| SyntaxError::new(message, span))
     }
 
     /// The digits and the unit of a quantity token.
-    fn quantity(&self) -> Option<(&'a str, &'a str, Span)> {
+    fn quantity(&self) -> Option<(&'a str, &'a str)> {
         let token = self.token()?;
         let TokenKind::Quantity { digits } = token.kind else {
             return None;
         };
-        let (value, unit) = self.source(token.span).split_at_checked(digits)?;
-        Some((value, unit, token.span))
+        self.source(token.span).split_at_checked(digits)
+    }
+
+    /// Parses a number and its unit, with or without a space between them.
+    fn measure(
+        &mut self,
+        expected: Expected,
+        convert: fn(&str, &str) -> Option<u64>,
+    ) -> Parsed<u64> {
+        self.note(expected);
+        let start = self.start();
+        let parts = match self.quantity() {
+            Some(parts) => Some(parts),
+            None => Some(self.number_text(expected)?.0).zip(self.word_at(self.at)),
+        };
+        self.at += usize::from(parts.is_some());
+        match parts.and_then(|(value, unit)| convert(value, unit)) {
+            Some(value) => Ok(value),
+            None => self.refuse(format!("expected {}", expected.describe()), start),
+        }
     }
 
     fn duration(&mut self) -> Parsed<u64> {
-        self.note(Expected::Duration);
-        let Some((value, unit, span)) = self.quantity() else {
-            return self.unexpected();
-        };
-        let nanos = duration_nanos(value, unit, span)?;
-        self.at += 1;
-        Ok(nanos)
+        self.measure(Expected::Duration, units::parse_duration)
     }
 
     fn positive_duration(&mut self) -> Parsed<u64> {
@@ -405,37 +492,10 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Bytes: `1MiB`, `64 bytes`, or a plain number.
     fn size(&mut self) -> Parsed<u64> {
-        self.note(Expected::Size);
-        let (value, factor, span) = if let Some((value, unit, span)) = self.quantity() {
-            let Some(factor) = units::size_factor(unit) else {
-                return Err(SyntaxError::new(
-                    format!("`{unit}` is no unit of size: bytes, KiB, MiB or GiB"),
-                    span,
-                ));
-            };
-            self.at += 1;
-            (value, factor, span)
-        } else {
-            let (value, span) = self.number_text(Expected::Size)?;
-            let factor = self.word_at(self.at).and_then(units::size_factor);
-            if factor.is_some() {
-                self.at += 1;
-            }
-            (value, factor.unwrap_or(1), span)
-        };
-        match value
-            .parse::<u64>()
-            .ok()
-            .and_then(|n| n.checked_mul(factor))
-        {
-            Some(bytes) if bytes > 0 => Ok(bytes),
-            _ => Err(SyntaxError::new(
-                "expected a whole number of bytes, from 1, within 64 bits",
-                span,
-            )),
-        }
+        self.measure(Expected::Size, |value, unit| {
+            units::parse_size(value, unit).filter(|bytes| *bytes > 0)
+        })
     }
 
     // ---- statements
@@ -475,7 +535,11 @@ impl<'a> Parser<'a> {
     fn statement(&mut self) -> Parsed<Statement> {
         self.refuse_absent(absent::STATEMENTS)?;
         if self.take_keyword("CREATE") {
-            self.create()
+            let statement = self.create()?;
+            if !matches!(statement, Statement::CreateSubscription(_)) {
+                self.labels()?;
+            }
+            Ok(statement)
         } else if self.take_keyword("ALTER") {
             self.alter()
         } else if self.take_keyword("DROP") {
@@ -540,7 +604,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Takes words that newer servers have in the place of others. Completion does not offer them.
+    /// Takes these words if they come next, without offering them as a completion.
     fn take_new(&mut self, words: &str) -> bool {
         let end = self.behind(words);
         self.at = end.unwrap_or(self.at);
@@ -576,37 +640,28 @@ impl<'a> Parser<'a> {
             });
         } else if self.take_keyword("SCHEMA") {
             Model::Schema(self.schema()?)
-        } else if self.take_keyword("BRANCH") || self.take_new("PARAMETRIZER") {
-            let name = self.new_name()?;
-            self.expect_keyword("SCHEMA")?;
-            let schema = self.existing(Kind::Schema)?;
-            self.expect_keyword("TTL")?;
-            Model::Branch(Branch {
-                name,
-                schema,
-                ttl_nanos: self.positive_duration()?,
-            })
+        } else if self.take_parametrizer()? {
+            Model::Branch(self.parametrizer()?)
         } else if self.take_keyword("RELAY") {
             Model::Relay(self.relay()?)
-        } else if self.take_keyword("INGESTOR") {
-            Model::Ingestor(Box::new(self.ingestor(false)?))
-        } else if self.take_new("CLIENT PRODUCER INGESTOR") {
-            Model::Ingestor(Box::new(self.ingestor(true)?))
-        } else if self.take_keyword("ATTACHED") {
-            self.expect_keyword("EMITTER")?;
-            Model::Emitter(Box::new(self.emitter(false, true)?))
-        } else if self.take_keyword("DETACHED") {
-            self.expect_keyword("EMITTER")?;
-            Model::Emitter(Box::new(self.emitter(false, false)?))
-        } else if self.take_keyword("EMITTER") {
-            Model::Emitter(Box::new(self.emitter(false, true)?))
-        } else if self.take_new("CLIENT CONSUMER EMITTER") {
-            Model::Emitter(Box::new(self.emitter(true, true)?))
+        } else if self.take_versioned("CLIENT PRODUCER INGESTOR", Form::Nxel)? {
+            Model::Ingestor(Box::new(self.ingestor(Form::Nxel)?))
+        } else if self.take_versioned("CLIENT CONSUMER EMITTER", Form::Nxel)? {
+            Model::Emitter(Box::new(self.emitter(Form::Nxel, true)?))
+        } else if self.take_versioned("INGESTOR", Form::Nxsm)? {
+            Model::Ingestor(Box::new(self.ingestor(Form::Nxsm)?))
+        } else if self.take_versioned("DETACHED EMITTER", Form::Nxsm)? {
+            Model::Emitter(Box::new(self.emitter(Form::Nxsm, false)?))
+        } else if self.take_versioned("EMITTER", Form::Nxsm)?
+            || self.take_versioned("ATTACHED EMITTER", Form::Nxsm)?
+        {
+            Model::Emitter(Box::new(self.emitter(Form::Nxsm, true)?))
         } else if self.take_keyword("RESOURCE") {
             Model::Resource(self.new_name()?)
         } else if !if_not_exists && self.take_keyword("SUBSCRIPTION") {
             return Ok(Statement::CreateSubscription(self.subscription()?));
         } else {
+            self.refuse_connector()?;
             return self.unexpected();
         };
         Ok(Statement::CreateModel {
@@ -615,11 +670,98 @@ impl<'a> Parser<'a> {
         })
     }
 
+    /// Refuses the head of a connector or codec, whatever its prefix.
+    fn refuse_connector(&mut self) -> Parsed<()> {
+        let start = self.start();
+        let kinds = [
+            (1, "CLIENT"),
+            (1, "CODEC"),
+            (2, "CODEC"),
+            (2, "INGESTOR"),
+            (2, "EMITTER"),
+        ];
+        for (prefix, kind) in kinds {
+            if self.is_word_at(self.at + prefix, kind) {
+                self.at += prefix + 1;
+                return self.refuse(absent::message(self.source(self.since(start))), start);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks an optional LABELS clause against a server's default bounds. Labels are not stored.
+    fn labels(&mut self) -> Parsed<()> {
+        let start = self.start();
+        if !self.take_versioned("LABELS", Form::Nxel)? {
+            return Ok(());
+        }
+        self.expect_symbol(Symbol::OpenBrace)?;
+        let labels = self.list_until(Symbol::CloseBrace, Self::label)?;
+        let keys: BTreeSet<_> = labels.iter().map(|(key, _)| key).collect();
+        let bytes: usize = labels
+            .iter()
+            .map(|(key, value)| key.len() + value.len())
+            .sum();
+        if keys.len() < labels.len() || labels.len() > 64 || bytes > 16_384 {
+            return self.refuse("expected at most 64 distinct labels, within 16 KiB", start);
+        }
+        Ok(())
+    }
+
+    fn label(&mut self) -> Parsed<(String, String)> {
+        let (key, span) = self.text_literal()?;
+        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        if !key.starts_with(plain)
+            || !key.chars().all(|c| plain(c) || "._/-".contains(c))
+            || key.len() > MAX_NAME_BYTES
+        {
+            return self.refuse("expected a lower-case key such as 'team/owner'", span.start);
+        }
+        self.expect_symbol(Symbol::Equal)?;
+        let (value, span) = self.text_literal()?;
+        if value.len() > 1_024 {
+            return self.refuse("a label value has at most 1,024 bytes", span.start);
+        }
+        Ok((key, value))
+    }
+
+    fn take_parametrizer(&mut self) -> Parsed<bool> {
+        Ok(self.take_versioned("PARAMETRIZER", Form::Nxel)?
+            || self.take_versioned("BRANCH", Form::Nxsm)?)
+    }
+
+    fn parametrizer(&mut self) -> Parsed<Branch> {
+        let name = self.new_name()?;
+        self.expect_keyword("SCHEMA")?;
+        let schema = self.existing(Kind::Schema)?;
+        self.expect_keyword("TTL")?;
+        let mut branch = Branch {
+            name,
+            schema,
+            ttl_nanos: self.positive_duration()?,
+            partitions: None,
+            inherits_partitions: false,
+            max_instances: None,
+        };
+        if self.take_versioned("PARTITIONS", Form::Nxel)? {
+            if !self.is_word_at(self.at, "INHERITED") {
+                branch.partitions = Some(self.count()?);
+            }
+            branch.inherits_partitions = self.take_keyword("INHERITED");
+        }
+        if self.take_keyword("MAX") {
+            self.expect_keyword("INSTANCES")?;
+            branch.max_instances = Some(self.count()?);
+            self.expect_keywords(&["EVICT", "LRU"])?;
+        }
+        Ok(branch)
+    }
+
     fn schema(&mut self) -> Parsed<Schema> {
         let name = self.new_name()?;
         self.expect_symbol(Symbol::Open)?;
         let mut fields = vec![self.field()?];
-        while self.take_symbol(Symbol::Comma) {
+        while self.take_symbol(Symbol::Comma) && !self.is_symbol_at(self.at, Symbol::Close) {
             fields.push(self.field()?);
         }
         self.expect_symbol(Symbol::Close)?;
@@ -631,6 +773,7 @@ impl<'a> Parser<'a> {
         let field_type = self.field_type(0)?;
         let optional = self.take_keyword("OPTIONAL");
         let sensitive = self.take_keyword("SENSITIVE");
+        let optional = optional || self.take_keyword("OPTIONAL");
         Ok(Field {
             name,
             field_type,
@@ -691,7 +834,12 @@ impl<'a> Parser<'a> {
         }
         let mut scalars = Scalar::ALL.into_iter();
         match scalars.find(|scalar| self.take_keyword(scalar.keyword())) {
-            Some(scalar) => Ok(FieldType::Scalar(scalar)),
+            Some(scalar) => {
+                if scalar == Scalar::Duration {
+                    self.require(Form::Nxel, start)?;
+                }
+                Ok(FieldType::Scalar(scalar))
+            }
             None => self.unexpected().map_err(|error| {
                 let types = Scalar::ALL.map(Scalar::keyword).join(", ");
                 let message = format!(
@@ -705,16 +853,15 @@ impl<'a> Parser<'a> {
 
     fn relay(&mut self) -> Parsed<Relay> {
         let name = self.new_name()?;
+        if matches!(name.text.as_str(), "message" | "branch") {
+            return self.refuse(
+                format!("a relay cannot be called `{name}`"),
+                name.span.start,
+            );
+        }
         self.expect_keyword("SCHEMA")?;
         let schema = self.existing(Kind::Schema)?;
-        let branch = if self.take_keyword("UNBRANCHED") {
-            None
-        } else if self.take_keyword("BRANCHED") {
-            self.expect_keyword("BY")?;
-            Some(self.existing(Kind::Branch)?)
-        } else {
-            return self.unexpected();
-        };
+        let branch = self.branch_clause()?;
         let capacity = if self.take_keyword("CAPACITY") {
             Some(self.count()?)
         } else {
@@ -731,6 +878,15 @@ impl<'a> Parser<'a> {
             capacity,
             materialized,
         })
+    }
+
+    /// Parses `UNBRANCHED` or `BRANCHED BY name`.
+    fn branch_clause(&mut self) -> Parsed<Option<Name>> {
+        if self.take_keyword("UNBRANCHED") {
+            return Ok(None);
+        }
+        self.expect_keywords(&["BRANCHED", "BY"])?;
+        self.existing(Kind::Branch).map(Some)
     }
 
     /// `MODE ACK …` up to the retry policy.
@@ -766,68 +922,58 @@ impl<'a> Parser<'a> {
     }
 
     /// `CLIENT SCHEMA s`. On newer servers the statement began with CLIENT.
-    fn client_schema(&mut self, new: bool) -> Parsed<Name> {
-        if !new {
+    fn client_schema(&mut self, head: Form) -> Parsed<Name> {
+        if head == Form::Nxsm {
             self.expect_keyword("CLIENT")?;
         }
         self.expect_keyword("SCHEMA")?;
         self.existing(Kind::Schema)
     }
 
-    /// `new`: as newer servers have it.
-    fn ingestor(&mut self, new: bool) -> Parsed<Ingestor> {
+    fn ingestor(&mut self, head: Form) -> Parsed<Ingestor> {
         let name = self.new_name()?;
         self.expect_keyword("FROM")?;
-        let schema = self.client_schema(new)?;
+        let schema = self.client_schema(head)?;
         let mode = self.ack_mode()?;
         self.expect_keywords(&["ON", "QUIESCE", "SUSPEND"])?;
-        let timestamp = if new && !self.is_word_at(self.at, "TIMESTAMP") {
-            Timestamp::Now
-        } else {
-            self.timestamp()?
-        };
+        let timestamp = self
+            .take_keyword("TIMESTAMP")
+            .then(|| self.timestamp())
+            .transpose()?;
         self.expect_keyword("TO")?;
-        let relay = self.existing(Kind::Relay)?;
-        let inherit = self.inherit()?;
-        let set = self.optional_set()?;
-        // Newer servers have WHERE before the branch.
-        let mut filter = self.optional_where()?;
-        let branching = if self.take_keyword("BRANCHED") {
-            self.expect_keyword("BY")?;
-            let branch = self.existing(Kind::Branch)?;
-            self.expect_keyword("SET")?;
-            Some(Branching {
-                branch,
-                set: self.assignments()?,
-            })
-        } else {
-            self.take_new("UNBRANCHED");
-            None
-        };
-        if filter.is_none() {
-            filter = self.optional_where()?;
+        let mut routes = vec![self.route()?];
+        while self.take_keyword("TO") {
+            routes.push(self.route()?);
         }
-        let flush = self.flush(true)?;
-        let message_error = self.message_error()?;
-        let general_error = self.general_error()?;
         Ok(Ingestor {
             name,
             schema,
             mode,
             timestamp,
-            relay,
-            inherit,
-            set,
-            branching,
-            filter,
-            flush,
-            message_error,
-            general_error,
+            routes,
+            general_error: self.general_error()?,
+        })
+    }
+
+    fn route(&mut self) -> Parsed<Route> {
+        Ok(Route {
+            relay: self.existing(Kind::Relay)?,
+            inherit: self.inherit()?,
+            set: self.optional_set("output")?,
+            filter: self.optional_where()?,
+            branching: match self.branch_clause()? {
+                Some(branch) => Some(Branching {
+                    branch,
+                    set: self.optional_set("branch")?,
+                }),
+                None => None,
+            },
+            flush: self.flush()?,
+            message_error: self.message_error()?,
         })
     }
 
     fn timestamp(&mut self) -> Parsed<Timestamp> {
-        self.expect_keyword("TIMESTAMP")?;
         if self.take_keyword("NOW") {
             Ok(Timestamp::Now)
         } else if self.take_keyword("AT") {
@@ -837,26 +983,28 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `new`: as newer servers have it.
-    fn emitter(&mut self, new: bool, mut attached: bool) -> Parsed<Emitter> {
+    fn emitter(&mut self, head: Form, mut attached: bool) -> Parsed<Emitter> {
         let name = self.new_name()?;
         self.expect_keyword("FROM")?;
-        let relays = self.names(Expected::Existing(Kind::Relay))?;
-        if new {
-            attached = !self.take_new("DETACHED");
-            self.take_new("ATTACHED");
+        let relays = self.list(|parser| parser.existing(Kind::Relay))?;
+        let start = self.start();
+        if self.take_new("WHERE") {
+            return self.refuse(absent::message("WHERE on an input"), start);
+        }
+        if head == Form::Nxel {
+            attached = self.take_keyword("ATTACHED") || !self.take_keyword("DETACHED");
         }
         self.expect_keyword("TO")?;
-        let schema = self.client_schema(new)?;
+        let schema = self.client_schema(head)?;
         let mode = self.ack_mode()?;
         let inherit = self.inherit()?;
-        let set = self.optional_set()?;
+        let set = self.optional_set("output")?;
         let filter = self.optional_where()?;
         self.expect_keywords(&["BATCH", "MAX", "MESSAGES"])?;
         let max_messages = self.count()?;
         self.expect_keywords(&["MAX", "SIZE"])?;
         let max_bytes = self.size()?;
-        let flush = self.flush(false)?;
+        let flush = self.flush()?;
         let message_error = self.message_error()?;
         let general_error = self.general_error()?;
         Ok(Emitter {
@@ -876,41 +1024,60 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn inherit(&mut self) -> Parsed<Inherit> {
-        self.expect_keyword("INHERIT")?;
-        // A field may be called `all`: with a comma behind it, it can only be the first of several.
-        if !self.is_symbol_at(self.at + 1, Symbol::Comma) && self.take_keyword("ALL") {
-            let except = if self.take_keyword("EXCEPT") {
-                self.names(Expected::Field)?
-            } else {
-                Vec::new()
-            };
-            return Ok(Inherit::All { except });
+    fn inherit(&mut self) -> Parsed<Option<Inherit>> {
+        if !self.take_keyword("INHERIT") {
+            return Ok(None);
         }
-        Ok(Inherit::Fields(self.names(Expected::Field)?))
+        if !self.take_keyword("ALL") {
+            return Ok(Some(Inherit::Fields(self.distinct_fields()?)));
+        }
+        let except = if self.take_keyword("EXCEPT") {
+            self.distinct_fields()?
+        } else {
+            Vec::new()
+        };
+        Ok(Some(Inherit::All { except }))
     }
 
-    fn optional_set(&mut self) -> Parsed<Vec<Assignment>> {
+    fn distinct_fields(&mut self) -> Parsed<Vec<Name>> {
+        let names = self.list(Self::bare_field)?;
+        let mut seen = BTreeSet::new();
+        if let Some(name) = names.iter().find(|name| !seen.insert(&name.text)) {
+            return Err(SyntaxError::new(
+                format!("the field `{name}` is named twice"),
+                name.span,
+            ));
+        }
+        Ok(names)
+    }
+
+    fn optional_set(&mut self, scope: &str) -> Parsed<Vec<Assignment>> {
         if self.take_keyword("SET") {
-            self.assignments()
+            self.assignments(scope)
         } else {
             Ok(Vec::new())
         }
     }
 
-    fn assignments(&mut self) -> Parsed<Vec<Assignment>> {
-        let mut set = Vec::new();
-        loop {
-            let target = self.name(Expected::Field)?;
-            self.expect_symbol(Symbol::Equal)?;
-            set.push(Assignment {
-                target,
-                value: self.expression()?,
-            });
-            if !self.take_symbol(Symbol::Comma) {
-                return Ok(set);
-            }
-        }
+    /// Parses `field = value, …`, where a field may be written as `scope.field`.
+    fn assignments(&mut self, scope: &str) -> Parsed<Vec<Assignment>> {
+        self.list(|parser| {
+            let scoped = parser.is_word_at(parser.at, scope)
+                && parser.is_symbol_at(parser.at + 1, Symbol::Dot);
+            let target = if scoped {
+                parser.at += 2;
+                parser.quotable_field()?
+            } else {
+                parser.bare_field()?
+            };
+            parser.assignment(target)
+        })
+    }
+
+    fn assignment(&mut self, target: Name) -> Parsed<Assignment> {
+        self.expect_symbol(Symbol::Equal)?;
+        let value = self.expression()?;
+        Ok(Assignment { target, value })
     }
 
     fn optional_where(&mut self) -> Parsed<Option<Expr>> {
@@ -921,23 +1088,15 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Emitters may leave the size out.
-    fn flush(&mut self, needs_size: bool) -> Parsed<Flush> {
+    fn flush(&mut self) -> Parsed<Flush> {
         self.expect_keyword("FLUSH")?;
         if self.take_keyword("IMMEDIATE") {
             return Ok(Flush::Immediate);
         }
         self.expect_keyword("EACH")?;
         let every_nanos = self.positive_duration()?;
-        let max_bytes = if needs_size || self.take_keyword("MAX") {
-            if needs_size {
-                self.expect_keyword("MAX")?;
-            }
-            self.expect_keywords(&["BATCH", "SIZE"])?;
-            Some(self.size()?)
-        } else {
-            None
-        };
+        self.expect_keywords(&["MAX", "BATCH", "SIZE"])?;
+        let max_bytes = self.size()?;
         Ok(Flush::Each {
             every_nanos,
             max_bytes,
@@ -956,7 +1115,7 @@ impl<'a> Parser<'a> {
             self.expect_keyword("SET")?;
             Ok(MessageError::SendTo {
                 relay,
-                set: self.assignments()?,
+                set: self.assignments("output")?,
             })
         } else {
             self.unexpected()
@@ -986,7 +1145,7 @@ impl<'a> Parser<'a> {
         };
         let sample_rate = if self.take_keyword("BATCH") {
             self.expect_keywords(&["SAMPLE", "RATE"])?;
-            Some(self.positive_decimal(1.0)?)
+            Some(self.decimal(|rate| rate <= 1.0, "expected a number from 0 to 1")?)
         } else {
             None
         };
@@ -1003,41 +1162,70 @@ impl<'a> Parser<'a> {
     fn alter(&mut self) -> Parsed<Statement> {
         if self.take_keyword("RELAY") {
             let name = self.existing(Kind::Relay)?;
-            let mut changes = Vec::new();
-            self.expect_keyword("SET")?;
-            loop {
-                changes.push(if self.take_keyword("SCHEMA") {
-                    RelayChange::Schema(self.existing(Kind::Schema)?)
-                } else if self.take_keyword("UNBRANCHED") {
-                    RelayChange::Unbranched
-                } else if self.take_keyword("BRANCHED") {
-                    self.expect_keyword("BY")?;
-                    RelayChange::BranchedBy(self.existing(Kind::Branch)?)
-                } else if self.take_keyword("CAPACITY") {
-                    RelayChange::Capacity(self.count()?)
-                } else {
-                    return self.unexpected();
-                });
-                if !self.take_symbol(Symbol::Comma) {
-                    return Ok(Statement::AlterRelay { name, changes });
-                }
-            }
+            let changes = self.list(Self::relay_change)?;
+            return Ok(Statement::AlterRelay { name, changes });
         }
         self.expect_keyword("SCHEMA")?;
         let name = self.existing(Kind::Schema)?;
-        let mut changes = Vec::new();
-        loop {
-            changes.push(if self.take_keyword("ADD") {
-                SchemaChange::Add(self.field()?)
-            } else if self.take_keyword("DROP") {
-                SchemaChange::Drop(self.name(Expected::Field)?)
-            } else {
-                return self.unexpected();
-            });
-            if !self.take_symbol(Symbol::Comma) {
-                return Ok(Statement::AlterSchema { name, changes });
-            }
+        let mut changes = vec![self.schema_change()?];
+        // Unlike ALTER RELAY, this list may end in a comma.
+        while self.take_symbol(Symbol::Comma) && self.word_at(self.at).is_some() {
+            changes.push(self.schema_change()?);
         }
+        Ok(Statement::AlterSchema { name, changes })
+    }
+
+    fn relay_change(&mut self) -> Parsed<RelayChange> {
+        if self.take_keyword("DROP") {
+            self.expect_keywords(&["MATERIALIZED", "STATE"])?;
+            return Ok(RelayChange::Materialized(false));
+        }
+        self.expect_keyword("SET")?;
+        Ok(if self.take_keyword("SCHEMA") {
+            RelayChange::Schema(self.existing(Kind::Schema)?)
+        } else if self.take_keyword("CAPACITY") {
+            RelayChange::Capacity(self.count()?)
+        } else if self.take_keyword("MATERIALIZED") {
+            self.expect_keywords(&["STATE", "LAST", "BY", "TIMESTAMP"])?;
+            RelayChange::Materialized(true)
+        } else {
+            self.branch_clause()?
+                .map_or(RelayChange::Unbranched, RelayChange::BranchedBy)
+        })
+    }
+
+    fn schema_change(&mut self) -> Parsed<SchemaChange> {
+        if self.take_keyword("ADD") {
+            self.expect_keyword("FIELD")?;
+            return Ok(SchemaChange::Add(self.field()?));
+        }
+        if self.take_keyword("DROP") {
+            return Ok(SchemaChange::Drop(self.altered_field()?));
+        }
+        if self.take_keyword("RENAME") {
+            let field = self.altered_field()?;
+            self.expect_keyword("TO")?;
+            return Ok(SchemaChange::Rename(field, self.new_name()?));
+        }
+        self.expect_keyword("ALTER")?;
+        let field = self.altered_field()?;
+        let set = self.take_keyword("SET");
+        if !set {
+            self.expect_keyword("DROP")?;
+        }
+        if set && self.take_keyword("TYPE") {
+            Ok(SchemaChange::Type(field, self.field_type(0)?))
+        } else if self.take_keyword("OPTIONAL") {
+            Ok(SchemaChange::Optional(field, set))
+        } else {
+            self.expect_keyword("SENSITIVE")?;
+            Ok(SchemaChange::Sensitive(field, set))
+        }
+    }
+
+    fn altered_field(&mut self) -> Parsed<Name> {
+        self.expect_keyword("FIELD")?;
+        self.name(Expected::Field)
     }
 
     fn start_domain(&mut self) -> Parsed<Statement> {
@@ -1046,9 +1234,9 @@ impl<'a> Parser<'a> {
                 Some(StartAt::Now)
             } else {
                 let (text, span) = self.text_literal()?;
-                let Some(nanos) = instant::parse(&text) else {
+                let Some(nanos) = units::parse_timestamp(&text) else {
                     return Err(SyntaxError::new(
-                        "expected an RFC 3339 instant such as '2030-01-01T00:00:00Z', between the years 1677 and 2262",
+                        "expected an RFC 3339 timestamp between the years 1677 and 2262",
                         span,
                     ));
                 };
@@ -1057,9 +1245,10 @@ impl<'a> Parser<'a> {
         } else {
             None
         };
-        let rate = if self.take_keyword("TIME") {
+        let rate = if at.is_some() && self.take_keyword("TIME") {
             self.expect_keyword("RATE")?;
-            Some(self.positive_decimal(f64::MAX)?)
+            let valid = |rate: f64| rate > 0.0 && rate.is_finite();
+            Some(self.decimal(valid, "expected a positive finite number")?)
         } else {
             None
         };
@@ -1104,7 +1293,10 @@ impl<'a> Parser<'a> {
                 self.expect_keyword("KEY")?;
             }
             self.expect_symbol(Symbol::OpenBrace)?;
-            let key = self.assignments()?;
+            let key = self.list(|parser| {
+                let field = parser.quotable_field()?;
+                parser.assignment(field)
+            })?;
             self.expect_symbol(Symbol::CloseBrace)?;
             Branches::Key(key)
         };
@@ -1255,386 +1447,11 @@ impl<'a> Parser<'a> {
             without,
         })
     }
-
-    // ---- expressions, loosest binding first
-
-    fn expression(&mut self) -> Parsed<Expr> {
-        self.disjunction().map(|(expr, _)| expr)
-    }
-
-    fn too_deep<T>(&self, start: usize) -> Parsed<T> {
-        Err(SyntaxError::new(
-            format!("this expression nests more than {MAX_EXPRESSION_DEPTH} levels deep"),
-            self.since(start),
-        ))
-    }
-
-    /// Joins two operands; the numbers are the heights of the trees.
-    fn join(
-        &self,
-        op: BinaryOp,
-        (left, left_height): (Expr, usize),
-        (right, right_height): (Expr, usize),
-    ) -> Parsed<(Expr, usize)> {
-        let span = left.span.to(right.span);
-        let height = left_height.max(right_height) + 1;
-        if height > MAX_EXPRESSION_DEPTH {
-            return self.too_deep(span.start);
-        }
-        let kind = ExprKind::Binary {
-            op,
-            left: Box::new(left),
-            right: Box::new(right),
-        };
-        Ok((Expr { kind, span }, height))
-    }
-
-    fn disjunction(&mut self) -> Parsed<(Expr, usize)> {
-        self.chain("OR", Self::conjunction, ExprKind::Or)
-    }
-
-    fn conjunction(&mut self) -> Parsed<(Expr, usize)> {
-        self.chain("AND", Self::negation, ExprKind::And)
-    }
-
-    /// Operands with a keyword between them. However many there are, the tree grows by one level.
-    fn chain(
-        &mut self,
-        keyword: &'static str,
-        operand: fn(&mut Self) -> Parsed<(Expr, usize)>,
-        kind: fn(Vec<Expr>) -> ExprKind,
-    ) -> Parsed<(Expr, usize)> {
-        let start = self.start();
-        let (first, mut height) = operand(self)?;
-        if !self.take_keyword(keyword) {
-            return Ok((first, height));
-        }
-        let mut operands = vec![first];
-        loop {
-            let (next, next_height) = operand(self)?;
-            operands.push(next);
-            height = height.max(next_height);
-            if !self.take_keyword(keyword) {
-                break;
-            }
-        }
-        if height >= MAX_EXPRESSION_DEPTH {
-            return self.too_deep(start);
-        }
-        let span = self.since(start);
-        Ok((
-            Expr {
-                kind: kind(operands),
-                span,
-            },
-            height + 1,
-        ))
-    }
-
-    /// Whether an operand can begin at a token: decides between an operator word and a field of that name.
-    fn begins_operand(&self, index: usize) -> bool {
-        match self.tokens.get(index).map(|token| &token.kind) {
-            Some(TokenKind::Word) => {
-                !["AND", "OR", "IS"]
-                    .iter()
-                    .any(|word| self.is_word_at(index, word))
-                    || self.is_symbol_at(index + 1, Symbol::Dot)
-            }
-            Some(TokenKind::Number | TokenKind::Quantity { .. } | TokenKind::Text(_)) => true,
-            Some(TokenKind::Symbol(symbol)) => {
-                matches!(symbol, Symbol::Open | Symbol::Minus | Symbol::Semicolon)
-            }
-            Some(TokenKind::Other) => false,
-            None => true,
-        }
-    }
-
-    fn negation(&mut self) -> Parsed<(Expr, usize)> {
-        let start = self.start();
-        let is_operator = self.begins_operand(self.at + 1);
-        if !is_operator || !self.take_keyword("NOT") {
-            return self.comparison();
-        }
-        let (operand, height) = self.nested(start, Self::negation)?;
-        let kind = ExprKind::Not(Box::new(operand));
-        Ok((
-            Expr {
-                kind,
-                span: self.since(start),
-            },
-            height,
-        ))
-    }
-
-    /// Goes one level down, within the limit, and reports the height one level up.
-    fn nested(
-        &mut self,
-        start: usize,
-        parse: impl FnOnce(&mut Self) -> Parsed<(Expr, usize)>,
-    ) -> Parsed<(Expr, usize)> {
-        if self.depth >= MAX_EXPRESSION_DEPTH {
-            return self.too_deep(start);
-        }
-        self.depth += 1;
-        let parsed = parse(self);
-        self.depth -= 1;
-        let (expr, height) = parsed?;
-        if height >= MAX_EXPRESSION_DEPTH {
-            return self.too_deep(start);
-        }
-        Ok((expr, height + 1))
-    }
-
-    fn comparison(&mut self) -> Parsed<(Expr, usize)> {
-        let start = self.start();
-        let left = self.sum()?;
-        for (symbol, op) in [
-            (Symbol::Equal, BinaryOp::Equal),
-            (Symbol::NotEqual, BinaryOp::NotEqual),
-            (Symbol::LessEqual, BinaryOp::LessEqual),
-            (Symbol::Less, BinaryOp::Less),
-            (Symbol::GreaterEqual, BinaryOp::GreaterEqual),
-            (Symbol::Greater, BinaryOp::Greater),
-        ] {
-            if self.take_symbol(symbol) {
-                let right = self.sum()?;
-                return self.join(op, left, right);
-            }
-        }
-        if self.take_keyword("IS") {
-            let negated = self.take_keyword("NOT");
-            self.expect_keyword("NULL")?;
-            let (operand, height) = left;
-            let kind = ExprKind::IsNull {
-                operand: Box::new(operand),
-                negated,
-            };
-            if height >= MAX_EXPRESSION_DEPTH {
-                return self.too_deep(start);
-            }
-            return Ok((
-                Expr {
-                    kind,
-                    span: self.since(start),
-                },
-                height + 1,
-            ));
-        }
-        Ok(left)
-    }
-
-    fn sum(&mut self) -> Parsed<(Expr, usize)> {
-        let mut left = self.product()?;
-        loop {
-            let op = if self.take_symbol(Symbol::Plus) {
-                BinaryOp::Add
-            } else if self.take_symbol(Symbol::Minus) {
-                BinaryOp::Subtract
-            } else {
-                return Ok(left);
-            };
-            let right = self.product()?;
-            left = self.join(op, left, right)?;
-        }
-    }
-
-    fn product(&mut self) -> Parsed<(Expr, usize)> {
-        let mut left = self.signed()?;
-        loop {
-            let op = if self.take_symbol(Symbol::Star) {
-                BinaryOp::Multiply
-            } else if self.take_symbol(Symbol::Slash) {
-                BinaryOp::Divide
-            } else {
-                return Ok(left);
-            };
-            let right = self.signed()?;
-            left = self.join(op, left, right)?;
-        }
-    }
-
-    fn signed(&mut self) -> Parsed<(Expr, usize)> {
-        let start = self.start();
-        if !self.take_symbol(Symbol::Minus) {
-            return self.primary();
-        }
-        let (operand, height) = self.nested(start, Self::signed)?;
-        let span = self.since(start);
-        // A sign in front of a literal is part of it, or the least integer could not be written.
-        let kind = match operand.kind {
-            ExprKind::Integer(value) => ExprKind::Integer(-value),
-            ExprKind::Float(value) => ExprKind::Float(-value),
-            kind => ExprKind::Negate(Box::new(Expr {
-                kind,
-                span: operand.span,
-            })),
-        };
-        Ok((Expr { kind, span }, height))
-    }
-
-    fn primary(&mut self) -> Parsed<(Expr, usize)> {
-        self.note(Expected::Expression);
-        self.note(Expected::Field);
-        let Some(token) = self.token() else {
-            return self.unexpected();
-        };
-        let span = token.span;
-        let kind = match &token.kind {
-            TokenKind::Text(value) => ExprKind::Text(value.clone()),
-            TokenKind::Number => number_literal(self.source(span), span)?,
-            TokenKind::Quantity { .. } => return self.duration_literal(span.start),
-            TokenKind::Symbol(Symbol::Open) => {
-                self.at += 1;
-                let (inner, height) = self.nested(span.start, Self::disjunction)?;
-                self.expect_symbol(Symbol::Close)?;
-                let span = self.since(span.start);
-                // The parentheses leave nothing behind but the place.
-                return Ok((
-                    Expr {
-                        kind: inner.kind,
-                        span,
-                    },
-                    height,
-                ));
-            }
-            TokenKind::Word => return self.word_operand(span),
-            TokenKind::Symbol(_) | TokenKind::Other => return self.unexpected(),
-        };
-        self.at += 1;
-        Ok((Expr { kind, span }, 1))
-    }
-
-    /// `1h 30m`: parts of a number and a unit.
-    fn duration_literal(&mut self, start: usize) -> Parsed<(Expr, usize)> {
-        let mut nanos = Some(0_u64);
-        while let Some((value, unit, _)) = self.quantity() {
-            let part = units::part_of_duration(value, unit);
-            nanos = nanos.and_then(|nanos| nanos.checked_add(part?));
-            self.at += 1;
-        }
-        let span = self.since(start);
-        match nanos.filter(|nanos| i64::try_from(*nanos).is_ok()) {
-            Some(nanos) => {
-                let kind = ExprKind::Duration(nanos);
-                Ok((Expr { kind, span }, 1))
-            }
-            None => Err(SyntaxError::new(
-                "expected a duration such as 1h 30m, in ns, us, ms, s, m, h and d, of whole nanoseconds within 63 bits",
-                span,
-            )),
-        }
-    }
-
-    fn word_operand(&mut self, span: Span) -> Parsed<(Expr, usize)> {
-        let word = self.source(span);
-        let is = |keyword: &str| word.eq_ignore_ascii_case(keyword);
-        if self.is_symbol_at(self.at + 1, Symbol::Dot) {
-            let source = if is("input") {
-                Source::Input
-            } else if is("message") {
-                Source::Message
-            } else if is("error") {
-                Source::Error
-            } else {
-                return Err(SyntaxError::new(
-                    format!("`{word}.` is none of input., message. and error."),
-                    span,
-                ));
-            };
-            self.at += 2;
-            let name = self.name(Expected::Field)?.text;
-            let kind = ExprKind::Field { source, name };
-            return Ok((
-                Expr {
-                    kind,
-                    span: self.since(span.start),
-                },
-                1,
-            ));
-        }
-        if self.is_symbol_at(self.at + 1, Symbol::Open) {
-            if is("now") {
-                self.at += 2;
-                self.expect_symbol(Symbol::Close)?;
-                let span = self.since(span.start);
-                return Ok((
-                    Expr {
-                        kind: ExprKind::Now,
-                        span,
-                    },
-                    1,
-                ));
-            }
-            if is("leak_sensitive") {
-                self.at += 2;
-                let (inner, height) = self.nested(span.start, Self::disjunction)?;
-                self.expect_symbol(Symbol::Close)?;
-                let kind = ExprKind::LeakSensitive(Box::new(inner));
-                return Ok((
-                    Expr {
-                        kind,
-                        span: self.since(span.start),
-                    },
-                    height,
-                ));
-            }
-            return Err(SyntaxError::new(
-                format!("there is no function `{word}`: now() and leak_sensitive(…) are"),
-                span,
-            ));
-        }
-        self.at += 1;
-        let kind = if is("true") {
-            ExprKind::Bool(true)
-        } else if is("false") {
-            ExprKind::Bool(false)
-        } else if is("null") {
-            ExprKind::Null
-        } else {
-            ExprKind::Field {
-                source: Source::Bare,
-                name: word.to_string(),
-            }
-        };
-        Ok((Expr { kind, span }, 1))
-    }
 }
 
 fn depth_of(field_type: &FieldType) -> usize {
     match field_type {
         FieldType::Scalar(_) => 0,
         FieldType::FixedList { element, .. } | FieldType::List(element) => depth_of(element) + 1,
-    }
-}
-
-fn duration_nanos(value: &str, unit: &str, span: Span) -> Parsed<u64> {
-    let Some(factor) = units::duration_factor(unit) else {
-        return Err(SyntaxError::new(
-            format!("`{unit}` is no unit of time: ns, us, ms, s, m or h"),
-            span,
-        ));
-    };
-    value
-        .parse::<u64>()
-        .ok()
-        .and_then(|count| count.checked_mul(factor))
-        .ok_or_else(|| {
-            SyntaxError::new(
-                "expected a whole number of its unit, within 64 bits of nanoseconds",
-                span,
-            )
-        })
-}
-
-fn number_literal(text: &str, span: Span) -> Parsed<ExprKind> {
-    if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return match text.parse::<u64>() {
-            Ok(value) => Ok(ExprKind::Integer(i128::from(value))),
-            Err(_) => Err(SyntaxError::new("this integer is wider than 64 bits", span)),
-        };
-    }
-    match text.parse::<f64>() {
-        Ok(value) if value.is_finite() => Ok(ExprKind::Float(value)),
-        _ => Err(SyntaxError::new("this number is not finite", span)),
     }
 }

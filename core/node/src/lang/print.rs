@@ -6,12 +6,11 @@ use std::fmt::{Display, Formatter, Result, Write};
 use super::ast::{
     AckMode, Assignment, BackupScope, BinaryOp, Branch, Branches, Cut, DeliveryMode, Emitter,
     ExistingUser, Expr, ExprKind, Field, FieldType, Flush, GeneralError, Ingestor, Inherit,
-    LeftOut, MessageError, Model, Name, Pace, Relay, RelayChange, RestoreScope, Schema,
+    LeftOut, MessageError, Model, Name, Pace, Relay, RelayChange, RestoreScope, Route, Schema,
     SchemaChange, ShowState, Source, StartAt, Statement, Subscription, Timestamp, Window,
 };
-use super::instant;
-use super::lex::quote;
-use super::units::{print_duration, print_size};
+use super::lex::{quote, quote_field};
+use super::units::{print_duration, print_float, print_size, print_timestamp};
 
 /// Items with `, ` between.
 pub struct Listed<'a, T>(pub &'a [T]);
@@ -77,6 +76,7 @@ impl Display for Branch {
             name,
             schema,
             ttl_nanos,
+            ..
         } = self;
         let kind = if f.alternate() {
             "PARAMETRIZER"
@@ -87,7 +87,17 @@ impl Display for Branch {
             f,
             "{kind} {name} SCHEMA {schema} TTL {}",
             print_duration(*ttl_nanos)
-        )
+        )?;
+        match (self.partitions, self.inherits_partitions) {
+            (Some(count), true) => write!(f, " PARTITIONS {count} INHERITED")?,
+            (Some(count), false) => write!(f, " PARTITIONS {count}")?,
+            (None, true) => f.write_str(" PARTITIONS INHERITED")?,
+            (None, false) => (),
+        }
+        match self.max_instances {
+            Some(count) => write!(f, " MAX INSTANCES {count} EVICT LRU"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -160,19 +170,29 @@ impl Display for Timestamp {
     }
 }
 
+fn field_list(names: &[Name]) -> String {
+    let quoted = names.iter().map(|name| quote_field(&name.text, false));
+    quoted.collect::<Vec<_>>().join(", ")
+}
+
 impl Display for Inherit {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Inherit::All { except } if except.is_empty() => f.write_str("INHERIT ALL"),
-            Inherit::All { except } => write!(f, "INHERIT ALL EXCEPT {}", Listed(except)),
-            Inherit::Fields(fields) => write!(f, "INHERIT {}", Listed(fields)),
+            Inherit::All { except } => write!(f, "INHERIT ALL EXCEPT {}", field_list(except)),
+            Inherit::Fields(fields) => write!(f, "INHERIT {}", field_list(fields)),
         }
     }
 }
 
 impl Display for Assignment {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        write!(f, "{} = {}", self.target, self.value)
+        write!(
+            f,
+            "{} = {}",
+            quote_field(&self.target.text, false),
+            self.value
+        )
     }
 }
 
@@ -185,10 +205,7 @@ impl Display for Flush {
                 max_bytes,
             } => {
                 write!(f, "FLUSH EACH {}", print_duration(*every_nanos))?;
-                match max_bytes {
-                    Some(bytes) => write!(f, " MAX BATCH SIZE {}", print_size(*bytes)),
-                    None => Ok(()),
-                }
+                write!(f, " MAX BATCH SIZE {}", print_size(*max_bytes))
             }
         }
     }
@@ -239,29 +256,35 @@ impl Display for Ingestor {
         }
         write!(
             f,
-            " SCHEMA {} {} ON QUIESCE SUSPEND {} TO {} {}",
-            self.schema, self.mode, self.timestamp, self.relay, self.inherit
+            " SCHEMA {} {} ON QUIESCE SUSPEND",
+            self.schema, self.mode
         )?;
-        print_set(f, &self.set)?;
-        if new {
-            print_where(f, self.filter.as_ref())?;
+        if let Some(timestamp) = &self.timestamp {
+            write!(f, " {timestamp}")?;
         }
+        for route in &self.routes {
+            write!(f, " {route}")?;
+        }
+        write!(f, " {}", self.general_error)
+    }
+}
+
+impl Display for Route {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        write!(f, "TO {}", self.relay)?;
+        if let Some(inherit) = &self.inherit {
+            write!(f, " {inherit}")?;
+        }
+        print_set(f, &self.set)?;
+        print_where(f, self.filter.as_ref())?;
         match &self.branching {
             Some(branching) => {
                 write!(f, " BRANCHED BY {}", branching.branch)?;
                 print_set(f, &branching.set)?;
             }
-            None if new => f.write_str(" UNBRANCHED")?,
-            None => (),
+            None => f.write_str(" UNBRANCHED")?,
         }
-        if !new {
-            print_where(f, self.filter.as_ref())?;
-        }
-        write!(
-            f,
-            " {} {} {}",
-            self.flush, self.message_error, self.general_error
-        )
+        write!(f, " {} {}", self.flush, self.message_error)
     }
 }
 
@@ -279,7 +302,10 @@ impl Display for Emitter {
                 )?;
             }
         }
-        write!(f, " SCHEMA {} {} {}", self.schema, self.mode, self.inherit)?;
+        write!(f, " SCHEMA {} {}", self.schema, self.mode)?;
+        if let Some(inherit) = &self.inherit {
+            write!(f, " {inherit}")?;
+        }
         print_set(f, &self.set)?;
         print_where(f, self.filter.as_ref())?;
         write!(
@@ -325,19 +351,32 @@ pub fn print_domain(name: &str, pace: Pace) -> String {
 impl Display for RelayChange {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            RelayChange::Schema(schema) => write!(f, "SCHEMA {schema}"),
-            RelayChange::Unbranched => f.write_str("UNBRANCHED"),
-            RelayChange::BranchedBy(branch) => write!(f, "BRANCHED BY {branch}"),
-            RelayChange::Capacity(capacity) => write!(f, "CAPACITY {capacity}"),
+            RelayChange::Schema(schema) => write!(f, "SET SCHEMA {schema}"),
+            RelayChange::Unbranched => f.write_str("SET UNBRANCHED"),
+            RelayChange::BranchedBy(branch) => write!(f, "SET BRANCHED BY {branch}"),
+            RelayChange::Materialized(true) => {
+                f.write_str("SET MATERIALIZED STATE LAST BY TIMESTAMP")
+            }
+            RelayChange::Materialized(false) => f.write_str("DROP MATERIALIZED STATE"),
+            RelayChange::Capacity(capacity) => write!(f, "SET CAPACITY {capacity}"),
         }
     }
 }
 
 impl Display for SchemaChange {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let verb = |set: &bool| if *set { "SET" } else { "DROP" };
         match self {
-            SchemaChange::Add(field) => write!(f, "ADD {field}"),
-            SchemaChange::Drop(field) => write!(f, "DROP {field}"),
+            SchemaChange::Add(field) => write!(f, "ADD FIELD {field}"),
+            SchemaChange::Drop(field) => write!(f, "DROP FIELD {field}"),
+            SchemaChange::Rename(field, to) => write!(f, "RENAME FIELD {field} TO {to}"),
+            SchemaChange::Type(field, to) => write!(f, "ALTER FIELD {field} SET TYPE {to}"),
+            SchemaChange::Optional(field, set) => {
+                write!(f, "ALTER FIELD {field} {} OPTIONAL", verb(set))
+            }
+            SchemaChange::Sensitive(field, set) => {
+                write!(f, "ALTER FIELD {field} {} SENSITIVE", verb(set))
+            }
         }
     }
 }
@@ -349,7 +388,7 @@ impl Display for Subscription {
             f.write_str(" DROPPING")?;
         }
         if let Some(rate) = self.sample_rate {
-            write!(f, " BATCH SAMPLE RATE {rate:?}")?;
+            write!(f, " BATCH SAMPLE RATE {}", print_float(rate))?;
         }
         print_where(f, self.filter.as_ref())
     }
@@ -381,7 +420,7 @@ impl Display for Statement {
             } => write!(f, "{} {model}", creation(if_not_exists)),
             Statement::Drop { kind, name } => write!(f, "DROP {} {name}", kind.keyword()),
             Statement::AlterRelay { name, changes } => {
-                write!(f, "ALTER RELAY {name} SET {}", Listed(changes))
+                write!(f, "ALTER RELAY {name} {}", Listed(changes))
             }
             Statement::AlterSchema { name, changes } => {
                 write!(f, "ALTER SCHEMA {name} {}", Listed(changes))
@@ -392,11 +431,13 @@ impl Display for Statement {
                 f.write_str("START")?;
                 match at {
                     Some(StartAt::Now) => f.write_str(" AT NOW")?,
-                    Some(StartAt::Instant(nanos)) => write!(f, " AT '{}'", instant::print(*nanos))?,
+                    Some(StartAt::Instant(nanos)) => {
+                        write!(f, " AT '{}'", print_timestamp(*nanos))?
+                    }
                     None => (),
                 }
                 match rate {
-                    Some(rate) => write!(f, " TIME RATE {rate:?}"),
+                    Some(rate) => write!(f, " TIME RATE {}", print_float(*rate)),
                     None => Ok(()),
                 }
             }
@@ -504,9 +545,8 @@ fn binding(expr: &Expr) -> u8 {
             BinaryOp::Multiply | BinaryOp::Divide => 6,
             _ => 4,
         },
-        ExprKind::Not(_) => 3,
-        ExprKind::IsNull { .. } => 4,
-        ExprKind::Negate(_) => 7,
+        ExprKind::In { .. } | ExprKind::Between { .. } => 4,
+        ExprKind::Not(_) | ExprKind::Negate(_) => 7,
         _ => 8,
     }
 }
@@ -536,7 +576,7 @@ impl Display for Expr {
             ExprKind::Bool(true) => f.write_str("TRUE"),
             ExprKind::Bool(false) => f.write_str("FALSE"),
             ExprKind::Integer(value) => write!(f, "{value}"),
-            ExprKind::Float(value) => write!(f, "{value:?}"),
+            ExprKind::Float(value) => f.write_str(&print_float(*value)),
             ExprKind::Text(value) => f.write_str(&quote(value)),
             ExprKind::Duration(nanos) => f.write_str(&print_duration(*nanos)),
             ExprKind::Field { source, name } => {
@@ -544,32 +584,51 @@ impl Display for Expr {
                     Source::Bare => "",
                     Source::Input => "input.",
                     Source::Message => "message.",
+                    Source::Output => "output.",
                     Source::Error => "error.",
                 })?;
-                f.write_str(name)
+                f.write_str(&quote_field(name, *source != Source::Bare))
             }
-            ExprKind::Now => f.write_str("now()"),
-            ExprKind::LeakSensitive(inner) => write!(f, "leak_sensitive({inner})"),
+            ExprKind::Call {
+                function,
+                arguments,
+            } => write!(f, "{}({})", function.name(), Listed(arguments)),
+            ExprKind::Cast { operand: inner, to } => {
+                operand(f, inner, 8)?;
+                write!(f, " AS {}", to.keyword())
+            }
             ExprKind::Or(operands) => chain(f, operands, "OR", 2),
             ExprKind::And(operands) => chain(f, operands, "AND", 3),
             ExprKind::Not(inner) => {
                 f.write_str("NOT ")?;
-                operand(f, inner, 3)
+                operand(f, inner, 7)
             }
             ExprKind::Negate(inner) => {
                 f.write_char('-')?;
                 operand(f, inner, 7)
             }
-            ExprKind::IsNull {
+            ExprKind::In {
                 operand: inner,
+                items,
                 negated,
             } => {
                 operand(f, inner, 5)?;
-                f.write_str(if *negated { " IS NOT NULL" } else { " IS NULL" })
+                let not = if *negated { " NOT" } else { "" };
+                write!(f, "{not} IN ({})", Listed(items))
+            }
+            ExprKind::Between { operands, negated } => {
+                let [value, bounds @ ..] = operands.as_ref();
+                operand(f, value, 5)?;
+                f.write_str(if *negated {
+                    " NOT BETWEEN "
+                } else {
+                    " BETWEEN "
+                })?;
+                chain(f, bounds, "AND", 5)
             }
             ExprKind::Binary { op, left, right } => {
                 let own = binding(self);
-                // Comparisons do not chain; the others group to the left.
+                // All operators group to the left, but chained comparisons are hard to read.
                 operand(f, left, if op.is_comparison() { own + 1 } else { own })?;
                 write!(f, " {} ", op.text())?;
                 operand(f, right, own + 1)

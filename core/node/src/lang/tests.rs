@@ -380,14 +380,14 @@ fn instants_are_exact_over_their_whole_range() {
         ("2000-02-29T12:00:00.120Z", 951_825_600_120_000_000),
         ("1969-12-31T23:59:59.999999Z", -1_000),
     ] {
-        assert_eq!(instant::parse(text), Some(nanos), "{text}");
-        assert_eq!(instant::print(nanos), text);
+        assert_eq!(units::parse_timestamp(text), Some(nanos), "{text}");
+        assert_eq!(units::print_timestamp(nanos), text);
     }
     assert_eq!(
-        instant::parse("1970-01-01t01:30:00.5+01:30"),
+        units::parse_timestamp("1970-01-01t01:30:00.5+01:30"),
         Some(500_000_000)
     );
-    assert_eq!(instant::parse("1969-12-31T22:00:00-02:00"), Some(0));
+    assert_eq!(units::parse_timestamp("1969-12-31T22:00:00-02:00"), Some(0));
     for text in [
         "2262-04-11T23:47:16.854775808Z",
         "1900-02-29T00:00:00Z",
@@ -401,7 +401,7 @@ fn instants_are_exact_over_their_whole_range() {
         "2030-01-01T00:00:00+1:00",
         "+2030-01-01T00:00:00Z",
     ] {
-        assert_eq!(instant::parse(text), None, "{text}");
+        assert_eq!(units::parse_timestamp(text), None, "{text}");
     }
 }
 
@@ -640,6 +640,6 @@ proptest! {
 
     #[test]
     fn any_instant_reads_as_itself(nanos in any::<i64>()) {
-        prop_assert_eq!(instant::parse(&instant::print(nanos)), Some(nanos));
+        prop_assert_eq!(units::parse_timestamp(&units::print_timestamp(nanos)), Some(nanos));
     }
 }

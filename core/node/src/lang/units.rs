@@ -1,4 +1,6 @@
-//! Durations and sizes: their units, and how values are spelled.
+//! Parsing and printing of timestamps, durations and sizes.
+
+use chrono::{DateTime, SecondsFormat};
 
 /// The nanoseconds of a day, which only values of the type DURATION are counted in.
 const DAY: u64 = 86_400_000_000_000;
@@ -14,18 +16,34 @@ const DURATIONS: [(&str, u64); 6] = [
 ];
 
 /// Bytes in one of each size unit, largest first.
-const SIZES: [(&str, u64); 4] = [
+const SIZES: [(&str, u64); 9] = [
+    ("TiB", 1 << 40),
+    ("TB", 1_000_000_000_000),
     ("GiB", 1 << 30),
+    ("GB", 1_000_000_000),
     ("MiB", 1 << 20),
+    ("MB", 1_000_000),
     ("KiB", 1 << 10),
-    ("bytes", 1),
+    ("kB", 1_000),
+    ("B", 1),
 ];
 
-fn factor(units: &[(&str, u64)], unit: &str) -> Option<u64> {
-    units
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(unit))
-        .map(|(_, factor)| *factor)
+/// Parses RFC 3339 with an offset into nanoseconds since the Unix epoch.
+pub fn parse_timestamp(text: &str) -> Option<i64> {
+    DateTime::parse_from_rfc3339(text)
+        .ok()?
+        .timestamp_nanos_opt()
+}
+
+/// Prints a timestamp in UTC, with 0, 3, 6 or 9 fractional digits.
+pub fn print_timestamp(nanos: i64) -> String {
+    DateTime::from_timestamp_nanos(nanos).to_rfc3339_opts(SecondsFormat::AutoSi, true)
+}
+
+/// Prints a float with a decimal point and without an exponent.
+pub fn print_float(value: f64) -> String {
+    let point = if value.fract() == 0.0 { ".0" } else { "" };
+    format!("{value}{point}")
 }
 
 fn print(units: &[(&str, u64)], value: u64) -> String {
@@ -38,14 +56,27 @@ fn print(units: &[(&str, u64)], value: u64) -> String {
     format!("{}{name}", value / factor)
 }
 
-/// Nanoseconds in one `unit`, when it is a duration unit.
-pub fn duration_factor(unit: &str) -> Option<u64> {
-    factor(&DURATIONS, unit)
+/// Parses the duration of a clause into nanoseconds. The unit may hold more parts, as in `1h30m`.
+pub fn parse_duration(value: &str, unit: &str) -> Option<u64> {
+    let duration = humantime::parse_duration(&format!("{value}{unit}")).ok()?;
+    duration.as_nanos().try_into().ok()
 }
 
-/// Bytes in one `unit`, when it is a size unit.
-pub fn size_factor(unit: &str) -> Option<u64> {
-    factor(&SIZES, unit)
+/// Parses a size into bytes.
+pub fn parse_size(value: &str, unit: &str) -> Option<u64> {
+    let (_, factor) = SIZES
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
+    value.parse::<u64>().ok()?.checked_mul(*factor)
+}
+
+/// Parses the output of [`duration_text`] into nanoseconds.
+pub fn parse_duration_text(text: &str) -> Option<i128> {
+    let (sign, parts) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
+    parts.split(' ').try_fold(0, |sum, part| {
+        let (value, unit) = part.split_at_checked(part.find(char::is_alphabetic)?)?;
+        Some(sum + sign * i128::from(part_of_duration(value, unit)?))
+    })
 }
 
 /// `90000000000` nanoseconds are `90s`.

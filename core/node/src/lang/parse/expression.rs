@@ -1,0 +1,356 @@
+//! The expression grammar, from the loosest operator to the tightest.
+
+use nervix_wire::Form;
+
+use super::{Expected, Parsed, Parser};
+use crate::lang::ast::{BinaryOp, Expr, ExprKind, Function, Name, Scalar, Source};
+use crate::lang::lex::{is_reserved, Symbol, TokenKind};
+use crate::lang::{absent, units, SyntaxError};
+
+/// Deeper expressions are refused, since everything that walks one recurses.
+const MAX_DEPTH: usize = 96;
+
+const COMPARISONS: &[(Symbol, BinaryOp)] = &[
+    (Symbol::Equal, BinaryOp::Equal),
+    (Symbol::NotEqual, BinaryOp::NotEqual),
+    (Symbol::LessEqual, BinaryOp::LessEqual),
+    (Symbol::Less, BinaryOp::Less),
+    (Symbol::GreaterEqual, BinaryOp::GreaterEqual),
+    (Symbol::Greater, BinaryOp::Greater),
+];
+const SUMS: &[(Symbol, BinaryOp)] = &[
+    (Symbol::Plus, BinaryOp::Add),
+    (Symbol::Minus, BinaryOp::Subtract),
+];
+const PRODUCTS: &[(Symbol, BinaryOp)] = &[
+    (Symbol::Star, BinaryOp::Multiply),
+    (Symbol::Slash, BinaryOp::Divide),
+];
+
+type Rule<P> = fn(&mut P) -> Parsed<Expr>;
+
+impl Parser<'_> {
+    pub(super) fn expression(&mut self) -> Parsed<Expr> {
+        self.chain("OR", Self::conjunction, ExprKind::Or)
+    }
+
+    fn conjunction(&mut self) -> Parsed<Expr> {
+        self.chain("AND", Self::comparison, ExprKind::And)
+    }
+
+    /// Parses operands separated by a keyword into one level, so that long chains do not nest.
+    fn chain(
+        &mut self,
+        keyword: &'static str,
+        operand: Rule<Self>,
+        kind: fn(Vec<Expr>) -> ExprKind,
+    ) -> Parsed<Expr> {
+        let start = self.start();
+        let first = operand(self)?;
+        if !self.take_keyword(keyword) {
+            return Ok(first);
+        }
+        let mut operands = vec![first, operand(self)?];
+        while self.take_keyword(keyword) {
+            operands.push(operand(self)?);
+        }
+        self.finish(kind(operands), start)
+    }
+
+    fn comparison(&mut self) -> Parsed<Expr> {
+        let mut left = self.sum()?;
+        loop {
+            if let Some(op) = self.take_comparison()? {
+                let right = self.sum()?;
+                left = self.join(op, left, right)?;
+                continue;
+            }
+            let negated = self.take_keyword("NOT");
+            left = if self.take_keyword("IN") {
+                self.membership(left, negated)?
+            } else if self.take_keyword("BETWEEN") {
+                self.range(left, negated)?
+            } else if negated {
+                return self.unexpected();
+            } else {
+                return Ok(left);
+            };
+        }
+    }
+
+    fn take_comparison(&mut self) -> Parsed<Option<BinaryOp>> {
+        let start = self.start();
+        if !self.take_keyword("IS") {
+            return Ok(self.take_operator(COMPARISONS));
+        }
+        let negated = self.take_keyword("NOT");
+        if self.take_new("NULL") {
+            return self.refuse(
+                "there is no IS NULL; write is_null(x) or NOT is_null(x)",
+                start,
+            );
+        }
+        self.expect_keywords(&["DISTINCT", "FROM"])?;
+        Ok(Some(if negated {
+            BinaryOp::NotDistinct
+        } else {
+            BinaryOp::Distinct
+        }))
+    }
+
+    fn membership(&mut self, operand: Expr, negated: bool) -> Parsed<Expr> {
+        let start = operand.span.start;
+        let kind = ExprKind::In {
+            operand: Box::new(operand),
+            items: self.arguments()?,
+            negated,
+        };
+        self.finish(kind, start)
+    }
+
+    fn range(&mut self, operand: Expr, negated: bool) -> Parsed<Expr> {
+        let start = operand.span.start;
+        let low = self.sum()?;
+        self.expect_keyword("AND")?;
+        let operands = Box::new([operand, low, self.sum()?]);
+        self.finish(ExprKind::Between { operands, negated }, start)
+    }
+
+    fn sum(&mut self) -> Parsed<Expr> {
+        self.fold_left(SUMS, Self::product)
+    }
+
+    fn product(&mut self) -> Parsed<Expr> {
+        let product = self.fold_left(PRODUCTS, Self::unary)?;
+        self.refuse_sign("%", "the % operator")?;
+        Ok(product)
+    }
+
+    fn fold_left(&mut self, operators: &[(Symbol, BinaryOp)], operand: Rule<Self>) -> Parsed<Expr> {
+        let mut left = operand(self)?;
+        while let Some(op) = self.take_operator(operators) {
+            let right = operand(self)?;
+            left = self.join(op, left, right)?;
+        }
+        Ok(left)
+    }
+
+    fn take_operator(&mut self, operators: &[(Symbol, BinaryOp)]) -> Option<BinaryOp> {
+        operators
+            .iter()
+            .find_map(|(symbol, op)| self.take_symbol(*symbol).then_some(*op))
+    }
+
+    fn unary(&mut self) -> Parsed<Expr> {
+        let start = self.start();
+        let kind = if self.take_symbol(Symbol::Minus) {
+            ExprKind::Negate
+        } else if self.take_keyword("NOT") {
+            ExprKind::Not
+        } else {
+            return self.cast();
+        };
+        let operand = self.nested(Self::unary)?;
+        self.finish(kind(Box::new(operand)), start)
+    }
+
+    fn cast(&mut self) -> Parsed<Expr> {
+        let start = self.start();
+        let mut operand = self.primary()?;
+        while self.take_keyword("AS") {
+            let type_start = self.start();
+            let named = |to: &Scalar| {
+                self.take_keyword(to.keyword())
+                    || to.arrow_name().is_some_and(|name| self.take_new(name))
+            };
+            let Some(to) = Scalar::ALL.into_iter().find(named) else {
+                return self.unexpected();
+            };
+            if to == Scalar::Duration {
+                self.require(Form::Nxel, type_start)?;
+            }
+            operand = self.finish(
+                ExprKind::Cast {
+                    operand: Box::new(operand),
+                    to,
+                },
+                start,
+            )?;
+        }
+        Ok(operand)
+    }
+
+    fn primary(&mut self) -> Parsed<Expr> {
+        self.note(Expected::Expression);
+        self.note(Expected::Field);
+        self.refuse_absent(absent::EXPRESSIONS)?;
+        self.refuse_sign("[", "list literals")?;
+        let start = self.start();
+        let kind = match self.token().map(|token| &token.kind) {
+            Some(TokenKind::Text(_)) => ExprKind::Text(self.text_literal()?.0),
+            Some(TokenKind::Number) => self.number_literal()?,
+            Some(TokenKind::Quantity { .. }) => self.duration_literal()?,
+            Some(TokenKind::Word | TokenKind::QuotedName) => self.word_operand()?,
+            Some(TokenKind::Symbol(Symbol::Open)) => {
+                self.at += 1;
+                let inner = self.nested(Self::expression)?;
+                self.expect_symbol(Symbol::Close)?;
+                inner.kind
+            }
+            _ => return self.unexpected(),
+        };
+        self.finish(kind, start)
+    }
+
+    fn number_literal(&mut self) -> Parsed<ExprKind> {
+        let (text, span) = self.number_text(Expected::Number)?;
+        let literal = if text.contains('.') {
+            let finite = text.parse().ok().filter(|value: &f64| value.is_finite());
+            finite
+                .map(ExprKind::Float)
+                .ok_or("this number does not fit F64")
+        } else {
+            text.parse().map(ExprKind::Integer).or(Err(
+                "this integer does not fit I64; quote it and cast it with AS",
+            ))
+        };
+        literal.map_err(|message| SyntaxError::new(message, span))
+    }
+
+    /// Parses `1h 30m`. This is stricter than the durations of clauses.
+    fn duration_literal(&mut self) -> Parsed<ExprKind> {
+        let start = self.start();
+        let mut nanos = Some(0_u64);
+        while let Some((value, unit)) = self.quantity() {
+            nanos =
+                nanos.and_then(|nanos| nanos.checked_add(units::part_of_duration(value, unit)?));
+            self.at += 1;
+        }
+        let Some(nanos) = nanos.filter(|nanos| i64::try_from(*nanos).is_ok()) else {
+            let message = "expected a duration such as 1h 30m, in ns, us, ms, s, m, h and d, \
+                           of whole nanoseconds within 63 bits";
+            return self.refuse(message, start);
+        };
+        self.require(Form::Nxel, start)?;
+        Ok(ExprKind::Duration(nanos))
+    }
+
+    fn word_operand(&mut self) -> Parsed<ExprKind> {
+        if self.take_new("TRUE") {
+            return Ok(ExprKind::Bool(true));
+        } else if self.take_new("FALSE") {
+            return Ok(ExprKind::Bool(false));
+        } else if self.take_new("NULL") {
+            return Ok(ExprKind::Null);
+        }
+        let name = self.bare_field()?;
+        if self.is_symbol_at(self.at, Symbol::Dot) {
+            return self.scoped_field(&name);
+        }
+        if !self.is_symbol_at(self.at, Symbol::Open) {
+            return Ok(ExprKind::Field {
+                source: Source::Bare,
+                name: name.text,
+            });
+        }
+        match Function::ALL
+            .into_iter()
+            .find(|function| function.name() == name.text)
+        {
+            Some(function) => Ok(ExprKind::Call {
+                function,
+                arguments: self.arguments()?,
+            }),
+            None => self.refuse(absent::message(&format!("{name}()")), name.span.start),
+        }
+    }
+
+    fn scoped_field(&mut self, scope: &Name) -> Parsed<ExprKind> {
+        let start = scope.span.start;
+        let source = match scope.text.as_str() {
+            "input" => Source::Input,
+            "message" => Source::Message,
+            "output" => Source::Output,
+            "error" => Source::Error,
+            "branch" | "metadata" | "relay_state" => {
+                return self.refuse(absent::message(&format!("`{scope}.`")), start);
+            }
+            _ => return self.refuse("unknown scope; use input, message, output or error", start),
+        };
+        self.at += 1;
+        let name = self.quotable_field()?.text;
+        if source == Source::Error && matches!(name.as_str(), "class" | "node") {
+            self.require(Form::Nxel, start)?;
+        }
+        Ok(ExprKind::Field { source, name })
+    }
+
+    /// Parses a field name without a scope, where a reserved word needs backquotes.
+    pub(super) fn bare_field(&mut self) -> Parsed<Name> {
+        let reserved = self.word_at(self.at).is_some_and(is_reserved);
+        let name = self.quotable_field()?;
+        if reserved {
+            let message = format!("{name} is a reserved word; as a field, write it in backquotes");
+            return Err(SyntaxError::new(message, name.span));
+        }
+        Ok(name)
+    }
+
+    pub(super) fn quotable_field(&mut self) -> Parsed<Name> {
+        match self.token() {
+            Some(token) if token.kind == TokenKind::QuotedName => {
+                self.take_name(self.source(token.span).trim_matches('`'))
+            }
+            _ => self.name(Expected::Field),
+        }
+    }
+
+    /// Parses `(a, b)`, which may be empty or end in a comma.
+    fn arguments(&mut self) -> Parsed<Vec<Expr>> {
+        self.expect_symbol(Symbol::Open)?;
+        self.list_until(Symbol::Close, |parser| parser.nested(Self::expression))
+    }
+
+    fn refuse_sign(&self, sign: &str, feature: &str) -> Parsed<()> {
+        match self.token().filter(|token| self.source(token.span) == sign) {
+            Some(token) => Err(SyntaxError::new(absent::message(feature), token.span)),
+            None => Ok(()),
+        }
+    }
+
+    fn nested(&mut self, rule: Rule<Self>) -> Parsed<Expr> {
+        self.check_depth(self.depth + 1, self.start())?;
+        self.depth += 1;
+        let parsed = rule(self);
+        self.depth -= 1;
+        parsed
+    }
+
+    fn join(&self, op: BinaryOp, left: Expr, right: Expr) -> Parsed<Expr> {
+        let start = left.span.start;
+        let (left, right) = (Box::new(left), Box::new(right));
+        self.finish(ExprKind::Binary { op, left, right }, start)
+    }
+
+    /// Builds the expression that spans from `start` to the last token taken.
+    fn finish(&self, kind: ExprKind, start: usize) -> Parsed<Expr> {
+        let span = self.since(start);
+        let expr = Expr { kind, span };
+        self.check_depth(height(&expr), start)?;
+        Ok(expr)
+    }
+
+    fn check_depth(&self, depth: usize, start: usize) -> Parsed<()> {
+        if depth > MAX_DEPTH {
+            return self.refuse(
+                format!("this expression nests more than {MAX_DEPTH} levels deep"),
+                start,
+            );
+        }
+        Ok(())
+    }
+}
+
+fn height(expr: &Expr) -> usize {
+    1 + expr.operands().into_iter().map(height).max().unwrap_or(0)
+}
