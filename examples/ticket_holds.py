@@ -24,7 +24,7 @@ CREATE SCHEMA hold (seat STRING, customer STRING);
 CREATE RELAY held SCHEMA hold UNBRANCHED;
 CREATE CLIENT PRODUCER INGESTOR holds FROM SCHEMA hold
     MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND
-  TIMESTAMP NOW TO held INHERIT ALL FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
+  TIMESTAMP NOW TO held INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
 START;
 """
 
@@ -87,7 +87,7 @@ def main() -> None:
         print("the box office was killed, and the theatre changes its schema")
         node.control("accept", mode="accept")
         node.control(
-            "execute", domain="theatre", statement="ALTER SCHEMA hold ADD price I64 OPTIONAL;"
+            "execute", domain="theatre", statement="ALTER SCHEMA hold ADD FIELD price I64 OPTIONAL;"
         )
 
         with nervix_ffi.connect(node.uri, domain="theatre") as session:

@@ -17,6 +17,7 @@ import nervix_ffi
 from nervix_ffi.testing import DemoShop, LoopbackNode
 
 from .libraries.imitation import GENERATIONS, build_imitations
+from .plexus import translate_graphs
 from .support import GRAPH, QUIET, SEARCH, connect, node_with
 from .wire import reader
 
@@ -46,7 +47,10 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if form := config.getoption("--form"):
-        os.environ["NERVIX_LOOPBACK_FORM"] = form
+        patch = pytest.MonkeyPatch()
+        config.add_cleanup(patch.undo)
+        patch.setenv("NERVIX_LOOPBACK_FORM", form)
+        translate_graphs(patch)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

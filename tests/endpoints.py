@@ -7,6 +7,7 @@ from typing import Any
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 
+from .plexus import for_protocol
 from .support import DOMAIN, PATIENCE
 from .support import GRAPH as RELAYS
 
@@ -19,9 +20,10 @@ def ingestor(
 ) -> str:
     """The statement of a client ingestor."""
     return (
-        f"CREATE INGESTOR {name} FROM CLIENT SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 60s"
+        f"CREATE CLIENT PRODUCER INGESTOR {name} FROM SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 60s"
         " RETRY POLICY BACKOFF 10ms MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW"
-        f" TO {relay} INHERIT ALL {tail or 'FLUSH IMMEDIATE ON MESSAGE ERROR LOG'} ON GENERAL ERROR LOG;"
+        f" TO {relay} INHERIT ALL UNBRANCHED"
+        f" {tail or 'FLUSH IMMEDIATE ON MESSAGE ERROR LOG'} ON GENERAL ERROR LOG;"
     )
 
 
@@ -30,7 +32,7 @@ def emitter(
 ) -> str:
     """The statement of a client emitter, whose batches are those of the ingestor up to 16 rows."""
     return (
-        f"CREATE EMITTER {name} FROM {relay} TO CLIENT SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 20s"
+        f"CREATE CLIENT CONSUMER EMITTER {name} FROM {relay} TO SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 20s"
         " RETRY POLICY BACKOFF 10ms MAX 40ms INHERIT ALL"
         f" {tail or 'BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG'} ON GENERAL ERROR LOG;"
     )
@@ -86,7 +88,7 @@ def answer(node: LoopbackNode, kind: str, with_: str, **scope: object) -> None:
 def execute(node: LoopbackNode, *statements: str, domain: str = DOMAIN) -> str:
     """Run statements as somebody else; the last message."""
     message = ""
-    for statement in statements:
+    for statement in map(for_protocol, statements):
         message = str(node.control("execute", domain=domain, statement=statement)["message"])
     return message
 

@@ -38,7 +38,7 @@ CREATE SCHEMA reading (id U32, value I64 OPTIONAL, note STRING);
 CREATE RELAY readings SCHEMA reading UNBRANCHED;
 CREATE SCHEMA sited (id U32, site STRING, secret STRING SENSITIVE);
 CREATE SCHEMA site_key (site STRING);
-CREATE BRANCH by_site SCHEMA site_key TTL 10m;
+CREATE PARAMETRIZER by_site SCHEMA site_key TTL 10m;
 CREATE RELAY sites SCHEMA sited BRANCHED BY by_site;
 START;
 """

@@ -31,7 +31,7 @@ CREATE SCHEMA plant (
   heights VEC<F32>, raw BYTES, at DATETIME, alive BOOL, secret VEC<STRING> SENSITIVE
 );
 CREATE SCHEMA bed_key (bed STRING);
-CREATE BRANCH by_bed SCHEMA bed_key TTL 5m;
+CREATE PARAMETRIZER by_bed SCHEMA bed_key TTL 5m;
 CREATE RELAY plants SCHEMA plant BRANCHED BY by_bed;
 CREATE SCHEMA small (id U32, note STRING);
 CREATE RELAY smalls SCHEMA small UNBRANCHED;
@@ -111,18 +111,18 @@ def test_three_nodes_have_a_leader_and_two_followers() -> None:
 
 
 def test_a_cluster_is_upgraded_node_by_node_while_a_session_lives() -> None:
-    def word(session: nervix_ffi.Session) -> str:
-        return session.execute("SHOW CREATE BRANCH by_bed;", timeout=30).message.split()[1]
+    def word(session: nervix_ffi.Session, kind: str) -> str:
+        return session.execute(f"SHOW CREATE {kind} by_bed;", timeout=30).message.split()[1]
 
     with (
         LoopbackNode(3, load=GRAPH, form=["nxsm", "nxel", "nxsm"]) as node,
         node.connect(timeout=30) as session,
     ):
-        assert word(session) == "BRANCH"
+        assert word(session, "BRANCH") == "BRANCH"
         for name in node.nodes:
             node.control("node", node=name, state="stopped")
             node.control("node", node=name, state="running", form="nxel")
-        assert word(session) == "PARAMETRIZER"
+        assert word(session, "PARAMETRIZER") == "PARAMETRIZER"
 
 
 def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:

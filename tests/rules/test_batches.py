@@ -53,9 +53,9 @@ def way(
     for statement in (
         f"CREATE SCHEMA s{number} ({spelled});",
         f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;",
-        f"CREATE INGESTOR i{number} FROM CLIENT SCHEMA s{number} {mode} ON QUIESCE SUSPEND TIMESTAMP NOW TO r{number} INHERIT ALL"
+        f"CREATE CLIENT PRODUCER INGESTOR i{number} FROM SCHEMA s{number} {mode} ON QUIESCE SUSPEND TIMESTAMP NOW TO r{number} INHERIT ALL UNBRANCHED"
         " FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
-        f"CREATE EMITTER e{number} FROM r{number} TO CLIENT SCHEMA s{number} {mode} {taken} BATCH MAX MESSAGES {size}"
+        f"CREATE CLIENT CONSUMER EMITTER e{number} FROM r{number} TO SCHEMA s{number} {mode} {taken} BATCH MAX MESSAGES {size}"
         " MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
     ):
         session.execute(statement, timeout=PATIENCE)
@@ -298,8 +298,8 @@ def wide(node: LoopbackNode, session: nervix_ffi.Session) -> Iterator[nervix_ffi
     for statement in (
         f"CREATE SCHEMA everything ({EVERYTHING});",
         "CREATE RELAY all SCHEMA everything UNBRANCHED;",
-        "CREATE INGESTOR wide FROM CLIENT SCHEMA everything MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
-        " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO all INHERIT ALL FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
+        "CREATE CLIENT PRODUCER INGESTOR wide FROM SCHEMA everything MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
+        " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO all INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
         " ON GENERAL ERROR LOG;",
     ):
         session.execute(statement, timeout=PATIENCE)
@@ -400,7 +400,7 @@ def test_fields_that_a_frame_holds_and_fields_that_it_does_not(
         node,
         f"CREATE SCHEMA deep (nested {deep(16)});",
         "CREATE RELAY deep SCHEMA deep UNBRANCHED;",
-        f"CREATE INGESTOR deep FROM CLIENT SCHEMA deep {mode} TO deep INHERIT ALL FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
+        f"CREATE CLIENT PRODUCER INGESTOR deep FROM SCHEMA deep {mode} TO deep INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
         " ON GENERAL ERROR LOG;",
     )
     opened = session.open_producer("deep", f"nested {deep(16)}", timeout=PATIENCE)

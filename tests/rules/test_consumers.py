@@ -219,9 +219,9 @@ def test_branches_are_told_apart_by_a_fingerprint(
         "STOP;",
         "CREATE SCHEMA note_key (note STRING);",
         "CREATE SCHEMA noted (id U64, note STRING);",
-        "CREATE BRANCH by_note SCHEMA note_key TTL 5m;",
+        "CREATE PARAMETRIZER by_note SCHEMA note_key TTL 5m;",
         "CREATE RELAY branched SCHEMA noted BRANCHED BY by_note;",
-        "CREATE INGESTOR splitting FROM CLIENT SCHEMA noted MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
+        "CREATE CLIENT PRODUCER INGESTOR splitting FROM SCHEMA noted MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
         " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO branched INHERIT ALL BRANCHED BY by_note SET note = message.note"
         " FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
         emitter("split", "branched", schema="noted"),

@@ -16,6 +16,7 @@ from nervix_ffi.enums import Origin, Type
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import BOTH, rows
+from ..plexus import for_protocol
 from ..support import DOMAIN, PATIENCE, SILENCE, Running, connect, counts, publish, wait
 
 T = TypeVar("T")
@@ -45,11 +46,11 @@ def newer() -> Iterator[LoopbackNode]:
 def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(
     form: str, limits: str, why: str
 ) -> None:
-    with LoopbackNode(load=BOTH, form=form) as node:
+    with LoopbackNode(load=for_protocol(BOTH, form), form=form) as node:
         node.control("opening", limits=limits, count=1000)
         with pytest.raises(nervix_ffi.ConnectError, match=why):
             connect(node, timeout=1)
-    with LoopbackNode(load=BOTH, form=form) as node, connect(node) as session:
+    with LoopbackNode(load=for_protocol(BOTH, form), form=form) as node, connect(node) as session:
         node.control("opening", limits=limits, count=1)
         node.control("cut")
         assert session.execute("LIST DOMAINS;", timeout=PATIENCE).completed
@@ -131,7 +132,7 @@ START;
 
 @pytest.mark.parametrize("form", FORMS)
 def test_the_state_of_a_relay_is_a_table(form: str) -> None:
-    with LoopbackNode(load=STATE, form=form) as node, connect(node) as session:
+    with LoopbackNode(load=for_protocol(STATE, form), form=form) as node, connect(node) as session:
         if form == "nxsm":
             with pytest.raises(nervix_ffi.RejectedError, match="only as text"):
                 session.state("prices")
@@ -302,7 +303,7 @@ class Traffic:
 @pytest.mark.rule("B-1", "F-10", "N-1")
 def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything() -> None:
     with (
-        LoopbackNode(nodes=3, load=BOTH, form="nxsm") as cluster,
+        LoopbackNode(nodes=3, load=for_protocol(BOTH, "nxsm"), form="nxsm") as cluster,
         connect(cluster, cluster.uris) as session,
     ):
         traffic = Traffic(session)

@@ -130,7 +130,7 @@ def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case
     if case.key:
         keys = [field.plexus() for name in case.key for field in case.fields if field.name == name]
         session.execute(f"CREATE SCHEMA k{number} ({', '.join(keys)});", timeout=PATIENCE)
-        session.execute(f"CREATE BRANCH b{number} SCHEMA k{number} TTL 1m;", timeout=PATIENCE)
+        session.execute(f"CREATE PARAMETRIZER b{number} SCHEMA k{number} TTL 1m;", timeout=PATIENCE)
         branching = f"BRANCHED BY b{number}"
     session.execute(f"CREATE RELAY r{number} SCHEMA s{number} {branching};", timeout=PATIENCE)
     with session.subscribe(f"r{number}") as subscription:

@@ -18,6 +18,7 @@ from nervix_ffi.enums import ClockEventKind, EndpointState, EventKind, Submissio
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import BOTH, answer, consumer, ids, producer, resends, rows
+from ..plexus import for_protocol
 from ..support import (
     DOMAIN,
     PATIENCE,
@@ -229,7 +230,7 @@ def test_what_is_idle_outlives_several_request_timeouts_on_one_session(
     form: str, alive: dict[str, dict[str, int]]
 ) -> None:
     with (
-        LoopbackNode(load=BOTH, form=form) as node,
+        LoopbackNode(load=for_protocol(BOTH, form), form=form) as node,
         connect(node, request_timeout=SILENCE) as session,
     ):
         clock = session.attach_clock(timeout=PATIENCE)

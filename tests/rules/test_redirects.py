@@ -74,7 +74,7 @@ def test_a_read_is_what_the_node_says_now_and_nothing_is_remembered(
     execution = follower.prepare("SHOW CREATE SCHEMA reading;")
     before = execution.run(timeout=PATIENCE)
     cluster.control(
-        "execute", domain="lab", statement="ALTER SCHEMA reading ADD extra STRING OPTIONAL;"
+        "execute", domain="lab", statement="ALTER SCHEMA reading ADD FIELD extra STRING OPTIONAL;"
     )
     after = follower.execute("SHOW CREATE SCHEMA reading;", timeout=PATIENCE)
     assert "extra" not in before.message

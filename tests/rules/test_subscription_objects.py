@@ -125,7 +125,7 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(
 def test_several_threads_read_their_subscriptions_of_one_session(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    wheres = [f"id >= {start} AND id < {start + 40}" for start in range(0, 200, 40)]
+    wheres = [f"id AS I64 BETWEEN {start} AND {start + 39}" for start in range(0, 200, 40)]
     subscriptions = [session.subscribe("readings", where=where) for where in wheres]
     readers = [Running(lambda one=one: read_ids(one, 40)) for one in subscriptions]
     for start in range(10):
@@ -227,7 +227,7 @@ def test_leaving_the_block_of_a_subscription_that_is_no_more_is_quiet(
 def test_a_statement_may_begin_with_a_comment(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    statement = "// the even ones\n  // of all\n CREATE SUBSCRIPTION even TO readings WHERE value IS NOT NULL;"
+    statement = "// the even ones\n  // of all\n CREATE SUBSCRIPTION even TO readings WHERE NOT is_null(value);"
     with session.subscribe(statement, timeout=PATIENCE) as subscription:
         publish(node, 1, 2)
         assert row_ids(next_event(subscription)) == [2]

@@ -96,7 +96,7 @@ def test_a_filter_and_two_subscriptions_each_see_their_own_rows(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with (
-        session.subscribe("readings", where="id > 2 AND note = 'x'") as some,
+        session.subscribe("readings", where="id AS I64 > 2 AND note = 'x'") as some,
         session.subscribe("readings") as every,
     ):
         rows = [reading(number, "x" if number % 2 else "y") for number in range(6)]
@@ -307,7 +307,7 @@ def test_after_a_change_a_new_subscription_reads_the_new_schema(
     subscription = session.subscribe("readings", name="kept")
     publish(node, 1)
     before = next_event(subscription)
-    session.execute("ALTER SCHEMA reading ADD extra STRING OPTIONAL;", timeout=PATIENCE)
+    session.execute("ALTER SCHEMA reading ADD FIELD extra STRING OPTIONAL;", timeout=PATIENCE)
     last = next_event(subscription)
     assert isinstance(last, nervix_ffi.Ended)
     assert last.reason == EndReason.RELAY_CHANGED

@@ -40,7 +40,7 @@ def resume(node: LoopbackNode, producer: nervix_ffi.Producer) -> None:
 
 def change_schema(node: LoopbackNode) -> None:
     """Gives the rows of every ingestor another field. What was made before does not fit any more."""
-    execute(node, "ALTER SCHEMA row ADD more BOOL OPTIONAL;")
+    execute(node, "ALTER SCHEMA row ADD FIELD more BOOL OPTIONAL;")
 
 
 def rejection(write: Write) -> WriteRejected:

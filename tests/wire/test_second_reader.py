@@ -27,7 +27,7 @@ def talk(tap: Tap) -> dict[str, nervix_ffi.Outcome]:
             "failed": session.execute("CREATE RELAY;", timeout=PATIENCE, check=False),
             "listed": session.execute("LIST DOMAINS;", timeout=PATIENCE),
             "opened": session.execute(
-                "CREATE SUBSCRIPTION s TO sites WHERE id > 1;", timeout=PATIENCE
+                "CREATE SUBSCRIPTION s TO sites WHERE id AS I64 > 1;", timeout=PATIENCE
             ),
             "closed": session.execute("DELETE SUBSCRIPTION s;", timeout=PATIENCE),
         }
@@ -62,8 +62,8 @@ def test_requests_say_what_the_caller_said(tap: Tap) -> None:
     (subscribe,) = (body for _, name, body in requests if name == "SubscribeRequest")
     assert subscribe.Domain() == b"lab"
     texts = [value for value in strings(subscribe) if value.upper().startswith(b"CREATE")]
-    assert texts == [b"CREATE SUBSCRIPTION s TO sites WHERE id > 1;"] or texts == [
-        b"CREATE SUBSCRIPTION s TO sites WHERE id > 1"
+    assert texts == [b"CREATE SUBSCRIPTION s TO sites WHERE id AS I64 > 1;"] or texts == [
+        b"CREATE SUBSCRIPTION s TO sites WHERE id AS I64 > 1"
     ]
     assert subscribe.SubscriptionType() == reader.class_of("SubscriptionType").Row
 

@@ -22,7 +22,10 @@ const PERIOD: i64 = 100_000_000;
 const FIRST_ORIGIN: i64 = 1_893_456_000_000_000_000;
 const SECOND_ORIGIN: i64 = 1_924_992_000_000_000_000;
 
-const SCENARIO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/graph/testdata/clock.nspl");
+const SCENARIO: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../nervix_ffi/conformance/scenarios/clock.plexus"
+);
 
 fn attach(domain: &str) -> ClientRequest {
     ClientRequest::AttachDomainClockRequest(AttachDomainClockRequest {

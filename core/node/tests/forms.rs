@@ -316,7 +316,7 @@ async fn domains_are_stopped_outside_of_transactions() {
 async fn models_are_shown_in_the_words_of_who_asks() {
     let node = Node::start(&["--nodes", "3", "--form", "nxsm,nxel,nxsm"]).await;
     let node = node.with_relay().await;
-    node.execute(Some("d"), &["CREATE BRANCH b SCHEMA s TTL 10m;"])
+    node.execute(Some("d"), &["CREATE PARAMETRIZER b SCHEMA s TTL 10m;"])
         .await;
     for (place, shown) in [
         "CREATE BRANCH b SCHEMA s TTL 10m;",
@@ -326,7 +326,8 @@ async fn models_are_shown_in_the_words_of_who_asks() {
     .enumerate()
     {
         let mut session = Session::begun(&node.address(place)).await;
-        let show = command(Some("d"), "SHOW CREATE BRANCH b;");
+        let (head, _) = shown.split_once(" SCHEMA").unwrap();
+        let show = command(Some("d"), &format!("SHOW {head};"));
         assert_eq!(session.command(show).await.message, shown);
     }
 }
@@ -336,8 +337,9 @@ async fn models_are_shown_in_the_words_of_who_asks() {
 async fn rows_that_fail_are_logged_with_their_class_and_node() {
     let node = Node::start(&TODAY).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
-    let emitter = "CREATE EMITTER e FROM r TO CLIENT SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 60s
-        RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL WHERE 1 / n > 0
+    let emitter = "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA s
+        MODE ACK SEQUENTIAL ACK TIMEOUT 60s
+        RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL WHERE 1 / n AS I64 > 0
         BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;";
     node.execute(Some("d"), &[emitter]).await;
     let rows = json!({"domain": "d", "relay": "r", "rows": [{"n": 0}]});

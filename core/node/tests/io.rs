@@ -34,7 +34,10 @@ use support::batches::{
 };
 use support::{Node, Session};
 
-const SCENARIO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/graph/testdata/io.nspl");
+const SCENARIO: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../nervix_ffi/conformance/scenarios/io"
+);
 const DOMAIN: &str = "conformance";
 
 fn input_fields() -> Vec<RowField> {
@@ -286,7 +289,9 @@ fn check_delivery(delivery: &EmitterBatchReceived) {
 // rule: P-1, P-2, P-5, P-8, EC-1, EC-2, EC-3, EC-4, EC-5, EC-6
 #[tokio::test]
 async fn typed_rows_go_the_whole_way() {
-    let node = Node::start(&["--nodes", "3", "--load", SCENARIO]).await;
+    let suffix = if support::TODAY { "plexus" } else { "nspl" };
+    let graph = format!("{SCENARIO}.{suffix}");
+    let node = Node::start(&["--nodes", "3", "--load", &graph]).await;
     let mut session = Session::begun(&node.address(1)).await;
 
     let body = session

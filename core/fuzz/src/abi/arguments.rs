@@ -19,7 +19,7 @@ pub const STATEMENTS: &[&str] = &[
     "CREATE SUBSCRIPTION s TO r",
     "CREATE SUBSCRIPTION t TO r WHERE id > 1 DELIVERY DROPPING",
     "CREATE SUBSCRIPTION u TO q",
-    "CREATE SUBSCRIPTION v TO r WHERE 1 / (id - id) > 0",
+    "CREATE SUBSCRIPTION v TO r WHERE id / (id - id) > id",
     "DROP RELAY q",
     "DELETE SUBSCRIPTION s",
     "ATTACH DOMAIN CLOCK",

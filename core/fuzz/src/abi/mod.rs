@@ -179,12 +179,12 @@ const SCENE: &[(&str, &str)] = &[
     ("d", "CREATE SCHEMA sent (id U32, name STRING, flag BOOL, raw BYTES OPTIONAL, tags VEC<STRING>, \
         grid ARRAY<I16, 2> OPTIONAL)"),
     ("d", "CREATE SCHEMA key (name STRING)"),
-    ("d", "CREATE BRANCH b SCHEMA key TTL 5m"),
+    ("d", "CREATE PARAMETRIZER b SCHEMA key TTL 5m"),
     ("d", "CREATE RELAY r SCHEMA row BRANCHED BY b"),
-    ("d", "CREATE INGESTOR i FROM CLIENT SCHEMA row MODE ACK PARALLEL MAX 8 ACK TIMEOUT 50ms RETRY POLICY BACKOFF 1ms MAX 10ms \
+    ("d", "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA row MODE ACK PARALLEL MAX 8 ACK TIMEOUT 50ms RETRY POLICY BACKOFF 1ms MAX 10ms \
         ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL BRANCHED BY b SET name = message.name FLUSH IMMEDIATE \
         ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"),
-    ("d", "CREATE EMITTER e FROM r TO CLIENT SCHEMA sent MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s \
+    ("d", "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA sent MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s \
         RETRY POLICY BACKOFF 1ms MAX 10ms INHERIT ALL EXCEPT secret BATCH MAX MESSAGES 16 MAX SIZE 256KiB FLUSH IMMEDIATE \
         ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"),
     ("d", "CREATE RELAY q SCHEMA key UNBRANCHED"),
@@ -494,7 +494,7 @@ impl<'n> Play<'n> {
                 }
             }
             8 => {
-                self.command("d", "CREATE SUBSCRIPTION v TO r WHERE 1 / (id - id) > 0");
+                self.command("d", "CREATE SUBSCRIPTION v TO r WHERE id / (id - id) > id");
                 self.step("nx_producer_submit", &[]);
                 for _ in 0..3 {
                     self.step("nx_session_next_event", &[]);

@@ -7,6 +7,7 @@ use nervix_wire::types::{
     RestoreReport, RestoreStart, RestoreStepKind, RestoreStepOutcome, RestoreStepReport,
     RestoreUploadFailed, RestoreUploadFailure, RestoredDomain, RestoredUsers,
 };
+use nervix_wire::Form;
 
 use super::archives::ARCHIVE_LIMIT;
 use super::backups::{completed, number};
@@ -379,8 +380,16 @@ impl Cluster {
                 }
             }
             Step::Models(domain) => {
-                for statement in &domain.models {
-                    self.must(state, Some(&domain.name), statement)?;
+                let form = super::status(state).form;
+                for archived in &domain.models {
+                    // Archives use the `nxsm` statement heads, so that both versions can read them.
+                    let statement = match parse(archived) {
+                        Ok(Statement::CreateModel { model, .. }) if form == Form::Nxel => {
+                            format!("CREATE {model:#};")
+                        }
+                        _ => archived.clone(),
+                    };
+                    self.must(state, Some(&domain.name), &statement)?;
                 }
             }
         }

@@ -387,6 +387,9 @@ fn create_model(domain: &mut Domain, if_not_exists: bool, model: Model) -> Resul
 
 fn alter_relay(domain: &mut Domain, name: &Name, changes: &[RelayChange]) -> Result<Done, Failure> {
     let rows_change = domain.catalog.alter_relay(name, changes)?;
+    if changes.contains(&RelayChange::Materialized(false)) {
+        domain.states.remove(&name.text);
+    }
     if rows_change {
         let relays = [name.text.clone()];
         domain.end_changed(&relays, None, "the relay was altered");

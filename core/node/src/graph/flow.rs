@@ -173,6 +173,7 @@ impl Flow {
             match model {
                 Model::Relay(relay) => {
                     if let Some(state) = self.relays.get_mut(name) {
+                        state.materialized = relay.materialized;
                         state.capacity = RelayState::capacity(relay.capacity);
                     } else {
                         let state = RelayState::new(relay);

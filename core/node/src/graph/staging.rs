@@ -191,7 +191,14 @@ fn brief(statement: &Statement) -> String {
             ..
         } => format!(
             "CREATE INGESTOR {} FROM CLIENT SCHEMA {} TO {}",
-            it.name, it.schema, it.relay
+            it.name,
+            it.schema,
+            Listed(
+                &it.routes
+                    .iter()
+                    .map(|route| &route.relay)
+                    .collect::<Vec<_>>()
+            )
         ),
         Statement::CreateModel {
             model: Model::Emitter(it),
@@ -225,7 +232,7 @@ mod tests {
         for operation in [
             "CREATE SCHEMA s (n U8);",
             "DROP RELAY r;",
-            "ALTER SCHEMA s ADD m U8;",
+            "ALTER SCHEMA s ADD FIELD m U8;",
             "START;",
             "STOP;",
         ] {

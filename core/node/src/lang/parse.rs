@@ -596,10 +596,12 @@ impl<'a> Parser<'a> {
     }
 
     fn kind(&mut self) -> Parsed<Kind> {
-        let mut kinds = Kind::ALL.into_iter();
+        if self.take_parametrizer()? {
+            return Ok(Kind::Branch);
+        }
+        let mut kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Branch);
         match kinds.find(|kind| self.take_keyword(kind.keyword())) {
             Some(kind) => Ok(kind),
-            None if self.take_new("PARAMETRIZER") => Ok(Kind::Branch),
             None => self.unexpected(),
         }
     }

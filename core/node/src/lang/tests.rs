@@ -1,13 +1,15 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+use nervix_wire::Form;
 use proptest::prelude::*;
 
 use super::ast::{
-    BinaryOp, Expr, ExprKind, Field, FieldType, Model, Name, Scalar, Schema, Source, Statement,
+    BinaryOp, Expr, ExprKind, Field, FieldType, Function, Model, Name, Scalar, Schema, Source,
+    Statement,
 };
 use super::canonical::CANONICAL;
-use super::parse::{expected_at_end, parse, parse_script, Expected};
-use super::{absent, instant, units, Span};
+use super::parse::{expected_at_end, parse, parse_as, parse_script, Expected};
+use super::{absent, units, Span};
 
 fn printed(text: &str) -> String {
     parse(text)
@@ -33,7 +35,6 @@ fn canonical_text_reads_and_prints_as_itself() {
 #[test]
 fn keywords_are_read_in_any_case_around_comments_and_line_breaks() {
     for text in CANONICAL {
-        // Texts in quotes, names, units and types are not keywords; a name keeps its case.
         let spread = text.replace(' ', " // it's a comment; with 'quotes\n\t ");
         if !text.contains('\'') {
             assert_eq!(printed(&spread), *text);
@@ -41,7 +42,7 @@ fn keywords_are_read_in_any_case_around_comments_and_line_breaks() {
     }
     assert_eq!(
         printed("create Relay R schema S branched BY B capacity 2;"),
-        "CREATE RELAY R SCHEMA S BRANCHED BY B CAPACITY 2"
+        "CREATE RELAY r SCHEMA s BRANCHED BY b CAPACITY 2"
     );
     assert_eq!(
         printed("create schema s (a u8, b vec<array<i16,2>> optional)"),
@@ -50,14 +51,14 @@ fn keywords_are_read_in_any_case_around_comments_and_line_breaks() {
 }
 
 #[test]
-fn keywords_are_not_reserved() {
+fn keywords_are_reserved_only_in_expressions() {
     assert_eq!(
         printed("CREATE SCHEMA schema (at DATETIME, from U8, optional BOOL OPTIONAL, all STRING, set U8)"),
         "CREATE SCHEMA schema (at DATETIME, from U8, optional BOOL OPTIONAL, all STRING, set U8)"
     );
     assert_eq!(
-        printed("CREATE SUBSCRIPTION subscription TO to WHERE where = 1 AND and IS NULL AND NOT not = 2"),
-        "CREATE SUBSCRIPTION subscription TO to WHERE where = 1 AND and IS NULL AND NOT not = 2"
+        printed("CREATE SUBSCRIPTION subscription TO to WHERE `where` = 1 AND input.and"),
+        "CREATE SUBSCRIPTION subscription TO to WHERE `where` = 1 AND input.and"
     );
     assert_eq!(
         printed("CREATE SUBSCRIPTION s TO r WHERE input = message.message AND now = now()"),
@@ -131,12 +132,12 @@ fn an_offending_token_is_covered_exactly() {
         ("CREATE SCHEMA s (a ARRAY<U8, 0>);", "0"),
         ("CREATE SCHEMA s (a U8;", ""),
         ("START AT '2030-02-30T00:00:00Z';", "'2030-02-30T00:00:00Z'"),
-        ("START TIME RATE 0;", "0"),
-        ("START TIME RATE -1;", "-"),
+        ("START AT NOW TIME RATE 0;", "0"),
+        ("START AT NOW TIME RATE -1;", "-"),
         ("CREATE SUBSCRIPTION n TO r BATCH SAMPLE RATE 1.5;", "1.5"),
-        ("CREATE SUBSCRIPTION n TO r WHERE upper(a) = 1;", "upper"),
+        ("CREATE SUBSCRIPTION n TO r WHERE sqrt(a) = 1;", "sqrt"),
         ("CREATE SUBSCRIPTION n TO r WHERE other.a = 1;", "other"),
-        ("CREATE SUBSCRIPTION n TO r WHERE a = 1 = 2;", "="),
+        ("CREATE SUBSCRIPTION n TO r WHERE end = 2;", "end"),
         ("CREATE SUBSCRIPTION n TO r WHERE a = 'héllo;", "'héllo;"),
         ("SHOW CREATE RELAY r § ;", "§"),
         ("STOP STOP;", "STOP"),
@@ -199,16 +200,15 @@ fn what_only_a_nervix_server_has_is_named_with_its_place() {
         ("CREATE INGESTOR i FROM KAFKA k;", "KAFKA"),
         ("CREATE EMITTER e FROM r TO NATS n;", "NATS"),
         (
-            "CREATE RELAY r SCHEMA s UNBRANCHED LABELS { 'a' = 'b' };",
-            "LABELS",
+            "CREATE MYSQL TABLE EMITTER e FROM r;",
+            "MYSQL TABLE EMITTER",
         ),
         ("DROP USER u;", "USER"),
         ("SHOW CREATE JUNCTION j;", "JUNCTION"),
         ("SET LABELS ON RELAY r { };", "SET LABELS"),
     ] {
         let error = parse(text).unwrap_err();
-        let said =
-            format!("the stand-in node has no {missing}: try this statement on a Nervix server");
+        let said = absent::message(missing);
         assert!(error.message.starts_with(&said), "{}", error.message);
         assert_eq!(text.get(error.span.start..error.span.end), Some(missing));
     }
@@ -230,27 +230,26 @@ fn the_documentation_lists_what_only_a_nervix_server_has() {
 }
 
 #[test]
-fn statements_of_newer_servers_are_read_as_those_of_older_ones() {
+fn each_protocol_version_accepts_only_its_own_heads() {
     const MODE: &str = "MODE ACK SEQUENTIAL ACK TIMEOUT 20s RETRY POLICY BACKOFF 50ms MAX 2s";
     const ERRORS: &str = "FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG";
     for (newer, older) in [
-        ("CREATE DOMAIN d".to_owned(), "CREATE UNPACED DOMAIN d".to_owned()),
         ("CREATE PARAMETRIZER b SCHEMA k TTL 10m".to_owned(), "CREATE BRANCH b SCHEMA k TTL 10m".to_owned()),
         ("DROP PARAMETRIZER b".to_owned(), "DROP BRANCH b".to_owned()),
         (
             format!("CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s {MODE} ON QUIESCE SUSPEND TO r INHERIT ALL WHERE n > 1 BRANCHED BY b SET k = n {ERRORS}"),
-            format!("CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL BRANCHED BY b SET k = n WHERE n > 1 {ERRORS}"),
+            format!("CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TO r INHERIT ALL WHERE n > 1 BRANCHED BY b SET k = n {ERRORS}"),
         ),
         (
             format!("CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s {MODE} ON QUIESCE SUSPEND TIMESTAMP AT t TO r INHERIT ALL UNBRANCHED {ERRORS}"),
-            format!("CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TIMESTAMP AT t TO r INHERIT ALL {ERRORS}"),
+            format!("CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TIMESTAMP AT t TO r INHERIT ALL UNBRANCHED {ERRORS}"),
         ),
         (
             format!("CREATE CLIENT CONSUMER EMITTER e FROM r DETACHED TO SCHEMA s {MODE} INHERIT ALL BATCH MAX MESSAGES 1 MAX SIZE 1KiB {ERRORS}"),
             format!("CREATE DETACHED EMITTER e FROM r TO CLIENT SCHEMA s {MODE} INHERIT ALL BATCH MAX MESSAGES 1 MAX SIZE 1KiB {ERRORS}"),
         ),
     ] {
-        assert_eq!(printed(&newer), older);
+        assert_eq!(parse_as(&newer, Form::Nxel).unwrap(), parse_as(&older, Form::Nxsm).unwrap()); assert!(parse_as(&newer, Form::Nxsm).is_err(), "{newer}"); assert!(parse_as(&older, Form::Nxel).is_err(), "{older}");
     }
 }
 
@@ -283,6 +282,8 @@ fn nesting_ends_in_a_refusal_and_not_in_a_crash() {
         deep("-", ""),
         deep("leak_sensitive(", ")"),
         deep("a + ", ""),
+        deep("", " AS I8"),
+        deep("a IN (", ")"),
         deep("a AND (", ")"),
         format!(
             "CREATE SCHEMA s (a {}U8{})",
@@ -317,12 +318,7 @@ fn operators_bind_as_printed() {
         ("(a - b) - c", "a - b - c"),
         ("(a = b) = c", "(a = b) = c"),
         ("not (a and b)", "NOT (a AND b)"),
-        ("(not a) is null", "(NOT a) IS NULL"),
-        (
-            "a == -9223372036854775808 or b <> 1.0e300",
-            "a = -9223372036854775808 OR b != 1e300",
-        ),
-        ("-(-(5))", "5"),
+        ("(-1) as int8 = -(1 as i8)", "(-1) AS I8 = -1 AS I8"),
         ("a > $x$it's$x$ and b < 90s", "a > \"it's\" AND b < 90s"),
         ("leak_sensitive(a or b)", "leak_sensitive(a OR b)"),
     ] {
@@ -394,9 +390,7 @@ fn instants_are_exact_over_their_whole_range() {
         "2030-01-01",
         "2030-01-01T00:00:00",
         "2030-01-01T24:00:00Z",
-        "2030-01-01T00:00:60Z",
         "2030-01-01T00:00:00.Z",
-        "2030-01-01T00:00:00.1234567890Z",
         "2030-01-01T00:00:00Z ",
         "2030-01-01T00:00:00+1:00",
         "+2030-01-01T00:00:00Z",
@@ -449,22 +443,16 @@ fn quantities_print_in_their_largest_exact_unit() {
         assert_eq!(units::print_duration(nanos), text);
     }
     for (text, bytes) in [
-        ("100bytes", 100),
+        ("100B", 100),
         ("1KiB", 1_024),
         ("1536KiB", 1_572_864),
         ("4GiB", 1 << 32),
     ] {
         assert_eq!(units::print_size(bytes), text);
     }
-    let emitter = CANONICAL
-        .iter()
-        .find(|text| text.contains("100bytes"))
-        .unwrap();
-    for spelling in ["100 bytes", "100", "100BYTES"] {
-        assert_eq!(
-            parse(&emitter.replace("100bytes", spelling)),
-            parse(emitter)
-        );
+    let emitter = CANONICAL.iter().find(|text| text.contains("100B")).unwrap();
+    for spelling in ["100 B", "100b"] {
+        assert_eq!(parse(&emitter.replace("100B", spelling)), parse(emitter));
     }
 }
 
@@ -503,11 +491,7 @@ fn name(text: String) -> Name {
 }
 
 fn names() -> impl Strategy<Value = String> {
-    // Words that begin expressions of their own cannot stand bare in one.
-    "[a-z_][a-zA-Z0-9_]{0,8}".prop_filter("an operator or a literal", |text| {
-        !["and", "or", "not", "is", "true", "false", "null", "all"]
-            .contains(&text.to_ascii_lowercase().as_str())
-    })
+    "[a-z_][a-z0-9_]{0,8}|not|end|null|in"
 }
 
 fn types() -> impl Strategy<Value = FieldType> {
@@ -545,11 +529,10 @@ fn expressions() -> impl Strategy<Value = Expr> {
     let leaf = prop_oneof![
         Just(ExprKind::Null),
         any::<bool>().prop_map(ExprKind::Bool),
-        (i64::MIN..=i64::MAX).prop_map(|value| ExprKind::Integer(value.into())),
-        any::<u64>().prop_map(|value| ExprKind::Integer(value.into())),
+        (0..=i64::MAX).prop_map(ExprKind::Integer),
         any::<f64>()
             .prop_filter("finite", |value| value.is_finite())
-            .prop_map(ExprKind::Float),
+            .prop_map(|value| ExprKind::Float(value.abs())),
         any::<String>().prop_map(ExprKind::Text),
         (0..=i64::MAX as u64).prop_map(ExprKind::Duration),
         (
@@ -562,7 +545,6 @@ fn expressions() -> impl Strategy<Value = Expr> {
             ])
         )
             .prop_map(|(name, source)| ExprKind::Field { source, name }),
-        Just(ExprKind::Now),
     ]
     .prop_map(expr);
     let op = proptest::sample::select(vec![
@@ -572,6 +554,8 @@ fn expressions() -> impl Strategy<Value = Expr> {
         BinaryOp::LessEqual,
         BinaryOp::Greater,
         BinaryOp::GreaterEqual,
+        BinaryOp::Distinct,
+        BinaryOp::NotDistinct,
         BinaryOp::Add,
         BinaryOp::Subtract,
         BinaryOp::Multiply,
@@ -584,17 +568,35 @@ fn expressions() -> impl Strategy<Value = Expr> {
                 .prop_map(|operand| expr(ExprKind::Not(Box::new(operand)))),
             inner
                 .clone()
-                .prop_filter("a sign in front of a literal is part of it", |operand| {
-                    !matches!(operand.kind, ExprKind::Integer(_) | ExprKind::Float(_))
-                })
                 .prop_map(|operand| expr(ExprKind::Negate(Box::new(operand)))),
-            inner
-                .clone()
-                .prop_map(|operand| expr(ExprKind::LeakSensitive(Box::new(operand)))),
-            (inner.clone(), any::<bool>()).prop_map(|(operand, negated)| expr(ExprKind::IsNull {
-                operand: Box::new(operand),
-                negated
-            })),
+            (
+                proptest::sample::select(Function::ALL.to_vec()),
+                proptest::collection::vec(inner.clone(), 0..3)
+            )
+                .prop_map(|(function, arguments)| expr(ExprKind::Call {
+                    function,
+                    arguments
+                })),
+            (
+                inner.clone().prop_map(Box::new),
+                proptest::sample::select(Scalar::ALL.to_vec())
+            )
+                .prop_map(|(operand, to)| expr(ExprKind::Cast { operand, to })),
+            (
+                inner.clone().prop_map(Box::new),
+                proptest::collection::vec(inner.clone(), 0..3),
+                any::<bool>()
+            )
+                .prop_map(|(operand, items, negated)| expr(ExprKind::In {
+                    operand,
+                    items,
+                    negated
+                })),
+            (
+                proptest::array::uniform3(inner.clone()).prop_map(Box::new),
+                any::<bool>()
+            )
+                .prop_map(|(operands, negated)| expr(ExprKind::Between { operands, negated })),
             proptest::collection::vec(inner.clone(), 2..5)
                 .prop_map(|operands| expr(ExprKind::And(operands))),
             proptest::collection::vec(inner.clone(), 2..5)

@@ -41,6 +41,8 @@ const FORM: &str = if TODAY { "nxel" } else { "nxsm" };
 pub struct Node {
     pub child: Child,
     pub line: Value,
+    /// Whether the control endpoint expects the `nxel` statement heads.
+    nxel: bool,
 }
 
 impl Node {
@@ -57,7 +59,12 @@ impl Node {
         let mut line = String::new();
         output.read_line(&mut line).unwrap();
         let line = serde_json::from_str(&line).unwrap();
-        Self { child, line }
+        let chosen = arguments
+            .iter()
+            .skip_while(|argument| **argument != "--form")
+            .nth(1);
+        let nxel = chosen.unwrap_or(&FORM).contains("nxel");
+        Self { child, line, nxel }
     }
 
     /// Waits until the node ended by itself.
@@ -127,13 +134,21 @@ impl Node {
     /// is `PARALLEL MAX n` or `SEQUENTIAL`.
     pub async fn with_endpoints(self, window: &str) -> Self {
         let node = self.with_relay().await;
+        let (source, sink) = if node.nxel {
+            (
+                "CLIENT PRODUCER INGESTOR i FROM",
+                "CLIENT CONSUMER EMITTER e FROM r TO",
+            )
+        } else {
+            ("INGESTOR i FROM CLIENT", "EMITTER e FROM r TO CLIENT")
+        };
         let ingestor = format!(
-            "CREATE INGESTOR i FROM CLIENT SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s
-             ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL FLUSH IMMEDIATE ON MESSAGE ERROR LOG
+            "CREATE {source} SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s
+             ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG
              ON GENERAL ERROR LOG;"
         );
         let emitter = format!(
-            "CREATE EMITTER e FROM r TO CLIENT SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s
+            "CREATE {sink} SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s
              INHERIT ALL BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG
              ON GENERAL ERROR LOG;"
         );

@@ -59,11 +59,11 @@ fn graph() -> Run {
     Run::new(&[
         SCHEMA,
         "CREATE SCHEMA k (id U64)",
-        "CREATE BRANCH b SCHEMA k TTL 10m",
+        "CREATE PARAMETRIZER b SCHEMA k TTL 10m",
         "CREATE RELAY r SCHEMA s BRANCHED BY b CAPACITY 2",
         &ingestor(
             "PARALLEL MAX 5",
-            "BRANCHED BY b SET id = message.id / 7 FLUSH EACH 100ms MAX BATCH SIZE 200bytes ON MESSAGE ERROR LOG",
+            "BRANCHED BY b SET id = message.id / 7 AS U64 FLUSH EACH 100ms MAX BATCH SIZE 200B ON MESSAGE ERROR LOG",
         ),
         &emitter(
             "ATTACHED",

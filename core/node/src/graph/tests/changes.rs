@@ -38,7 +38,7 @@ fn what_ends_an_endpoint_ends_its_producers_after_their_outcomes_and_its_consume
         ("STOP", ProducerEndReason::DomainStopped),
         ("DROP DOMAIN d", ProducerEndReason::EndpointRemoved),
         (
-            "ALTER SCHEMA s ADD more U8 OPTIONAL",
+            "ALTER SCHEMA s ADD FIELD more U8 OPTIONAL",
             ProducerEndReason::EndpointChanged,
         ),
         (
@@ -79,7 +79,7 @@ fn what_ends_an_endpoint_ends_its_producers_after_their_outcomes_and_its_consume
 fn an_altered_endpoint_works_with_its_new_fields() {
     let mut run = plain();
     let (_, before) = run.opened_producer("i", "s", 4);
-    run.execute("ALTER SCHEMA s ADD more U8 OPTIONAL");
+    run.execute("ALTER SCHEMA s ADD FIELD more U8 OPTIONAL");
     run.seen.clear();
     let (producer, after) = run.opened_producer("i", "s", 4);
     assert_eq!(after.generation, before.generation);
@@ -198,7 +198,7 @@ fn simulation() -> Run {
     let reading = "reading_id STRING, sensor STRING, tick U64";
     let ingestor = |name: &str, timestamp: &str, source: &str| {
         format!(
-            "CREATE INGESTOR {name} FROM CLIENT SCHEMA reading MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY \
+            "CREATE CLIENT PRODUCER INGESTOR {name} FROM SCHEMA reading MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY \
              BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND TIMESTAMP {timestamp} TO readings INHERIT ALL \
              SET admitted_at = now(), timestamp_source = '{source}' BRANCHED BY by_sensor SET sensor = message.sensor \
              FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE ERROR SEND TO rejected_readings SET reading_id = input.reading_id, \
@@ -207,8 +207,8 @@ fn simulation() -> Run {
     };
     let emitter = |name: &str, from: &str, schema: &str, window: &str, batch: &str| {
         format!(
-            "CREATE ATTACHED EMITTER {name} FROM {from} TO CLIENT SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 30s \
-             RETRY POLICY BACKOFF 100ms MAX 2s INHERIT ALL BATCH {batch} FLUSH EACH 100ms \
+            "CREATE CLIENT CONSUMER EMITTER {name} FROM {from} TO SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 30s \
+             RETRY POLICY BACKOFF 100ms MAX 2s INHERIT ALL BATCH {batch} FLUSH EACH 100ms MAX BATCH SIZE 1MiB \
              ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
         )
     };
@@ -219,7 +219,7 @@ fn simulation() -> Run {
         ),
         "CREATE SCHEMA rejected_reading (reading_id STRING, occurred_at DATETIME, error_code STRING, error_message STRING)".to_string(),
         "CREATE SCHEMA sensor_key (sensor STRING)".to_string(),
-        "CREATE BRANCH by_sensor SCHEMA sensor_key TTL 10m".to_string(),
+        "CREATE PARAMETRIZER by_sensor SCHEMA sensor_key TTL 10m".to_string(),
         "CREATE RELAY readings SCHEMA observed_reading BRANCHED BY by_sensor CAPACITY 1".to_string(),
         "CREATE RELAY rejected_readings SCHEMA rejected_reading UNBRANCHED CAPACITY 1".to_string(),
         ingestor("simulated_readings", "AT occurred_at", "at"),

@@ -379,14 +379,14 @@ fn competing_consumers_are_served_in_turn() {
 fn branches_are_never_mixed_and_told_apart_by_their_fingerprint() {
     let mut run = Run::new(&[
         SCHEMA,
-        "CREATE BRANCH b SCHEMA s TTL 10m",
+        "CREATE PARAMETRIZER b SCHEMA s TTL 10m",
         "CREATE RELAY r SCHEMA s BRANCHED BY b",
         "CREATE RELAY q SCHEMA s UNBRANCHED",
         &ingestor(
             "PARALLEL MAX 8",
             "BRANCHED BY b SET id = message.id FLUSH IMMEDIATE ON MESSAGE ERROR LOG",
         ),
-        "CREATE EMITTER e FROM r, q TO CLIENT SCHEMA s MODE ACK PARALLEL MAX 8 ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms \
+        "CREATE CLIENT CONSUMER EMITTER e FROM r, q TO SCHEMA s MODE ACK PARALLEL MAX 8 ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms \
          MAX 1s INHERIT ALL BATCH MAX MESSAGES 3 MAX SIZE 1MiB FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE ERROR LOG \
          ON GENERAL ERROR LOG",
     ]);
@@ -504,8 +504,8 @@ fn an_emitter_filters_constructs_and_lets_sensitive_values_out_on_purpose() {
         "CREATE SCHEMA t (id U64, leaked STRING, at DATETIME, rest I64)",
         "CREATE RELAY r SCHEMA s UNBRANCHED",
         &ingestor("PARALLEL MAX 8", NOW_ON),
-        "CREATE EMITTER e FROM r TO CLIENT SCHEMA t MODE ACK PARALLEL MAX 8 ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s \
-         INHERIT id SET leaked = leak_sensitive(input.secret), at = now(), rest = 10 / 2 WHERE id != 2 \
+        "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA t MODE ACK PARALLEL MAX 8 ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s \
+         INHERIT id SET leaked = leak_sensitive(input.secret), at = now(), rest = 10 / 2 WHERE id != 2 AS U64 \
          BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG",
     ]);
     let producer = run.producer("i", "s", 8);
@@ -565,7 +565,7 @@ fn rejected_rows_follow_on_message_error() {
                 "PARALLEL MAX 4",
                 &format!("BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR {policy}"),
             ),
-            "CREATE EMITTER notices FROM q TO CLIENT SCHEMA bad MODE ACK SEQUENTIAL ACK TIMEOUT 10s RETRY POLICY \
+            "CREATE CLIENT CONSUMER EMITTER notices FROM q TO SCHEMA bad MODE ACK SEQUENTIAL ACK TIMEOUT 10s RETRY POLICY \
              BACKOFF 100ms MAX 1s INHERIT ALL BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG \
              ON GENERAL ERROR LOG",
         ]);
@@ -629,7 +629,7 @@ fn each_attached_emitter_has_to_acknowledge() {
 // rule: P-3, EC-3
 #[test]
 fn every_type_comes_through_exactly() {
-    let text = file("src/graph/testdata", "io.nspl");
+    let text = file(SCENARIOS, "io.plexus");
     let mut world = World::new();
     assert_eq!(load(&mut world, &text).as_deref(), Some("conformance"));
     let domain = world.domains.remove("conformance").unwrap();

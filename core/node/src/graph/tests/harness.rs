@@ -317,7 +317,7 @@ pub const RELAY: &str = "CREATE RELAY r SCHEMA s UNBRANCHED";
 /// An ingestor `i` from `s` to `r` with the given window and end.
 pub fn ingestor(window: &str, tail: &str) -> String {
     format!(
-        "CREATE INGESTOR i FROM CLIENT SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s \
+        "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s \
          ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL {tail} ON GENERAL ERROR LOG"
     )
 }
@@ -325,12 +325,12 @@ pub fn ingestor(window: &str, tail: &str) -> String {
 /// An emitter `e` from `r` to `s` with the given window and batches.
 pub fn emitter(kind: &str, window: &str, tail: &str) -> String {
     format!(
-        "CREATE {kind} EMITTER e FROM r TO CLIENT SCHEMA s MODE ACK {window} ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s \
+        "CREATE CLIENT CONSUMER EMITTER e FROM r {kind} TO SCHEMA s MODE ACK {window} ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s \
          INHERIT ALL {tail} ON GENERAL ERROR LOG"
     )
 }
 
-pub const NOW_ON: &str = "FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
+pub const NOW_ON: &str = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
 pub const SIXTEEN: &str =
     "BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
 

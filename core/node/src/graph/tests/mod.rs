@@ -16,6 +16,7 @@ mod producers;
 mod publishing;
 mod statements;
 mod values;
+mod verdicts;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,6 +30,8 @@ use super::{
 };
 use crate::lang::ast::Statement;
 use crate::lang::parse::parse_script;
+
+const SCENARIOS: &str = "../../nervix_ffi/conformance/scenarios";
 
 /// 2026-01-01T00:00:00Z.
 const NOW: Now = Now(1_767_225_600_000_000_000);

@@ -459,9 +459,9 @@ fn relay_flow(tail: &str) -> Vec<String> {
         "CREATE RELAY r SCHEMA u UNBRANCHED".to_string(),
         "CREATE RELAY rejected SCHEMA bad UNBRANCHED".to_string(),
         format!(
-            "CREATE INGESTOR i FROM CLIENT SCHEMA t MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s \
-             ON QUIESCE SUSPEND TIMESTAMP AT at TO r INHERIT ALL SET twice = input.amount * 2, seen = now(), \
-             label = 'in', twice = message.twice + 1 {tail} ON GENERAL ERROR LOG"
+            "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA t MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s \
+             ON QUIESCE SUSPEND TIMESTAMP AT at TO r INHERIT ALL SET twice = input.amount * 2 AS I32, seen = now(), \
+             label = 'in', twice = message.twice + 1 AS I32 {tail} ON GENERAL ERROR LOG"
         ),
         "CREATE SUBSCRIPTION".to_string(),
     ]
@@ -493,7 +493,8 @@ fn rows_seen(run: &mut Run, opened: &OpenedSubscription) -> Vec<String> {
 
 #[test]
 fn rows_are_inherited_set_in_order_and_filtered() {
-    let tail = "WHERE message.twice > 3 OR amount IS NULL FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
+    let tail = "WHERE message.twice > 3 AS I32 OR is_null(amount) \
+        UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
     let (mut run, rows, _) = start_flow("CREATE UNPACED DOMAIN d", tail);
     let producer = run.producer("i", "t", 4);
     let tag = run.submit(
@@ -509,6 +510,21 @@ fn rows_are_inherited_set_in_order_and_filtered() {
             format!("ROW [] id=u64:2 at=datetime:6 amount=i32:2 tags=[str:62,str:] twice=i32:5 seen=datetime:{now} label=str:696e"),
             format!("ROW [] id=u64:3 at=datetime:7 amount=null tags=null twice=null seen=datetime:{now} label=str:696e"),
         ]
+    );
+}
+
+#[test]
+fn routes_read_the_input_and_fail_independently() {
+    let tail = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR IGNORE \
+        TO rejected SET id = id + id, id = id * input.id, code = '', text = output.code \
+        WHERE id > 2 AS U64 UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
+    let (mut run, first, second) = start_flow("CREATE DOMAIN d", tail);
+    let tag = submit_bad_rows(&mut run);
+    run.assert_outcome(tag, "Completed");
+    assert_eq!(rows_seen(&mut run, &first).len(), 2);
+    assert_eq!(
+        rows_seen(&mut run, &second),
+        [8, 18].map(|id| format!("ROW [] id=u64:{id} code=str: text=str:"))
     );
 }
 
@@ -528,13 +544,13 @@ const PACED: &str = "CREATE PACED DOMAIN d WITH PERIOD 100ms SKEW 10ms";
 #[test]
 fn a_row_that_fails_is_logged_ignored_or_sent_on() {
     for (policy, expected) in [("LOG", "Rejected"), ("IGNORE", "Completed")] {
-        let tail = format!("FLUSH IMMEDIATE ON MESSAGE ERROR {policy}");
+        let tail = format!("UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR {policy}");
         let (mut run, rows, _) = start_flow(PACED, &tail);
         let tag = submit_bad_rows(&mut run);
         run.assert_outcome(tag, expected);
         assert_eq!(rows_seen(&mut run, &rows).len(), 1, "{policy}");
     }
-    let tail = "FLUSH IMMEDIATE ON MESSAGE ERROR SEND TO rejected SET id = input.id, code = error.code, text = error.message";
+    let tail = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR SEND TO rejected SET id = input.id, code = error.code, text = error.message";
     let (mut run, rows, errors) = start_flow(PACED, tail);
     let tag = submit_bad_rows(&mut run);
     run.assert_outcome(tag, "Completed");
@@ -570,15 +586,15 @@ fn rows_are_buffered_by_branch_until_their_time_or_size() {
     let statements = [
         "CREATE SCHEMA s (id U64)",
         "CREATE SCHEMA k (id U64)",
-        "CREATE BRANCH b SCHEMA k TTL 10m",
+        "CREATE PARAMETRIZER b SCHEMA k TTL 10m",
         "CREATE RELAY r SCHEMA s BRANCHED BY b",
         &ingestor(
             "PARALLEL MAX 8",
-            "BRANCHED BY b SET id = input.id FLUSH EACH 200ms MAX BATCH SIZE 32bytes ON MESSAGE ERROR LOG",
+            "BRANCHED BY b SET id = input.id FLUSH EACH 200ms MAX BATCH SIZE 32B ON MESSAGE ERROR LOG",
         ),
     ];
     let mut run = Run::stopped("CREATE PACED DOMAIN d WITH PERIOD 1s SKEW 1s", &statements);
-    run.execute("START TIME RATE 4.0");
+    run.execute("START AT NOW TIME RATE 4.0");
     let opened = subscribe(&mut run.world, "CREATE SUBSCRIPTION a TO r");
     let producer = run.producer("i", "s", 8);
     run.seen.clear();

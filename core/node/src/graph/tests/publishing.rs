@@ -38,7 +38,7 @@ fn compare_with_report(name: &str, relay: &str) {
         _ => "../../tests/probes/scenarios",
     };
     let mut world = World::new();
-    load(&mut world, &file(folder, &format!("{name}.nspl")));
+    load(&mut world, &file(folder, &format!("{name}.plexus")));
     let opened = world
         .subscribe(
             "conformance",
@@ -171,7 +171,7 @@ fn a_value_that_is_not_of_its_type_is_refused_by_row_and_field() {
 const BRANCHED: &[&str] = &[
     "CREATE SCHEMA s (id U32, k STRING OPTIONAL, n I64 OPTIONAL)",
     "CREATE SCHEMA key (k STRING OPTIONAL)",
-    "CREATE BRANCH b SCHEMA key TTL 10m",
+    "CREATE PARAMETRIZER b SCHEMA key TTL 10m",
     "CREATE RELAY r SCHEMA s BRANCHED BY b",
 ];
 
@@ -257,7 +257,7 @@ fn each_subscription_gets_its_own_and_names_may_repeat() {
         "CREATE SCHEMA s (id U32)",
         "CREATE RELAY r SCHEMA s UNBRANCHED",
     ]);
-    let first = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r WHERE id < 2");
+    let first = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r WHERE id AS I64 < 2");
     let second = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
     assert_ne!(first.id, second.id);
     let published = publish(&mut world, "r", "[{\"id\":1},{\"id\":2}]");
@@ -310,9 +310,9 @@ fn the_key_of_a_branch_comes_from_fields_that_say_as_much() {
         "CREATE SCHEMA required (k STRING)",
         "CREATE SCHEMA other (k U8)",
         "CREATE SCHEMA leaking (secret STRING)",
-        "CREATE BRANCH by_required SCHEMA required TTL 10m",
-        "CREATE BRANCH by_other SCHEMA other TTL 10m",
-        "CREATE BRANCH by_leaking SCHEMA leaking TTL 10m",
+        "CREATE PARAMETRIZER by_required SCHEMA required TTL 10m",
+        "CREATE PARAMETRIZER by_other SCHEMA other TTL 10m",
+        "CREATE PARAMETRIZER by_leaking SCHEMA leaking TTL 10m",
         "CREATE RELAY required SCHEMA s BRANCHED BY by_required",
         "CREATE RELAY other SCHEMA s BRANCHED BY by_other",
         "CREATE RELAY leaking SCHEMA s BRANCHED BY by_leaking",

@@ -4,17 +4,17 @@ use super::*;
 
 const SCHEMA: &str = "CREATE SCHEMA s (a U8, k STRING)";
 const KEY: &str = "CREATE SCHEMA key (k STRING)";
-const BRANCH: &str = "CREATE BRANCH b SCHEMA key TTL 10m";
+const BRANCH: &str = "CREATE PARAMETRIZER b SCHEMA key TTL 10m";
 
 #[test]
 fn the_scenarios_load_as_they_stand() {
     for (folder, name) in [
-        ("../../nervix_ffi/conformance/scenarios", "rows.nspl"),
-        ("../../tests/probes/scenarios", "keys.nspl"),
-        ("../../tests/probes/scenarios", "lists.nspl"),
-        ("../../tests/probes/scenarios", "many.nspl"),
-        ("src/graph/testdata", "io.nspl"),
-        ("src/graph/testdata", "clock.nspl"),
+        ("../../nervix_ffi/conformance/scenarios", "rows.plexus"),
+        ("../../tests/probes/scenarios", "keys.plexus"),
+        ("../../tests/probes/scenarios", "lists.plexus"),
+        ("../../tests/probes/scenarios", "many.plexus"),
+        (SCENARIOS, "io.plexus"),
+        (SCENARIOS, "clock.plexus"),
     ] {
         let mut world = World::new();
         assert_eq!(
@@ -41,10 +41,10 @@ fn endpoints_with_error_routes_load() {
          CREATE SCHEMA observed (id STRING, sensor STRING, occurred_at DATETIME, admitted_at DATETIME, source STRING, value I64);
          CREATE SCHEMA rejected (id STRING, occurred_at DATETIME, error_code STRING, error_message STRING);
          CREATE SCHEMA sensor (sensor STRING);
-         CREATE BRANCH by_sensor SCHEMA sensor TTL 10m;
+         CREATE PARAMETRIZER by_sensor SCHEMA sensor TTL 10m;
          CREATE RELAY readings SCHEMA observed BRANCHED BY by_sensor;
          CREATE RELAY rejections SCHEMA rejected UNBRANCHED CAPACITY 1;
-         CREATE INGESTOR simulated FROM CLIENT SCHEMA reading
+         CREATE CLIENT PRODUCER INGESTOR simulated FROM SCHEMA reading
              MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND
            TIMESTAMP AT occurred_at
            TO readings INHERIT ALL SET source = 'at', admitted_at = now()
@@ -53,7 +53,7 @@ fn endpoints_with_error_routes_load() {
            ON MESSAGE ERROR SEND TO rejections SET id = input.id, occurred_at = input.occurred_at,
              error_code = error.code, error_message = error.message
            ON GENERAL ERROR LOG;
-         CREATE EMITTER notices FROM rejections TO CLIENT SCHEMA rejected
+         CREATE CLIENT CONSUMER EMITTER notices FROM rejections TO SCHEMA rejected
              MODE ACK SEQUENTIAL ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s
            INHERIT ALL BATCH MAX MESSAGES 64 MAX SIZE 64KiB FLUSH EACH 100ms MAX BATCH SIZE 64KiB
            ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
@@ -70,14 +70,14 @@ fn endpoints_with_error_routes_load() {
 #[test]
 fn show_create_answers_with_a_statement_that_makes_the_same() {
     let mut world = World::new();
-    load(&mut world, &file("src/graph/testdata", "io.nspl"));
+    load(&mut world, &file(SCENARIOS, "io.plexus"));
     let mut again = World::new();
     for (kind, name) in [
         ("DOMAIN", "conformance"),
         ("SCHEMA", "typed_in_row"),
         ("SCHEMA", "typed_out_row"),
         ("SCHEMA", "tenant_key"),
-        ("BRANCH", "by_tenant"),
+        ("PARAMETRIZER", "by_tenant"),
         ("RELAY", "typed_rows"),
         ("INGESTOR", "typed_in"),
         ("EMITTER", "typed_out"),
@@ -112,7 +112,7 @@ fn a_name_that_does_not_exist_is_answered_with_the_one_that_was_meant() {
             "there is no relay `x`: the domain has sales",
         ),
         (
-            "DROP BRANCH x",
+            "DROP PARAMETRIZER x",
             "there is no branch `x`: the domain has none yet, and CREATE BRANCH makes one",
         ),
         (
@@ -120,7 +120,7 @@ fn a_name_that_does_not_exist_is_answered_with_the_one_that_was_meant() {
             "there is no domain `dd`: did you mean `d`?",
         ),
         (
-            "ALTER SCHEMA s DROP kk",
+            "ALTER SCHEMA s DROP FIELD kk",
             "the schema `s` has no field `kk`: did you mean `k`?",
         ),
     ] {
@@ -140,7 +140,7 @@ fn a_rehearsal_says_whom_a_statement_concerns() {
         ("CREATE SCHEMA t (a U8)", ""),
         ("CREATE IF NOT EXISTS SCHEMA s (a U8)", ": exists already"),
         (
-            "ALTER SCHEMA s ADD b U8",
+            "ALTER SCHEMA s ADD FIELD b U8",
             ": used by relay r; ends 2 subscriptions",
         ),
         ("ALTER RELAY r SET CAPACITY 2", ""),
@@ -185,7 +185,7 @@ fn domains_are_listed_with_their_pace_status_and_generation() {
 #[test]
 fn describing_a_domain_says_what_its_clock_is() {
     let mut world = World::new();
-    load(&mut world, &file("src/graph/testdata", "clock.nspl"));
+    load(&mut world, &file(SCENARIOS, "clock.plexus"));
     let later = Now(NOW.0 + 500_000_000);
     let text = world
         .execute(later, &cluster(), None, "DESCRIBE DOMAIN conformance")
@@ -265,13 +265,13 @@ fn what_does_not_fit_is_refused_where_it_stands() {
     ]);
     let ingestor = |construction: &str| {
         format!(
-            "CREATE INGESTOR i FROM CLIENT SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s RETRY POLICY BACKOFF 1s MAX 1s \
+            "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s RETRY POLICY BACKOFF 1s MAX 1s \
              ON QUIESCE SUSPEND TIMESTAMP NOW TO {construction} FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
         )
     };
     let emitter = |relay: &str, construction: &str| {
         format!(
-            "CREATE EMITTER e FROM {relay} TO CLIENT SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s RETRY POLICY BACKOFF 1s \
+            "CREATE CLIENT CONSUMER EMITTER e FROM {relay} TO SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s RETRY POLICY BACKOFF 1s \
              MAX 1s {construction} BATCH MAX MESSAGES 1 MAX SIZE 1KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
         )
     };
@@ -284,7 +284,10 @@ fn what_does_not_fit_is_refused_where_it_stands() {
             "CREATE RELAY r SCHEMA s BRANCHED BY nothing".to_string(),
             "nothing",
         ),
-        ("CREATE BRANCH c SCHEMA lists TTL 1s".to_string(), "lists"),
+        (
+            "CREATE PARAMETRIZER c SCHEMA lists TTL 1s".to_string(),
+            "lists",
+        ),
         ("CREATE SCHEMA t (a U8, b U8, a U16)".to_string(), "a"),
         (
             "CREATE SCHEMA t (huge ARRAY<U8, 1000, 1000>)".to_string(),
@@ -292,29 +295,32 @@ fn what_does_not_fit_is_refused_where_it_stands() {
         ),
         ("DROP RELAY nothing".to_string(), "nothing"),
         ("DROP SCHEMA key".to_string(), "key"),
-        ("DROP BRANCH b".to_string(), "b"),
+        ("DROP PARAMETRIZER b".to_string(), "b"),
         ("SHOW CREATE RELAY nothing".to_string(), "nothing"),
         ("DESCRIBE EMITTER nothing".to_string(), "nothing"),
         ("DESCRIBE DOMAIN nothing".to_string(), "nothing"),
         ("DROP DOMAIN nothing".to_string(), "nothing"),
-        ("ALTER SCHEMA s DROP nothing".to_string(), "nothing"),
-        (ingestor("nothing INHERIT ALL"), "nothing"),
-        (ingestor("flat INHERIT a, nothing"), "nothing"),
-        (ingestor("flat INHERIT a"), "flat"),
-        (ingestor("flat INHERIT ALL SET nothing = 1"), "nothing"),
-        (ingestor("flat INHERIT ALL SET a = 256"), "256"),
-        (ingestor("flat INHERIT ALL SET a = 'x'"), "'x'"),
-        (ingestor("flat INHERIT ALL SET a = NULL"), "NULL"),
+        ("ALTER SCHEMA s DROP FIELD nothing".to_string(), "nothing"),
+        (ingestor("nothing INHERIT ALL UNBRANCHED"), "nothing"),
+        (ingestor("flat INHERIT a, nothing UNBRANCHED"), "nothing"),
+        (ingestor("flat INHERIT a UNBRANCHED"), "flat"),
         (
-            ingestor("flat INHERIT ALL SET a = error.code"),
+            ingestor("flat INHERIT ALL SET nothing = 1 UNBRANCHED"),
+            "nothing",
+        ),
+        (ingestor("flat INHERIT ALL SET a = 256 UNBRANCHED"), "256"),
+        (ingestor("flat INHERIT ALL SET a = 'x' UNBRANCHED"), "'x'"),
+        (ingestor("flat INHERIT ALL SET a = NULL UNBRANCHED"), "NULL"),
+        (
+            ingestor("flat INHERIT ALL SET a = error.code UNBRANCHED"),
             "error.code",
         ),
         (
             ingestor("flat INHERIT ALL BRANCHED BY b SET k = input.k"),
             "b",
         ),
-        (ingestor("flat INHERIT ALL WHERE a"), "a"),
-        (ingestor("tall INHERIT ALL"), "tall"),
+        (ingestor("flat INHERIT ALL WHERE a UNBRANCHED"), "a"),
+        (ingestor("tall INHERIT ALL UNBRANCHED"), "tall"),
         (ingestor("tall INHERIT ALL BRANCHED BY b SET k = a"), "a"),
         (emitter("secrets", "INHERIT ALL"), "s"),
         (
@@ -328,7 +334,7 @@ fn what_does_not_fit_is_refused_where_it_stands() {
     }
     done(
         &mut world,
-        &ingestor("tall INHERIT ALL BRANCHED BY b SET k = message.k WHERE input.a > 3"),
+        &ingestor("tall INHERIT ALL WHERE input.a > 3 AS U8 BRANCHED BY b SET k = message.k"),
     );
     done(
         &mut world,
@@ -345,7 +351,7 @@ fn what_does_not_fit_is_refused_where_it_stands() {
         "DROP RELAY secrets",
         "DROP INGESTOR i",
         "DROP RELAY tall",
-        "DROP BRANCH b",
+        "DROP PARAMETRIZER b",
         "DROP SCHEMA key",
     ] {
         done(&mut world, query);
@@ -355,7 +361,7 @@ fn what_does_not_fit_is_refused_where_it_stands() {
 #[test]
 fn endpoints_are_described_with_what_runs_in_them() {
     let mut world = World::new();
-    load(&mut world, &file("src/graph/testdata", "io.nspl"));
+    load(&mut world, &file(SCENARIOS, "io.plexus"));
     let describe = |world: &mut World, query: &str| {
         world
             .execute(NOW, &cluster(), Some("conformance"), query)
@@ -411,15 +417,15 @@ fn subscriptions_end_with_their_relay_and_with_its_rows() {
             Some(SubscriptionEndReason::RelayChanged),
         ),
         (
-            "ALTER SCHEMA s ADD c U8",
+            "ALTER SCHEMA s ADD FIELD c U8",
             Some(SubscriptionEndReason::RelayChanged),
         ),
         (
-            "ALTER SCHEMA key ADD c U8 OPTIONAL",
+            "ALTER SCHEMA key ADD FIELD c U8 OPTIONAL",
             Some(SubscriptionEndReason::RelayChanged),
         ),
         ("ALTER RELAY r SET CAPACITY 7", None),
-        ("ALTER SCHEMA t ADD b U8", None),
+        ("ALTER SCHEMA t ADD FIELD b U8", None),
         ("STOP", None),
     ] {
         let mut world = world(&setup);
@@ -447,11 +453,11 @@ fn subscriptions_end_with_their_relay_and_with_its_rows() {
 #[test]
 fn an_alteration_that_endpoints_do_not_survive_changes_nothing() {
     let mut world = World::new();
-    load(&mut world, &file("src/graph/testdata", "io.nspl"));
+    load(&mut world, &file(SCENARIOS, "io.plexus"));
     let opened = world
         .subscribe("conformance", "CREATE SUBSCRIPTION n TO typed_rows")
         .unwrap();
-    let query = "ALTER SCHEMA typed_in_row DROP u8v";
+    let query = "ALTER SCHEMA typed_in_row DROP FIELD u8v";
     let result = world.execute(NOW, &cluster(), Some("conformance"), query);
     assert_eq!(result.disposition, Disposition::Failed);
     assert!(
@@ -511,7 +517,7 @@ fn statements_of_a_session_are_not_the_graphs() {
 fn a_domain_starts_and_stops_once_a_generation() {
     let mut world = world(&[]);
     assert!(fails(&mut world, "STOP").0.contains("not running"));
-    assert!(fails(&mut world, "START TIME RATE 2.0")
+    assert!(fails(&mut world, "START AT NOW TIME RATE 2.0")
         .0
         .contains("unpaced"));
     assert!(fails(&mut world, "START AT NOW").0.contains("unpaced"));
