@@ -7,7 +7,6 @@ be interrupted with the lock still held.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import sqlite3
 import threading
@@ -20,6 +19,7 @@ from dataclasses import dataclass, field, fields
 from queue import Empty, SimpleQueue
 from typing import IO, Any, TypeVar
 
+from nervix_ffi._platform import register_at_fork, try_lock
 from nervix_ffi.cancel import Limit
 from nervix_ffi.errors import ClosedError, Error
 
@@ -138,7 +138,8 @@ class JournalFile:
         self._execute("PRAGMA journal_mode = WAL")
         # The kernel releases this lock however the process exits.
         self._lock_file = _create_private(self._lock_path(self.process))
-        fcntl.flock(self._lock_file, fcntl.LOCK_EX)
+        if not try_lock(self._lock_file):
+            raise JournalError(f"cannot lock {self._lock_file.name}")
         self._write("INSERT INTO processes VALUES (:process)")
 
     def _ensure_schema(self) -> None:
@@ -153,6 +154,8 @@ class JournalFile:
 
     def close(self) -> None:
         """Unregister this process and close the file."""
+        if self._lock_file is not None:
+            self._lock_file.close()  # Windows cannot delete an open file.
         self.forget(self.process)
         self._detach()
 
@@ -270,17 +273,14 @@ class JournalFile:
     def _is_alive(self, process: str) -> bool:
         try:
             with open(self._lock_path(process)) as lock:
-                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
+                return not try_lock(lock)
         except FileNotFoundError:
-            pass
-        return False
+            return False
 
     def forget(self, process: str) -> None:
         """Unregister a process and delete its lock file."""
         self._write("DELETE FROM processes WHERE name = :name", name=process)
-        with suppress(FileNotFoundError):
+        with suppress(FileNotFoundError, PermissionError):
             os.unlink(self._lock_path(process))
 
 
@@ -314,6 +314,6 @@ def _after_fork_in_child() -> None:
     _after_fork()
 
 
-os.register_at_fork(
+register_at_fork(
     before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child
 )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import ctypes
 import os
-import sys
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
+
+from nervix_ffi._platform import LIBRARY_FILE
 
 try:
     from nervix_ffi._ffi import ffi
@@ -102,8 +103,7 @@ def _bind_official(dll: ctypes.CDLL) -> tuple[int, dict[str, Any]]:
 
 
 def _open() -> tuple[Library, SimpleNamespace]:
-    suffix = {"darwin": "dylib", "win32": "dll"}.get(sys.platform, "so")
-    bundled_path = str(Path(__file__).resolve().with_name(f"libnervix_client_ffi.{suffix}"))
+    bundled_path = str(Path(__file__).resolve().with_name(LIBRARY_FILE))
     path = os.environ.get(VARIABLE) or bundled_path
     if os.path.exists(path):  # Otherwise the system loader searches for it.
         path = os.path.realpath(path)

@@ -6,6 +6,8 @@ import os
 import subprocess
 import sys
 
+from nervix_ffi._platform import replace_process
+
 
 def relaunch_with_library(path: str | None) -> None:
     """Restart this program on another client library, unless it already uses that one.
@@ -28,4 +30,4 @@ def relaunch_with_library(path: str | None) -> None:
     )
     if trial.returncode != 0:
         raise ImportError(trial.stderr.strip().rpartition("\n")[2] or f"cannot load {path}")
-    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
+    replace_process([sys.executable, *sys.orig_argv[1:]], environment)

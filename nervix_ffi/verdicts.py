@@ -28,6 +28,7 @@ from nervix_ffi._journal_sender import (
     name_destination,
 )
 from nervix_ffi._log import logger
+from nervix_ffi._platform import use_utf8_pipes
 from nervix_ffi._statements import bound, split
 from nervix_ffi._text import one_line, printable_text
 from nervix_ffi.batch import BatchData
@@ -673,4 +674,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    use_utf8_pipes()
     main()

@@ -16,7 +16,15 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 TARGET = ROOT / "LICENSES-THIRD-PARTY.txt"
-PLATFORM = "x86_64-unknown-linux-gnu"
+PLATFORMS = (
+    "x86_64-unknown-linux-gnu",
+    "x86_64-unknown-linux-musl",
+    "aarch64-unknown-linux-gnu",
+    "aarch64-apple-darwin",
+    "x86_64-apple-darwin",
+    "x86_64-pc-windows-gnu",
+    "x86_64-pc-windows-msvc",
+)
 ROOTS = ("nervix-client-ffi", "nervix-loopback")
 NAMES = ("LICENSE", "LICENCE", "COPYING", "NOTICE", "UNLICENSE")
 
@@ -40,7 +48,14 @@ def built_in(metadata: dict[str, Any]) -> set[str]:
 def collect() -> str:
     """The text of the file."""
     run = subprocess.run(
-        ["cargo", "metadata", "--locked", "--format-version", "1", "--filter-platform", PLATFORM],
+        [
+            "cargo",
+            "metadata",
+            "--locked",
+            "--format-version",
+            "1",
+            *(f"--filter-platform={platform}" for platform in PLATFORMS),
+        ],
         cwd=ROOT / "core",
         check=True,
         capture_output=True,

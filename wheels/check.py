@@ -1,91 +1,201 @@
-"""Checks a wheel that build.py made, and tries it with every CPython from 3.10 on that is on PATH or that pyenv has.
-
-    python wheels/check.py dist/nervix_ffi-*.whl
-
-For each CPython, the wheel is installed in a fresh environment without a compiler. The flights example and the conformance probe
-run there.
-"""
+"""Inspect wheels from build.py, then run them natively or under emulation where possible."""
 
 from __future__ import annotations
 
-import io
+import argparse
 import os
+import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
 import zipfile
 from pathlib import Path
 
-from elftools.elf.elffile import ELFFile
+import lief
+from targets import (
+    ARM,
+    EXPORTS,
+    LINUX,
+    MACOS,
+    MUSL,
+    ROOT,
+    TARGETS,
+    TOOLCHAINS,
+    WINDOWS,
+    ZIG,
+    Target,
+    find_toolchain,
+)
 
-ROOT = Path(__file__).resolve().parent.parent
-LARGEST = 15_000_000
-GLIBC = [2, 17]
+MAX_WHEEL_BYTES = 15_000_000
+OLDEST_GLIBC = [2, 17]
+OLDEST_MACOS = [11, 0, 0]
+OLDEST_WINDOWS = 10
 
-#: Prints the library that the package loads. Fails when that is not the one of the wheel.
-WHICH_LIBRARY = "import nervix_ffi, sys; path = nervix_ffi.library().path; print(path); sys.exit(not path.startswith(sys.prefix))"
+#: The programs that must run on every platform, as arguments for Python.
+PROGRAMS = [
+    [ROOT / "examples" / "flights.py"],
+    *(["-m", "nervix_ffi.conformance", probe, "--node"] for probe in ("rows", "clock", "io")),
+    ["-m", "nervix_ffi.paced_simulation", "--node", "--ticks", "5"],
+]
+
+#: The part of the ``test`` extra that the portable tests need.
+TEST_PACKAGES = "duckdb flatbuffers hypothesis pandas polars pytest pytest-timeout trustme"
 
 
-def check(wheel: Path) -> None:
-    """Fails if the wheel is too large, does not keep to the stable ABI, or has a file that only some machines can load."""
-    assert wheel.stat().st_size < LARGEST, f"{wheel.name} has {wheel.stat().st_size:,} bytes"
-    subprocess.run([sys.executable, "-m", "abi3audit", "--strict", "--summary", wheel], check=True)
+def inspect(wheel: Path, target: Target, folder: Path) -> None:
+    """Unpack a wheel, and check its size, tags, minimum OS version and exported symbols."""
+    assert wheel.stat().st_size < MAX_WHEEL_BYTES, "the wheel is too large"
     with zipfile.ZipFile(wheel) as archive:
-        for name in archive.namelist():
-            data = archive.read(name)
-            if data.startswith(b"\x7fELF"):
-                check_file(name, ELFFile(io.BytesIO(data)))
+        archive.extractall(folder)
+        assert archive.getinfo(f"nervix_ffi/{target.node}").external_attr >> 16 & 0o100
+    (metadata,) = folder.glob("*.dist-info/WHEEL")
+    assert f"Tag: cp310-abi3-{target.wheel_tag}" in metadata.read_text().splitlines()
+    subprocess.run([sys.executable, "-m", "abi3audit", "--strict", wheel], check=True)
+    exports = {
+        name: inspect_binary(lief.parse(folder / "nervix_ffi" / name), target)
+        for name in (target.library, target.node, target.extension)
+    }
+    assert "PyInit__ffi" in exports[target.extension]
+    difference = exports[target.library] ^ set(EXPORTS)
+    assert not difference, f"exports differ from the headers: {sorted(difference)[:20]}"
 
 
-def check_file(name: str, file: ELFFile) -> None:
-    """Fails if a library or program has an rpath or needs a newer glibc. auditwheel looks at libraries only."""
-    tags = {tag.entry.d_tag for tag in file.get_section_by_name(".dynamic").iter_tags()}
-    assert not tags & {"DT_RPATH", "DT_RUNPATH"}, f"{name} has an rpath"
-    for _, versions in file.get_section_by_name(".gnu.version_r").iter_versions():
-        for version in versions:
-            library, _, number = version.name.partition("_")
-            newer = library == "GLIBC" and [int(part) for part in number.split(".")] > GLIBC
-            assert not newer, f"{name} needs {version.name}"
+def inspect_binary(binary: lief.Binary, target: Target) -> set[str]:
+    """Check a binary's architecture and system requirements, and return its exported functions."""
+    exports = {function.name for function in binary.exported_functions}
+    architecture = "ARM64" if target in (ARM, MACOS) else "X86_64"
+    assert binary.abstract.header.architecture.name == architecture
+    if target == MACOS:
+        assert list(binary.build_version.minos) <= OLDEST_MACOS
+        assert binary.has_code_signature, "arm64 Macs only load signed code"
+        return {name.removeprefix("_") for name in exports} - {"_mh_dylib_header", "__dso_handle"}
+    if target == WINDOWS:
+        assert binary.optional_header.major_subsystem_version <= OLDEST_WINDOWS
+        assert not any(name.startswith("lib") for name in binary.libraries), "needs MinGW's DLLs"
+        return exports
+    assert not {entry.tag.name for entry in binary.dynamic_entries} & {"RPATH", "RUNPATH"}
+    for name in binary.libraries:
+        assert name.startswith(("libc.", "libm.", "libdl.", "libpthread.", "libutil.", "ld-")), name
+    for requirement in binary.symbols_version_requirement:
+        for symbol in requirement.get_auxiliary_symbols():
+            assert target != MUSL, f"needs {symbol.name}"
+            version = [int(part) for part in symbol.name.removeprefix("GLIBC_").split(".")]
+            assert version <= OLDEST_GLIBC, f"needs {symbol.name}"
+    return exports
 
 
-def interpreters() -> list[Path]:
-    """One CPython of each version."""
-    found: dict[str, Path] = {}
-    for folder in [
-        *Path.home().glob(".pyenv/versions/*/bin"),
-        *map(Path, os.environ["PATH"].split(":")),
-    ]:
-        for path in folder.glob("python3.[1-9][0-9]"):
-            found.setdefault(path.name, path)
-    return [found[name] for name in sorted(found)]
+def run(*command: str | Path, cwd: Path = ROOT, **environment: str) -> None:
+    """Run a command and show its last line, or all its output if it fails."""
+    # Python under Wine needs pipes for all its standard streams.
+    result = subprocess.run(
+        command,
+        cwd=cwd,
+        env=os.environ | environment,
+        input="",
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        errors="replace",
+        check=False,
+    )
+    if result.returncode != 0:
+        sys.exit(f"{result.stdout}\nerror: {shlex.join(map(str, command))} failed")
+    for line in result.stdout.splitlines()[-1:]:
+        print(" ", line[:98], flush=True)
 
 
-def try_out(wheel: Path, python: Path) -> None:
-    """Installs the wheel in a fresh environment, and runs the example and the tests with it."""
-    print(f"\n== {python}", flush=True)
-    with tempfile.TemporaryDirectory() as folder:
-        subprocess.run([python, "-m", "venv", folder], check=True)
-        programs = os.path.join(folder, "bin")
+def install(*arguments: str | Path) -> None:
+    run(sys.executable, "-m", "uv", "pip", "install", "-q", "--only-binary=:all:", *arguments)
 
-        def run(program: str, *arguments: str) -> None:
-            command = [os.path.join(programs, program), *arguments]
-            subprocess.run(command, cwd=folder, env={**os.environ, "PATH": programs}, check=True)
 
-        run("pip", "install", "--quiet", str(wheel))
-        run("python", "-I", "-c", WHICH_LIBRARY)
-        for probe in ("rows", "clock", "io"):
-            run("python", "-m", "nervix_ffi.conformance", probe, "--node")
-        run("python", "-m", "nervix_ffi.paced_simulation", "--node", "--ticks", "5")
-        run("pip", "install", "--quiet", f"{wheel}[arrow]")
-        run("python", str(ROOT / "examples" / "flights.py"))
+def run_natively(wheel: Path, folder: Path) -> None:
+    """Run the programs on each CPython from toolchains.sh, or on this one, with an empty PATH."""
+    for python in sorted(TOOLCHAINS.glob("python3.*/bin/python")) or [sys.executable]:
+        run(python, "--version")
+        run(python, "-m", "venv", "--clear", "--without-pip", folder / "venv")
+        install("--python", folder / "venv", f"{wheel}[arrow]")
+        for program in PROGRAMS:
+            run(folder / "venv" / "bin" / "python", *program, cwd=folder, PATH="")
+
+
+def run_under_qemu(wheel: Path, folder: Path) -> None:
+    site, qemu = folder / "site", ["qemu-aarch64", "-L", "/usr/aarch64-linux-gnu"]
+    platform = ["--python-platform=aarch64-manylinux_2_28", "--python-version=3.12"]
+    install(*platform, "--target", site, f"{wheel}[arrow]")
+    # An emulated process cannot start another ARM program directly.
+    launcher, node = folder / "node", str(site / "nervix_ffi" / ARM.node)
+    launcher.write_text(f'#!/bin/sh\nexec {shlex.join([*qemu, node])} "$@"\n')
+    launcher.chmod(0o755)
+    python = [*qemu, find_toolchain(ARM.name) / "bin" / "python3.12"]
+    for program in PROGRAMS:
+        run(*python, *program, cwd=folder, PYTHONPATH=str(site), NERVIX_LOOPBACK=str(launcher))
+
+
+def run_under_wine(wheel: Path, folder: Path) -> None:
+    # "lib" differs from "Lib" only in case, and _wmi crashes under Wine 8.
+    ignored = shutil.ignore_patterns("lib", "_wmi.pyd")
+    home = shutil.copytree(find_toolchain(WINDOWS.name), folder / "python", ignore=ignored)
+    platform = ["--python-platform=x86_64-pc-windows-msvc", "--python-version=3.12"]
+    site = home / "Lib" / "site-packages"
+    install(*platform, "--target", site, f"{wheel}[cli]", *TEST_PACKAGES.split())
+    wine = {
+        "LC_ALL": "C.UTF-8",
+        "WINEDEBUG": "-all",
+        "WINEDLLOVERRIDES": "mscoree,mshtml,winedbg.exe=;ucrtbase=n,b",
+        "WINEPATH": f"Z:{home}/Library/bin",
+        "WINEPREFIX": str(TOOLCHAINS / "wine"),
+    }
+    run("wine", "winecfg", "-v", "win10", **wine)
+    dll = TOOLCHAINS / "wine" / "drive_c" / "windows" / "system32" / "bcryptprimitives.dll"
+    if not dll.exists():
+        run(
+            ZIG,
+            "cc",
+            "-shared",
+            "-O2",
+            "-target",
+            WINDOWS.zig_triple,
+            "wheels/wine_random.c",
+            "-o",
+            dll,
+        )
+    # A copy of the tests, so that they import the installed package instead of the source tree.
+    shutil.copytree(ROOT / "tests", folder / "tests")
+    shutil.copy(ROOT / "pyproject.toml", folder)
+    for program in [*PROGRAMS, ["-m", "pytest", "-q", "--tb=short"]]:
+        run("wine", home / "python.exe", *program, cwd=folder, **wine)
+
+
+def run_c_hosts(package: Path) -> None:
+    """Run the C host tests on the musl library and node. This needs the test environment."""
+    (package / MUSL.node).chmod(0o755)
+    run(
+        *(sys.executable, "-m", "pytest", "-q", "tests/host", "-k", "not memory_checker"),
+        CC=shlex.join([ZIG, "cc", "-target", MUSL.zig_triple, "-dynamic", "-fno-sanitize=all"]),
+        NERVIX_HOST_LIBRARY=str(package / MUSL.library),
+        NERVIX_LOOPBACK=str(package / MUSL.node),
+    )
 
 
 def main() -> None:
-    """Checks the wheel, then tries it."""
-    wheel = Path(sys.argv[1]).resolve()
-    check(wheel)
-    for python in interpreters():
-        try_out(wheel, python)
+    """Check each wheel on the command line."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("wheels", nargs="+", type=Path)
+    by_tag = {target.wheel_tag: target for target in TARGETS.values()}
+    runners = {LINUX: run_natively, ARM: run_under_qemu, WINDOWS: run_under_wine}
+    for wheel in parser.parse_args().wheels:
+        print(f"{wheel.name}: {wheel.stat().st_size / 1e6:.1f} MB", flush=True)
+        target = by_tag[wheel.stem.rpartition("-")[2]]
+        # The name exercises paths with spaces and non-ASCII letters.
+        with tempfile.TemporaryDirectory(prefix="nervix prüfung ") as name:
+            folder = Path(name)
+            inspect(wheel, target, folder / "unpacked")
+            if target == MUSL:
+                run_c_hosts(folder / "unpacked" / "nervix_ffi")
+            elif target in runners:
+                runners[target](wheel.resolve(), folder)
+        print("  ok")
 
 
 if __name__ == "__main__":

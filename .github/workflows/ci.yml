@@ -49,7 +49,7 @@ jobs:
           manifest-path: core/Cargo.toml
           arguments: --locked
           command: check advisories licenses sources
-      - uses: docker://rhysd/actionlint:1.7.7
+      - uses: docker://rhysd/actionlint:1.7.12
 
   real-server:
     runs-on: ubuntu-latest

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import select
 from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
 from functools import wraps
 from itertools import count
+from threading import Thread
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from nervix_ffi._handle import Call, Handle
 from nervix_ffi._library import ffi, lib
@@ -26,6 +29,9 @@ T = TypeVar("T")
 #: How often a pending call drains the session's log.
 LOG_INTERVAL_S = 1.0
 
+#: How often a watcher thread checks whether its loop was closed.
+LOOP_POLL_INTERVAL_S = 0.5
+
 #: How many ready calls are fetched from the library at once.
 MAX_WOKEN = 64
 
@@ -40,7 +46,10 @@ class _Waker:
         self._pointer = out.take()
         self._keys, self._ready_keys = count(1), ffi.new("uint64_t[]", MAX_WOKEN)
         self._asleep: dict[int, asyncio.Future[None]] = {}
-        loop.add_reader(descriptor[0], self._wake)
+        try:
+            loop.add_reader(descriptor[0], lambda: self._wake(self._take_keys()))
+        except NotImplementedError:  # The default loop on Windows cannot watch a descriptor.
+            Thread(target=self._watch, args=(descriptor[0], ref(loop)), daemon=True).start()
 
     def token(self, limit: Limit) -> tuple[int, CData]:
         """Return the key and the token for a new call."""
@@ -50,9 +59,24 @@ class _Waker:
         )
         return key, out.take()
 
-    def _wake(self) -> None:
-        for index in range(lib.nxx_waker_take(self._pointer, self._ready_keys, MAX_WOKEN)):
-            _end(self._asleep.get(self._ready_keys[index]))
+    def _take_keys(self) -> list[int]:
+        taken = lib.nxx_waker_take(self._pointer, self._ready_keys, MAX_WOKEN)
+        return [self._ready_keys[index] for index in range(taken)]
+
+    def _wake(self, keys: list[int]) -> None:
+        for key in keys:
+            _end(self._asleep.get(key))
+
+    def _watch(self, descriptor: int, loop_ref: ref[asyncio.AbstractEventLoop]) -> None:
+        """Forward wake-ups from a thread, until the loop is closed or collected."""
+        with suppress(RuntimeError):  # The loop can be closed at any point.
+            while True:
+                select.select([descriptor], [], [], LOOP_POLL_INTERVAL_S)
+                if (loop := loop_ref()) is None or loop.is_closed():
+                    return
+                if keys := self._take_keys():
+                    loop.call_soon_threadsafe(self._wake, keys)
+                del loop
 
     async def sleep(self, key: int, seconds: float) -> None:
         """Wait until the call can be resumed, for at most ``seconds``."""

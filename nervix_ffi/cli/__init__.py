@@ -8,6 +8,8 @@ from __future__ import annotations
 import sys
 from importlib.util import find_spec
 
+from nervix_ffi._platform import use_utf8_pipes
+
 
 def main() -> None:
     """Runs the command."""
@@ -15,4 +17,6 @@ def main() -> None:
         sys.exit("nervix needs more packages: pip install click prompt_toolkit pyarrow rich")
     from nervix_ffi.cli.app import nervix
 
-    nervix(prog_name="nervix")
+    use_utf8_pipes()
+    # On Windows, click would expand $1 and * inside statements.
+    nervix(prog_name="nervix", windows_expand_args=False)

@@ -26,6 +26,7 @@ import sys
 from collections.abc import Sequence
 
 from nervix_ffi import Error
+from nervix_ffi._platform import use_utf8_pipes
 from nervix_ffi._relaunch import relaunch_with_library
 from nervix_ffi.conformance._checks import ProbeFailed, Settings
 from nervix_ffi.conformance._scenarios import PROBES, SCENARIOS, run_scenario
@@ -72,6 +73,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    use_utf8_pipes()
     # The faults are deliberate, and the report already shows them.
     logging.getLogger("nervix_ffi").setLevel(logging.CRITICAL)
     sys.exit(main())

@@ -24,6 +24,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from nervix_ffi import Error
+from nervix_ffi._platform import use_utf8_pipes
 from nervix_ffi._relaunch import relaunch_with_library
 from nervix_ffi.paced_simulation._simulation import SetupError, Simulation
 from nervix_ffi.testing import LoopbackNode
@@ -173,4 +174,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    use_utf8_pipes()
     sys.exit(main())

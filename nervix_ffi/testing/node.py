@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
+from nervix_ffi._platform import NODE_FILE, OWN_PROCESS_GROUP
 from nervix_ffi._statements import is_script, read_script, split
 from nervix_ffi.batch import BatchData, batch_of
 from nervix_ffi.schema import batch_schema
@@ -26,7 +27,7 @@ VARIABLE = "NERVIX_LOOPBACK"
 #: Seconds: longer than the node itself waits for anything.
 _CONTROL_TIMEOUT = 660.0
 
-_PACKAGED = Path(__file__).resolve().parent.parent / "nervix-loopback"
+_PACKAGED = Path(__file__).resolve().parent.parent / NODE_FILE
 
 
 class LoopbackError(Exception):
@@ -130,7 +131,7 @@ class LoopbackNode:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
-                start_new_session=True,
+                **OWN_PROCESS_GROUP,
             )
             self._finish = weakref.finalize(self, _stop, process, os.getpid())
             line = _first_line(process, timeout)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import subprocess
 from collections.abc import Callable
@@ -65,12 +66,11 @@ checked = pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of the hosts, compiled strictly and linked with the library that this process uses."""
-    compiler = os.environ.get("CC") or shutil.which("cc")
-    assert compiler is not None, "no C compiler"
+    compiler = shlex.split(os.environ.get("CC", "cc"))
     folder = tmp_path_factory.mktemp("host")
     # Linked by its soname, as a host would: the file that is loaded must go by that name.
     library = folder / "libnervix_client_ffi.so"
-    library.symlink_to(nervix_ffi.library().path)
+    library.symlink_to(os.environ.get("NERVIX_HOST_LIBRARY", nervix_ffi.library().path))
     strict = [
         "-std=c11",
         "-D_DEFAULT_SOURCE",
@@ -85,7 +85,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for name in ("host", "endpoints", "threads"):
         source = HERE / f"{name}.c"
         subprocess.run(
-            [compiler, *strict, "-I", str(INCLUDE), str(source), "-o", str(folder / name), *link],
+            [*compiler, *strict, "-I", str(INCLUDE), str(source), "-o", str(folder / name), *link],
             check=True,
         )
     return folder
