@@ -10,6 +10,7 @@ The enumerations are in ``nervix_ffi.enums``, and every exception is in ``nervix
 import typing
 
 from nervix_ffi import _adapter  # noqa: F401 - routes the C functions before any module uses them
+from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
 from nervix_ffi._library import Library, library
 from nervix_ffi.batch import Batch
@@ -24,6 +25,7 @@ from nervix_ffi.errors import (
     ClosedError,
     CommandFailed,
     ConnectError,
+    DataError,
     DeadlineError,
     Error,
     InterruptedReadError,
@@ -64,6 +66,7 @@ __all__ = [
     "CommandFailed",
     "ConnectError",
     "Consumer",
+    "DataError",
     "DeadlineError",
     "Delivery",
     "Ended",
@@ -80,6 +83,7 @@ __all__ = [
     "Pacing",
     "Plan",
     "Producer",
+    "ReadOptions",
     "RejectedError",
     "ReopenRequiredError",
     "RowRange",

@@ -11,9 +11,14 @@ if TYPE_CHECKING:
     from nervix_ffi.batch import Batch
     from nervix_ffi.cancel import Limit
 
-__all__ = ["BatchReader", "Wakeup", "convert", "sleep"]
+__all__ = ["BatchReader", "Wakeup", "convert", "sleep", "to_thread"]
 
 Wakeup = threading.Event
+
+
+def to_thread(function: Callable[..., Any], *arguments: object) -> Any:
+    """Call a blocking function in the calling thread."""
+    return function(*arguments)
 
 
 def convert(to_batch: Callable[[Any], Batch], data: object) -> Batch:

@@ -1,179 +1,258 @@
-"""Rows of Python values, turned into columns.
+"""Rows of Python values to a native batch, without pyarrow.
 
-Values are taken as what they are: nothing is parsed, and no bool is a number. Messages never show a value, which may be sensitive.
+Values of exactly the expected types are packed column by column. Anything else, including every
+error, is left to the core's conversion table.
 """
 
 from __future__ import annotations
 
+import json
+import math
 import struct
-from array import array
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
 from itertools import accumulate, chain
-from typing import Any
+from operator import itemgetter
+from types import NoneType
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-from nervix_ffi.column import FORMATS, Column
+from nervix_ffi._convert import CoreOptions, convert_text, relocate
+from nervix_ffi._library import ffi, lib
+from nervix_ffi._native import Out, check
+from nervix_ffi.column import FORMATS
 from nervix_ffi.enums import CellState, Type
-from nervix_ffi.errors import InvalidArgumentError
-from nervix_ffi.schema import Field, Level
-from nervix_ffi.values import from_datetime
+from nervix_ffi.errors import DataError
+from nervix_ffi.schema import Field, Level, Schema
+from nervix_ffi.values import REDACTED
 
-#: What holds the values of a type in Python. The other types have integers.
-_PYTHON: dict[Type | int, tuple[type, ...]] = {
-    Type.BOOL: (bool,),
-    Type.F32: (float, int),
-    Type.F64: (float, int),
-    Type.STRING: (str,),
-    Type.BYTES: (bytes, bytearray, memoryview),
-    Type.DATETIME: (datetime, int),
-    Type.DURATION: (timedelta, int),
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+Row: TypeAlias = dict[Any, Any]
+
+_EPOCH = datetime(1970, 1, 1)
+_EPOCH_UTC = _EPOCH.replace(tzinfo=timezone.utc)
+_MICROSECOND = timedelta(microseconds=1)
+_IMMUTABLE = frozenset({NoneType, bool, int, float, str, bytes, datetime, timedelta, date, Decimal})
+_PYTHON_TYPES: dict[Type | int, type] = {
+    Type.BOOL: bool,
+    Type.F32: float,
+    Type.F64: float,
+    Type.STRING: str,
+    Type.BYTES: bytes,
+    Type.LIST: list,
 }
-
-#: What stands in the place of a null; a 0 for the other types.
-_BLANKS: dict[Type | int, object] = {
-    Type.LIST: [],
-    Type.STRING: "",
-    Type.BYTES: b"",
-    Type.BOOL: False,
-}
-
-#: A float has a number for each integer up to this one.
-_EXACT: dict[Type | int, int] = {Type.F32: 2**24, Type.F64: 2**53}
+_UNIT_OPTIONS: dict[Type | int, str] = {Type.DATETIME: "epoch_unit", Type.DURATION: "duration_unit"}
+#: Every integer up to this one is exact in both float types.
+_MAX_EXACT_INTEGER = 2**24
+_MAX_DEPTH = 64
 
 
-def rows_of(data: object) -> list[Mapping[str, object]]:
-    """The rows as a list. Raises TypeError when they are something else."""
+def collect_rows(data: object) -> list[Row]:
+    """Return the rows of an iterable as plain dicts."""
     if isinstance(data, (str, bytes, Mapping)) or not isinstance(data, Iterable):
         raise TypeError(
             f"pass a list of rows, each a dict, or Arrow data; not {type(data).__name__}"
         )
-    rows = list(data)
-    for number, row in enumerate(rows):
+    if isinstance(data, list) and set(map(type, data)) <= {dict}:
+        return data
+    rows = []
+    for number, row in enumerate(data):
         if not isinstance(row, Mapping):
-            raise TypeError(
-                f"row {number} is of type {type(row).__name__}; a row is a dict by field name"
-            )
+            raise TypeError(f"row {number} is of type {type(row).__name__}; a row must be a dict")
+        rows.append(snapshot(row))
     return rows
 
 
-def columns_of(fields: Sequence[Field], rows: Sequence[Mapping[str, object]]) -> list[Column]:
-    """The columns of some rows. Raises InvalidArgumentError that names the column and the first row that does not fit."""
-    names = [field.name for field in fields]
-    known = set(names)
-    for number, row in enumerate(rows):
-        if not row.keys() <= known:
-            unknown = next(name for name in row if name not in known)
-            raise InvalidArgumentError(
-                f"row {number} has a value for {unknown!r}; the fields are {', '.join(names)}"
-            )
-    return [_named_column(field, [row.get(field.name) for row in rows]) for field in fields]
+def snapshot(value: Any) -> Any:
+    """Copy the mutable parts of a row, because an iterator may reuse them for the next one."""
+    kind = type(value)
+    if kind is dict and _IMMUTABLE.issuperset(map(type, value.values())):
+        return value.copy()
+    if kind in _IMMUTABLE:
+        return value
+    if isinstance(value, (list, tuple)):
+        return list(value if _IMMUTABLE.issuperset(map(type, value)) else map(snapshot, value))
+    if isinstance(value, Mapping):
+        return {key: snapshot(item) for key, item in value.items()}
+    return bytes(value) if isinstance(value, (bytearray, memoryview)) else plain(value)
 
 
-def _named_column(field: Field, cells: list[Any]) -> Column:
+def plain(value: Any) -> Any:
+    """Unwrap numpy scalars and arrays, and turn the missing values of pandas into None."""
+    kind = type(value)
+    if kind.__name__ in ("NaTType", "NAType"):
+        return None
+    if kind.__module__ != "numpy" or not hasattr(value, "dtype"):
+        return value
+    if value.dtype.kind not in "mM":
+        return value.tolist()
+    # tolist() would turn times into bare integers.
+    return list(value) if value.ndim else None if value != value else value[()]
+
+
+def convert_rows(schema: Schema, rows: list[Row], options: CoreOptions) -> CData:
+    """Return a native batch of the rows, or raise DataError."""
     try:
-        return _column(field, cells)
-    except ValueError:
-        for number, cell in enumerate(cells):  # Which one is it?
-            try:
-                _column(field, [cell])
-            except ValueError as failure:
-                raise InvalidArgumentError(
-                    f"column {field.name} ({field.spelling}), row {number}: {failure}"
-                ) from None
-        raise
-
-
-def _column(field: Field, cells: list[Any]) -> Column:
-    """A column of cells. Raises ValueError when one of them does not fit."""
-    cells = _plain(cells)
-    states = bytes([CellState.VALUE]) * len(cells)
-    if None in cells:
-        if not field.nullable:
-            raise ValueError("pass a value: the field is not OPTIONAL")
-        states = bytes(CellState.NULL if cell is None else CellState.VALUE for cell in cells)
-        blank = _blank(field.levels)
-        cells = [blank if cell is None else cell for cell in cells]
-    offsets = {}
-    *lists, inner = field.levels
-    for level, outer in enumerate(lists):
-        _check_types(cells, (list, tuple))
-        if outer.type == Type.LIST:
-            offsets[level] = _ends(cells)
-        elif any(len(cell) != outer.length for cell in cells):
-            raise ValueError(f"pass a list of {outer.length}")
-        cells = _plain(list(chain.from_iterable(cells)))
-    if inner.type in FORMATS:
-        return Column(field, memoryview(states), _packed(inner.type, cells), offsets)
-    _check_types(cells, _PYTHON[inner.type])
-    data = [cell.encode("utf-8") if isinstance(cell, str) else bytes(cell) for cell in cells]
-    offsets[len(lists)] = _ends(data)
-    return Column(field, memoryview(states), memoryview(b"".join(data)), offsets)
-
-
-def _blank(levels: Sequence[Level]) -> object:
-    kind, length = levels[0]
-    if kind == Type.FIXED_LIST:
-        return [_blank(levels[1:])] * length
-    return _BLANKS.get(kind, 0)
-
-
-def _ends(cells: list[Any]) -> memoryview:
-    return memoryview(array("Q", accumulate(map(len, cells), initial=0)))
-
-
-def _check_types(cells: list[Any], wanted: tuple[type, ...]) -> None:
-    for kind in set(map(type, cells)):
-        if not issubclass(kind, wanted) or (kind is bool and bool not in wanted):
-            raise ValueError(f"pass {wanted[0].__name__}, not {kind.__name__}")
-
-
-def _packed(kind: Type | int, cells: list[Any]) -> memoryview:
-    """The values of a type of fixed width."""
+        return _pack_rows(schema, rows, options)
+    except (TypeError, OverflowError, UnicodeError, struct.error):
+        pass
+    lines = (json.dumps({str(key): _tag(value) for key, value in row.items()}) for row in rows)
     try:
-        if kind == Type.DATETIME:
-            cells = list(map(nanoseconds, cells))
-        if kind == Type.DURATION:
-            cells = [_span(cell) if isinstance(cell, timedelta) else cell for cell in cells]
-        _check_types(cells, _PYTHON.get(kind, (int,)))
-        if (
-            kind in _EXACT
-            and int in map(type, cells)
-            and any(type(cell) is int and abs(cell) > _EXACT[kind] for cell in cells)
-        ):
-            raise ValueError("pass a float: the integer may have to be rounded")
-        return memoryview(struct.pack(f"={len(cells)}{FORMATS[kind]}", *cells)).cast(FORMATS[kind])
-    except (struct.error, OverflowError):
-        raise ValueError("the value is out of range") from None
+        return convert_text(schema, "\n".join(lines).encode(), {**options, "format": "rows"})[0]
+    except DataError as error:
+        raise relocate(error, None, 0) from None
 
 
-def _plain(cells: list[Any]) -> list[Any]:
-    return (
-        cells
-        if {kind.__module__ for kind in set(map(type, cells))} <= {"builtins"}
-        else list(map(plain, cells))
+def _pack_rows(schema: Schema, rows: list[Row], options: CoreOptions) -> CData:
+    """Pack rows that need no conversion. Raises TypeError for any other."""
+    if options.get("rename"):
+        raise TypeError
+    out = Out("nx_batch_builder", lib.nx_batch_builder_free)
+    check(lib.nx_batch_builder_new(schema._native, len(rows), out.place))
+    builder, complete = out.take(), True
+    for index, field in enumerate(schema.fields):
+        name = field.name
+        try:
+            cells = list(map(itemgetter(name), rows))
+        except KeyError:
+            cells, complete = [row.get(name) for row in rows], False
+        _pack_column(builder, index, field, cells, options)
+    exact_keys = complete and sum(map(len, rows)) == len(rows) * len(schema.fields)
+    if not exact_keys and not set(schema.names).issuperset(chain.from_iterable(rows)):
+        raise TypeError
+    out = Out("nx_batch", lib.nx_batch_release)
+    check(lib.nx_batch_builder_finish(builder, out.place))
+    return out.take()
+
+
+def _pack_column(
+    builder: CData, index: int, field: Field, cells: list[Any], options: CoreOptions
+) -> None:
+    kinds = set(map(type, cells))
+    null, present = int(CellState.NULL), int(CellState.VALUE)
+    states = bytes([present]) * len(cells)
+    if field.nullable and NoneType in kinds:
+        kinds.remove(NoneType)
+        states = bytes([null if cell is None else present for cell in cells])
+        padding = _padding(field.levels)
+        cells = [padding if cell is None else cell for cell in cells]
+    check(lib.nx_batch_builder_states(builder, index, states, len(states)))
+    *lists, (scalar, _) = field.levels
+    for level, (kind, length) in enumerate(lists):
+        if not kinds <= {list, tuple}:
+            cells = list(map(plain, cells))
+            if not set(map(type, cells)) <= {list, tuple}:
+                raise TypeError
+        if kind == Type.LIST:
+            check(lib.nx_batch_builder_offsets(builder, index, level, *_offsets(cells)))
+        elif not set(map(len, cells)) <= {length}:
+            raise TypeError
+        cells = list(chain.from_iterable(cells))
+        kinds = set(map(type, cells))
+    cells = _to_primitives(scalar, cells, kinds, options)
+    if scalar in FORMATS:
+        # Only the standard size checks a float for overflow; the native one is faster.
+        mode = "=" if scalar == Type.F32 else "@"
+        data = struct.Struct(f"{mode}{len(cells)}{FORMATS[scalar]}").pack(*cells)
+        check(lib.nx_batch_builder_fixed(builder, index, len(lists), data, len(data)))
+        return
+    if scalar == Type.STRING and (text := "".join(cells)).isascii():
+        data = text.encode()
+    else:
+        cells = list(map(str.encode, cells)) if scalar == Type.STRING else cells
+        data = b"".join(cells)
+    check(
+        lib.nx_batch_builder_varlen(builder, index, len(lists), *_offsets(cells), data, len(data))
     )
 
 
-def plain(cell: Any) -> Any:
-    """A scalar or an array of numpy, or what pandas calls missing, as Python has it."""
-    kind = type(cell)
-    if kind.__name__ in ("NaTType", "NAType") or (kind.__name__ == "datetime64" and cell != cell):
-        return None
-    return cell.tolist() if kind.__module__ == "numpy" and kind.__name__ != "datetime64" else cell
+def _to_primitives(
+    scalar: Type | int, cells: list[Any], kinds: set[type], options: CoreOptions
+) -> list[Any]:
+    expected = _PYTHON_TYPES.get(scalar, int)
+    if int in kinds and scalar in _UNIT_OPTIONS and options.get(_UNIT_OPTIONS[scalar]) != "ns":
+        raise TypeError
+    if kinds <= {expected}:
+        return cells
+    if scalar == Type.DATETIME and kinds == {datetime}:  # A naive one raises TypeError.
+        return [(cell - _EPOCH_UTC) // _MICROSECOND * 1000 if cell else 0 for cell in cells]
+    if scalar == Type.DURATION and kinds == {timedelta}:
+        return [cell // _MICROSECOND * 1000 if cell else 0 for cell in cells]
+    if (
+        expected is float
+        and kinds <= {int, float}
+        and all(abs(cell) <= _MAX_EXACT_INTEGER for cell in cells if type(cell) is int)
+    ):
+        return cells
+    raise TypeError
 
 
-def _span(cell: timedelta) -> int:
-    """A span of time as a DURATION. One of pandas has nanoseconds, too."""
-    return cell // timedelta(microseconds=1) * 1000 + int(getattr(cell, "nanoseconds", 0))
+def _padding(levels: Sequence[Level]) -> object:
+    """Return the placeholder for a null."""
+    kind, length = levels[0]
+    if kind == Type.FIXED_LIST:
+        return [_padding(levels[1:])] * length
+    return _PYTHON_TYPES.get(kind, int)()
 
 
-def nanoseconds(cell: Any) -> Any:
-    """An instant of datetime, pandas or numpy as a DATETIME. Anything else stays what it is."""
-    if isinstance(cell, datetime):
-        return from_datetime(cell)
-    if type(cell).__name__ != "datetime64":
-        return cell
-    exact = cell.astype("datetime64[ns]")
-    if exact.astype(cell.dtype) != cell:  # Older versions of numpy wrap around.
-        raise OverflowError
-    return int(exact.astype("int64"))
+def _offsets(cells: list[Any]) -> tuple[CData, int]:
+    data = struct.Struct(f"{len(cells) + 1}q").pack(*accumulate(map(len, cells), initial=0))
+    return ffi.from_buffer("uint64_t[]", data), len(cells) + 1
+
+
+def _tag(value: Any, depth: int = 0) -> object:
+    """Encode a value for the core's ``rows`` format."""
+    if type(value) not in _IMMUTABLE:
+        value = plain(value)
+    if value is None or isinstance(value, str):
+        return value
+    if isinstance(value, int):  # Python refuses to print very long integers.
+        return value if value.bit_length() <= 2048 else {"out_of_range": None}
+    if isinstance(value, float):
+        return (
+            value
+            if math.isfinite(value)
+            else {"float": struct.unpack("Q", struct.pack("d", value))[0]}
+        )
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return {"bytes": value.hex()}
+    if isinstance(value, Decimal):
+        return {"decimal": str(value)} if value.is_finite() else _tag(float(value))
+    if isinstance(value, (list, tuple)) and depth < _MAX_DEPTH:
+        return [_tag(item, depth + 1) for item in value]
+    if isinstance(value, Mapping) and depth < _MAX_DEPTH and set(map(type, value)) <= {str}:
+        return {"object": {key: _tag(item, depth + 1) for key, item in value.items()}}
+    return {"redacted": None} if value is REDACTED else _tag_time(value)
+
+
+def _tag_time(value: Any) -> object:
+    if isinstance(value, datetime):
+        offset = value.utcoffset()
+        local = datetime.combine(value.date(), value.time())
+        ns = _nanoseconds(local - _EPOCH) + getattr(value, "nanosecond", 0)
+        return (
+            {"local_timestamp": ns} if offset is None else {"timestamp": ns - _nanoseconds(offset)}
+        )
+    if isinstance(value, date):
+        return {"date": _nanoseconds(value - _EPOCH.date())}
+    if isinstance(value, time) and value.tzinfo is None:
+        return {"time": _nanoseconds(datetime.combine(_EPOCH, value) - _EPOCH)}
+    if isinstance(value, timedelta):
+        return {"duration": _nanoseconds(value)}
+    kind = type(value).__name__
+    if kind not in ("datetime64", "timedelta64"):
+        return {"unsupported": None}
+    try:
+        exact = value.astype(f"{kind}[ns]")
+        if exact.astype(value.dtype) != value:  # Older versions of numpy wrap around.
+            raise OverflowError
+    except OverflowError:
+        return {"out_of_range": None}
+    return {"local_timestamp" if kind == "datetime64" else "duration": int(exact.astype("int64"))}
+
+
+def _nanoseconds(span: timedelta) -> int:
+    microseconds = (span.days * 86_400 + span.seconds) * 10**6 + span.microseconds
+    return microseconds * 1000 + int(getattr(span, "nanoseconds", 0))

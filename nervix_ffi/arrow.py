@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeGuard, runtime_checkable
 
 from nervix_ffi._library import ffi, lib
 from nervix_ffi._native import check
-from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     import pandas
@@ -134,23 +133,6 @@ def frame_of(table: Any) -> pandas.DataFrame:
     return frame
 
 
-def is_pandas(data: object) -> bool:
-    """Whether it is a pandas DataFrame."""
-    return type(data).__module__.partition(".")[0] == "pandas" and hasattr(data, "columns")
-
-
-def without_pandas(data: Any) -> Any:
-    """The data, a pandas DataFrame as a pyarrow table. An index without a name is left out."""
-    if not is_pandas(data):
-        return data
-    try:
-        return import_pyarrow().Table.from_pandas(
-            data, preserve_index=None if any(data.index.names) else False
-        )
-    except (ValueError, TypeError) as failure:  # It has the reason first, and then the column.
-        raise InvalidArgumentError(": ".join(map(str, reversed(failure.args)))) from failure
-
-
 def stream_of(data: ArrowArrayExporter | ArrowStreamExporter) -> tuple[CData, object]:
     """All rows of the data as a stream for the library, and what must live until the library has consumed it."""
     # Of objects with both methods, only a RecordBatch is surely one array. In pyarrow, its stream is much slower.
@@ -162,7 +144,7 @@ def stream_of(data: ArrowArrayExporter | ArrowStreamExporter) -> tuple[CData, ob
         table = ffi.new("struct nervix_arrow_table *", [schema_pointer(pair[0]), array])
         lib.nervix_arrow_stream(stream, table)
         return stream, (pair, table)
-    capsule = without_pandas(data).__arrow_c_stream__()
+    capsule = data.__arrow_c_stream__()
     return ffi.cast(
         "struct ArrowArrayStream *", _get_pointer(capsule, b"arrow_array_stream")
     ), capsule

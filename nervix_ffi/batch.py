@@ -6,10 +6,13 @@ from collections.abc import Iterable, Mapping, Sized
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
-from nervix_ffi import _rows, arrow
+from nervix_ffi import arrow
+from nervix_ffi._convert import convert_arrow
 from nervix_ffi._html import show_rows
 from nervix_ffi._library import ffi, lib
-from nervix_ffi._native import Out, borrowed, check, require
+from nervix_ffi._native import borrowed, check, require
+from nervix_ffi._pandas import unwrap_frame
+from nervix_ffi._rows import collect_rows, convert_rows
 from nervix_ffi._text import printable_name
 from nervix_ffi.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
 from nervix_ffi.column import Cells, Column, dicts, read_column
@@ -21,6 +24,9 @@ if TYPE_CHECKING:
     import pyarrow
 
     from nervix_ffi._ffi import CData
+
+#: ``rows()`` returns times as integers of nanoseconds, so dicts may hold them in that form.
+_NANOSECONDS = {"epoch_unit": "ns", "duration_unit": "ns"}
 
 
 class Batch(Table):
@@ -108,23 +114,25 @@ def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Colu
 
 
 def batch_of(schema: Schema, data: BatchData, cast: bool) -> Batch:
-    """A batch of ``data`` with the schema of a producer or a consumer.
+    """Convert Arrow data or dicts to a batch with the schema of a producer or a consumer.
 
-    Raises InvalidArgumentError that names the first column that does not fit, and TypeError when ``data`` is neither Arrow nor rows.
+    Raises:
+        DataError: A column or value does not fit.
+        TypeError: ``data`` is neither Arrow data nor rows.
     """
     if isinstance(data, Batch):
         return data
-    out = Out("nx_batch", lib.nx_batch_release)
-    if arrow.is_arrow(data):
-        require("nxx_batch_", "making a batch of Arrow data")
-        stream, _owner = arrow.stream_of(data)
-        check(lib.nxx_batch_from_stream(schema._native, stream, cast, out.place))
+    source, options = unwrap_frame(data), {"cast": True} if cast else {}
+    if arrow.is_arrow(source):
+        pointer = convert_arrow(schema, source, options)
     else:
-        _build(schema, _rows.rows_of(data), out)
-    batch = Batch(schema, out.take())
+        units = _NANOSECONDS if source is data else {}
+        pointer = convert_rows(schema, collect_rows(source), {**options, **units})
+    batch = Batch(schema, pointer)
     if not batch and not isinstance(data, Sized):
         raise InvalidArgumentError(
-            "the data gave no row: it was read before, or there is none; pass an empty table or [] if an empty batch is meant"
+            "the data yielded no rows, perhaps because it was read before; "
+            "pass an empty table or [] to send an empty batch"
         )
     return batch
 
@@ -132,31 +140,3 @@ def batch_of(schema: Schema, data: BatchData, cast: bool) -> Batch:
 def arrow_schema(schema: Schema) -> pyarrow.Schema:
     """The fields of a schema as pyarrow has them."""
     return batch_of(batch_schema(schema), [], cast=False).to_arrow().schema
-
-
-def _build(schema: Schema, rows: list[Mapping[str, object]], out: Out) -> None:
-    columns = _rows.columns_of(schema.fields, rows)
-    made = Out("nx_batch_builder", lib.nx_batch_builder_free)
-    check(lib.nx_batch_builder_new(schema._native, len(rows), made.place))
-    builder = made.take()
-    for index, column in enumerate(columns):
-        inner = len(column.field.levels) - 1
-        values = ffi.from_buffer("uint8_t[]", column.values)
-        check(
-            lib.nx_batch_builder_states(
-                builder, index, ffi.from_buffer("uint8_t[]", column.states), len(rows)
-            )
-        )
-        if inner not in column.offsets:
-            check(lib.nx_batch_builder_fixed(builder, index, inner, values, len(values)))
-        for level, offsets in column.offsets.items():
-            ends = ffi.from_buffer("uint64_t[]", offsets)
-            if level == inner:
-                check(
-                    lib.nx_batch_builder_varlen(
-                        builder, index, level, ends, len(ends), values, len(values)
-                    )
-                )
-            else:
-                check(lib.nx_batch_builder_offsets(builder, index, level, ends, len(ends)))
-    check(lib.nx_batch_builder_finish(builder, out.place))

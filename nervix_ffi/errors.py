@@ -49,6 +49,46 @@ class InvalidArgumentError(Error, ValueError):
     """An argument is wrong. Nothing was sent."""
 
 
+class DataError(InvalidArgumentError):
+    """Data is malformed or does not fit its field (guide: "Files and types").
+
+    The message never contains a value. An attribute that does not apply is None.
+
+    Attributes:
+        reason: The problem, without its position.
+        file: The path or URL of the file.
+        row: The row in that file, or else in the source, counted from 0 without the header.
+        line: The line of a text file on which the row starts, counted from 1.
+        column: The name of the field, or of the column if it has no field.
+    """
+
+    def __init__(
+        self,
+        reason: str,
+        *,
+        file: str | None = None,
+        row: int | None = None,
+        line: int | None = None,
+        column: str | None = None,
+    ) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        self.file = file
+        self.row = row
+        self.line = line
+        self.column = column
+
+    def __str__(self) -> str:
+        place = [] if self.file is None else [self.file]
+        if self.line is not None:
+            place.append(f"line {self.line}")
+        elif self.row is not None:
+            place.append(f"row {self.row}")
+        if self.column is not None:
+            place.append(f'column "{self.column}"')
+        return printable_text(f"{', '.join(place)}: {self.reason}" if place else self.reason)
+
+
 class ConnectError(Error, ConnectionError):
     """No session could be opened. No server answered, or the credentials were refused."""
 

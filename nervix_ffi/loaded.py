@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, BinaryIO, Literal, Protocol, TypeAlias
 
 from nervix_ffi.arrow import ArrowArrayExporter, ArrowStreamExporter
 from nervix_ffi.enums import SubmissionResult
@@ -19,9 +19,26 @@ if TYPE_CHECKING:
 #: One item of an iterable source: a row or a table.
 LoadItem: TypeAlias = Mapping[str, object] | ArrowArrayExporter | ArrowStreamExporter
 
-#: A file name, Arrow data of any library, or an iterable of rows or tables.
+
+class _LazyFrame(Protocol):
+    def collect_schema(self) -> object: ...
+
+
+class _Dataset(Protocol):
+    def to_batches(self) -> object: ...
+
+
+#: A path, folder, glob, URL or binary file; Arrow data of any library, a polars LazyFrame or a
+#: pyarrow Dataset; or an iterable of rows, tables or paths.
 LoadSource: TypeAlias = (
-    str | os.PathLike[str] | ArrowArrayExporter | ArrowStreamExporter | Iterable[LoadItem]
+    str
+    | os.PathLike[str]
+    | BinaryIO
+    | ArrowArrayExporter
+    | ArrowStreamExporter
+    | _LazyFrame
+    | _Dataset
+    | Iterable[LoadItem | str | os.PathLike[str]]
 )
 
 Resend: TypeAlias = Collection[Literal["failed", "unknown"]]

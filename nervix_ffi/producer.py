@@ -9,12 +9,13 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from nervix_ffi._concurrency import BatchReader, Wakeup, convert, sleep
+from nervix_ffi._concurrency import BatchReader, Wakeup, convert, sleep, to_thread
 from nervix_ffi._endpoint import Endpoint
+from nervix_ffi._files.batches import count_rows, iter_batches
+from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._handle import TOKEN, Handle
 from nervix_ffi._library import ffi, lib
 from nervix_ffi._log import logger
-from nervix_ffi._parts import iter_batches
 from nervix_ffi._text import printable_name
 from nervix_ffi._tracker import SubmissionTracker, Ticket
 from nervix_ffi._wait import wait
@@ -33,6 +34,8 @@ from nervix_ffi.loaded import LoadResult, LoadSource, Resend, plan_load
 from nervix_ffi.submission import SubmissionOutcome, failure_of
 
 if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
     from nervix_ffi._ffi import CData
 
 #: How long a producer waits for its batches after an exception or a cancellation.
@@ -163,9 +166,10 @@ class Producer(Endpoint):
         resend: Resend = (),
         ordered: bool = False,
         cast: bool = True,
-        progress: Callable[[int], object] | None = None,
+        progress: Callable[[int, int | None], object] | None = None,
         timeout: float | None = None,
         cancel: Cancel | None = None,
+        **options: Unpack[ReadOptions],
     ) -> LoadResult:
         """Send all rows of a source in batches, and wait for their outcomes.
 
@@ -179,7 +183,8 @@ class Producer(Endpoint):
         ends the load, including one from the source, carries the result as ``load_result``.
 
         Args:
-            source: A file name, a DataFrame, Arrow data, or an iterable of dicts or tables. The
+            source: A file, folder, glob or URL; a DataFrame, LazyFrame, Dataset or other Arrow
+                data; or an iterable of dicts, tables or paths (guide: "Files and types"). The
                 asyncio API also takes asynchronous iterables, and reads others in a worker thread.
             skip: The number of rows to leave out at the start of the source.
             resume: The result of an earlier load of the same rows in the same order. Only rows
@@ -188,27 +193,30 @@ class Producer(Endpoint):
                 repeat their effects (Client manual, P-5).
             ordered: Keep one batch in flight at a time, so that rows arrive in order.
             cast: Convert columns of other types, if no value changes.
-            progress: Called with the number of rows that were skipped or have an outcome.
+            progress: Called as ``progress(done, total)`` with the rows that were skipped or have
+                an outcome. ``total`` is None if the source must be read to count its rows.
             timeout: Seconds for the whole load. None waits forever.
             cancel: A token that ends the load.
+            **options: How to read the source; see ``ReadOptions``.
 
         Returns:
             The outcome of every row, including those of the load that was resumed.
 
         Raises:
-            InvalidArgumentError: A value does not match ``schema``. Earlier rows may be sent.
+            DataError: A row is malformed or does not fit ``schema``. Earlier rows may be sent.
+            OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         limit = Limit(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
-        split = partial(iter_batches, schema=self.schema, grant=self.grant, cast=cast, skip=skipped)
-        reader = BatchReader(source, split)
+        total = None if progress is None else to_thread(count_rows, source, options)
+        reader = self._open_source(source, skipped, cast, options)
 
         def report_progress() -> None:
             self._tracker.collect()
             if result._fold() and progress is not None:
-                progress(result.skipped + sum(rows.count for rows in result._ranges))
+                progress(result.skipped + sum(rows.count for rows in result._ranges), total)
 
         try:
             while (item := reader.read(limit)) is not None:
@@ -247,6 +255,59 @@ class Producer(Endpoint):
         if not result.completed:
             logger.warning("%r: %s", self, result)
         return result
+
+    def validate(
+        self,
+        source: LoadSource,
+        *,
+        skip: int = 0,
+        cast: bool = True,
+        progress: Callable[[int, int | None], object] | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> int:
+        """Do a dry run of ``load``: read and convert every row, and send nothing.
+
+        >>> with session.open_producer("till") as producer:
+        ...     producer.validate([{"Item": "lamp", "Cents": "4200"}])
+        1
+
+        Args:
+            source: Anything that ``load`` accepts. An iterator or a pipe is consumed.
+            skip: The number of rows to leave out at the start of the source.
+            cast: Convert columns of other types, if no value changes.
+            progress: Called as ``progress(done, total)``, as in ``load``.
+            timeout: Seconds for the whole source. None waits forever.
+            cancel: A token that ends the call.
+            **options: How to read the source; see ``ReadOptions``.
+
+        Returns:
+            The number of rows that ``load`` would send.
+
+        Raises:
+            DataError: A row is malformed or does not fit ``schema`` (guide: "Files and types").
+            OSError: A file cannot be opened.
+            DeadlineError: The timeout expired.
+        """
+        limit, rows = Limit(timeout, cancel), 0
+        _, skipped = plan_load(skip, None, ())
+        total = None if progress is None else to_thread(count_rows, source, options)
+        reader = self._open_source(source, skipped, cast, options)
+        try:
+            while (item := reader.read(limit)) is not None:
+                rows += len(item[1])
+                if progress is not None:
+                    progress(skip + rows, total)
+        finally:
+            reader.close()
+        return rows
+
+    def _open_source(
+        self, source: object, skip: list[range], cast: bool, options: ReadOptions
+    ) -> BatchReader:
+        split = partial(iter_batches, schema=self.schema, grant=self.grant, options=options)
+        return BatchReader(source, partial(split, cast=cast, skip=skip))
 
     def batch(self, data: BatchData, *, cast: bool = False) -> Batch:
         """Convert data to a batch of the ingestor's fields, without sending it.

@@ -203,6 +203,13 @@ class Subscription(Stream[Event]):
         )
         return event
 
+    def _poll(self) -> Event | None:
+        """Return an event that the library has queued, without waiting for one."""
+        out = Out("nx_event", lib.nx_event_release)
+        if not self._arrived(out.place) or out.pointer == NULL:
+            return None
+        return read_event(out.take(), self._schemas)
+
     def _arrived(self, place: CData) -> bool:
         if self._session.closed or not lib.nxx_subscription_arrived(self._pointer, place):
             return False

@@ -7,17 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from asyncio import sleep
+from asyncio import sleep, to_thread
 from collections.abc import AsyncIterable, Callable, Iterator, Sized
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
+from nervix_ffi._rows import snapshot
 from nervix_ffi.arrow import import_pyarrow, is_arrow
 from nervix_ffi.batch import Batch
 from nervix_ffi.cancel import POLL_INTERVAL_S, Limit
 
-__all__ = ["BatchReader", "Wakeup", "convert", "sleep"]
+__all__ = ["BatchReader", "Wakeup", "convert", "sleep", "to_thread"]
 
 #: Up to this size, converting takes about as long as handing the work to a thread.
 MAX_INLINE_ROWS = 256
@@ -143,7 +144,7 @@ class BatchReader:
     async def _fill(self, source: AsyncIterable[object]) -> None:
         try:
             async for item in source:
-                self._items.append(item)
+                self._items.append(snapshot(item))
                 self._filled.set()
                 is_table = not isinstance(item, dict) and is_arrow(item)
                 if is_table or len(self._items) >= MAX_BUFFERED_ROWS:

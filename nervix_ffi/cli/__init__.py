@@ -5,6 +5,7 @@ click, because it starts in half of the time that typer takes, which is built on
 
 from __future__ import annotations
 
+import io
 import sys
 from importlib.util import find_spec
 
@@ -15,6 +16,8 @@ def main() -> None:
     """Runs the command."""
     if not all(map(find_spec, ("click", "rich", "prompt_toolkit", "pyarrow"))):
         sys.exit("nervix needs more packages: pip install click prompt_toolkit pyarrow rich")
+    if isinstance(sys.stdout, io.TextIOWrapper):  # A pipe may have a legacy code page.
+        sys.stdout.reconfigure(errors="backslashreplace")
     from nervix_ffi.cli.app import nervix
 
     use_utf8_pipes()

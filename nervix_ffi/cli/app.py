@@ -23,7 +23,7 @@ from nervix_ffi.session import Session, connect
 COMMANDS = {
     "Rows": {
         "watch": ("watch", "Show the rows of a relay as they come, or write them to a file."),
-        "load": ("load", "Send files to an ingestor: CSV, JSON Lines or Parquet."),
+        "load": ("load", "Send files to an ingestor: CSV, JSON Lines, Parquet or Arrow."),
         "take": ("take", "Receive the rows of an emitter into files, and acknowledge them."),
     },
     "Graphs": {
@@ -40,7 +40,7 @@ COMMANDS = {
     },
     "Help": {
         "node": ("node", "Start a small Nervix on this machine, to try things."),
-        "draft": ("node", "Write the statements of a graph for the rows of a file."),
+        "draft": ("_draft", "Print a graph for the rows of a file."),
         "doctor": ("doctor", "Find out why something does not work."),
     },
 }

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import Any
 
 import click
-from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
+from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeElapsedColumn
 
 from nervix_ffi.cli.app import as_json, connects, opened
 from nervix_ffi.cli.output import err, out, print_json, show_outcome, table_of
@@ -22,7 +22,7 @@ def _move(
     needs_domain: bool = True,
 ) -> None:
     """Runs a statement that moves an archive, with a bar. ``path`` is its $1."""
-    columns = TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn()
+    columns = TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TimeElapsedColumn()
     with (
         opened(given, needs_domain=needs_domain) as session,
         Progress(*columns, console=err, disable=not err.is_terminal) as bar,

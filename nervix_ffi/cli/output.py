@@ -6,18 +6,16 @@ import json
 import logging
 import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from nervix_ffi import REDACTED, Gap, to_datetime
+from nervix_ffi import Gap, to_datetime
 from nervix_ffi._text import printable
-from nervix_ffi.enums import Type
 from nervix_ffi.outcome import Outcome
-from nervix_ffi.schema import Schema
 
 #: Data goes to ``out``, and what is about it to ``err``. In a terminal they are one, so that a live line knows of both.
 _terminal = sys.stdout.isatty()
@@ -121,30 +119,16 @@ def table_of(names: Sequence[str], rows: Iterable[Sequence[Any]], *, header: boo
 
 def print_json(value: object) -> None:
     """Prints a value as a line of JSON."""
-    out.out(json.dumps(value, ensure_ascii=False, default=_other), highlight=False)
+    out.out(json.dumps(value, default=_other), highlight=False)
 
 
 def _other(value: object) -> object:
     return value.hex() if isinstance(value, (bytes, memoryview)) else str(value)
 
 
-def plain_rows(schema: Schema, rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Rows as JSON has them. An instant is a text with all its nanoseconds, BYTES are hex, and a withheld value is left out."""
-    instants = {field.name for field in schema.fields if field.levels[-1].type == Type.DATETIME}
-    return [
-        {
-            name: _instants(value) if name in instants else value
-            for name, value in row.items()
-            if value is not REDACTED
-        }
-        for row in rows
-    ]
-
-
-def _instants(value: Any) -> Any:
-    if isinstance(value, list):
-        return list(map(_instants, value))
-    return None if value is None else instant(value)
+def count_of(count: int, noun: str) -> str:
+    """Return a phrase such as "1 row" or "1,200 rows"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def instant(nanoseconds: int) -> str:

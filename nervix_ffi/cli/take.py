@@ -1,8 +1,9 @@
-"""``nervix take``: the rows of an emitter into files."""
+"""``nervix take``: write the deliveries of an emitter to files."""
 
 from __future__ import annotations
 
 import os
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -10,25 +11,30 @@ import click
 from rich.text import Text
 
 from nervix_ffi import Delivery
+from nervix_ffi._files.options import FORMATS, TEXT_FORMATS
+from nervix_ffi._files.writers import Writer
 from nervix_ffi.cli.app import as_json, connects, opened
-from nervix_ffi.cli.files import LINES, TABLES, Writer
 from nervix_ffi.cli.output import err, out, print_json, say
 
 
-def store(delivery: Delivery, folder: Path, suffix: str) -> Path:
-    """Writes a delivery to a file of its own. When this returns, the file is on the disk."""
-    path = folder / f"{delivery.identity.hex()}{suffix}"
-    part = path.with_name(f".part-{path.name}")
-    with Writer(part, delivery.consumer.schema) as writer:
-        writer.add(delivery)
-    _sync(part)
-    part.replace(path)
-    _sync(folder)
+def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
+    """Write a delivery to its own file, atomically and durably."""
+    path = folder / f"{delivery.identity.hex()}.{file_format}"
+    part = path.with_name(f".part-{os.getpid()}-{path.name}")
+    try:
+        with Writer(part, file_format, delivery.consumer.schema) as writer:
+            writer.add(delivery)
+        _sync(part, os.O_RDWR)
+        part.replace(path)
+    finally:
+        part.unlink(missing_ok=True)
+    if os.name == "posix":
+        _sync(folder, os.O_RDONLY)
     return path
 
 
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
+def _sync(path: Path, flags: int) -> None:
+    descriptor = os.open(path, flags)
     try:
         os.fsync(descriptor)
     finally:
@@ -40,52 +46,61 @@ def _sync(path: Path) -> None:
 @click.option(
     "-o",
     "--output",
-    "folder",
     metavar="FOLDER",
-    type=Path,
-    help="Where the files go. The emitter's name by default.",
+    help="The folder for the files, or - for standard output. The emitter's name by default.",
 )
 @click.option(
-    "-f",
-    "--format",
-    "form",
-    type=click.Choice([s[1:] for s in LINES + TABLES]),
-    default="jsonl",
-    show_default=True,
+    "-f", "--format", "file_format", type=click.Choice(FORMATS), default="jsonl", show_default=True
 )
-@click.option("-n", "--count", type=click.IntRange(1), help="End after so many deliveries.")
+@click.option("-n", "--count", type=click.IntRange(1), help="Stop after this many deliveries.")
 @click.option(
     "--fields",
-    help='The fields of the emitter, if the server does not say them: "item STRING, cents I64".',
+    help='The emitter\'s fields, if the server does not report them: "item STRING, cents I64".',
 )
 @as_json
 @connects
 def take(
     given: dict[str, Any],
     emitter: str,
-    folder: Path | None,
-    form: str,
+    output: str | None,
+    file_format: str,
     count: int | None,
     fields: str | None,
     json: bool,
 ) -> None:
-    """Receive the rows of EMITTER into files, until Ctrl-C, and print the name of each file.
+    """Write each delivery of EMITTER to a file and print its name, until Ctrl-C.
 
-    Rows are acknowledged when they are on the disk. A delivery that comes again replaces its file, so every file counts once.
+    A delivery is acknowledged once it is on disk, and a redelivery replaces its file. With -o - it
+    is acknowledged once it is printed, and a redelivery is printed again.
     """
-    folder = folder or Path(emitter)
-    folder.mkdir(parents=True, exist_ok=True)
-    with opened(given) as session, session.open_consumer(emitter, fields) as consumer:
-        if err.is_terminal:
-            say(f"Waiting for rows. Each delivery becomes a file in {folder}. Ctrl-C ends.", "dim")
+    folder, to_stdout = Path(output or emitter), output == "-"
+    if to_stdout and file_format not in TEXT_FORMATS:
+        raise click.UsageError(f"-o - needs one of the formats {', '.join(TEXT_FORMATS)}.")
+    with (
+        opened(given) as session,
+        session.open_consumer(emitter, fields) as consumer,
+        Writer(None, file_format, consumer.schema) if to_stdout else nullcontext() as stdout,
+    ):
+        if stdout is None:
+            folder.mkdir(parents=True, exist_ok=True)
+            if err.is_terminal:
+                say(
+                    f"Waiting for rows. Each delivery becomes a file in {folder}. Ctrl-C ends.",
+                    "dim",
+                )
         try:
             for taken, delivery in enumerate(consumer, 1):
-                with delivery:
-                    path = store(delivery, folder, f".{form}")
-                if json:
-                    print_json({"file": str(path), "rows": len(delivery)})
+                if stdout is not None:
+                    with delivery:
+                        stdout.add(delivery)
+                        stdout.flush()
                 else:
-                    out.print(Text(str(path)))
+                    with delivery:
+                        path = _store(delivery, folder, file_format)
+                    if json:
+                        print_json({"file": str(path), "rows": len(delivery)})
+                    else:
+                        out.print(Text(str(path)))
                 if taken == count:
                     return
         except KeyboardInterrupt:

@@ -1,4 +1,4 @@
-"""Arrow data of any library becomes a batch, or is refused with its column named. What is converted how is tested in core/batch."""
+"""Arrow data of any library becomes a batch, or is refused with its column named. What is converted how is tested in tests/files."""
 
 from __future__ import annotations
 
@@ -130,14 +130,10 @@ def test_another_type_is_converted_when_asked_for_and_refused_where_a_value_woul
             }
         )
 
-    with pytest.raises(
-        InvalidArgumentError, match=r'"id": I64 is wanted, and Float64 was given; pass cast=True'
-    ):
+    with pytest.raises(InvalidArgumentError, match=r'"id": expected I64: got Float64.* cast=True'):
         till.batch(sold(1))
     assert till.batch(sold(1, 2), cast=True).column("id").to_list() == [1, 2]
-    with pytest.raises(
-        InvalidArgumentError, match=r'"id": the value in row 1 would change'
-    ) as failure:
+    with pytest.raises(InvalidArgumentError, match=r'row 1, column "id"') as failure:
         till.batch(sold(1, 31415.5), cast=True)
     assert "31415" not in str(failure.value), "a value may be sensitive"
 

@@ -14,8 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nervix_ffi import REDACTED, InvalidArgumentError, Schema
-from nervix_ffi._rows import columns_of, rows_of
+from nervix_ffi import REDACTED, Batch, DataError, InvalidArgumentError, Schema
 from nervix_ffi.enums import Type
 from nervix_ffi.schema import Level
 
@@ -65,9 +64,10 @@ def schemas_and_rows(draw: st.DrawFn) -> tuple[Schema, list[dict[str, Any]]]:
     return schema, draw(st.lists(rows, max_size=6))
 
 
-def columns(schema: Schema, rows: list[Any]) -> list[list[Any]]:
+def columns(schema: Schema, rows: list[Any], cast: bool = False) -> list[list[Any]]:
     """Every column, made of the rows and read again."""
-    return [column.to_list() for column in columns_of(schema.fields, rows_of(rows))]
+    batch = Batch.from_data(schema, rows, cast=cast)
+    return [batch.column(name).to_list() for name in schema.names]
 
 
 @settings(deadline=None)
@@ -75,10 +75,13 @@ def columns(schema: Schema, rows: list[Any]) -> list[list[Any]]:
 def test_every_value_arrives_as_it_is(made: tuple[Schema, list[dict[str, Any]]]) -> None:
     schema, rows = made
     assert columns(schema, rows) == [[row[field.name] for row in rows] for field in schema.fields]
+    # Other spellings of the keys take the path through the conversion table.
+    renamed = [{f"{name} ": value for name, value in row.items()} for row in rows]
+    assert columns(schema, renamed) == columns(schema, rows)
 
 
-def column(fields: str, *values: Any) -> list[Any]:
-    return columns(Schema(fields), [{"n": value} for value in values])[0]
+def column(fields: str, *values: Any, cast: bool = False) -> list[Any]:
+    return columns(Schema(fields), [{"n": value} for value in values], cast)[0]
 
 
 def test_a_name_that_is_missing_is_a_null() -> None:
@@ -105,7 +108,7 @@ def test_scalars_of_numpy_and_pandas_are_the_values_that_they_stand_for() -> Non
     assert column("n DATETIME OPTIONAL", pd.NaT, np.datetime64("NaT"), None) == [None, None, None]
     now = 1_700_000_000_123_456_789
     instants = [np.datetime64(now, "ns"), np.datetime64(-1, "us"), np.datetime64("1970-01-02")]
-    assert column("n DATETIME", *instants) == [now, -1000, 86_400 * 10**9]
+    assert column("n DATETIME", *instants, cast=True) == [now, -1000, 86_400 * 10**9]
 
 
 def test_a_float_is_rounded_to_the_nearest_f32() -> None:
@@ -127,58 +130,57 @@ def test_bytes_are_bytes() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "values", "row", "words"),
+    ("fields", "values", "row"),
     [
-        ("n U8", [1, 256], 1, "out of range"),
-        ("n U8", [-1], 0, "out of range"),
-        ("n I64", [2**63], 0, "out of range"),
-        ("n U8", [True], 0, "pass int, not bool"),
-        ("n U8", [1.0], 0, "pass int, not float"),
-        ("n U8", ["1"], 0, "pass int, not str"),
-        ("n BOOL", [1], 0, "pass bool, not int"),
-        ("n STRING", [b"x"], 0, "pass str, not"),
-        ("n STRING", ["ok", "\ud800"], 1, "surrogate"),
-        ("n BYTES", ["x"], 0, "pass bytes, not str"),
-        ("n F64", ["1.0"], 0, "pass float, not str"),
-        ("n F64", [True], 0, "pass float, not bool"),
-        ("n F64", [2**53 + 1], 0, "rounded"),
-        ("n F32", [2**24 + 1], 0, "rounded"),
-        ("n F32", [1e300], 0, "out of range"),
-        ("n F64", [10**400], 0, "rounded"),
-        ("n DATETIME", [2**63], 0, "out of range"),
-        ("n DATETIME", [1.5], 0, "pass datetime, not float"),
-        ("n DATETIME", [datetime(2030, 1, 1)], 0, "no zone"),
-        ("n DATETIME", [np.datetime64("3000-01-01")], 0, "out of range"),
-        ("n DATETIME", [np.datetime64(1, "ps")], 0, "out of range"),
-        ("n DATETIME", [pd.NaT], 0, "pass a value"),
-        ("n I64", [np.datetime64(1, "ns")], 0, "pass int, not datetime64"),
-        ("n U8", [np.True_], 0, "pass int, not bool"),
-        ("n F64 OPTIONAL", [pd.NaT, "x"], 1, "pass float, not str"),
-        ("n U8", [1, None], 1, "pass a value"),
-        ("n U8", [REDACTED], 0, "not Redacted"),
-        ("n STRING", [REDACTED], 0, "not Redacted"),
-        ("n VEC<U8>", [[1], "ab"], 1, "pass list, not"),
-        ("n VEC<U8>", [[1], {1: 2}], 1, "pass list, not"),
-        ("n VEC<U8>", [[], [], [1, 256]], 2, "out of range"),
-        ("n VEC<U8>", [[1], [], [None]], 2, "pass int, not NoneType"),
-        ("n ARRAY<U8, 2>", [[1, 2], [3]], 1, "pass a list of 2"),
-        ("n VEC<ARRAY<U8, 2>>", [[[1, 2]], [], [[1, 2], [3, 4], [5]]], 2, "pass a list of 2"),
-        ("n VEC<VEC<STRING>>", [[["a"]], [["b"], [1]]], 1, "pass str, not"),
+        ("n U8", [1, 256], 1),
+        ("n U8", [-1], 0),
+        ("n I64", [2**63], 0),
+        ("n U8", [True], 0),
+        ("n U8", [1.0], 0),
+        ("n U8", ["1"], 0),
+        ("n BOOL", [1], 0),
+        ("n STRING", [b"x"], 0),
+        ("n STRING", ["ok", "\ud800"], 1),
+        ("n BYTES", ["x"], 0),
+        ("n F64", ["1.0"], 0),
+        ("n F64", [True], 0),
+        ("n F64", [2**53 + 1], 0),
+        ("n F32", [2**24 + 1], 0),
+        ("n F32", [1e300], 0),
+        ("n F64", [10**400], 0),
+        ("n DATETIME", [2**63], 0),
+        ("n DATETIME", [1.5], 0),
+        ("n DATETIME", [datetime(2030, 1, 1)], 0),
+        ("n DATETIME", [np.datetime64("3000-01-01")], 0),
+        ("n DATETIME", [np.datetime64(1, "ps")], 0),
+        ("n DATETIME", [pd.NaT], 0),
+        ("n I64", [np.datetime64(1, "ns")], 0),
+        ("n U8", [np.True_], 0),
+        ("n F64 OPTIONAL", [pd.NaT, "x"], 1),
+        ("n U8", [1, None], 1),
+        ("n U8", [REDACTED], 0),
+        ("n STRING", [REDACTED], 0),
+        ("n VEC<U8>", [[1], "ab"], 1),
+        ("n VEC<U8>", [[1], {1: 2}], 1),
+        ("n VEC<U8>", [[], [], [1, 256]], 2),
+        ("n VEC<U8>", [[1], [], [None]], 2),
+        ("n ARRAY<U8, 2>", [[1, 2], [3]], 1),
+        ("n VEC<ARRAY<U8, 2>>", [[[1, 2]], [], [[1, 2], [3, 4], [5]]], 2),
+        ("n VEC<VEC<STRING>>", [[["a"]], [["b"], [1]]], 1),
     ],
 )
 def test_a_value_that_a_field_does_not_hold_names_column_and_row(
-    fields: str, values: list[Any], row: int, words: str
+    fields: str, values: list[Any], row: int
 ) -> None:
     with pytest.raises(InvalidArgumentError) as failure:
         column(fields, *values)
-    assert f"column n ({Schema(fields).fields[0].spelling}), row {row}: " in str(failure.value)
-    assert words in str(failure.value)
+    assert (failure.value.column, failure.value.row) == ("n", row)
 
 
 def test_a_row_that_is_none_is_refused() -> None:
     with pytest.raises(TypeError, match="row 1 is of type list"):
         columns(Schema("n U8"), [{"n": 1}, [1]])
-    with pytest.raises(InvalidArgumentError, match="row 1 has a value for 'm'; the fields are n"):
+    with pytest.raises(DataError, match='row 1, column "m"'):
         columns(Schema("n U8"), [{"n": 1}, {"n": 1, "m": 2}])
 
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import csv
 import json
+import signal
 import subprocess
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pyarrow
 import pyarrow.parquet
+import pytest
 
 from nervix_ffi.testing import LoopbackNode
 
@@ -55,7 +58,6 @@ def test_the_suffix_says_how_a_file_is_written(
         "item": 'a "lamp", lit',
         "cents": "4200",
         "at": "2023-11-14T22:13:20.123456789Z",
-        "card": "",
     }
     tables = (
         pyarrow.ipc.open_file(tmp_path / "sales.arrow").read_all(),
@@ -113,10 +115,12 @@ def test_a_file_is_loaded_and_what_was_refused_is_named(nervix: Nervix, tmp_path
         f"{good}: 2 rows were processed\n",
         "",
     )
-    done = nervix("load", "till", good, bad, "--json")
+    done = nervix("load", "till", good, bad, good, "--json")
     assert done.returncode == 1
-    assert "cheap" in done.stderr
-    assert [json.loads(line)["rows"] for line in done.stdout.splitlines()] == [2, 0]
+    reports = list(map(json.loads, done.stdout.splitlines()))
+    assert [report["status"] for report in reports] == ["completed", "stopped", "not_started"]
+    assert [report["resume_offset"] for report in reports] == [2, 0, 0]
+    assert (reports[1]["error"]["line"], reports[1]["error"]["column"]) == (2, "cents")
     done = nervix("load", "till", good, "--skip", 1)
     assert done.stdout == f"{good}: 1 row was processed\n"
     assert nervix("load", "till", good, bad, "--skip", 1).returncode == 2
@@ -177,7 +181,7 @@ def test_somebody_with_a_csv_file_sees_it_arrive(
     watcher = started("watch", "bike_trips", "-n", 2, NERVIX_SERVER=server)
     created = nervix("-c", "SHOW CREATE SCHEMA bike_trips_row;", NERVIX_SERVER=server)
     assert (
-        "(day DATETIME OPTIONAL, Station_name STRING OPTIONAL, minutes F64 OPTIONAL)"
+        "(day DATETIME OPTIONAL, station_name STRING OPTIONAL, minutes F64 OPTIONAL)"
         in created.stdout
     )
     while (
@@ -189,6 +193,45 @@ def test_somebody_with_a_csv_file_sees_it_arrive(
     output, _ = watcher.communicate(timeout=60)
     assert json.loads(output.splitlines()[0]) == {
         "day": "2024-05-01T00:00:00.000000000Z",
-        "Station_name": "Harbour",
+        "station_name": "Harbour",
         "minutes": 12.5,
     }
+
+
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+def test_signals_during_writes_leave_a_valid_file(
+    node: LoopbackNode, started: Started, tmp_path: Path, name: str
+) -> None:
+    path, number = tmp_path / "entries.parquet", getattr(signal, name)
+    inherited = signal.signal(number, signal.SIG_DFL)  # A background job may ignore it.
+    watcher = started("watch", "entries", "-o", path)
+    signal.signal(number, inherited)
+    node.wait(subscriptions=1)
+    with node.connect() as session, session.open_producer("till") as till:
+        till.load({"item": str(n), "cents": 1} for n in range(55_000))
+    while watcher.poll() is None:
+        if path.exists() and path.stat().st_size > 100:
+            watcher.send_signal(number)
+        time.sleep(0.001)
+    items = pyarrow.parquet.read_table(path)["item"]
+    assert len(items.unique()) == len(items) >= 50_000
+
+
+def test_a_gap_fails_a_recording(node: LoopbackNode, started: Started) -> None:
+    watcher = started("watch", "sales", "--dropping", "--sample-rate", 1)
+    node.wait(subscriptions=1)
+    node.publish("sales", ROWS)
+    assert json.loads(watcher.stdout.readline())["cents"] == 4200
+    node.control("cut")
+    assert any("may be missing" in line for line in watcher.stderr)
+    watcher.terminate()
+    assert watcher.wait(60) == 1
+
+
+def test_csv_through_standard_input_and_output(nervix: Nervix, started: Started) -> None:
+    taker = started("take", "ledger", "-o", "-", "-f", "csv", "-n", 1)
+    load = "load", "till", "-", "-f", "csv", "--rename", "Price=cents", "--ignore-extra", "--json"
+    done = nervix(*load, "--dry-run", input="ITEM,Price,x\ndesk,3000,\n")
+    assert json.loads(done.stdout)["valid_rows"] == 1
+    assert nervix(*load, input="ITEM,Price,x\nlamp,2000,\n").returncode == 0
+    assert taker.communicate(timeout=60)[0] == "item,cents\nlamp,2000\n"

@@ -14,7 +14,6 @@ import pyarrow.parquet
 import pytest
 
 import nervix_ffi
-from nervix_ffi._parts import _csv
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import BOTH, answer, producer, resends, rows
@@ -80,7 +79,7 @@ def test_rows_that_failed_or_are_unknown_are_told_and_never_sent_again(node: Loo
         assert quick.load(ROWS[:10]).failed[0].count == 10
         done: list[int] = []
         answer(node, "SubmitBatchRequest", "Interrupted")
-        loaded = quick.load(ROWS, ordered=True, progress=done.append)
+        loaded = quick.load(ROWS, ordered=True, progress=lambda rows, _: done.append(rows))
     ((part,), failed) = loaded.unknown, loaded.failed
     assert (part.first, part.count, failed, loaded.rows) == (0, 16_384, [], 40_000 - 16_384)
     assert done == [16_384, 32_768, 40_000]
@@ -94,81 +93,24 @@ def test_a_source_that_fails_leaves_what_was_sent_before(node: LoopbackNode) -> 
         yield {"id": "no number"}
 
     with connect(node) as session, producer(session) as quick:
-        with pytest.raises(
-            nervix_ffi.InvalidArgumentError, match="row 40000: pass int, not str"
-        ) as caught:
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="row 40000") as caught:
             quick.load(source())
         loaded = caught.value.load_result
         assert loaded.rows + sum(part.count for part in loaded.unknown) == 32_768
         with pytest.raises(TypeError):
             quick.load(5)  # type: ignore[arg-type]
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"\.parquet, \.csv"):
+        with pytest.raises(FileNotFoundError):
             quick.load("rows.xlsx")
 
 
-def test_a_text_that_is_no_instant_is_found(tmp_path: Path) -> None:
-    types = pa.schema([("id", pa.int64()), ("at", pa.timestamp("ns", "UTC"))])
-    path = tmp_path / "days.csv"
-    for right in ("2026-12-23 14:03:00", "2026-12-23T14:03:00Z"):
-        for wrong in ("2026-13-01 12:00:00", "x"):
-            lines = ["id,at", *[f"{number},{right}" for number in range(100)], f"100,{wrong}"]
-            path.write_text("\n".join(lines))
-            with pytest.raises(
-                ValueError, match=rf"column at, row 102 .*: {wrong} is no date and time"
-            ):
-                list(_csv(path, types))
-
-
-@pytest.mark.parametrize(
-    ("name", "header", "row", "wrong", "message"),
-    [
-        (
-            "wrong.csv",
-            "id,note\n",
-            "1,a\n",
-            "x,a\n",
-            r"column id, row 40002 \(the header is row 1\): .*'x'",
-        ),
-        (
-            "null.csv",
-            "id,note\n",
-            "1,a\n",
-            ",a\n",
-            r'"id": .* null in row 40002 \(the header is row 1\)',
-        ),
-        (
-            "wrong.jsonl",
-            "",
-            '{"id": 1, "note": "a"}\n',
-            '{"id": "x", "note": "a"}\n',
-            "/id.* in line 40001",
-        ),
-        (
-            "missing.jsonl",
-            "",
-            '{"id": 1, "note": "a"}\n',
-            '{"note": "a"}\n',
-            '"id": .* null in line 40001',
-        ),
-        (
-            "unknown.jsonl",
-            "",
-            '{"id": 1, "note": "a"}\n',
-            '{"id": 1, "note": "a", "notes": "a"}\n',
-            '"notes" is no field',
-        ),
-    ],
-)
-def test_a_wrong_value_in_a_file_is_found_where_the_error_says(
-    node: LoopbackNode, tmp_path: Path, name: str, header: str, row: str, wrong: str, message: str
-) -> None:
-    (tmp_path / name).write_text(header + row * 40_000 + wrong + row)
-    with (
-        connect(node) as session,
-        producer(session) as quick,
-        pytest.raises(nervix_ffi.InvalidArgumentError, match=message),
-    ):
-        quick.load(tmp_path / name)
+def test_validate_sends_nothing(node: LoopbackNode) -> None:
+    calls = []
+    with connect(node) as session, producer(session) as quick:
+        assert quick.validate(TABLE, skip=1, progress=lambda *call: calls.append(call)) == 39_999
+        with pytest.raises(nervix_ffi.DataError) as caught:
+            quick.validate([TABLE, {"id": -1}])
+    assert (calls[-1], caught.value.row, caught.value.column) == ((40_000, 40_000), 40_000, "id")
+    assert counts(node)["batches"]["received"] == 0
 
 
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
@@ -199,16 +141,6 @@ def test_skipped_rows_count_in_messages(node: LoopbackNode) -> None:
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="0 or more, not -1"):
             quick.load(ROWS, skip=-1)
         assert quick.load(ROWS[:5], skip=5).rows == 0
-
-
-def test_a_frame_with_texts_among_its_numbers_is_refused_in_a_sentence(node: LoopbackNode) -> None:
-    with connect(node) as session, producer(session) as quick:
-        for numbers, message in (
-            ([1, "x"], "column id with type object: Could not convert 'x'"),
-            (["1", "x"], r'to_numeric\(table\["id"\]'),
-        ):
-            with pytest.raises(nervix_ffi.InvalidArgumentError, match=message):
-                quick.load(pandas.DataFrame({"id": numbers, "note": "a"}))
 
 
 def test_a_part_that_is_too_large_for_a_batch_is_cut(node: LoopbackNode) -> None:

@@ -21,7 +21,9 @@ use std::fmt;
 
 pub use batch::{Batch, Varlen};
 pub use builder::Builder;
-pub use convert::Conversion;
+pub use convert::{
+    infer_text, read_text, write_text, Consumed, Conversion, DataError, InferredColumn, Options,
+};
 pub use fields::{difference, levels, width};
 
 /// Why something cannot be done with a batch.

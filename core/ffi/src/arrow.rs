@@ -12,13 +12,16 @@ use arrow_array::Array;
 use arrow_data::ffi::FFI_ArrowArray;
 use arrow_data::ArrayData;
 use arrow_schema::ffi::FFI_ArrowSchema;
-use arrow_schema::DataType;
-use nervix_batch::{Batch, Conversion};
+use arrow_schema::{DataType, Fields};
+use nervix_batch::{write_text, Batch, Conversion, DataError, Options};
 use nervix_wire::types::RowSchema;
+use serde_json::json;
 
 use crate::arguments::{export, invalid, MaybeOut, Out, Outcome, Parameter, Shared};
 use crate::batch::refused;
+use crate::convert::give_batch;
 use crate::event::mistyped;
+use crate::text::TextObject;
 
 /// struct ArrowArrayStream. Its release callback is called when it is dropped.
 #[repr(C)]
@@ -86,21 +89,47 @@ impl ArrowArrayStream {
         Ok(Some(array))
     }
 
-    /// All rows as one batch. Nothing is read of a stream whose columns do not fit.
-    fn batch(&mut self, schema: &Arc<RowSchema>, cast: bool) -> Outcome<Batch> {
-        let data_type = self.schema()?;
-        let DataType::Struct(fields) = &data_type else {
-            return Err(invalid(format!(
-                "the data is one column of {data_type}: pass a table of columns"
-            )));
-        };
-        let conversion = Conversion::new(Arc::clone(schema), fields, cast).map_err(refused)?;
-        let mut batches = Vec::new();
-        while let Some(batch) = self.next(&data_type)? {
-            batches.push(batch);
+    fn columns(&mut self) -> Outcome<Fields> {
+        match self.schema()? {
+            DataType::Struct(fields) => Ok(fields),
+            other => Err(invalid(format!(
+                "the data is one column of {other}: pass a table of columns"
+            ))),
         }
-        conversion.batch(&batches).map_err(refused)
     }
+
+    fn chunks(&mut self, columns: &Fields) -> Outcome<Vec<ArrayData>> {
+        let data_type = DataType::Struct(columns.clone());
+        std::iter::from_fn(|| self.next(&data_type).transpose()).collect()
+    }
+
+    /// Converts all rows. A stream whose columns do not fit is not read.
+    fn batch(
+        &mut self,
+        schema: &Arc<RowSchema>,
+        options: &Options,
+    ) -> Outcome<Result<Batch, DataError>> {
+        let columns = self.columns()?;
+        Ok(match Conversion::new(schema, &columns, options) {
+            Ok(conversion) => conversion.batch(&self.chunks(&columns)?),
+            Err(error) => Err(error),
+        })
+    }
+
+    fn text(&mut self, options: &Options) -> Outcome<String> {
+        let (columns, mut text) = (self.columns()?, String::new());
+        for chunk in self.chunks(&columns)? {
+            write_text(&columns, &chunk, options, &mut text)
+                .map_err(|error| invalid(error.reason))?;
+        }
+        Ok(text)
+    }
+}
+
+/// Arrow's readers trust that the structures fit together, and panic when they do not.
+fn read_foreign<T>(read: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+    catch_unwind(AssertUnwindSafe(read))
+        .unwrap_or_else(|_| Err(invalid("the stream does not fit its own schema")))
 }
 
 impl Drop for ArrowArrayStream {
@@ -153,13 +182,21 @@ export! {
     fn nxx_batch_from_stream(
         schema: Shared<RowSchema>,
         stream: ArrowArrayStream,
-        cast: bool,
+        (options, options_len): &str,
         out: Out<*mut Batch>,
+        report: Out<*mut TextObject>,
     ) -> Outcome {
-        let mut stream = stream;
-        // Arrow's readers trust that the structures fit together, and panic when they do not.
-        let batch = catch_unwind(AssertUnwindSafe(|| stream.batch(&schema.0, cast)))
-            .unwrap_or_else(|_| Err(invalid("the stream does not fit its own schema")))?;
-        out.share(Arc::new(batch))
+        let (mut stream, options) = (stream, Options::parse(options).map_err(refused)?);
+        let result = read_foreign(|| stream.batch(&schema.0, &options))?;
+        give_batch(result.map(|batch| (batch, json!({}))), out, report)
+    }
+
+    fn nxx_text_from_stream(
+        stream: ArrowArrayStream,
+        (options, options_len): &str,
+        out: Out<*mut TextObject>,
+    ) -> Outcome {
+        let (mut stream, options) = (stream, Options::parse(options).map_err(refused)?);
+        out.give(TextObject(read_foreign(|| stream.text(&options))?))
     }
 }

@@ -11,7 +11,7 @@ use crate::arguments::{export, freed, invalid, Name, Out, Outcome, Text};
 
 /// Text of the library that the host holds.
 #[derive(Debug)]
-pub struct TextObject(String);
+pub struct TextObject(pub(crate) String);
 
 impl TextObject {
     fn json(value: &Value) -> Self {

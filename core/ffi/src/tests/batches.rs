@@ -419,9 +419,9 @@ fn null_handles_are_refused_or_nothing() {
             nx_batch_builder_finish(null_mut(), &mut batch),
             nxx_batch_arrow(null(), null_mut(), null_mut()),
             nxx_batch_arrow(sample().0, null_mut(), null_mut()),
-            nxx_batch_from_stream(null(), null_mut(), false, &mut batch),
-            nxx_batch_from_stream(real.0, null_mut(), false, &mut batch),
-            nxx_batch_from_stream(real.0, null_mut(), false, null_mut()),
+            nxx_batch_from_stream(null(), null_mut(), null(), 0, &mut batch, &mut null_mut()),
+            nxx_batch_from_stream(real.0, null_mut(), null(), 0, &mut batch, &mut null_mut()),
+            nxx_batch_from_stream(real.0, null_mut(), null(), 0, null_mut(), &mut null_mut()),
         ] {
             assert_eq!(kind(error), INVALID_ARGUMENT);
         }
@@ -486,12 +486,20 @@ impl Source {
 }
 
 fn import_stream(schema: &Schema, mut stream: ArrowArrayStream) -> Result<Owned, (i32, String)> {
-    let mut batch = null_mut();
+    let (mut batch, mut report) = (null_mut(), null_mut());
     // SAFETY: the schema and the stream are live ones, and the place can be written to.
-    let error = unsafe { nxx_batch_from_stream(schema.0, &mut stream, false, &mut batch) };
+    let error =
+        unsafe { nxx_batch_from_stream(schema.0, &mut stream, null(), 0, &mut batch, &mut report) };
     assert!(stream.release.is_none(), "a stream is always consumed");
     match take(error) {
-        (0, _) => Ok(Owned(batch)),
+        (0, _) => {
+            // SAFETY: a successful call hands out a report.
+            let report = unsafe { Box::from_raw(report) };
+            match batch.is_null() {
+                true => Err((INVALID_ARGUMENT, report.0)),
+                false => Ok(Owned(batch)),
+            }
+        }
         refused => Err(refused),
     }
 }

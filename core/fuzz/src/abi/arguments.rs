@@ -436,6 +436,23 @@ impl Play<'_> {
             "reference" => (vec![self.reference.clone()], true),
             "preview_transaction" => (several(&["t"]), true),
             "preview_basis" => (vec![vec![1; 32]], true),
+            "options" => (
+                several(&[
+                    "",
+                    r#"{"cast":true}"#,
+                    r#"{"format":"jsonl","ignore_extra":true}"#,
+                    r#"{"format":"rows","epoch_unit":"s","timezone":3600}"#,
+                    r#"{"partial":true,"null_values":[""],"max_rows":1}"#,
+                ]),
+                true,
+            ),
+            "block" => (
+                several(&[
+                    "id,name\r\n1e2,\"a\"\"b\"\n,2024-01-31T09:30:00.5+01:00",
+                    r#"{"id":1,"name":{"duration":-1},"x":[1.5,"PT1S"]}"#,
+                ]),
+                true,
+            ),
             "ipc" => (vec![self.stream.clone()], true),
             "states" => (vec![self.content(u, function, name, 1, arguments)?], true),
             // As long as the offsets before it say.

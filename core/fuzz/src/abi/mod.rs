@@ -379,6 +379,9 @@ impl<'n> Play<'n> {
             self.step("nxx_batch_from_ipc", &[]);
             self.step("nxx_batch_arrow", &[]);
             self.step("nxx_batch_from_stream", &[]);
+            self.step("nxx_text_from_stream", &[]);
+            self.step("nxx_batch_from_text", &[]);
+            self.step("nxx_infer_columns", &[]);
             let at = |column| [("column", Wish::Number(column))];
             self.step("nx_batch_varlen", &at(1));
             self.step("nx_batch_fixed", &at(2));

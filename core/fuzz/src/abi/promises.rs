@@ -24,7 +24,9 @@ pub enum Given {
 }
 
 /// Succeeds with NULL where there is nothing to hand out.
-const MAY_BE_NULL: [&str; 5] = [
+const MAY_BE_NULL: [&str; 7] = [
+    "nxx_batch_from_stream",
+    "nxx_batch_from_text",
     "nx_session_domain_clock",
     "nx_producer_release",
     "nxx_subscription_next",

@@ -1,0 +1,355 @@
+//! The conversion table: which values each field type accepts.
+
+use arrow_buffer::{ArrowNativeType, Buffer, MutableBuffer, NullBufferBuilder};
+use arrow_data::ArrayData;
+use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
+
+use super::number::{self, Float, ROUNDED};
+use super::value::{decode_hex, parse_bool, Value};
+use super::{json, time, Converted, DataError, Options, OUT_OF_RANGE};
+use crate::fields::{data_type, element, spelled, width};
+
+const TOO_LONG: &str = "the column is too large for one batch; submit it in parts";
+
+/// Bounds the padding under null fixed-size lists, which no input size limits.
+const MAX_PADDING_CELLS: usize = 1 << 27;
+
+/// Collects the values of one field. After an error it must be discarded.
+pub(super) struct ColumnBuilder<'a> {
+    pub(super) field: &'a RowField,
+    options: &'a Options,
+    nulls: NullBufferBuilder,
+    level: Level<'a>,
+}
+
+impl<'a> ColumnBuilder<'a> {
+    pub(super) fn new(field: &'a RowField, options: &'a Options) -> Self {
+        Self {
+            field,
+            options,
+            nulls: NullBufferBuilder::new(0),
+            level: Level::new(&field.field_type),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.level.len
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, value: &Value<'_>) -> Result<(), DataError> {
+        let pushed = if matches!(value, Value::Null) && self.field.nullable {
+            self.nulls.append_null();
+            self.level.pad(1)
+        } else {
+            self.nulls.append_non_null();
+            self.level.push(value, self.options)
+        };
+        pushed.map_err(|reason| self.error(reason))
+    }
+
+    /// Appends a CSV cell. Quotes tell a string from a null; for other types they do not matter.
+    #[inline]
+    pub(super) fn push_cell(&mut self, text: &str, quoted: bool) -> Result<(), DataError> {
+        let marked = self.options.is_null_value(text);
+        let null = match self.level.scalar {
+            Some(ScalarType::String | ScalarType::Bytes) => {
+                marked && !quoted && (self.field.nullable || !text.is_empty())
+            }
+            _ => marked || text.is_empty(),
+        };
+        self.push(&if null {
+            Value::Null
+        } else {
+            Value::Text(text.into())
+        })
+    }
+
+    /// Appends a host's value, which needs `cast` unless it has the field's own kind.
+    pub(super) fn push_host(&mut self, value: &Value<'_>) -> Result<(), DataError> {
+        self.push(value)?;
+        match self.level.needs_cast(value).filter(|_| !self.options.cast) {
+            Some(found) => Err(self.error(&format!("{found}; pass cast=True to convert it"))),
+            None => Ok(()),
+        }
+    }
+
+    #[cold]
+    fn error(&self, reason: &str) -> DataError {
+        let expected = spelled(&self.field.field_type);
+        DataError::in_column(&self.field.name, format!("expected {expected}: {reason}"))
+    }
+
+    pub(super) fn finish(self) -> Result<ArrayData, DataError> {
+        let name = &self.field.name;
+        self.level
+            .finish(self.nulls)
+            .ok_or_else(|| DataError::in_column(name, TOO_LONG))
+    }
+}
+
+/// The buffers of one nesting level.
+struct Level<'a> {
+    field_type: &'a FieldType,
+    scalar: Option<ScalarType>,
+    fixed_length: Option<usize>,
+    elements: Option<Box<Level<'a>>>,
+    len: usize,
+    values: MutableBuffer,
+    offsets: Vec<i32>,
+}
+
+impl<'a> Level<'a> {
+    fn new(field_type: &'a FieldType) -> Self {
+        let (scalar, fixed_length) = match &field_type.shape {
+            FieldTypeShape::ScalarFieldType(scalar) => (Some(scalar.scalar), None),
+            FieldTypeShape::FixedListFieldType(list) => (None, Some(list.length as usize)),
+            FieldTypeShape::ListFieldType(_) => (None, None),
+        };
+        Self {
+            field_type,
+            scalar,
+            fixed_length,
+            elements: element(field_type).map(|inner| Box::new(Self::new(inner))),
+            len: 0,
+            values: MutableBuffer::new(0),
+            offsets: vec![0],
+        }
+    }
+
+    fn push(&mut self, value: &Value<'_>, options: &Options) -> Converted {
+        self.len += 1;
+        let Some(scalar) = self.scalar else {
+            return self.push_list(value, options);
+        };
+        match (scalar, value) {
+            (ScalarType::U8, _) => self.push_integer::<u8>(to_integer(value)?)?,
+            (ScalarType::I8, _) => self.push_integer::<i8>(to_integer(value)?)?,
+            (ScalarType::U16, _) => self.push_integer::<u16>(to_integer(value)?)?,
+            (ScalarType::I16, _) => self.push_integer::<i16>(to_integer(value)?)?,
+            (ScalarType::U32, _) => self.push_integer::<u32>(to_integer(value)?)?,
+            (ScalarType::I32, _) => self.push_integer::<i32>(to_integer(value)?)?,
+            (ScalarType::U64, _) => self.push_integer::<u64>(to_integer(value)?)?,
+            (ScalarType::I64, _) => self.push_integer::<i64>(to_integer(value)?)?,
+            (ScalarType::F32, Value::F32(value)) => self.values.push(*value),
+            (ScalarType::F32, _) => self.values.push(to_float::<f32>(value)?),
+            (ScalarType::F64, _) => self.values.push(to_float::<f64>(value)?),
+            (ScalarType::Bool, _) => self.values.push(u8::from(to_bool(value)?)),
+            (ScalarType::Datetime, _) => self
+                .push_integer::<i64>(to_timestamp(value, options)?)
+                .map_err(|_| "the value is out of range (1677-09-21 to 2262-04-11)")?,
+            (ScalarType::Duration, _) => self.push_integer::<i64>(to_duration(value, options)?)?,
+            (ScalarType::Bytes, Value::Bytes(bytes)) => self.push_bytes(bytes)?,
+            (ScalarType::Bytes, Value::Text(text)) => self.push_bytes(&decode_hex(text)?)?,
+            // Between strings and bytes, either UTF-8 or hexadecimal could be meant.
+            (ScalarType::Bytes, _) | (ScalarType::String, Value::Null | Value::Bytes(_)) => {
+                return Err(value.mismatch())
+            }
+            (ScalarType::String, Value::String(text) | Value::Text(text)) => {
+                self.push_bytes(text.as_bytes())?
+            }
+            (ScalarType::String, _) => {
+                let mut text = String::new();
+                value.write_text(&mut text)?;
+                self.push_bytes(text.as_bytes())?;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn push_integer<T: ArrowNativeType + TryFrom<i128>>(&mut self, value: i128) -> Converted {
+        self.values
+            .push(T::try_from(value).map_err(|_| OUT_OF_RANGE)?);
+        Ok(())
+    }
+
+    #[inline]
+    fn push_bytes(&mut self, bytes: &[u8]) -> Converted {
+        let end = i32::try_from(self.values.len() + bytes.len()).map_err(|_| TOO_LONG)?;
+        self.offsets.push(end);
+        self.values.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn push_list(&mut self, value: &Value<'_>, options: &Options) -> Converted {
+        let items = match value {
+            Value::List(items) => items,
+            Value::Json(text) => &json::parse_list(text)?,
+            Value::String(text) | Value::Text(text) => &json::parse_list(text)?,
+            _ => return Err(value.mismatch()),
+        };
+        if self
+            .fixed_length
+            .is_some_and(|length| length != items.len())
+        {
+            return Err("the list has the wrong length");
+        }
+        let elements = self.elements.as_mut().ok_or(value.mismatch())?;
+        for item in items {
+            if matches!(item, Value::Null) {
+                return Err("list elements cannot be null");
+            }
+            elements.push(item, options)?;
+        }
+        self.offsets
+            .push(i32::try_from(elements.len).map_err(|_| TOO_LONG)?);
+        Ok(())
+    }
+
+    /// Appends placeholders for null cells.
+    fn pad(&mut self, count: usize) -> Converted {
+        self.len = self.len.saturating_add(count);
+        if self.len > MAX_PADDING_CELLS {
+            return Err(TOO_LONG);
+        }
+        if let (Some(length), Some(elements)) = (self.fixed_length, &mut self.elements) {
+            elements.pad(count.saturating_mul(length))?;
+        } else if let Some(width) = self.scalar.and_then(width) {
+            self.values.extend_zeros(count * width);
+        } else {
+            let end = self.offsets.last().copied().unwrap_or(0);
+            self.offsets.resize(self.len + 1, end);
+        }
+        Ok(())
+    }
+
+    /// Describes an accepted value if it is not of this type's own kind.
+    fn needs_cast(&self, value: &Value<'_>) -> Option<&'static str> {
+        match (self.scalar, value) {
+            (None, Value::List(items)) => {
+                let elements = self.elements.as_ref()?;
+                items.iter().find_map(|item| elements.needs_cast(item))
+            }
+            (_, Value::Null) | (Some(ScalarType::String), Value::String(_)) => None,
+            (Some(ScalarType::String), _) => Some(value.mismatch()),
+            (Some(ScalarType::F32 | ScalarType::F64), Value::HostFloat(_)) => None,
+            (_, Value::Int(_) | Value::Bool(_) | Value::Bytes(_)) => None,
+            (_, Value::Timestamp(_) | Value::Duration(_)) => None,
+            _ => Some(value.mismatch()),
+        }
+    }
+
+    fn finish(self, mut nulls: NullBufferBuilder) -> Option<ArrayData> {
+        let offsets = Buffer::from_vec(self.offsets);
+        let buffers = match self.scalar {
+            Some(ScalarType::Bool) => vec![self.values.iter().map(|byte| *byte != 0).collect()],
+            Some(ScalarType::String | ScalarType::Bytes) => vec![offsets, self.values.into()],
+            Some(_) => vec![self.values.into()],
+            None if self.fixed_length.is_some() => vec![],
+            None => vec![offsets],
+        };
+        let mut data = ArrayData::builder(data_type(self.field_type).ok()?);
+        if let Some(elements) = self.elements {
+            data = data.add_child_data(elements.finish(NullBufferBuilder::new(0))?);
+        }
+        data.len(self.len)
+            .nulls(nulls.finish())
+            .buffers(buffers)
+            .build()
+            .ok()
+    }
+}
+
+#[inline]
+fn to_integer(value: &Value<'_>) -> Converted<i128> {
+    match value {
+        Value::Int(value) => Ok(*value),
+        Value::F32(value) => number::float_to_integer((*value).into()),
+        Value::F64(value) | Value::HostFloat(value) => number::float_to_integer(*value),
+        Value::Text(text) | Value::String(text) | Value::Decimal(text) => {
+            number::parse_integer(text)
+        }
+        Value::Number(text) => number::parse_integer(text),
+        _ => Err(value.mismatch()),
+    }
+}
+
+#[inline]
+fn to_float<F: Float>(value: &Value<'_>) -> Converted<F> {
+    match value {
+        Value::Int(value) => match i64::try_from(*value).map(|value| value as f64) {
+            Ok(small) if small.abs() < F::EXACT_BELOW => Ok(F::nearest(small)),
+            _ => number::parse_float(&value.to_string()),
+        },
+        Value::F32(value) => Ok(F::nearest((*value).into())),
+        Value::F64(value) => {
+            let float = F::nearest(*value);
+            (float.into().to_bits() == value.to_bits())
+                .then_some(float)
+                .ok_or(ROUNDED)
+        }
+        Value::HostFloat(value) => {
+            let float = F::nearest(*value);
+            (float.into().is_finite() == value.is_finite())
+                .then_some(float)
+                .ok_or(OUT_OF_RANGE)
+        }
+        Value::Decimal(text) => number::decimal_to_float(text),
+        Value::Text(text) | Value::String(text) => number::parse_float(text),
+        Value::Number(text) => number::parse_float(text),
+        _ => Err(value.mismatch()),
+    }
+}
+
+fn to_bool(value: &Value<'_>) -> Converted<bool> {
+    match value {
+        Value::Bool(value) => Ok(*value),
+        Value::Text(text) | Value::String(text) => parse_bool(text),
+        _ => Err(value.mismatch()),
+    }
+}
+
+pub(super) fn to_timestamp(value: &Value<'_>, options: &Options) -> Converted<i128> {
+    let zone = options.timezone.as_ref();
+    let unit = options
+        .epoch_unit
+        .ok_or("a number needs a unit; set the epoch unit to s, ms, us or ns");
+    match value {
+        Value::Timestamp(ns) => Ok(*ns),
+        Value::LocalTimestamp(ns) | Value::Date(ns) => time::localize(*ns, zone),
+        Value::Text(text) | Value::String(text) => match time::parse_timestamp(text.trim_ascii()) {
+            Some((ns, true)) => Ok(ns),
+            Some((ns, false)) => time::localize(ns, zone),
+            None if number::is_number(text) => number::parse_scaled(text, unit?),
+            None => Err("the text is not a valid ISO 8601 timestamp, such as 2024-01-31T09:30:00Z"),
+        },
+        _ => to_nanoseconds(value, unit),
+    }
+}
+
+fn to_duration(value: &Value<'_>, options: &Options) -> Converted<i128> {
+    let unit = options
+        .duration_unit
+        .ok_or("a number needs a unit; set the duration unit to s, ms, us or ns");
+    match value {
+        Value::Duration(ns) | Value::Time(ns) => Ok(*ns),
+        Value::Text(text) | Value::String(text) => match time::parse_duration(text.trim_ascii()) {
+            Some(ns) => Ok(ns),
+            None if number::is_number(text) => number::parse_scaled(text, unit?),
+            None => Err("the text is not a duration, such as PT1.5S or 00:00:01.5"),
+        },
+        _ => to_nanoseconds(value, unit),
+    }
+}
+
+fn to_nanoseconds(value: &Value<'_>, unit: Converted<u8>) -> Converted<i128> {
+    let float = match value {
+        Value::Int(count) => {
+            return count
+                .checked_mul(10_i128.pow(unit?.into()))
+                .ok_or(OUT_OF_RANGE)
+        }
+        Value::Number(text) => return number::parse_scaled(text, unit?),
+        Value::Decimal(text) => return number::parse_scaled(text, unit?),
+        Value::F32(float) => f64::from(*float),
+        Value::F64(float) | Value::HostFloat(float) => *float,
+        _ => return Err(value.mismatch()),
+    };
+    match number::float_to_integer(float) {
+        Ok(count) => to_nanoseconds(&Value::Int(count), unit),
+        // A fraction counts as it prints: 0.1 s is 100 ms.
+        Err(ROUNDED) => number::parse_scaled(&float.to_string(), unit?),
+        Err(reason) => Err(reason),
+    }
+}

@@ -1,0 +1,119 @@
+//! JSON values, split by serde_json without interpreting numbers or merging duplicate keys.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde_core::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::value::{decode_hex, Value, UNSUPPORTED};
+use super::Converted;
+
+const MAX_DEPTH: usize = 64;
+
+struct Entries;
+
+impl<'a> Visitor<'a> for Entries {
+    type Value = Vec<(&'a RawValue, &'a RawValue)>;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'a>>(self, mut map: M) -> Result<Self::Value, M::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
+    }
+}
+
+/// Splits an object into its keys and the JSON text of their values.
+pub(super) fn split_object(text: &str) -> Result<Vec<(Cow<'_, str>, &str)>, String> {
+    let mut parser = serde_json::Deserializer::from_str(text);
+    let entries = parser.deserialize_map(Entries);
+    let entries = entries.and_then(|entries| parser.end().map(|()| entries));
+    // serde_json's own message may quote the input.
+    let entries = entries.map_err(|error| {
+        let byte = error.column().max(1);
+        format!("expected one JSON object per line, but the line is invalid at byte {byte}")
+    })?;
+    entries
+        .into_iter()
+        .map(|(key, value)| Ok((unquote(key.get())?, value.get())))
+        .collect()
+}
+
+fn split_list(text: &str) -> Converted<impl Iterator<Item = &str>> {
+    let items: Vec<&RawValue> =
+        serde_json::from_str(text).map_err(|_| "the value is not a JSON array")?;
+    Ok(items.into_iter().map(RawValue::get))
+}
+
+fn unquote(json: &str) -> Converted<Cow<'_, str>> {
+    match json
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'))
+    {
+        Some(plain) if !plain.contains('\\') => Ok(plain.into()),
+        _ => serde_json::from_str(json)
+            .map(Cow::Owned)
+            .map_err(|_| "the string contains a lone surrogate"),
+    }
+}
+
+pub(super) fn parse_list(text: &str) -> Converted<Vec<Value<'_>>> {
+    Ok(split_list(text)?.map(file_value).collect())
+}
+
+/// Classifies valid JSON from a file.
+pub(super) fn file_value(json: &str) -> Value<'_> {
+    match json.as_bytes().first() {
+        Some(b'n') => Value::Null,
+        Some(b't') => Value::Bool(true),
+        Some(b'f') => Value::Bool(false),
+        Some(b'"') => unquote(json).map_or_else(Value::Invalid, Value::Text),
+        Some(b'[' | b'{') => Value::Json(json),
+        _ => Value::Number(json),
+    }
+}
+
+/// Decodes valid JSON from a host, in which an object is a type tag with its payload.
+pub(super) fn host_value(json: &str, depth: usize) -> Value<'_> {
+    let value = match file_value(json) {
+        _ if depth > MAX_DEPTH => None,
+        Value::Text(text) => Some(Value::String(text)),
+        Value::Number(text) if text.contains(['.', 'e', 'E']) => {
+            text.parse().ok().map(Value::HostFloat)
+        }
+        Value::Number(text) => Some(text.parse().map_or(Value::Number(text), Value::Int)),
+        Value::Json(text) if text.starts_with('{') => tagged_value(text, depth + 1),
+        Value::Json(text) => split_list(text)
+            .ok()
+            .map(|items| Value::List(items.map(|item| host_value(item, depth + 1)).collect())),
+        other => Some(other),
+    };
+    value.unwrap_or(Value::Invalid(UNSUPPORTED))
+}
+
+fn tagged_value(json: &str, depth: usize) -> Option<Value<'_>> {
+    let (tag, payload) = split_object(json).ok()?.pop()?;
+    Some(match &*tag {
+        "float" => Value::HostFloat(f64::from_bits(payload.parse().ok()?)),
+        "decimal" => Value::Decimal(unquote(payload).ok()?),
+        "bytes" => Value::Bytes(decode_hex(&unquote(payload).ok()?).ok()?.into()),
+        "timestamp" => Value::Timestamp(payload.parse().ok()?),
+        "local_timestamp" => Value::LocalTimestamp(payload.parse().ok()?),
+        "date" => Value::Date(payload.parse().ok()?),
+        "time" => Value::Time(payload.parse().ok()?),
+        "duration" => Value::Duration(payload.parse().ok()?),
+        "object" => {
+            let entries = split_object(payload).ok()?.into_iter();
+            Value::Object(
+                entries
+                    .map(|(key, item)| (key, host_value(item, depth)))
+                    .collect(),
+            )
+        }
+        "redacted" => Value::Invalid("the value is redacted; replace it before sending the row"),
+        "out_of_range" => Value::Invalid(super::OUT_OF_RANGE),
+        _ => return None,
+    })
+}

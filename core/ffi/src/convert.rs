@@ -1,0 +1,79 @@
+//! Reading CSV, JSON Lines and host rows, and the JSON reports of all conversions.
+
+use std::sync::Arc;
+
+use nervix_batch::{infer_text, read_text, Batch, Consumed, DataError, InferredColumn, Options};
+use nervix_wire::types::RowSchema;
+use serde_json::{json, Value};
+
+use crate::arguments::{export, Out, Outcome, Shared};
+use crate::batch::refused;
+use crate::text::TextObject;
+
+fn error_report(error: &DataError) -> Value {
+    let DataError {
+        reason,
+        column,
+        row,
+        line,
+    } = error;
+    json!({"error": {"reason": reason, "column": column, "row": row, "line": line}})
+}
+
+fn text_report(consumed: &Consumed, columns: &[InferredColumn]) -> Value {
+    let describe = |column: &InferredColumn| {
+        json!({
+            "name": column.name,
+            "field_name": column.field_name,
+            "unique_name": column.unique_name,
+            "types": column.types(),
+        })
+    };
+    let columns: Vec<Value> = columns.iter().map(describe).collect();
+    let Consumed {
+        rows,
+        bytes,
+        lines,
+        header,
+    } = consumed;
+    json!({"rows": rows, "bytes": bytes, "lines": lines, "header": header, "columns": columns})
+}
+
+/// Hands the host a batch with its report, or NULL with the report of the error.
+pub(crate) fn give_batch(
+    result: Result<(Batch, Value), DataError>,
+    out: Out<*mut Batch>,
+    report: Out<*mut TextObject>,
+) -> Outcome {
+    let (batch, json) = match result {
+        Ok((batch, json)) => (Some(Arc::new(batch)), json),
+        Err(error) => (None, error_report(&error)),
+    };
+    out.share(batch)?;
+    report.give(TextObject(json.to_string()))
+}
+
+export! {
+    fn nxx_batch_from_text(
+        schema: Shared<RowSchema>,
+        (block, block_len): &[u8],
+        (options, options_len): &str,
+        out: Out<*mut Batch>,
+        report: Out<*mut TextObject>,
+    ) -> Outcome {
+        let result = read_text(&schema.0, block, &Options::parse(options).map_err(refused)?);
+        give_batch(result.map(|(batch, read)| (batch, text_report(&read, &[]))), out, report)
+    }
+
+    fn nxx_infer_columns(
+        (block, block_len): &[u8],
+        (options, options_len): &str,
+        report: Out<*mut TextObject>,
+    ) -> Outcome {
+        let json = match infer_text(block, &Options::parse(options).map_err(refused)?) {
+            Ok((columns, consumed)) => text_report(&consumed, &columns),
+            Err(error) => error_report(&error),
+        };
+        report.give(TextObject(json.to_string()))
+    }
+}

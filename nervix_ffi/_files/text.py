@@ -1,0 +1,142 @@
+"""Feeding a CSV or JSON Lines file to the core, block by block."""
+
+from __future__ import annotations
+
+import codecs
+import io
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from nervix_ffi._convert import CoreOptions, Report, infer_columns, relocate
+from nervix_ffi._files.paths import InputFile
+from nervix_ffi.errors import DataError
+
+T = TypeVar("T")
+
+BLOCK_BYTES = 1 << 20
+#: Far above any batch limit. It keeps an open quote from pulling a whole file into memory.
+MAX_ROW_BYTES = 64 << 20
+#: The rows that decide between delimiters if the header contains several.
+DELIMITER_SAMPLE_ROWS = 100
+
+_BYTE_ORDER_MARKS = {
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+    codecs.BOM_UTF8: "utf-8",
+}
+
+
+def _mark_undecodable(error: Any) -> tuple[str, int]:
+    """Substitute a lone surrogate, which the core then refuses with its row and column."""
+    return "\ud800", error.end
+
+
+codecs.register_error("nervix_ffi.mark", _mark_undecodable)
+
+
+class TextReader:
+    """The unread part of a text file as UTF-8. Call ``parse``, then ``advance``, until ``done``."""
+
+    def __init__(
+        self, file: InputFile, stream: Any, encoding: str | None, options: CoreOptions
+    ) -> None:
+        self._name = file.name
+        self._stream = stream
+        self._options = {
+            **options,
+            "format": "jsonl" if file.format == "jsonl" else "csv",
+            "partitions": file.partitions,
+            "partial": True,
+        }
+        self._row, self._line = 0, 1
+        self._needs_input = False
+        self.done = False
+        head = stream.read(4)
+        self._decoder = self._choose_decoder(head, encoding)
+        self._buffer = memoryview(self._to_utf8(head).removeprefix(codecs.BOM_UTF8))
+        self._fill()
+        if file.format != "jsonl" and not options.get("delimiter"):
+            self._options["delimiter"] = "\t" if file.format == "tsv" else self._find_delimiter()
+
+    def parse(self, function: Callable[[memoryview, CoreOptions], T], **options: object) -> T:
+        """Apply a core function to the unread text, without consuming it."""
+        if self._needs_input:
+            self._fill()
+        try:
+            return function(self._buffer, self._options | options)
+        except DataError as error:
+            raise relocate(error, self._name, self._row, self._line) from None
+
+    def advance(self, report: Report, max_rows: int | None = None) -> None:
+        """Consume the text that a call of ``parse`` reported."""
+        self._buffer = self._buffer[report["bytes"] :]
+        self._row += report["rows"]
+        self._line += report["lines"]
+        self._options["header"] = report["header"]
+        self._needs_input = report["rows"] != max_rows
+        self.done = self._needs_input and not self._options["partial"]
+
+    def error(self, reason: str) -> DataError:
+        """Return an error about the next row."""
+        return DataError(reason, file=self._name, row=self._row, line=self._line)
+
+    def _fill(self) -> None:
+        pending, stream = len(self._buffer), self._stream
+        if pending > MAX_ROW_BYTES:
+            raise self.error(f"the row exceeds {MAX_ROW_BYTES >> 20} MiB; look for an open quote")
+        # Take what a pipe has, so that its rows are not delayed. A long row is parsed again after
+        # every read, so it gets reads that double in size.
+        eager = isinstance(stream, io.BufferedReader) and pending < 4 * BLOCK_BYTES
+        data = stream.read1(BLOCK_BYTES) if eager else stream.read(max(BLOCK_BYTES, pending))
+        self._options["partial"] = bool(data)
+        self._buffer = memoryview(b"".join((self._buffer, self._to_utf8(data))))
+        self._needs_input = False
+
+    def _choose_decoder(
+        self, head: bytes, encoding: str | None
+    ) -> codecs.IncrementalDecoder | None:
+        marked = (name for mark, name in _BYTE_ORDER_MARKS.items() if head.startswith(mark))
+        encoding = next(marked, encoding)
+        if encoding is None and b"\0\0" in (head[::2], head[1::2]):
+            reason = "the file looks like UTF-16; set the encoding to utf-16-le or utf-16-be"
+            raise DataError(reason, file=self._name)
+        codec = codecs.lookup(encoding or "utf-8")
+        return None if codec.name == "utf-8" else codec.incrementaldecoder("nervix_ffi.mark")
+
+    def _to_utf8(self, data: bytes) -> bytes:
+        if self._decoder is None:
+            return data
+        try:
+            return self._decoder.decode(data, final=not data).encode("utf-8", "surrogatepass")
+        except UnicodeError:
+            raise self.error("the encoding needs a byte order, as in utf-16-le") from None
+
+    def _sample(self, delimiter: str, rows: int) -> list[str]:
+        """Return the header if it and the first rows are well-formed with this delimiter."""
+        while True:
+            report = None
+            with suppress(DataError):
+                report = self.parse(infer_columns, delimiter=delimiter, max_rows=rows)
+            if report is None:
+                return []
+            complete = report["header"] and report["rows"] == rows
+            if complete or not self._options["partial"] or len(self._buffer) > MAX_ROW_BYTES // 4:
+                return report["header"] or []
+            self._fill()
+
+    def _find_delimiter(self) -> str:
+        headers = {delimiter: self._sample(delimiter, 0) for delimiter in ",;\t"}
+        found = [delimiter for delimiter, names in headers.items() if len(names) > 1]
+        if len(found) > 1:
+            found = [one for one in found if self._sample(one, DELIMITER_SAMPLE_ROWS)] or found[:1]
+            # A delimiter inside a quoted name leaves stray quotes behind.
+            found = [one for one in found if '"' not in "".join(headers[one])] or found
+        if len(found) > 1:
+            reason = f"the delimiter could be {' or '.join(map(repr, found))}; set it"
+            raise DataError(reason, file=self._name)
+        if found in ([], [","]) or (not self._sample(found[0], 1) and self._sample(",", 1)):
+            return ","
+        return found[0]

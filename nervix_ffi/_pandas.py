@@ -1,0 +1,48 @@
+"""Reading a pandas DataFrame without the coercions that pyarrow applies to object columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import date, timedelta
+from decimal import Decimal
+from typing import Any
+
+from nervix_ffi.arrow import import_pyarrow
+from nervix_ffi.errors import DataError
+
+#: pyarrow converts an object column exactly if all its values have one of these types.
+_EXACT_TYPES = {bool, int, float, str, bytes, date, timedelta, Decimal}
+
+
+def unwrap_frame(data: Any) -> Any:
+    """Return a DataFrame as a pyarrow table or an iterator of dicts, and other data unchanged.
+
+    Named index levels become columns. As everywhere in pandas, NaN is a missing value.
+    """
+    if not hasattr(type(data), "iloc") or not hasattr(type(data), "columns"):
+        return data
+    if levels := [name for name in data.index.names if name and name not in data.columns]:
+        data = data.reset_index(levels)
+    if data.columns.has_duplicates:
+        name = str(data.columns[data.columns.duplicated()][0])
+        raise DataError("several columns have this name; rename or remove all but one", column=name)
+    pyarrow = import_pyarrow()
+    if all(_converts_exactly(column) for _, column in data.items()):
+        # pyarrow's errors quote the value and lack the row.
+        with suppress(ValueError, TypeError, OverflowError, pyarrow.ArrowException):
+            return pyarrow.Table.from_pandas(data, preserve_index=False)
+    return _iter_rows(data)
+
+
+def _converts_exactly(column: Any) -> bool:
+    if column.dtype != object:
+        return True
+    kinds = set(map(type, column.dropna().to_numpy()))
+    return len(kinds) <= 1 and kinds <= _EXACT_TYPES
+
+
+def _iter_rows(frame: Any) -> Iterator[dict[str, Any]]:
+    names = list(frame.columns)
+    for cells in zip(*(zip(column, column.isna()) for _, column in frame.items())):
+        yield {name: None if missing else value for name, (value, missing) in zip(names, cells)}

@@ -1,0 +1,61 @@
+"""``nervix draft``: a graph for the rows of some files."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import PurePath
+
+import click
+
+from nervix_ffi._files.draft import draft_schema, field_name
+from nervix_ffi._files.options import ReadOptions
+from nervix_ffi._files.paths import COMPRESSIONS
+from nervix_ffi.cli._read_options import with_read_options
+
+_GRAPH = """\
+CREATE UNPACED DOMAIN trial;
+USE trial;
+CREATE SCHEMA {relay}_row (
+  {fields}
+);
+CREATE RELAY {relay} SCHEMA {relay}_row UNBRANCHED;
+CREATE CLIENT PRODUCER INGESTOR {relay}_in FROM SCHEMA {relay}_row
+    MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND
+  TIMESTAMP NOW
+  TO {relay} INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG
+  ON GENERAL ERROR LOG;
+START;
+"""
+
+
+def relay_name(source: str) -> str:
+    """Name a relay after a file or folder."""
+    path = PurePath(re.sub(r"^\w+://([^/]*@)?|[*?].*", "", source))
+    stem = PurePath(path.stem).stem if path.suffix.lower() in COMPRESSIONS else path.stem
+    name = field_name(f"rows {stem}").removeprefix("rows_")[:100]
+    valid = name[0].isalpha() and name not in ("message", "branch", "if")
+    return name if valid else f"rows_{name}"
+
+
+def draft_graph(sources: Sequence[str], options: ReadOptions) -> str:
+    """Return the statements of a graph that ingests the files."""
+    fields = ",\n  ".join(map(str, draft_schema(sources, options).fields))
+    return _GRAPH.format(relay=relay_name(sources[0]), fields=fields)
+
+
+@click.command()
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
+@with_read_options(conversion=False)
+def draft(sources: tuple[str, ...], options: ReadOptions) -> None:
+    """Print a graph for the rows of files, folders, globs or URLs.
+
+    Every row is scanned. A column gets a type only if no value loses information in it, and STRING
+    otherwise. Pass the same options to load.
+
+    \b
+    nervix draft sales.csv > sales.plexus
+    nervix run sales.plexus
+    nervix load -d trial sales_in sales.csv
+    """
+    click.echo(draft_graph(sources, options), nl=False)

@@ -1,0 +1,71 @@
+"""The command-line form of ``ReadOptions``."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import click
+
+from nervix_ffi._files.options import FORMATS, UNITS, ReadOptions, to_core_options
+from nervix_ffi.errors import InvalidArgumentError
+
+Command = Callable[..., Any]
+
+_PARSING = (
+    click.option("-f", "--format", type=click.Choice(FORMATS), help="Override the file suffix."),
+    click.option("--encoding", metavar="NAME", help="The text encoding. UTF-8 by default."),
+    click.option("--delimiter", metavar="CHAR", help="The CSV delimiter. Write a tab as '\\t'."),
+    click.option(
+        "--null",
+        "null_values",
+        metavar="TEXT",
+        multiple=True,
+        help="A CSV cell that means null. Repeatable. The empty cell by default.",
+    ),
+    click.option(
+        "--timezone", metavar="ZONE", help="The zone of timestamps that have none. UTC by default."
+    ),
+    click.option(
+        "--rename", metavar="COLUMN=FIELD", multiple=True, help="Rename a column. Repeatable."
+    ),
+)
+_CONVERSION = (
+    click.option(
+        "--epoch-unit", type=click.Choice(UNITS), help="The unit of numbers in DATETIME fields."
+    ),
+    click.option(
+        "--duration-unit", type=click.Choice(UNITS), help="The unit of numbers in DURATION fields."
+    ),
+    click.option("--ignore-extra", is_flag=True, help="Drop columns that match no field."),
+)
+
+
+def with_read_options(*, conversion: bool) -> Callable[[Command], Command]:
+    """Add the options to a command, which receives them as ``options``."""
+
+    def decorate(function: Command) -> Command:
+        @functools.wraps(function)
+        def command(*arguments: Any, **values: Any) -> Any:
+            options: Any = {
+                name: values.pop(name, None) or None for name in ReadOptions.__annotations__
+            }
+            pairs = options["rename"] or ()
+            if not all("=" in pair for pair in pairs):
+                raise click.UsageError("Write --rename as COLUMN=FIELD.")
+            options["rename"] = dict(pair.rsplit("=", 1) for pair in pairs)
+            if options["delimiter"] == "\\t":
+                options["delimiter"] = "\t"
+            try:
+                to_core_options(options)
+            except InvalidArgumentError as error:
+                raise click.UsageError(str(error)) from None
+            return function(*arguments, options=options, **values)
+
+        decorated: Command = command
+        for option in reversed(_PARSING + _CONVERSION if conversion else _PARSING):
+            decorated = option(decorated)
+        return decorated
+
+    return decorate

@@ -1,0 +1,40 @@
+"""Reading sources as ``Producer.load`` does, without a node."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from nervix_ffi import DataError, Schema
+from nervix_ffi._files.batches import iter_batches
+from nervix_ffi._files.draft import draft_schema
+from nervix_ffi.schema import batch_schema
+
+
+def read(
+    source: object,
+    fields: str | Schema | None = None,
+    *,
+    skip: Any = (),
+    max_rows: int = 65_536,
+    max_bytes: int = 4 << 20,
+    **options: Any,
+) -> list[dict[str, Any]]:
+    """Return the rows that a load would send. Without fields, use the source's draft."""
+    schema = batch_schema(fields or draft_schema([source], options))
+    grant: Any = SimpleNamespace(max_batch_rows=max_rows, max_batch_bytes=max_bytes)
+    rows = []
+    for _, batch in iter_batches(source, schema, grant, options=options, skip=skip):
+        assert 0 < len(batch) <= max_rows
+        assert len(batch.ipc) <= max_bytes
+        rows += batch.rows()
+    return rows
+
+
+def refusal(source: object, fields: str | Schema, **options: Any) -> DataError:
+    """Return the error with which a load refuses the source."""
+    with pytest.raises(DataError) as caught:
+        read(source, fields, **options)
+    return caught.value
