@@ -122,9 +122,9 @@ class Producer(Endpoint):
         Returns:
             The submission, whose ``result`` waits for the outcome.
         """
-        data = ffi.from_buffer("uint8_t[]", ipc)
-        ticket, limit = Ticket(len(data)), Limit(timeout, cancel, SHORTEST_WAIT)
-        self._submit(ticket, limit, lib.nx_producer_submit_ipc, data, len(data))
+        with ffi.from_buffer("uint8_t[]", ipc) as data:
+            ticket, limit = Ticket(len(data)), Limit(timeout, cancel, SHORTEST_WAIT)
+            self._submit(ticket, limit, lib.nx_producer_submit_ipc, data, len(data))
         return Submission(self, ticket)
 
     def send(

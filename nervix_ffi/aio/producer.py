@@ -123,9 +123,9 @@ class Producer(Endpoint):
             The submission, whose ``result`` waits for the outcome.
         """
         await asyncio.sleep(0)  # A loop of submits must let other tasks run.
-        data = ffi.from_buffer("uint8_t[]", ipc)
-        ticket, limit = Ticket(len(data)), Limit(timeout, cancel, SHORTEST_WAIT)
-        await self._submit(ticket, limit, lib.nx_producer_submit_ipc, data, len(data))
+        with ffi.from_buffer("uint8_t[]", ipc) as data:
+            ticket, limit = Ticket(len(data)), Limit(timeout, cancel, SHORTEST_WAIT)
+            await self._submit(ticket, limit, lib.nx_producer_submit_ipc, data, len(data))
         return Submission(self, ticket)
 
     async def send(

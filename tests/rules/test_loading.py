@@ -136,7 +136,7 @@ def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(
 
 def test_skipped_rows_count_in_messages(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick:
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"row 20000:"):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="row 20000,"):
             quick.load([*ROWS[:20_000], {"id": "no number"}], skip=1)
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="0 or more, not -1"):
             quick.load(ROWS, skip=-1)
