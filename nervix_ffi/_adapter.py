@@ -489,6 +489,12 @@ _bundled_schema = lru_cache(maxsize=64)(batch_schema)
 
 
 def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: CData) -> Any:
+    grant = results(official.nx_producer_grant, producer, out="uint32_t uint64_t uint32_t uint64_t")
+    rows, max_rows = bundled.nx_batch_row_count(batch), grant[2]
+    if rows > max_rows:
+        raise InvalidArgumentError(
+            f"the batch has {rows} rows, and the limit is {max_rows}; split it, or use load()"
+        )
     stream = results(bundled.nx_batch_ipc, batch, out="uint8_t* size_t")
     return official.nx_producer_submit_ipc(producer, *stream, token, submission)
 

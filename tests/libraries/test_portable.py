@@ -195,6 +195,12 @@ def test_producer_past_credit_from_threads(session: Any) -> None:
         assert all(submission.result().completed for submission in submissions)
 
 
+def test_oversized_batch(nervix: Any, session: Any) -> None:
+    with session.open_producer("till") as till, pytest.raises(nervix.InvalidArgumentError):
+        count = till.grant.max_batch_rows + 1
+        till.submit(pyarrow.table({"item": [""] * count, "cents": [0] * count}))
+
+
 def test_load_and_consume(session: Any) -> None:
     table = pyarrow.table({"item": ["lamp"] * 2000, "cents": range(2000)})
     with (
