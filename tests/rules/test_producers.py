@@ -1131,7 +1131,7 @@ def test_what_endpoints_hold_is_nothing_when_all_is_settled(
 def test_a_detached_emitter_completes_the_batch_at_once(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    detached = emitter("later", "quiet").replace("CREATE EMITTER", "CREATE DETACHED EMITTER")
+    detached = emitter("later", "quiet").replace("TO SCHEMA", "DETACHED TO SCHEMA")
     execute(node, "STOP;", detached, "START;")
     assert producer(session).send(rows(1), timeout=PATIENCE).completed
     with consumer(session, "later") as taking:

@@ -15,6 +15,7 @@ from nervix_ffi import REDACTED, Rows
 from nervix_ffi.enums import CellState, Part, Type
 from nervix_ffi.testing import LoopbackNode
 
+from ..plexus import for_protocol
 from ..support import PATIENCE, next_event
 from .values import Case, Field, Kind, cases, from_arrow, from_python, to_json, without_payload
 
@@ -130,7 +131,10 @@ def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case
     if case.key:
         keys = [field.plexus() for name in case.key for field in case.fields if field.name == name]
         session.execute(f"CREATE SCHEMA k{number} ({', '.join(keys)});", timeout=PATIENCE)
-        session.execute(f"CREATE PARAMETRIZER b{number} SCHEMA k{number} TTL 1m;", timeout=PATIENCE)
+        session.execute(
+            for_protocol(f"CREATE PARAMETRIZER b{number} SCHEMA k{number} TTL 1m;"),
+            timeout=PATIENCE,
+        )
         branching = f"BRANCHED BY b{number}"
     session.execute(f"CREATE RELAY r{number} SCHEMA s{number} {branching};", timeout=PATIENCE)
     with session.subscribe(f"r{number}") as subscription:

@@ -498,7 +498,7 @@ async fn a_type_of_newer_servers_is_refused_where_no_frame_has_a_place_for_it() 
     let refused = session.command(command(Some("d"), schema)).await;
     assert_eq!(refused.disposition, CommandDisposition::RequestFailed);
     assert!(
-        refused.message.contains("--form nxel"),
+        refused.diagnostics[0].message.contains("nxel"),
         "{}",
         refused.message
     );

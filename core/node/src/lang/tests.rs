@@ -268,6 +268,21 @@ fn models_are_printed_in_the_words_of_newer_servers_too() {
 }
 
 #[test]
+fn labels_are_checked() {
+    for (labels, valid) in [
+        ("{}", true),
+        ("{ 'team/a' = 'prices (net)', '2' = '' }", true),
+        ("{ 'Team' = 'a' }", false),
+        ("{ 'a' = 'b', 'a' = 'c' }", false),
+        ("{ 'a' = 1 }", false),
+    ] {
+        let text = format!("CREATE SCHEMA s (a U8) LABELS {labels}");
+        assert_eq!(parse_as(&text, Form::Nxel).is_ok(), valid, "{labels}");
+        assert!(parse_as(&text, Form::Nxsm).is_err(), "{labels}");
+    }
+}
+
+#[test]
 fn nesting_ends_in_a_refusal_and_not_in_a_crash() {
     let deep = |open: &str, close: &str| {
         format!(
