@@ -19,6 +19,7 @@ from nervix_ffi.enums import CellState
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import GRAPH, consumer, execute, ids, producer, rows
+from ..plexus import for_protocol
 from ..support import DOMAIN, PATIENCE, connect, counts, node_with, sent
 from .values import Case, Field, cases, from_arrow, from_python, without_payload
 
@@ -58,7 +59,7 @@ def way(
         f"CREATE CLIENT CONSUMER EMITTER e{number} FROM r{number} TO SCHEMA s{number} {mode} {taken} BATCH MAX MESSAGES {size}"
         " MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
     ):
-        session.execute(statement, timeout=PATIENCE)
+        session.execute(for_protocol(statement), timeout=PATIENCE)
     return (
         session.open_producer(f"i{number}", spelled, credit_bytes=1 << 20, timeout=PATIENCE),
         session.open_consumer(
@@ -302,7 +303,7 @@ def wide(node: LoopbackNode, session: nervix_ffi.Session) -> Iterator[nervix_ffi
         " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO all INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
         " ON GENERAL ERROR LOG;",
     ):
-        session.execute(statement, timeout=PATIENCE)
+        session.execute(for_protocol(statement), timeout=PATIENCE)
     made = session.open_producer("wide", EVERYTHING, timeout=PATIENCE)
     yield made
     assert counts(node)["batches"]["received"] == 0
