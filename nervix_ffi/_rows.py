@@ -156,7 +156,8 @@ def _pack_column(
         # Only the standard size checks a float for overflow; the native one is faster.
         mode = "=" if scalar == Type.F32 else "@"
         data = struct.Struct(f"{mode}{len(cells)}{FORMATS[scalar]}").pack(*cells)
-        check(lib.nx_batch_builder_fixed(builder, index, len(lists), data, len(data)))
+        values = ffi.from_buffer("uint8_t[]", data)
+        check(lib.nx_batch_builder_fixed(builder, index, len(lists), values, len(data)))
         return
     if scalar == Type.STRING and (text := "".join(cells)).isascii():
         data = text.encode()

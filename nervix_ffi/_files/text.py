@@ -134,7 +134,7 @@ class TextReader:
             found = [one for one in found if self._sample(one, DELIMITER_SAMPLE_ROWS)] or found[:1]
             # A delimiter inside a quoted name leaves stray quotes behind.
             found = [one for one in found if '"' not in "".join(headers[one])] or found
-        if len(found) > 1:
+        if len(found) > 1 and self.parse(infer_columns, delimiter=found[0], max_rows=1)["rows"]:
             reason = f"the delimiter could be {' or '.join(map(repr, found))}; set it"
             raise DataError(reason, file=self._name)
         if found in ([], [","]) or (not self._sample(found[0], 1) and self._sample(",", 1)):

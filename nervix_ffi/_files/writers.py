@@ -106,7 +106,7 @@ class Writer:
 
 
 def _without_fixed_lists(field: pyarrow.Field) -> pyarrow.Field:
-    if not pyarrow.types.is_nested(field.type):
+    if not hasattr(field.type, "value_field"):
         return field
     return field.with_type(pyarrow.list_(_without_fixed_lists(field.type.value_field)))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from asyncio import sleep, to_thread
-from collections.abc import AsyncIterable, Callable, Iterator, Sized
+from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sized
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
@@ -144,9 +144,11 @@ class BatchReader:
     async def _fill(self, source: AsyncIterable[object]) -> None:
         try:
             async for item in source:
+                is_table = not isinstance(item, (dict, Mapping))
+                if is_table and not is_arrow(item):  # Its rows could not be numbered.
+                    raise TypeError(f"yield dicts or tables, not {type(item).__name__}")
                 self._items.append(snapshot(item))
                 self._filled.set()
-                is_table = not isinstance(item, dict) and is_arrow(item)
                 if is_table or len(self._items) >= MAX_BUFFERED_ROWS:
                     self._emptied.clear()
                     await self._emptied.wait()

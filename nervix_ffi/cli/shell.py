@@ -217,7 +217,7 @@ class Shell:
         if name in names:
             self._session.use(name)
         else:
-            say(f"There is no domain {name!r}. There are {', '.join(names) or 'none'}.", "red")
+            say(f"There is no domain {name!r}. Domains: {', '.join(names) or 'none'}.", "red")
 
     def _describe(self, name: str) -> None:
         found = contents(self._session)

@@ -13,6 +13,7 @@ from rich.text import Text
 from nervix_ffi import Delivery
 from nervix_ffi._files.options import FORMATS, TEXT_FORMATS
 from nervix_ffi._files.writers import Writer
+from nervix_ffi._platform import sync_directory
 from nervix_ffi.cli.app import as_json, connects, opened
 from nervix_ffi.cli.output import err, out, print_json, say
 
@@ -24,21 +25,13 @@ def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
     try:
         with Writer(part, file_format, delivery.consumer.schema) as writer:
             writer.add(delivery)
-        _sync(part, os.O_RDWR)
+        with part.open("rb+") as file:
+            os.fsync(file.fileno())
         part.replace(path)
     finally:
         part.unlink(missing_ok=True)
-    if os.name == "posix":
-        _sync(folder, os.O_RDONLY)
+    sync_directory(folder)
     return path
-
-
-def _sync(path: Path, flags: int) -> None:
-    descriptor = os.open(path, flags)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @click.command()

@@ -97,8 +97,9 @@ def test_errors_carry_their_position(
         (b"n,s\n1," + b"x" * 5000, {}, ["x" * 5000]),
         (gzip.compress(b"n\ts\n1\ta\n") + gzip.compress(b"1\tb"), {}, ["a", "b"]),
         (b"", {}, []),
+        (b"n,s;\n", {}, []),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_csv_dialects(content: bytes, options: Any, values: list[Any]) -> None:
     assert [
