@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import threading
 from collections.abc import AsyncIterable, Callable, Iterable, Iterator
 from time import sleep
@@ -11,9 +12,52 @@ if TYPE_CHECKING:
     from nervix_ffi.batch import Batch
     from nervix_ffi.cancel import Limit
 
-__all__ = ["BatchReader", "Wakeup", "convert", "sleep", "to_thread"]
+__all__ = [
+    "BatchReader",
+    "Wakeup",
+    "call_back",
+    "call_handler",
+    "check_callback",
+    "convert",
+    "sleep",
+    "to_thread",
+]
 
 Wakeup = threading.Event
+
+
+class CallbackKindError(TypeError):
+    """A callback is of a kind that this API cannot run, as opposed to a TypeError inside it."""
+
+
+def check_callback(callback: object, name: str, *, allow_async: bool = False) -> None:
+    """Refuse a callback whose body would never run, as far as that shows before calling it."""
+    if not callable(callback):
+        raise CallbackKindError(f"{name} must be callable, not {type(callback).__name__}")
+    for function in (callback, type(callback).__call__):
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise CallbackKindError(f"{name} is a generator function; remove its yield")
+        if inspect.iscoroutinefunction(function) and not allow_async:
+            raise CallbackKindError(f"{name} is async; use a plain function, or nervix_ffi.aio")
+
+
+def check_finished(result: object) -> None:
+    """Refuse a callback's result if it stands for work that has not been done."""
+    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise CallbackKindError(
+            f"the callback returned an unfinished {type(result).__name__}; "
+            "it must complete its work before it returns"
+        )
+
+
+def call_back(callback: Callable[..., object], *arguments: object) -> None:
+    """Run a callback to completion."""
+    check_finished(callback(*arguments))
+
+
+call_handler = call_back
 
 
 def to_thread(function: Callable[..., Any], *arguments: object) -> Any:

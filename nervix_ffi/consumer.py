@@ -10,6 +10,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 from nervix_ffi._attempts import FAILED_ATTEMPTS
+from nervix_ffi._concurrency import CallbackKindError, call_handler, check_callback
 from nervix_ffi._endpoint import Endpoint
 from nervix_ffi._handle import TOKEN, Handle
 from nervix_ffi._library import ffi, lib
@@ -125,7 +126,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
             handler: A function that takes a Delivery; a coroutine function in the asyncio API.
             on_error: What to do when the handler raises an Exception. ``"raise"`` requests
                 redelivery and ends the run. ``"retry"`` logs it, requests redelivery and
-                continues. ``"reject"`` does the same until the last attempt, then rejects the batch.
+                continues. ``"reject"`` does the same, but rejects the batch on the last attempt.
             max_attempts: The number of attempts for ``"reject"``, 3 by default. They are counted
                 by identity in this process, for the 10,000 batches that failed most recently.
 
@@ -133,6 +134,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
             TypeError: The handler is of the wrong kind. The delivery was not acknowledged.
             ReopenRequiredError: The domain was stopped, or the emitter changed.
         """
+        check_callback(handler, "handler")
         if on_error not in ("raise", "retry", "reject"):
             raise InvalidArgumentError(
                 f"on_error must be 'raise', 'retry' or 'reject', not {on_error!r}"
@@ -146,9 +148,9 @@ class Consumer(Endpoint, Stream["Delivery"]):
             key = self.domain, self.name, delivery.identity
             with delivery:
                 try:
-                    handler(delivery)
+                    call_handler(handler, delivery)
                 except Exception as error:
-                    if on_error == "raise":
+                    if on_error == "raise" or isinstance(error, CallbackKindError):
                         raise
                     attempt = FAILED_ATTEMPTS.add(key)
                     is_last = on_error == "reject" and attempt >= (max_attempts or 3)

@@ -9,7 +9,15 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from nervix_ffi._concurrency import BatchReader, Wakeup, convert, sleep, to_thread
+from nervix_ffi._concurrency import (
+    BatchReader,
+    Wakeup,
+    call_back,
+    check_callback,
+    convert,
+    sleep,
+    to_thread,
+)
 from nervix_ffi._endpoint import Endpoint
 from nervix_ffi._files.batches import count_rows, iter_batches
 from nervix_ffi._files.options import ReadOptions
@@ -210,13 +218,16 @@ class Producer(Endpoint):
         """
         limit = Limit(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
+        if progress is not None:
+            check_callback(progress, "progress")
         total = None if progress is None else to_thread(count_rows, source, options)
         reader = self._open_source(source, skipped, cast, options)
 
         def report_progress() -> None:
             self._tracker.collect()
             if result._fold() and progress is not None:
-                progress(result.skipped + sum(rows.count for rows in result._ranges), total)
+                done = result.skipped + sum(rows.count for rows in result._ranges)
+                call_back(progress, done, total)
 
         try:
             while (item := reader.read(limit)) is not None:
@@ -292,13 +303,15 @@ class Producer(Endpoint):
         """
         limit, rows = Limit(timeout, cancel), 0
         _, skipped = plan_load(skip, None, ())
+        if progress is not None:
+            check_callback(progress, "progress")
         total = None if progress is None else to_thread(count_rows, source, options)
         reader = self._open_source(source, skipped, cast, options)
         try:
             while (item := reader.read(limit)) is not None:
                 rows += len(item[1])
                 if progress is not None:
-                    progress(skip + rows, total)
+                    call_back(progress, skip + rows, total)
         finally:
             reader.close()
         return rows

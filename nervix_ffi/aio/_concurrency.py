@@ -7,18 +7,29 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import inspect
 from asyncio import sleep, to_thread
-from collections.abc import AsyncIterable, Callable, Iterator, Mapping, Sized
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sized
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
+from nervix_ffi import _concurrency as blocking
 from nervix_ffi._rows import snapshot
 from nervix_ffi.arrow import import_pyarrow, is_arrow
 from nervix_ffi.batch import Batch
 from nervix_ffi.cancel import POLL_INTERVAL_S, Limit
 
-__all__ = ["BatchReader", "Wakeup", "convert", "sleep", "to_thread"]
+__all__ = [
+    "BatchReader",
+    "Wakeup",
+    "call_back",
+    "call_handler",
+    "check_callback",
+    "convert",
+    "sleep",
+    "to_thread",
+]
 
 #: Up to this size, converting takes about as long as handing the work to a thread.
 MAX_INLINE_ROWS = 256
@@ -26,6 +37,27 @@ MAX_INLINE_ROWS = 256
 MAX_BUFFERED_ROWS = 4096
 #: How long an interrupted load waits for its source to return control.
 CLOSE_TIMEOUT_S = 1.0
+
+
+def check_callback(callback: object, name: str) -> None:
+    """Refuse a callback whose body would never run, as far as that shows before calling it."""
+    blocking.check_callback(callback, name, allow_async=True)
+
+
+async def call_back(callback: Callable[..., object], *arguments: object) -> None:
+    """Run a quick callback, such as a progress report. It may be plain or async."""
+    result = callback(*arguments)
+    blocking.check_finished(await result if inspect.isawaitable(result) else result)
+
+
+async def call_handler(handler: Callable[..., object], *arguments: object) -> None:
+    """Run a callback that does real work. It must be async, or it would block the loop."""
+    result = handler(*arguments)
+    if not inspect.isawaitable(result):
+        raise blocking.CallbackKindError(
+            "the handler is not async; use async def, and asyncio.to_thread for blocking work"
+        )
+    blocking.check_finished(await result)
 
 
 class Wakeup:
@@ -73,21 +105,24 @@ class BatchReader:
         self._reading: asyncio.Task[tuple[int, Batch] | None] | None = None
         #: The number of the first row that is not known to have been taken from the source.
         self.position = 0
+        self._exit: BaseException | None = None
         self._items: list[Any] = []
         self._filled, self._emptied = asyncio.Event(), asyncio.Event()
         self._pump: asyncio.Task[None] | None = None
         if isinstance(source, AsyncIterable):
             self._batches: Iterator[tuple[int, Batch]] = iter(())
-            self._pump = asyncio.create_task(self._fill(source))
+            self._pump = asyncio.create_task(self._catch_exit(self._fill, source))
         else:
             self._batches = split(source)
 
     async def read(self, limit: Limit) -> tuple[int, Batch] | None:
         """Return the next batch and the number of its first row, or None at the end."""
         limit.check("the load did not finish")
-        reading = self._reading = asyncio.create_task(self._read())
+        reading = self._reading = asyncio.create_task(self._catch_exit(self._read))
         while not (await asyncio.wait([reading], timeout=POLL_INTERVAL_S))[0]:
             limit.check("the load did not finish")
+        if reading.result() is None and self._exit is not None:
+            raise self._exit
         return reading.result()
 
     async def close(self) -> None:
@@ -108,6 +143,14 @@ class BatchReader:
                 len(item) if is_arrow(item) and isinstance(item, Sized) else 1
                 for item in self._items
             )
+
+    async def _catch_exit(self, function: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
+        """Keep an exit for ``read`` to raise. From a helper task it would bypass the load."""
+        try:
+            return await function(*arguments)
+        except (KeyboardInterrupt, SystemExit) as error:
+            self._exit = error
+            return None
 
     async def _read(self) -> tuple[int, Batch] | None:
         run = asyncio.get_running_loop().run_in_executor

@@ -16,7 +16,15 @@ from nervix_ffi._library import ffi, lib
 from nervix_ffi._log import logger
 from nervix_ffi._text import printable_name
 from nervix_ffi._tracker import SubmissionTracker, Ticket
-from nervix_ffi.aio._concurrency import BatchReader, Wakeup, convert, sleep, to_thread
+from nervix_ffi.aio._concurrency import (
+    BatchReader,
+    Wakeup,
+    call_back,
+    check_callback,
+    convert,
+    sleep,
+    to_thread,
+)
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.batch import Batch, BatchData, batch_of
@@ -211,13 +219,16 @@ class Producer(Endpoint):
         """
         limit = Limit(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
+        if progress is not None:
+            check_callback(progress, "progress")
         total = None if progress is None else await to_thread(count_rows, source, options)
         reader = self._open_source(source, skipped, cast, options)
 
         async def report_progress() -> None:
             self._tracker.collect()
             if result._fold() and progress is not None:
-                progress(result.skipped + sum(rows.count for rows in result._ranges), total)
+                done = result.skipped + sum(rows.count for rows in result._ranges)
+                await call_back(progress, done, total)
 
         try:
             while (item := await reader.read(limit)) is not None:
@@ -293,13 +304,15 @@ class Producer(Endpoint):
         """
         limit, rows = Limit(timeout, cancel), 0
         _, skipped = plan_load(skip, None, ())
+        if progress is not None:
+            check_callback(progress, "progress")
         total = None if progress is None else await to_thread(count_rows, source, options)
         reader = self._open_source(source, skipped, cast, options)
         try:
             while (item := await reader.read(limit)) is not None:
                 rows += len(item[1])
                 if progress is not None:
-                    progress(skip + rows, total)
+                    await call_back(progress, skip + rows, total)
         finally:
             await reader.close()
         return rows

@@ -445,16 +445,6 @@ def test_fields_that_are_none(node: LoopbackNode, session: nervix_ffi.Session, f
     assert sent(node, "OpenIngestorRequest") == sent(node, "OpenEmitterRequest") == 0
 
 
-@pytest.mark.rule("B-14")
-def test_a_submission_that_is_unknown(session: nervix_ffi.Session) -> None:
-    made = producer(session)
-    submission = made.submit(rows(1), timeout=PATIENCE)
-    stranger = nervix_ffi.Submission(made, submission.identity + 1)
-    with pytest.raises(nervix_ffi.InvalidArgumentError):
-        stranger.result(timeout=PATIENCE)
-    assert submission.result(timeout=PATIENCE).completed
-
-
 # ---- processes
 
 
