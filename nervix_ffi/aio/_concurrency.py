@@ -121,9 +121,10 @@ class BatchReader:
         reading = self._reading = asyncio.create_task(self._catch_exit(self._read))
         while not (await asyncio.wait([reading], timeout=POLL_INTERVAL_S))[0]:
             limit.check("the load did not finish")
-        if reading.result() is None and self._exit is not None:
+        item: tuple[int, Batch] | None = reading.result()
+        if item is None and self._exit is not None:
             raise self._exit
-        return reading.result()
+        return item
 
     async def close(self) -> None:
         """Stop reading after an interruption, and count the rows that were taken."""
