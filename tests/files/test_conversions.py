@@ -150,6 +150,12 @@ def test_other_layouts_need_no_cast(kind: str, array: pa.Array) -> None:
         assert Batch.from_data(Schema(f"n {kind} OPTIONAL"), table).rows() == table.to_pylist()
 
 
+def test_sliced_timestamps_are_scaled() -> None:
+    table = pa.table({"n": pa.array([1, None, -2, 2**62], pa.timestamp("s"))})
+    assert read(table[1:3], "n DATETIME OPTIONAL") == [{"n": None}, {"n": -2 * SECOND}]
+    assert refusal(table[1:], "n DATETIME OPTIONAL").row == 2
+
+
 def test_sliced_nested_columns_keep_their_rows() -> None:
     values = [{"a": {"b": n}, "c": [{"d": n}]} for n in range(30)]
     for max_rows in (1, 7):

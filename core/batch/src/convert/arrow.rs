@@ -100,7 +100,7 @@ impl<'a> Conversion<'a> {
         for (field, (position, default)) in self.schema.fields.iter().zip(sources) {
             let whole = position
                 .filter(|_| copy)
-                .and_then(|position| whole_column(field, chunks, position));
+                .and_then(|position| whole_column(field, chunks, position, self.options));
             if let Some(column) = whole {
                 columns.push(column);
                 continue;
@@ -142,13 +142,22 @@ fn validated(chunk: &ArrayData, position: usize, name: &str) -> Result<ArrayRef,
     Ok(make_array(child.clone()).slice(chunk.offset(), chunk.len()))
 }
 
-/// A column that already has the field's memory layout. [`Batch::copy_from`] validates it.
-fn whole_column(field: &RowField, chunks: &[ArrayData], position: usize) -> Option<ArrayData> {
+/// A column that needs no work per value beyond scaling. [`Batch::copy_from`] validates it.
+fn whole_column(
+    field: &RowField,
+    chunks: &[ArrayData],
+    position: usize,
+    options: &Options,
+) -> Option<ArrayData> {
     let wanted = data_type(&field.field_type).ok()?;
     let first = child(chunks.first()?, position)?;
-    let relabel = match (first.data_type(), &wanted) {
-        (given, _) if alike(given, &wanted) => false,
-        (DataType::Timestamp(TimeUnit::Nanosecond, Some(_)), DataType::Timestamp(..)) => true,
+    let scale = match (first.data_type(), &wanted) {
+        (given, _) if alike(given, &wanted) => None,
+        (DataType::Timestamp(unit, zone), DataType::Timestamp(..))
+            if zone.is_some() || options.timezone.is_none() =>
+        {
+            Some(i64::try_from(unit_ns(unit)).ok()?)
+        }
         _ => return None,
     };
     let column = if let [chunk] = chunks {
@@ -162,10 +171,18 @@ fn whole_column(field: &RowField, chunks: &[ArrayData], position: usize) -> Opti
             .ok()?
             .into_data()
     };
-    match relabel {
-        true => column.into_builder().data_type(wanted).build().ok(),
-        false => Some(column),
+    let Some(scale) = scale else {
+        return Some(column);
+    };
+    column.validate().ok()?;
+    let mut values = column.buffer::<i64>(0).get(..column.len())?.to_vec();
+    for value in &mut values {
+        *value = value.checked_mul(scale)?;
     }
+    let scaled = ArrayData::builder(wanted)
+        .len(column.len())
+        .nulls(column.nulls().cloned());
+    scaled.add_buffer(values.into()).build().ok()
 }
 
 /// Whether two types differ only in layout or encoding.
