@@ -60,6 +60,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         item.add_marker(pytest.mark.timeout(0), append=False)
 
 
+def pytest_runtest_setup(item: pytest.Function) -> None:
+    """Skip the tests that cannot run on Windows."""
+    if sys.platform == "win32":
+        if item.get_closest_marker("unix"):
+            pytest.skip("needs Unix signals, fork, permissions, terminals or /proc")
+        if {"fake_library", "imitations"} & set(item.fixturenames):
+            pytest.skip("needs a Unix C compiler")
+
+
 node = node_with(GRAPH)
 
 

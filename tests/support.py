@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import resource
 import subprocess
 import sys
 import textwrap
@@ -215,6 +214,8 @@ def flatten(events: Iterable[nervix_ffi.events.Event]) -> list[Any]:
 @contextmanager
 def full_disk(after: int) -> Iterator[None]:
     """No file of this process becomes larger than ``after`` bytes, as on a disk without more room."""
+    import resource  # Unix only.
+
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (after, hard))
     try:

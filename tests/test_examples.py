@@ -64,6 +64,7 @@ def start(node: LoopbackNode, folder: Path, *command: str) -> subprocess.Popen[s
     )
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize("name", RECIPES)
 def test_a_recipe_does_what_it_says(name: str, shop: dict[str, Any], folder: Path) -> None:
     arguments, typed, wanted = RECIPES[name]
@@ -124,6 +125,7 @@ def page(shop: dict[str, Any], folder: Path) -> Iterator[str]:
         assert process.wait(timeout=20) in (0, -signal.SIGINT), "Ctrl-C ends it"
 
 
+@pytest.mark.unix
 def test_a_visitor_sees_sales_and_leaves_nothing_behind(shop: dict[str, Any], page: str) -> None:
     for _ in range(4):
         with urllib.request.urlopen(f"{page}/sales?item=lamp", timeout=20) as visit:

@@ -59,6 +59,7 @@ def measure() -> tuple[int, int]:
         return before, resident()
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-2", "B-3", "S-8")
 @pytest.mark.skipif(
     not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"
@@ -90,6 +91,7 @@ def use(event: Rows, turn: int) -> None:
         assert bytes(event.frame[4:8]) in (b"NXSM", b"NXEL")
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-2")
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="counts descriptors in /proc")
 def test_sessions_leave_no_descriptors_and_no_threads_behind() -> None:

@@ -74,6 +74,7 @@ def use(delivery: nervix_ffi.Delivery, turn: int) -> None:
         assert len(delivery.batch().ipc) > 0
 
 
+@pytest.mark.unix
 @pytest.mark.rule("EC-2", "B-15", "P-4")
 @pytest.mark.skipif(
     not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"

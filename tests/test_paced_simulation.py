@@ -414,6 +414,7 @@ def test_without_following_a_stop_ends_the_run(tmp_path: Path, node: LoopbackNod
     assert driver.starting("CLOCK generation=1 state=stopped")
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-14")
 def test_ctrl_c_stops_the_planning_and_the_run_ends_in_order(
     tmp_path: Path, node: LoopbackNode
@@ -427,6 +428,7 @@ def test_ctrl_c_stops_the_planning_and_the_run_ends_in_order(
     assert (status, errors) == (3 if summary["not_admitted"] else 0, ""), errors
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-14")
 def test_ctrl_c_leaves_a_batch_that_waits_for_credit_unsent(
     tmp_path: Path, node: LoopbackNode
@@ -489,6 +491,7 @@ def test_a_failed_connection_is_status_2(tmp_path: Path, options: list[str]) -> 
     assert errors.startswith("error: ")
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-15", "N-6", "N-8")
 def test_a_kill_at_any_moment_loses_no_reading_and_applies_none_twice(tmp_path: Path) -> None:
     chance = random.Random(20)
@@ -510,6 +513,7 @@ def test_a_kill_at_any_moment_loses_no_reading_and_applies_none_twice(tmp_path: 
     assert set(applied(tmp_path).values()) == {1}
 
 
+@pytest.mark.unix
 def test_briefly_uninstalled_clock_is_awaited(tmp_path: Path, node: LoopbackNode) -> None:
     def install(installed: bool) -> Callable[[], object]:
         return lambda: node.control("clock_installed", domain=DOMAIN, installed=installed)

@@ -40,6 +40,9 @@ PROGRAMS = [
     ["-m", "nervix_ffi.paced_simulation", "--node", "--ticks", "5"],
 ]
 
+#: The tests of the installed package. The others need development tools or the source tree.
+PORTABLE_TESTS = ["tests/test_platform.py", "tests/files", "tests/rules", "tests/verdicts"]
+
 #: The part of the ``test`` extra that the portable tests need.
 TEST_PACKAGES = "duckdb flatbuffers hypothesis pandas polars pytest pytest-timeout trustme"
 
@@ -163,7 +166,7 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
     # A copy of the tests, so that they import the installed package instead of the source tree.
     shutil.copytree(ROOT / "tests", folder / "tests")
     shutil.copy(ROOT / "pyproject.toml", folder)
-    for program in [*PROGRAMS, ["-m", "pytest", "-q", "--tb=short"]]:
+    for program in [*PROGRAMS, ["-m", "pytest", "-q", "--tb=short", *PORTABLE_TESTS]]:
         run("wine", home / "python.exe", *program, cwd=folder, **wine)
 
 

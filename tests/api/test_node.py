@@ -91,6 +91,7 @@ def rows_of(subscription: nervix_ffi.Subscription) -> Rows:
 # ---- the node
 
 
+@pytest.mark.unix
 def test_a_node_starts_in_well_under_a_second() -> None:
     started = time.monotonic()
     with LoopbackNode() as node:
@@ -164,6 +165,7 @@ def test_a_node_that_cannot_start_says_why() -> None:
         LoopbackNode(load="no-such.plexus")
 
 
+@pytest.mark.unix
 def test_a_node_that_says_nothing_is_given_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,6 +177,7 @@ def test_a_node_that_says_nothing_is_given_up(
         LoopbackNode(timeout=0.1)
 
 
+@pytest.mark.unix
 def test_a_node_starts_in_a_process_with_many_open_files(run_python: Run) -> None:
     done = run_python("""
 import os, resource
@@ -321,6 +324,7 @@ def test_counts_can_be_asked_for_some_references_alone(
         node.control("counts", references=second)
 
 
+@pytest.mark.unix
 def test_a_node_ends_with_the_process_that_started_it_and_leaves_nothing(tmp_path: Path) -> None:
     script = "from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode\n"
     script += f"node = LoopbackNode(load={GRAPH!r})\nprint(node.pid, flush=True)\ninput()\n"
@@ -546,6 +550,7 @@ def test_ctrl_c_ends_a_wait_with_a_node_and_the_same_objects_go_on(run_python: R
     assert len(done.stdout.splitlines()) == 3
 
 
+@pytest.mark.unix
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("end", ["close", "collect", "exit", "kill", "daemon threads"])
 def test_however_a_process_lets_go_the_node_sees_no_half_close(
@@ -576,6 +581,7 @@ def test_however_a_process_lets_go_the_node_sees_no_half_close(
     assert ended["reset"] + ended["lost"] == 1
 
 
+@pytest.mark.unix
 def test_after_a_fork_old_handles_are_closed_and_a_new_connect_works(
     node: LoopbackNode, run_python: Run
 ) -> None:

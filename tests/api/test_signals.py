@@ -36,6 +36,7 @@ CALLS = {
 }
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 def test_ctrl_c_ends_a_waiting_call_and_the_session_goes_on(with_fake: Run, call: str) -> None:
     done = with_fake(
@@ -58,6 +59,7 @@ nothing_is_left()
     assert float(done.stdout.split()[0]) < 2
 
 
+@pytest.mark.unix
 def test_a_handler_that_does_not_raise_disturbs_no_call(with_fake: Run) -> None:
     with_fake(
         INTERRUPT
@@ -71,6 +73,7 @@ assert isinstance(event, Rows) and seen == [1]
     )
 
 
+@pytest.mark.unix
 def test_a_handler_that_does_not_raise_leaves_the_deadline_where_it_was(with_fake: Run) -> None:
     with_fake(
         INTERRUPT
@@ -89,6 +92,7 @@ assert 0.4 < time.monotonic() - started < 2
     )
 
 
+@pytest.mark.unix
 def test_another_thread_is_left_alone_by_ctrl_c(with_fake: Run) -> None:
     with_fake(
         """
@@ -167,6 +171,7 @@ with LoopbackNode(load=nervix_ffi.testing.SHOP_GRAPH) as node, nervix_ffi.connec
 """
 
 
+@pytest.mark.unix
 @pytest.mark.rule("S-9", "EC-2", "B-14")
 def test_what_arrives_while_a_signal_handler_raises_is_there_for_the_next_call(
     run_python: Run,

@@ -6,6 +6,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 import trustme
 
 from nervix_ffi.testing import LoopbackNode
@@ -36,6 +37,7 @@ def test_all_is_well(nervix: Nervix) -> None:
     assert "The server takes the time of this machine" in done.stdout
 
 
+@pytest.mark.unix
 def test_a_clock_that_the_server_refuses(nervix: Nervix, tmp_path: Path) -> None:
     source, library = tmp_path / "clock.c", tmp_path / "clock.so"
     source.write_text(CLOCK)
@@ -80,6 +82,7 @@ def test_an_unknown_certificate_and_a_wrong_password_that_stays_secret(
         )
 
 
+@pytest.mark.unix
 def test_a_terminal_asks_for_the_password_and_does_not_show_it(
     terminal: Callable[..., Terminal],
 ) -> None:

@@ -35,6 +35,7 @@ def test_a_plan_changes_nothing_and_apply_does_what_it_said(nervix: Nervix, chan
     assert after == {"till", "sales", "entries", "refunds"}
 
 
+@pytest.mark.unix
 def test_in_a_terminal_apply_asks_first(
     terminal: Callable[..., Terminal], nervix: Nervix, change: Path
 ) -> None:
@@ -81,6 +82,7 @@ def test_a_password_in_a_statement_is_shown_nowhere(nervix: Nervix, tmp_path: Pa
         assert "sesame" not in done.stdout + done.stderr
 
 
+@pytest.mark.unix
 def test_ctrl_c_has_a_status_of_its_own(
     terminal: Callable[..., Terminal], node: LoopbackNode
 ) -> None:
@@ -110,6 +112,7 @@ def test_a_picture_of_the_graph_has_its_parts(nervix: Nervix, tmp_path: Path) ->
     assert "ledger" in (tmp_path / "shop.svg").read_text()
 
 
+@pytest.mark.unix
 def test_the_clock_of_a_domain_runs(terminal: Callable[..., Terminal], nervix: Nervix) -> None:
     made = nervix(
         "-c",

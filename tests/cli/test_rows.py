@@ -74,6 +74,7 @@ def test_the_count_is_exact_and_the_condition_holds(node: LoopbackNode, started:
     assert [json.loads(line)["cents"] for line in output.splitlines()] == [5, 6, 7]
 
 
+@pytest.mark.unix
 def test_a_service_that_is_stopped_leaves_a_complete_file(
     terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
@@ -89,6 +90,7 @@ def test_a_service_that_is_stopped_leaves_a_complete_file(
     ]
 
 
+@pytest.mark.unix
 def test_a_terminal_shows_a_table_with_its_gaps(
     node: LoopbackNode, terminal: Callable[..., Terminal]
 ) -> None:
@@ -198,6 +200,7 @@ def test_somebody_with_a_csv_file_sees_it_arrive(
     }
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
 def test_signals_during_writes_leave_a_valid_file(
     node: LoopbackNode, started: Started, tmp_path: Path, name: str

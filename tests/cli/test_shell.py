@@ -21,6 +21,7 @@ def shell(terminal: Start) -> Terminal:
     return started
 
 
+@pytest.mark.unix
 def test_the_server_completes_what_is_typed(shell: Terminal) -> None:
     shell.type("DESCRIBE RE")
     shell.expect("RELAY", "RESOURCE")
@@ -33,6 +34,7 @@ def test_the_server_completes_what_is_typed(shell: Terminal) -> None:
     shell.expect("branched by")
 
 
+@pytest.mark.unix
 def test_a_statement_goes_on_until_its_semicolon_and_an_error_is_drawn_under_it(
     shell: Terminal,
 ) -> None:
@@ -42,6 +44,7 @@ def test_a_statement_goes_on_until_its_semicolon_and_an_error_is_drawn_under_it(
     shell.expect("did you mean STRING?", "2 |   item STRONG\n  |        ^^^^^^")
 
 
+@pytest.mark.unix
 def test_ctrl_c_ends_the_statement_and_not_the_shell(shell: Terminal, node: LoopbackNode) -> None:
     node.control("delay", kind="CommandRequest", when="after")
     shell.enter("CREATE SCHEMA refund (item STRING);")
@@ -58,6 +61,7 @@ def test_ctrl_c_ends_the_statement_and_not_the_shell(shell: Terminal, node: Loop
     assert shell.status() == 0
 
 
+@pytest.mark.unix
 def test_shortcuts_show_what_people_look_at_most(shell: Terminal) -> None:
     shell.enter("\\?")
     shell.expect("\\d [NAME]", "\\w RELAY [CONDITION]")
@@ -71,6 +75,7 @@ def test_shortcuts_show_what_people_look_at_most(shell: Terminal) -> None:
     shell.expect("There is no domain 'nowhere'")
 
 
+@pytest.mark.unix
 def test_rows_are_watched_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> None:
     shell.enter("\\w sales cents > 1000")
     node.wait(subscriptions=1)
@@ -84,6 +89,7 @@ def test_rows_are_watched_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> N
     shell.expect("running, unpaced")
 
 
+@pytest.mark.unix
 def test_a_lost_connection_shows_while_nobody_types(shell: Terminal, node: LoopbackNode) -> None:
     node.control("cut")
     shell.expect("lost the connection")
@@ -91,6 +97,7 @@ def test_a_lost_connection_shows_while_nobody_types(shell: Terminal, node: Loopb
     shell.expect("running, unpaced")
 
 
+@pytest.mark.unix
 def test_an_open_transaction_shows_and_does_not_outlive_the_shell(
     shell: Terminal, node: LoopbackNode
 ) -> None:
@@ -101,6 +108,7 @@ def test_an_open_transaction_shows_and_does_not_outlive_the_shell(
     assert node.transactions()[0]["state"] == "REVERTED"
 
 
+@pytest.mark.unix
 def test_the_history_is_for_its_owner_and_without_passwords(
     shell: Terminal, tmp_path: Path
 ) -> None:

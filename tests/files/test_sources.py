@@ -142,6 +142,7 @@ def test_s3_urls(lake: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         assert (error.file, error.row) == ("s3://bucket/a.csv.gz", 3)
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize("file_format", FORMATS)
 def test_named_pipes(tmp_path: Path, file_format: str) -> None:
     path = tmp_path / f"pipe.{file_format}"

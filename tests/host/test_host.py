@@ -144,16 +144,19 @@ def run_threads(command: list[str], rounds: int) -> tuple[int, str, str]:
     return run(command, THREADS, "BUSY", lambda _: None, str(rounds))
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-1", "B-2", "B-3", "B-4", "B-6", "X-7")
 def test_a_host_in_c(hosts: Path) -> None:
     assert run_host([str(hosts / "host")]) == (0, "SUBSCRIBED\nPASS\n", "")
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-11", "B-12", "B-13", "B-14", "B-15", "B-16", "X-7")
 def test_a_host_in_c_with_clocks_producers_and_consumers(hosts: Path) -> None:
     assert run_endpoints([str(hosts / "endpoints")]) == (0, "CUT\nPASS\n", "")
 
 
+@pytest.mark.unix
 @checked
 @pytest.mark.rule("B-2", "B-3", "F-9")
 def test_a_host_in_c_under_a_memory_checker(hosts: Path) -> None:
@@ -162,6 +165,7 @@ def test_a_host_in_c_under_a_memory_checker(hosts: Path) -> None:
     assert "==" not in errors
 
 
+@pytest.mark.unix
 @checked
 @pytest.mark.rule("B-2", "B-9", "B-11", "B-14", "B-15")
 def test_clocks_producers_and_consumers_under_a_memory_checker(hosts: Path) -> None:
@@ -170,11 +174,13 @@ def test_clocks_producers_and_consumers_under_a_memory_checker(hosts: Path) -> N
     assert "==" not in errors
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-14", "B-15")
 def test_eight_threads_in_c(hosts: Path) -> None:
     assert run_threads([str(hosts / "threads")], 200) == (0, "BUSY\nPASS\n", "")
 
 
+@pytest.mark.unix
 @checked
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-14", "B-15", "F-9")
 def test_eight_threads_in_c_under_a_memory_checker(hosts: Path) -> None:
@@ -183,6 +189,7 @@ def test_eight_threads_in_c_under_a_memory_checker(hosts: Path) -> None:
     assert "==" not in errors
 
 
+@pytest.mark.unix
 def test_the_header_is_c_plus_plus_too(tmp_path: Path) -> None:
     compiler = shutil.which("c++")
     if compiler is None:

@@ -173,6 +173,7 @@ def test_interrupt_in_every_wait(node: LoopbackNode, name: str) -> None:
     assert finish(process) == ("", "")
 
 
+@pytest.mark.unix
 @pytest.mark.rule("EC-2", "B-15")
 def test_a_signal_that_changes_nothing_loses_no_delivery(node: LoopbackNode) -> None:
     """Handlers run while the call waits, and the call goes on; what arrives meanwhile is handed out once."""
@@ -224,6 +225,7 @@ HOLDING = (
 )
 
 
+@pytest.mark.unix
 @pytest.mark.rule("P-8", "EC-6", "X-7")
 @pytest.mark.parametrize("how", ["ends", "exits", "is killed"])
 def test_a_process_that_holds_everything_ends(node: LoopbackNode, how: str) -> None:

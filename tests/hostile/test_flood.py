@@ -224,6 +224,7 @@ def everything_is_answered(session: nervix_ffi.Session, producer: nervix_ffi.Pro
     together(8, work)
 
 
+@pytest.mark.unix
 @pytest.mark.rule("C-3", "C-7", "S-8", "K-3")
 @pytest.mark.parametrize("size", [64, 64 << 10, 4 * MIB - 4096])
 def test_a_host_that_reads_nothing_gets_every_reply(node: LoopbackNode, size: int) -> None:
@@ -247,6 +248,7 @@ def test_a_host_that_reads_nothing_gets_every_reply(node: LoopbackNode, size: in
         assert counts(node)["sessions"]["opened"] == 1
 
 
+@pytest.mark.unix
 @pytest.mark.rule("C-3", "C-7", "D-3", "K-2", "P-2", "S-3")
 def test_what_belongs_to_nobody_costs_nothing(node: LoopbackNode) -> None:
     with connect(node) as session:
@@ -262,6 +264,7 @@ def test_what_belongs_to_nobody_costs_nothing(node: LoopbackNode) -> None:
         assert counts(node)["sessions"]["opened"] == 1
 
 
+@pytest.mark.unix
 @pytest.mark.rule("C-7", "S-8")
 def test_many_subscriptions_stay_within_the_bound_of_all(node: LoopbackNode) -> None:
     with connect(node) as session:
@@ -320,6 +323,7 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
         assert row_ids(next_event(subscription)) == [9]
 
 
+@pytest.mark.unix
 @pytest.mark.rule("C-7")
 def test_sessions_beside_flooded_ones_are_served(node: LoopbackNode) -> None:
     """More sessions are flooded than the library has threads."""
@@ -344,6 +348,7 @@ def test_sessions_beside_flooded_ones_are_served(node: LoopbackNode) -> None:
     assert len(threads) <= 2 + 8  # The two that serve all sessions, and those of name resolution.
 
 
+@pytest.mark.unix
 @pytest.mark.rule("C-7", "S-8")
 def test_reading_a_flood_goes_on_without_growing(node: LoopbackNode) -> None:
     """A host that reads while it is flooded either keeps up or is told of the overflow."""
@@ -370,6 +375,7 @@ def stopped(node: LoopbackNode) -> Iterator[Callable[[], None]]:
     os.kill(node.pid, signal.SIGCONT)
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-14", "P-4", "T-8")
 def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
     node: LoopbackNode, stopped: Callable[[], None]
@@ -409,6 +415,7 @@ def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
         assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-14")
 def test_interrupt_in_a_submission_to_a_peer_that_stops_reading(
     node: LoopbackNode, stopped: Callable[[], None]

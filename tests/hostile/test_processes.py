@@ -57,6 +57,7 @@ def interrupt(process: subprocess.Popen[str], what: str, asleep: float = 0.3) ->
     assert took < WORST
 
 
+@pytest.mark.unix
 def test_interrupt_in_connect_to_a_socket_that_says_nothing() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, LoopbackNode(load=GRAPH) as node:
         uri = f"http://127.0.0.1:{silent.getsockname()[1]}"
@@ -75,6 +76,7 @@ def test_interrupt_in_connect_to_a_socket_that_says_nothing() -> None:
         assert process.returncode == 0
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-1", "D-4")
 def test_interrupt_in_execute() -> None:
     with LoopbackNode(load=GRAPH) as node:
@@ -103,6 +105,7 @@ def test_interrupt_in_execute() -> None:
         assert counts(node)["executed"][reference] == 1
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize(
     ("subscribe", "reader"),
     [
@@ -132,6 +135,7 @@ def test_interrupt_in_next_event(subscribe: str, reader: str) -> None:
         assert finish(process) == ("[{'id': 1, 'value': None, 'note': 'x'}]\n", "")
 
 
+@pytest.mark.unix
 def test_a_signal_whose_handler_does_not_raise_disturbs_no_call() -> None:
     """Handlers run while the call waits, once a signal, and the call then gives what it would have given."""
     with LoopbackNode(load=GRAPH) as node:
@@ -175,6 +179,7 @@ def test_a_signal_whose_handler_does_not_raise_disturbs_no_call() -> None:
         assert max(executed.values()) == 1
 
 
+@pytest.mark.unix
 def test_a_wakeup_descriptor_of_the_host_keeps_hearing_signals(node: LoopbackNode) -> None:
     reader, writer = socket.socketpair()
     with reader, writer:
@@ -319,6 +324,7 @@ FORK = """
 """
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-2")
 def test_after_a_fork_old_handles_are_closed_and_a_new_connect_works() -> None:
     with LoopbackNode(load=GRAPH) as node:
@@ -363,6 +369,7 @@ WORKER = """
 """
 
 
+@pytest.mark.unix
 @pytest.mark.skipif(
     "fork" not in multiprocessing.get_all_start_methods(), reason="this system has no fork"
 )
@@ -373,6 +380,7 @@ def test_forked_workers_have_sessions_of_their_own() -> None:
         assert (output, errors) == (f"{[True] * 8}\nTrue\n", "")
 
 
+@pytest.mark.unix
 def test_a_fork_while_other_threads_are_in_calls() -> None:
     """The child inherits locks that threads it does not have may hold: it must come out of a connect all the same."""
     code = """
@@ -480,6 +488,7 @@ int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*
 """
 
 
+@pytest.mark.unix
 def test_connect_names_a_lack_of_threads_and_needs_one(
     node: LoopbackNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,7 @@ import pytest
 from tests.packaging.conftest import Tree
 
 
+@pytest.mark.unix
 def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
     tree: Tree, tmp_path: Path
 ) -> None:
@@ -79,6 +80,7 @@ def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
     ]
 
 
+@pytest.mark.unix
 def test_cargo_builds_a_locked_release(tree: Tree, tmp_path: Path) -> None:
     done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
     assert done.returncode == 0, done.stdout
@@ -86,6 +88,7 @@ def test_cargo_builds_a_locked_release(tree: Tree, tmp_path: Path) -> None:
     assert call[:4] == ["build", "--profile", "release", "--locked"]
 
 
+@pytest.mark.unix
 def test_an_editable_install_puts_library_and_node_into_the_source_tree(
     tree: Tree, tmp_path: Path
 ) -> None:
@@ -96,6 +99,7 @@ def test_an_editable_install_puts_library_and_node_into_the_source_tree(
     assert os.access(tree.path / "nervix_ffi" / "nervix-loopback", os.X_OK)
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize("missing", ["cargo", "a C compiler"])
 def test_a_missing_tool_is_one_clear_sentence(tree: Tree, tmp_path: Path, missing: str) -> None:
     environment = {"CC": "no-such-cc"}
@@ -114,6 +118,7 @@ def test_a_missing_tool_is_one_clear_sentence(tree: Tree, tmp_path: Path, missin
     assert "Traceback" not in done.stdout
 
 
+@pytest.mark.unix
 def test_a_core_that_does_not_compile_is_one_clear_sentence(tree: Tree, tmp_path: Path) -> None:
     tree.set_cargo(status=101)
     done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
@@ -123,6 +128,7 @@ def test_a_core_that_does_not_compile_is_one_clear_sentence(tree: Tree, tmp_path
     assert "Traceback" not in done.stdout
 
 
+@pytest.mark.unix
 def test_the_sdist_holds_all_that_a_build_needs(tree: Tree, tmp_path: Path) -> None:
     (tree.path / "core" / "target").mkdir()
     (tree.path / "core" / "target" / "big").write_text("", encoding="utf-8")

@@ -108,6 +108,7 @@ async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(
     assert node.counts()["batches"]["received"] == 1
 
 
+@pytest.mark.unix
 @awaited
 async def test_many_tasks_wait_without_a_thread_for_each(
     node: LoopbackNode, session: aio.Session
@@ -168,6 +169,7 @@ async def test_a_clock_is_followed(node: LoopbackNode, session: aio.Session) -> 
         assert clock.read() is not None
 
 
+@pytest.mark.unix
 def test_each_event_loop_has_its_own_waits(node: LoopbackNode) -> None:
     async def once() -> str:
         async with (

@@ -74,6 +74,7 @@ def only(folder: Path, path: Path) -> bool:
 # ---- backups
 
 
+@pytest.mark.unix
 @pytest.mark.rule("A-1", "A-3", "A-4", "B-8")
 def test_a_backup_replaces_its_file_once_it_is_whole(
     session: nervix_ffi.Session, target: Path
@@ -169,6 +170,7 @@ def test_another_session_fetches_the_backup_into_another_file(
     assert executed(node, caught.value.reference) == 1
 
 
+@pytest.mark.unix
 @pytest.mark.rule("A-4", "B-8")
 def test_a_place_that_cannot_be_written_is_found_before_anything_is_sent(
     node: LoopbackNode, session: nervix_ffi.Session, tmp_path: Path
@@ -185,6 +187,7 @@ def test_a_place_that_cannot_be_written_is_found_before_anything_is_sent(
     assert counts(node)["frames"]["in"].get("CommandRequest", 0) == before
 
 
+@pytest.mark.unix
 @pytest.mark.rule("A-4", "A-6")
 def test_a_full_disk_leaves_the_earlier_file_and_the_backup_can_be_fetched_later(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
@@ -232,6 +235,7 @@ def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
         assert [domain.resource_versions for domain in restored.restore.domains] == [1]
 
 
+@pytest.mark.unix
 @pytest.mark.rule("A-4", "A-6", "C-10", "N-9")
 def test_ctrl_c_ends_a_download_and_the_execution_fetches_it_later(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path

@@ -448,6 +448,7 @@ def test_fields_that_are_none(node: LoopbackNode, session: nervix_ffi.Session, f
 # ---- processes
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-2", "X-7")
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")

@@ -77,6 +77,7 @@ def test_exit_without_ceremony(node: LoopbackNode) -> None:
     ended(node, how="lost")
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSEGV])
 def test_a_signal_that_ends_the_process(node: LoopbackNode, number: signal.Signals) -> None:
     process = python(CONNECT + "    sys.stdin.read()\n", node.uri)

@@ -473,6 +473,7 @@ CLIENT = """
 """
 
 
+@pytest.mark.unix
 @pytest.mark.rule("S-9")
 def test_a_blocking_subscription_whose_client_stands_still_holds_its_relay_back(
     node: LoopbackNode,

@@ -141,6 +141,7 @@ def opened(process: subprocess.Popen[str], node: LoopbackNode) -> None:
     process.stdin.flush()
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-2", "B-3", "B-14", "B-15")
 def test_a_fork_with_everything_alive_and_in_use(node: LoopbackNode) -> None:
     """Old objects are closed in the child, at once, whatever threads of the parent are in; views stay; the parent goes on."""

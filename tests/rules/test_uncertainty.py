@@ -217,6 +217,7 @@ def test_a_command_of_unknown_outcome_is_told_straight_and_recovered(
         assert executed(node, execution.reference) == 1
 
 
+@pytest.mark.unix
 @pytest.mark.rule("B-1", "C-10", "E-3", "N-3")
 def test_ctrl_c_says_nothing_of_the_command(node: LoopbackNode) -> None:
     with connect(node) as session:

@@ -134,6 +134,7 @@ def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
         )
 
 
+@pytest.mark.unix
 @pytest.mark.rule("U-1", "C-10")
 def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, tree: Path) -> None:
     node.control("call", kind="UploadResource", hold=True, frames=2)
@@ -168,6 +169,7 @@ def test_an_upload_is_refused_without_a_domain_and_inside_a_transaction(
     assert "UploadResource" not in counts(node)["calls"]
 
 
+@pytest.mark.unix
 @pytest.mark.rule("U-1")
 def test_a_full_disk_fails_the_upload_before_anything_is_sent(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path

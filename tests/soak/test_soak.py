@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.unix
 @pytest.mark.rule(
     "B-1",
     "B-2",

@@ -60,6 +60,7 @@ def test_wire_schema(root: Path, protocol: str, folder: str) -> None:
     assert sorted(roots) == sorted(find_recorded(file, r"root (\w+) (\w+)"))
 
 
+@pytest.mark.unix
 def test_header_types_and_constants() -> None:
     lines = [f'#include "{HEADER}"', "#include <assert.h>"]
     constants = dict(
@@ -78,6 +79,7 @@ def test_header_types_and_constants() -> None:
     assert set(re.findall(r"\bNX_\w+", read_code(HEADER))) == set(constants)
 
 
+@pytest.mark.unix
 def test_exported_functions() -> None:
     expected = {name for name, _ in find_recorded("abi.txt", r"fn (\w+)(.*)")}
     command = ["nm", "-D", "--defined-only", nervix_ffi.library().path]

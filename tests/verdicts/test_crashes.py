@@ -99,6 +99,7 @@ def held(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
     return {batch_id: tuple(values) for batch_id, *values in rows}
 
 
+@pytest.mark.unix
 @pytest.mark.parametrize("place", ["before", "after"])
 def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(
     node: LoopbackNode, tmp_path: Path, place: str
@@ -217,6 +218,7 @@ def test_a_process_takes_over_when_another_has_ended(
     assert sorted(file.name for file in path.parent.iterdir()) == [path.name], "no lock is left"
 
 
+@pytest.mark.unix
 def test_a_forked_child_is_told_to_open_the_journal_again(
     path: Path, run_python: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:

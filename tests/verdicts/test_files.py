@@ -19,6 +19,7 @@ from ..support import PATIENCE, full_disk, wait
 from .helpers import rejection, resume, suspend, until
 
 
+@pytest.mark.unix
 def test_a_full_disk_refuses_a_write_before_it_is_sent(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
@@ -31,6 +32,7 @@ def test_a_full_disk_refuses_a_write_before_it_is_sent(
     assert node.counts()["batches"]["received"] == 2
 
 
+@pytest.mark.unix
 def test_an_outcome_that_a_full_disk_does_not_take_is_written_later(
     node: LoopbackNode,
     quick: nervix_ffi.Producer,

@@ -139,6 +139,7 @@ def test_rejection_keeps_diagnostics(session: nervix_ffi.Session, journal: Write
     assert diagnostic.message in rejection(journal.execute(session, statement)).reason
 
 
+@pytest.mark.unix
 def test_symlink_shares_private_files_and_locks(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, path: Path
 ) -> None:
@@ -152,6 +153,7 @@ def test_symlink_shares_private_files_and_locks(
     write.wait(timeout=PATIENCE)
 
 
+@pytest.mark.unix
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_forked_child_does_not_keep_its_parent_alive(journal: WriteJournal, path: Path) -> None:
     parent = WriteJournal(path)
