@@ -15,18 +15,39 @@ from nervix_ffi.errors import DataError
 _EXACT_TYPES = {bool, int, float, str, bytes, date, timedelta, Decimal}
 
 
+def is_frame(data: object) -> bool:
+    """Return whether the data is a pandas DataFrame."""
+    return hasattr(type(data), "iloc") and hasattr(type(data), "columns")
+
+
+def frame_schema(frame: Any) -> Any:
+    """Return the pyarrow schema of a DataFrame."""
+    pyarrow, fields = import_pyarrow(), []
+    for name, column in _with_index_columns(frame).items():
+        try:
+            fields.append((str(name), pyarrow.array(column, from_pandas=True).type))
+        except (ValueError, TypeError, OverflowError, pyarrow.ArrowException):
+            raise DataError("the values have no common type", column=str(name)) from None
+    return pyarrow.schema(fields)
+
+
+def _with_index_columns(frame: Any) -> Any:
+    if levels := [name for name in frame.index.names if name and name not in frame.columns]:
+        frame = frame.reset_index(levels)
+    if frame.columns.has_duplicates:
+        name = str(frame.columns[frame.columns.duplicated()][0])
+        raise DataError("several columns have this name; rename or remove all but one", column=name)
+    return frame
+
+
 def unwrap_frame(data: Any) -> Any:
     """Return a DataFrame as a pyarrow table or an iterator of dicts, and other data unchanged.
 
     Named index levels become columns. As everywhere in pandas, NaN is a missing value.
     """
-    if not hasattr(type(data), "iloc") or not hasattr(type(data), "columns"):
+    if not is_frame(data):
         return data
-    if levels := [name for name in data.index.names if name and name not in data.columns]:
-        data = data.reset_index(levels)
-    if data.columns.has_duplicates:
-        name = str(data.columns[data.columns.duplicated()][0])
-        raise DataError("several columns have this name; rename or remove all but one", column=name)
+    data = _with_index_columns(data)
     pyarrow = import_pyarrow()
     if all(_converts_exactly(column) for _, column in data.items()):
         # pyarrow's errors quote the value and lack the row.

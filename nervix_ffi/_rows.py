@@ -9,16 +9,16 @@ from __future__ import annotations
 import json
 import math
 import struct
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from itertools import accumulate, chain
-from operator import itemgetter
 from types import NoneType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._convert import CoreOptions, convert_text, relocate
 from nervix_ffi._library import ffi, lib
+from nervix_ffi._models import as_dict, unwrap
 from nervix_ffi._native import Out, check
 from nervix_ffi.column import FORMATS
 from nervix_ffi.enums import CellState, Type
@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 Row: TypeAlias = dict[Any, Any]
+
+#: ``rows()`` returns times as integers of nanoseconds, so dicts may hold them in that form.
+NANOSECONDS = {"epoch_unit": "ns", "duration_unit": "ns"}
 
 _EPOCH = datetime(1970, 1, 1)
 _EPOCH_UTC = _EPOCH.replace(tzinfo=timezone.utc)
@@ -51,16 +54,18 @@ _MAX_DEPTH = 64
 
 def collect_rows(data: object) -> list[Row]:
     """Return the rows of an iterable as plain dicts."""
-    if isinstance(data, (str, bytes, Mapping)) or not isinstance(data, Iterable):
-        raise TypeError(
-            f"pass a list of rows, each a dict, or Arrow data; not {type(data).__name__}"
-        )
     if isinstance(data, list) and set(map(type, data)) <= {dict}:
         return data
+    if (
+        isinstance(data, (str, bytes))
+        or not isinstance(data, Iterable)
+        or as_dict(data) is not None
+    ):
+        raise TypeError(f"pass a list of rows or Arrow data, not {type(data).__name__}")
     rows = []
-    for number, row in enumerate(data):
-        if not isinstance(row, Mapping):
-            raise TypeError(f"row {number} is of type {type(row).__name__}; a row must be a dict")
+    for number, item in enumerate(data):
+        if (row := as_dict(item)) is None:
+            raise TypeError(f"row {number} is of type {type(item).__name__}, not a dict or model")
         rows.append(snapshot(row))
     return rows
 
@@ -74,9 +79,9 @@ def snapshot(value: Any) -> Any:
         return value
     if isinstance(value, (list, tuple)):
         return list(value if _IMMUTABLE.issuperset(map(type, value)) else map(snapshot, value))
-    if isinstance(value, Mapping):
-        return {key: snapshot(item) for key, item in value.items()}
-    return bytes(value) if isinstance(value, (bytearray, memoryview)) else plain(value)
+    if (nested := as_dict(value)) is not None:
+        return {key: snapshot(item) for key, item in nested.items()}
+    return bytes(value) if isinstance(value, (bytearray, memoryview)) else plain(unwrap(value))
 
 
 def plain(value: Any) -> Any:
@@ -109,19 +114,28 @@ def _pack_rows(schema: Schema, rows: list[Row], options: CoreOptions) -> CData:
     """Pack rows that need no conversion. Raises TypeError for any other."""
     if options.get("rename"):
         raise TypeError
-    out = Out("nx_batch_builder", lib.nx_batch_builder_free)
-    check(lib.nx_batch_builder_new(schema._native, len(rows), out.place))
-    builder, complete = out.take(), True
-    for index, field in enumerate(schema.fields):
-        name = field.name
+    columns, complete = [], True
+    for name in schema.names:
         try:
-            cells = list(map(itemgetter(name), rows))
+            columns.append([row[name] for row in rows])
         except KeyError:
-            cells, complete = [row.get(name) for row in rows], False
-        _pack_column(builder, index, field, cells, options)
-    exact_keys = complete and sum(map(len, rows)) == len(rows) * len(schema.fields)
+            columns.append([row.get(name) for row in rows])
+            complete = False
+    exact_keys = complete and sum(map(len, rows)) == len(rows) * len(columns)
     if not exact_keys and not set(schema.names).issuperset(chain.from_iterable(rows)):
         raise TypeError
+    return pack_columns(schema, len(rows), columns, options)
+
+
+def pack_columns(
+    schema: Schema, count: int, columns: Iterable[list[Any]], options: CoreOptions
+) -> CData:
+    """Pack ``count`` values per field that need no conversion. Raises TypeError for any other."""
+    out = Out("nx_batch_builder", lib.nx_batch_builder_free)
+    check(lib.nx_batch_builder_new(schema._native, count, out.place))
+    builder = out.take()
+    for index, (field, cells) in enumerate(zip(schema.fields, columns)):
+        _pack_column(builder, index, field, cells, options)
     out = Out("nx_batch", lib.nx_batch_release)
     check(lib.nx_batch_builder_finish(builder, out.place))
     return out.take()
@@ -206,7 +220,7 @@ def _offsets(cells: list[Any]) -> tuple[CData, int]:
 def _tag(value: Any, depth: int = 0) -> object:
     """Encode a value for the core's ``rows`` format."""
     if type(value) not in _IMMUTABLE:
-        value = plain(value)
+        value = plain(unwrap(value))
     if value is None or isinstance(value, str):
         return value
     if isinstance(value, int):  # Python refuses to print very long integers.
@@ -223,8 +237,9 @@ def _tag(value: Any, depth: int = 0) -> object:
         return {"decimal": str(value)} if value.is_finite() else _tag(float(value))
     if isinstance(value, (list, tuple)) and depth < _MAX_DEPTH:
         return [_tag(item, depth + 1) for item in value]
-    if isinstance(value, Mapping) and depth < _MAX_DEPTH and set(map(type, value)) <= {str}:
-        return {"object": {key: _tag(item, depth + 1) for key, item in value.items()}}
+    nested = as_dict(value)
+    if nested is not None and depth < _MAX_DEPTH and set(map(type, nested)) <= {str}:
+        return {"object": {key: _tag(item, depth + 1) for key, item in nested.items()}}
     return {"redacted": None} if value is REDACTED else _tag_time(value)
 
 

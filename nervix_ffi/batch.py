@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sized
+from collections.abc import Iterable, Sized
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -10,9 +10,10 @@ from nervix_ffi import arrow
 from nervix_ffi._convert import convert_arrow
 from nervix_ffi._html import show_rows
 from nervix_ffi._library import ffi, lib
+from nervix_ffi._models import RowLike
 from nervix_ffi._native import borrowed, check, require
 from nervix_ffi._pandas import unwrap_frame
-from nervix_ffi._rows import collect_rows, convert_rows
+from nervix_ffi._rows import NANOSECONDS, collect_rows, convert_rows
 from nervix_ffi._text import printable_name
 from nervix_ffi.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
 from nervix_ffi.column import Cells, Column, dicts, read_column
@@ -24,9 +25,6 @@ if TYPE_CHECKING:
     import pyarrow
 
     from nervix_ffi._ffi import CData
-
-#: ``rows()`` returns times as integers of nanoseconds, so dicts may hold them in that form.
-_NANOSECONDS = {"epoch_unit": "ns", "duration_unit": "ns"}
 
 
 class Batch(Table):
@@ -100,9 +98,7 @@ class Batch(Table):
 
 
 #: What becomes a batch: Arrow data of any library, or rows as dicts. All rows of a table are one batch.
-BatchData: TypeAlias = (
-    Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[Mapping[str, object]]
-)
+BatchData: TypeAlias = Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[RowLike]
 
 
 def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:
@@ -126,7 +122,7 @@ def batch_of(schema: Schema, data: BatchData, cast: bool) -> Batch:
     if arrow.is_arrow(source):
         pointer = convert_arrow(schema, source, options)
     else:
-        units = _NANOSECONDS if source is data else {}
+        units = NANOSECONDS if source is data else {}
         pointer = convert_rows(schema, collect_rows(source), {**options, **units})
     batch = Batch(schema, pointer)
     if not batch and not isinstance(data, Sized):

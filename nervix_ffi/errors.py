@@ -134,7 +134,10 @@ class ProtocolError(Error):
 
 
 class TypeMismatchError(Error, TypeError):
-    """A value was read as another type than it has."""
+    """A value was read as the wrong type, or a model does not match the schema."""
+
+    #: The name of the model's field that does not match.
+    field: str | None = None
 
 
 class ClosedError(Error):

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import TYPE_CHECKING, BinaryIO, Literal, Protocol, TypeAlias
 
+from nervix_ffi._models import RowLike
 from nervix_ffi.arrow import ArrowArrayExporter, ArrowStreamExporter
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.errors import InvalidArgumentError
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from nervix_ffi._tracker import Ticket
 
 #: One item of an iterable source: a row or a table.
-LoadItem: TypeAlias = Mapping[str, object] | ArrowArrayExporter | ArrowStreamExporter
+LoadItem: TypeAlias = RowLike | ArrowArrayExporter | ArrowStreamExporter
 
 
 class _LazyFrame(Protocol):

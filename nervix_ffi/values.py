@@ -24,6 +24,10 @@ class Redacted:
     def __bool__(self) -> bool:
         return False
 
+    @classmethod
+    def __get_pydantic_core_schema__(cls, *_: object) -> dict[str, Any]:
+        return {"type": "is-instance", "cls": cls}
+
     def __reduce__(self) -> str:
         return "REDACTED"  # A copy and a pickle are the one object again.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Iterable, Iterator, Sequence, Sized
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -13,6 +13,7 @@ from nervix_ffi._files.options import TEXT_FORMATS, ReadOptions, to_core_options
 from nervix_ffi._files.paths import InputFile, find_files, is_file
 from nervix_ffi._files.tables import is_table, read_table, read_table_file
 from nervix_ffi._files.text import TextReader
+from nervix_ffi._models import as_dict
 from nervix_ffi._pandas import unwrap_frame
 from nervix_ffi._rows import Row, convert_rows, snapshot
 from nervix_ffi.arrow import import_pyarrow
@@ -50,7 +51,7 @@ def count_rows(source: Any, options: ReadOptions) -> int | None:
         in_memory = type(source).__name__ in ("Table", "RecordBatch", "DataFrame", "Batch")
         return len(source) if in_memory and isinstance(source, Sized) else None
     if isinstance(source, (list, tuple)):
-        counts = [1 if isinstance(item, dict) else count_rows(item, options) for item in source]
+        counts = [count_rows(item, options) if as_dict(item) is None else 1 for item in source]
         return None if None in counts else sum(filter(None, counts))
     if is_file(source) and "://" not in str(source):
         with suppress(OSError, ValueError, ImportError):  # Reading the source reports these.
@@ -88,9 +89,13 @@ class _Splitter:
         elif is_table(source):
             for table in read_table(source):
                 yield from self._split_part(table, self._core_options)
-        elif isinstance(source, (Mapping, bytes)) or not isinstance(source, Iterable):
+        elif (
+            isinstance(source, bytes)
+            or as_dict(source) is not None
+            or not isinstance(source, Iterable)
+        ):
             raise TypeError(
-                f"load a path, a table or an iterable of dicts, not {type(source).__name__}"
+                f"load a path, a table or an iterable of rows, not {type(source).__name__}"
             )
         elif isinstance(source, (list, tuple, set)) and all(map(is_file, source)):
             yield from self._split_files(
@@ -108,10 +113,10 @@ class _Splitter:
             others, failure = [], None
             try:
                 for item in items:
-                    if not isinstance(item, (dict, Mapping)):
+                    if (row := as_dict(item)) is None:
                         others.append(item)
                         break
-                    rows.append(snapshot(item))
+                    rows.append(snapshot(row))
                     if len(rows) >= self._batch_rows:
                         break
                 else:
@@ -124,7 +129,7 @@ class _Splitter:
             for item in others:
                 if not (is_file(item) or is_table(item)):
                     kind = type(item).__name__
-                    raise TypeError(f"row {self._position} is of type {kind}; a row must be a dict")
+                    raise TypeError(f"row {self._position} is of type {kind}, not a dict or model")
                 yield from self.split(item)
 
     def _split_files(self, sources: Iterable[object]) -> Batches:

@@ -9,12 +9,13 @@ import asyncio
 import contextvars
 import inspect
 from asyncio import sleep, to_thread
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sized
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Sized
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
 from nervix_ffi import _concurrency as blocking
+from nervix_ffi._models import as_dict
 from nervix_ffi._rows import snapshot
 from nervix_ffi.arrow import import_pyarrow, is_arrow
 from nervix_ffi.batch import Batch
@@ -188,10 +189,11 @@ class BatchReader:
     async def _fill(self, source: AsyncIterable[object]) -> None:
         try:
             async for item in source:
-                is_table = not isinstance(item, (dict, Mapping))
+                row = as_dict(item)
+                is_table = row is None
                 if is_table and not is_arrow(item):  # Its rows could not be numbered.
-                    raise TypeError(f"yield dicts or tables, not {type(item).__name__}")
-                self._items.append(snapshot(item))
+                    raise TypeError(f"yield rows or tables, not {type(item).__name__}")
+                self._items.append(item if is_table else snapshot(row))
                 self._filled.set()
                 if is_table or len(self._items) >= MAX_BUFFERED_ROWS:
                     self._emptied.clear()
