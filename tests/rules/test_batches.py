@@ -54,7 +54,8 @@ def way(
     for statement in (
         f"CREATE SCHEMA s{number} ({spelled});",
         f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;",
-        f"CREATE CLIENT PRODUCER INGESTOR i{number} FROM SCHEMA s{number} {mode} ON QUIESCE SUSPEND TIMESTAMP NOW TO r{number} INHERIT ALL UNBRANCHED"
+        f"CREATE CLIENT PRODUCER INGESTOR i{number} FROM SCHEMA s{number} {mode} ON QUIESCE"
+        f" SUSPEND TIMESTAMP NOW TO r{number} INHERIT ALL UNBRANCHED"
         " FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
         f"CREATE CLIENT CONSUMER EMITTER e{number} FROM r{number} TO SCHEMA s{number} {mode} {taken} BATCH MAX MESSAGES {size}"
         " MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
@@ -401,7 +402,8 @@ def test_fields_that_a_frame_holds_and_fields_that_it_does_not(
         node,
         f"CREATE SCHEMA deep (nested {deep(16)});",
         "CREATE RELAY deep SCHEMA deep UNBRANCHED;",
-        f"CREATE CLIENT PRODUCER INGESTOR deep FROM SCHEMA deep {mode} TO deep INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
+        f"CREATE CLIENT PRODUCER INGESTOR deep FROM SCHEMA deep {mode} TO deep INHERIT ALL"
+        " UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
         " ON GENERAL ERROR LOG;",
     )
     opened = session.open_producer("deep", f"nested {deep(16)}", timeout=PATIENCE)

@@ -40,6 +40,7 @@ use crate::graph::{
     SubscriptionId, World,
 };
 use crate::journal::Journal;
+use crate::lang::parse::parse_as;
 use crate::outbox::{Finish, Flood, Opens, OutFrame, Outbox};
 use crate::records::{is_reference, Admission, BadReference, Content, Records};
 use crate::session::Session;
@@ -657,6 +658,14 @@ impl Cluster {
         session: &Session,
         request: &SubscribeRequest,
     ) -> Subscribed {
+        if let Err(error) = parse_as(&request.statement, session.outbox.dialect.form) {
+            let failure = crate::graph::Failure::from(error);
+            return refused(
+                SubscriptionRefusal::InvalidStatement,
+                failure.message,
+                failure.diagnostics,
+            );
+        }
         let opened = match state.world.subscribe(&request.domain, &request.statement) {
             Ok(opened) => opened,
             Err(it) => return refused(it.refusal, it.message, it.diagnostics),
