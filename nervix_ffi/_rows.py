@@ -240,10 +240,11 @@ def _tag(value: Any, depth: int = 0) -> object:
     nested = as_dict(value)
     if nested is not None and depth < _MAX_DEPTH and set(map(type, nested)) <= {str}:
         return {"object": {key: _tag(item, depth + 1) for key, item in nested.items()}}
-    return {"redacted": None} if value is REDACTED else _tag_time(value)
+    return {"redacted": None} if value is REDACTED else tag_time(value)
 
 
-def _tag_time(value: Any) -> object:
+def tag_time(value: Any) -> object:
+    """Encode a temporal value as ``{kind: nanoseconds}``."""
     if isinstance(value, datetime):
         offset = value.utcoffset()
         local = datetime.combine(value.date(), value.time())

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
+from nervix_ffi._lexer import fold_name
 from nervix_ffi._library import ffi, lib
 from nervix_ffi._native import check, encode, optional, require
 from nervix_ffi.errors import InvalidArgumentError
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 DEFAULT_SERVER = "http://127.0.0.1:47391"
+DEFAULT_USER = "default"
 
 #: nervix://user:password@server,server/domain
 _URL = re.compile(r"nervix(s?)://(?:([^/]*)@)?([^/]*)(?:/([^/]*))?/?", re.IGNORECASE)
@@ -138,11 +140,14 @@ def read_settings(
         raise InvalidArgumentError(
             f"ca_file is for https:// or nervixs:// addresses, and {plain[0]} is neither"
         )
+    domain = first("NERVIX_DOMAIN", domain, place)
+    username = first("NERVIX_USERNAME", username, user)
+    password = first("NERVIX_PASSWORD", password, secret)
     return Settings(
         tuple(servers),
-        first("NERVIX_DOMAIN", domain, place),
-        first("NERVIX_USERNAME", username, user),
-        first("NERVIX_PASSWORD", password, secret),
+        None if domain is None else fold_name(domain, "domain"),
+        DEFAULT_USER if username is None and password is not None else username,
+        password,
         first("NERVIX_CA_FILE", ca_file),
         {name: seconds for name, seconds in timeouts.items() if seconds is not None},
         tuple(variables),

@@ -1,20 +1,21 @@
-"""Texts of statements: scripts and their parts, values in them, and CREATE SUBSCRIPTION."""
+"""Splits scripts, binds parameters, and builds the statements that methods send."""
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import uuid
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from decimal import Decimal
+from itertools import takewhile
 from pathlib import Path
 
-from nervix_ffi._library import extension, lib
-from nervix_ffi._native import Out, check, encode, read_text, require
-from nervix_ffi._rows import plain
+from nervix_ffi._lexer import MAX_NAME_BYTES, identifier, redact, tokenize
+from nervix_ffi._library import lib
+from nervix_ffi._literals import format_literal
+from nervix_ffi._native import Out, check, encode, read_text
 from nervix_ffi._text import cut
 from nervix_ffi.errors import CommandFailed, InvalidArgumentError
 
@@ -24,10 +25,14 @@ BOUNDARIES = ("BEGIN", "COMMIT", "REVERT")
 
 @dataclass(frozen=True)
 class Statement:
-    """One statement of a script: its text, and the line that it begins in.
+    """One statement of a script. Its ``str`` and ``repr`` are redacted.
 
-    ``kind`` is "" if it can stand in a transaction, and "DOMAIN" for a command about a whole domain. For any other it is the first
-    words: "USE", "CREATE SUBSCRIPTION", "BEGIN" and so on.
+    Attributes:
+        text: The source text, including secrets and the final semicolon.
+        line: The line on which it starts, counted from 1.
+        kind: Empty for a model change, "READ", "DOMAIN" for a command about a whole domain,
+            "COMMAND" for one about users, nodes or the cluster, or the head of a statement that
+            the client handles itself, such as "USE" or "BEGIN".
     """
 
     text: str
@@ -37,32 +42,44 @@ class Statement:
     @property
     def selects(self) -> str | None:
         """The domain that a USE selects."""
-        return self.text[:-1].split()[-1] if self.kind == "USE" else None
+        if self.kind != "USE":
+            return None
+        return tokenize(self.text, comments=False)[1].text.strip("`").lower()
+
+    @property
+    def transactional(self) -> bool:
+        """Whether a transaction can hold the statement."""
+        return not self.kind
 
     @property
     def head(self) -> str:
-        """Its first words, up to the first quote, since a password may follow: "CREATE SCHEMA visit"."""
-        return cut(" ".join(re.split(r"[^\w\s]", self.text, maxsplit=1)[0].split()), 60)
+        """The leading words, such as "CREATE SCHEMA visit"."""
+        tokens = tokenize(redact(self.text), comments=False)
+        words = takewhile(lambda token: token.kind in ("word", "number"), tokens)
+        return cut(" ".join(word.text for word in words), 60)
+
+    def __repr__(self) -> str:
+        return f"Statement(text={redact(self.text)!r}, line={self.line}, kind={self.kind!r})"
 
     def __str__(self) -> str:
-        first, *rest = self.text.splitlines()
+        first, *rest = redact(self.text).splitlines()
         return f"line {self.line}: {first}{' ...' if rest else ''}"
 
 
 def read_script(source: str | os.PathLike[str]) -> str:
-    """The text of a script. ``source`` is the text, or the name of a file: a text has a semicolon or a line break."""
+    """Return a script, given its text or its path."""
     if is_script(source):
         return str(source)
     try:
         return Path(source).read_text(encoding="utf-8")
-    except FileNotFoundError as failure:
-        failure.strerror = "no such file; a statement ends with a semicolon"
-        raise
+    except FileNotFoundError as error:
+        hint = "no such file; a statement ends with a semicolon"
+        raise FileNotFoundError(error.errno, hint, redact(os.fspath(source))) from None
 
 
 @contextmanager
 def naming_file(source: str | os.PathLike[str]) -> Iterator[None]:
-    """Has a CommandFailed name the file of the script."""
+    """Record the script's path in a CommandFailed."""
     try:
         yield
     except CommandFailed as failure:
@@ -72,13 +89,12 @@ def naming_file(source: str | os.PathLike[str]) -> Iterator[None]:
 
 
 def is_script(source: str | os.PathLike[str]) -> bool:
-    """Whether this is the text of a script, and not the name of its file."""
+    """Return whether ``source`` is the text of a script rather than a path."""
     return isinstance(source, str) and (";" in source or "\n" in source)
 
 
 def split(script: str) -> list[Statement]:
-    """The statements of a script."""
-    require("nxx_script_split", "reading statements")
+    """Split a script into classified statements."""
     data = encode(script, "the script")
     out = Out("nxx_text", lib.nxx_text_free)
     check(lib.nxx_script_split(data, len(data), out.place))
@@ -93,37 +109,49 @@ def split(script: str) -> list[Statement]:
 
 
 def bound(query: str, values: Sequence[object] | None) -> str:
-    """The query with ``values`` in the places of $1, $2 and so on. Any text is safe as a value."""
+    """Replace the parameters $1, $2, ... with literals, except in strings and comments."""
+    encode(query, "the command")
     if values is None:
-        # With a place in it, somebody forgot the values.
-        if "$" not in str(query) or not extension("nxx_statement_bind"):
+        if "$" not in query:
             return query
         values = ()
-    require("nxx_statement_bind", "values in a statement")
-    if isinstance(values, str):
+    if isinstance(values, (str, bytes, bytearray, Mapping, set, frozenset)):
         raise TypeError("values is a list, with one value for $1, one for $2 and so on")
-    data, given = (
-        encode(query, "the statement"),
-        json.dumps([_literal(*item) for item in enumerate(values, 1)]).encode("ascii"),
-    )
-    out = Out("nxx_text", lib.nxx_text_free)
-    check(lib.nxx_statement_bind(data, len(data), given, len(given), out.place))
-    return read_text(out)
-
-
-def _literal(number: int, value: object) -> object:
-    value = plain(value)
-    if isinstance(value, Decimal):
-        value = float(value)
-    if isinstance(value, str):
-        encode(value, f"value ${number}")
-    elif isinstance(value, float) and value - value != 0:
-        raise InvalidArgumentError(f"value ${number} is {value}, which a statement cannot have")
-    elif not isinstance(value, (bool, int, float, type(None))):
+    parameters = {f"${number}": value for number, value in enumerate(values, 1)}
+    tokens = tokenize(query, comments=False)
+    words = ["", *(token.text.upper() for token in tokens), ""]
+    parts, end, in_braces = [], 0, False
+    for before, token, after in zip(words, tokens, words[2:]):
+        if token.text in ("{", "}"):
+            in_braces = token.text == "{"
+        if token.kind != "parameter":
+            continue
+        if token.text not in parameters:
+            raise InvalidArgumentError(
+                f"there is no value for {token.text}; pass one item in `values` per parameter"
+            )
+        # START AT and { key = value } take literals, not expressions.
+        bare = before == "AT" or (in_braces and before == "=" and after in (",", "}"))
+        try:
+            literal = format_literal(parameters[token.text], expression=not bare)
+        except ValueError as error:
+            raise InvalidArgumentError(f"cannot bind {token.text}: {error}") from None
+        parts += query[end : token.start], literal
+        end = token.end
+    if unused := sorted(parameters.keys() - words):
         raise InvalidArgumentError(
-            f"value ${number} is a {type(value).__name__}, which has no literal in a statement; pass a text, a number, a bool or None"
+            f"the statement does not use {', '.join(unused)}; write parameters outside quotes"
         )
-    return value
+    return "".join(parts) + query[end:]
+
+
+def state_statement(relay: str, key: Mapping[str, object] | None) -> str:
+    """Build SHOW RELAY ... MATERIALIZED STATE, up to its LIMIT clause."""
+    query = f"SHOW RELAY {identifier(relay, 'relay')} MATERIALIZED STATE"
+    if not key:
+        return query
+    pairs = (f"{identifier(name, 'field')} = ${number}" for number, name in enumerate(key, 1))
+    return bound(f"{query} FOR BRANCH KEY {{ {', '.join(pairs)} }}", list(key.values()))
 
 
 def subscribe_statement(
@@ -135,32 +163,42 @@ def subscribe_statement(
     delivery: str | None,
     sample_rate: float | Decimal | None,
 ) -> str:
-    """The CREATE SUBSCRIPTION statement for a relay, or ``source`` when it is one. Raises InvalidArgumentError."""
+    """Build CREATE SUBSCRIPTION for a relay, or bind ``source`` if it is that statement."""
     if not isinstance(source, str):
         raise TypeError(
-            f"source is the name of a relay or a CREATE SUBSCRIPTION statement (str), not {type(source).__name__}"
+            "source is the name of a relay or a CREATE SUBSCRIPTION statement (str), "
+            f"not {type(source).__name__}"
         )
-    if any(statement.kind == "CREATE SUBSCRIPTION" for statement in split(source)):
+    if [statement.kind for statement in split(source)] == ["CREATE SUBSCRIPTION"]:
         if (where, name, delivery, sample_rate) != (None,) * 4:
             raise InvalidArgumentError(
-                "source is a whole statement; write where, name, delivery and sample_rate into the statement"
+                "source is a whole statement; write where, name, delivery and sample_rate into it"
             )
         return bound(source, values)
-    for text, what in ((source, "relay"), (name, "subscription")):
-        if text is not None and not re.fullmatch(r"\w+", text):
-            raise InvalidArgumentError(
-                f"{text!r} is no name of a {what}; pass a name, or a whole CREATE SUBSCRIPTION statement"
-            )
-    words = ["CREATE SUBSCRIPTION", name or f"{source}_{uuid.uuid4().hex}", "TO", source]
+    relay = identifier(source, "relay")
+    if name is None:
+        suffix = f"_{uuid.uuid4().hex}"
+        name = relay[: MAX_NAME_BYTES - len(suffix)] + suffix
+    words = ["CREATE SUBSCRIPTION", identifier(name, "subscription"), "TO", relay]
     if delivery is not None:
-        words.append(delivery)
+        if str(delivery).upper() not in ("BLOCKING", "DROPPING"):
+            raise InvalidArgumentError(f"delivery must be BLOCKING or DROPPING, not {delivery!r}")
+        words.append(delivery.upper())
     if sample_rate is not None:
-        # In decimals, which the shortest text of a small float is not.
-        words.append(f"BATCH SAMPLE RATE {Decimal(str(sample_rate)):f}")
+        words.append(f"BATCH SAMPLE RATE {_format_rate(sample_rate)}")
     if where is not None:
-        words.append(f"WHERE {bound(where, values)}")
+        condition = bound(where, values)
+        statements = split(f"WHERE {condition}")
+        if len(statements) > 1:
+            raise InvalidArgumentError("where must be one condition, without a second statement")
+        words.append(statements[0].text.removesuffix(";"))
     elif values is not None:
-        raise InvalidArgumentError(
-            "values are for the places $1, $2 and so on of where, which is missing"
-        )
+        raise InvalidArgumentError("values needs a where condition with parameters such as $1")
     return " ".join(words) + ";"
+
+
+def _format_rate(rate: float | Decimal) -> str:
+    with suppress(ArithmeticError):
+        if 0 <= (number := Decimal(str(rate))) <= 1:
+            return f"{number:f}"
+    raise InvalidArgumentError(f"sample_rate must be a number from 0 to 1, not {rate!r}")

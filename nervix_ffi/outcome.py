@@ -10,6 +10,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, TypeAlias
 
 from nervix_ffi._html import show_outcome
+from nervix_ffi._lexer import redact
 from nervix_ffi._library import extension, lib
 from nervix_ffi._native import Out, check, results
 from nervix_ffi._partial import partial_result, reported
@@ -53,7 +54,7 @@ class Diagnostic:
         """
         if self.span is None:
             return ""
-        data = query.encode("utf-8", "surrogatepass")
+        data = redact(query).encode()
         start, end = self.span
         line_start = data.rfind(b"\n", 0, start) + 1
         line = data[line_start:].partition(b"\n")[0]
@@ -164,6 +165,7 @@ class Outcome:
     disposition: Disposition | int
     message: str
     reference: str | None = None
+    #: The command, with its secrets redacted. ``Execution.query`` is the original.
     query: str = ""
     diagnostics: tuple[Diagnostic, ...] = ()
     statements: tuple[StatementOutcome, ...] = ()
@@ -187,15 +189,16 @@ class Outcome:
         return self.disposition == Disposition.COMPLETED
 
     def __repr__(self) -> str:
+        values = {**vars(self), "message": redact(self.message)}
         given = (
-            f"{field.name}={getattr(self, field.name)!r}"
+            f"{field.name}={values[field.name]!r}"
             for field in fields(self)
-            if getattr(self, field.name) != field.default
+            if values.get(field.name, field.default) != field.default
         )
         return f"Outcome({', '.join(given)})"
 
     def __str__(self) -> str:
-        lines = [printable_text(self.message)]
+        lines = [printable_text(redact(self.message))]
         if not self.completed:
             lines[0] = f"the command ended {self.disposition}" + (
                 f": {lines[0]}" if self.message else ""
@@ -222,21 +225,32 @@ class Outcome:
 _DIAGNOSTIC = "text bool uint32_t uint32_t"
 
 
-def _diagnostic(message: str, has_span: bool, start: int, end: int) -> Diagnostic:
-    return Diagnostic(message, (start, end) if has_span else None)
+def _diagnostic(query: str, message: str, has_span: bool, start: int, end: int) -> Diagnostic:
+    return Diagnostic(redact(message, query), (start, end) if has_span else None)
 
 
-def _statement(outcome: CData, index: int) -> StatementOutcome:
+def _redact_failure(disposition: int, message: str, query: str) -> str:
+    """Redact a refusal. A completed command's message is its result, and stays intact."""
+    return message if disposition == Disposition.COMPLETED else redact(message, query)
+
+
+def _statement(outcome: CData, index: int, query: str) -> StatementOutcome:
     disposition, existed, message, count = results(
         lib.nxx_outcome_statement, outcome, index, out="nx_disposition bool text size_t"
     )
     remarks = (
         _diagnostic(
-            *results(lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC)
+            query,
+            *results(lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC),
         )
         for number in range(count)
     )
-    return StatementOutcome(read(Disposition, disposition), existed, message, tuple(remarks))
+    return StatementOutcome(
+        read(Disposition, disposition),
+        existed,
+        _redact_failure(disposition, message, query),
+        tuple(remarks),
+    )
 
 
 def _subscription(outcome: CData) -> OpenedSubscription | None:
@@ -258,7 +272,7 @@ def _read_impact(outcome: CData) -> ImpactReport | None:
     return ImpactReport(preview, tuple(report["problems"]))
 
 
-def _transaction(outcome: CData) -> TransactionStatus | None:
+def _transaction(outcome: CData, query: str) -> TransactionStatus | None:
     status = results(
         lib.nxx_outcome_transaction,
         outcome,
@@ -267,12 +281,20 @@ def _transaction(outcome: CData) -> TransactionStatus | None:
     if status is None:
         return None
     identity, domain, state, accepted, applied = status
-    failure = results(lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text") or (
+    operation, error = results(
+        lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text"
+    ) or (
         None,
         None,
     )
     return TransactionStatus(
-        identity, domain, read(TransactionState, state), accepted, applied, *failure
+        identity,
+        domain,
+        read(TransactionState, state),
+        accepted,
+        applied,
+        operation,
+        error and redact(error, query),
     )
 
 
@@ -285,13 +307,15 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
     )
     if plain:
         message, reference, origin = plain
+        message = _redact_failure(disposition, message, query)
         return Outcome(
-            disposition, message, reference, query, origin=read(Origin, origin), line=line
+            disposition, message, reference, redact(query), origin=read(Origin, origin), line=line
         )
     (message,) = results(lib.nx_outcome_message, outcome, out="text")
+    message = _redact_failure(disposition, message, query)
     (reference,) = results(lib.nx_outcome_execution_reference, outcome, out="text") or (None,)
     remarks = [
-        _diagnostic(*results(lib.nx_outcome_diagnostic, outcome, index, out=_DIAGNOSTIC))
+        _diagnostic(query, *results(lib.nx_outcome_diagnostic, outcome, index, out=_DIAGNOSTIC))
         for index in range(lib.nx_outcome_diagnostic_count(outcome))
     ]
     if not extension("nxx_outcome_"):
@@ -299,7 +323,7 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
             "disposition": disposition,
             "message": message,
             "reference": reference,
-            "query": query,
+            "query": redact(query),
             "diagnostics": tuple(remarks),
             "subscription": _subscription(outcome),
             "backup": read_backup(outcome),
@@ -313,18 +337,18 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         disposition,
         message,
         reference,
-        query,
+        redact(query),
         tuple(remarks),
         statements=tuple(
             [
-                _statement(outcome, index)
+                _statement(outcome, index, query)
                 for index in range(lib.nxx_outcome_statement_count(outcome))
             ]
         ),
         origin=None if found is None else read(Origin, found[0]),
         already_existed=lib.nxx_outcome_already_existed(outcome),
         subscription=_subscription(outcome),
-        transaction=_transaction(outcome),
+        transaction=_transaction(outcome, query),
         impact=_read_impact(outcome),
         fingerprint=None if admission is None else Fingerprint(*admission[1:]),
         upload=read_upload(outcome),

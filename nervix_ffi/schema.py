@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
+from collections import deque
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from nervix_ffi._html import show_schema
+from nervix_ffi._lexer import fold_name, tokenize
 from nervix_ffi._library import bundled, ffi, lib
 from nervix_ffi._native import NULL, Out, check, encode, read_bytes, results
 from nervix_ffi._text import one_line
@@ -89,7 +90,7 @@ class Schema:
         branch: str | None = None,
     ) -> None:
         if isinstance(source, str):
-            self.fields = tuple(map(_parse_field, _COMMAS.split(source)))
+            self.fields = tuple(_FieldParser(source).parse())
         elif isinstance(source, (Schema, tuple)):
             self.fields = source.fields if isinstance(source, Schema) else source
         elif isinstance(source, ArrowSchemaExporter):
@@ -140,6 +141,8 @@ class Schema:
     def index(self, column: int | str, part: Part = Part.ROWS) -> int:
         """The position of a column that is given by position or by name. Raises InvalidArgumentError when there is none."""
         names = [field.name for field in self.part(part)]
+        if isinstance(column, str) and column not in names:
+            column = fold_name(column, "column")
         if column in names:
             return names.index(column)
         if isinstance(column, int) and 0 <= column < len(names):
@@ -157,38 +160,62 @@ SchemaLike: TypeAlias = str | Schema | ArrowSchemaExporter
 
 _SCALARS = {kind.name: kind for kind in Type if kind not in (Type.LIST, Type.FIXED_LIST)}
 
-#: The commas between fields. A comma within a type is different: the next bracket after it is a ``>``.
-_COMMAS = re.compile(r",(?![^<]*>)")
-_FIELD = re.compile(
-    r"\s*(\S+)\s+(.+?)((?:\s+(?:OPTIONAL|SENSITIVE))*)\s*", re.IGNORECASE | re.DOTALL
-)
-_VEC = re.compile(r"\s*VEC\s*<(.+)>\s*", re.IGNORECASE | re.DOTALL)
-_ARRAY = re.compile(r"\s*ARRAY\s*<(.+?)((?:,\s*\d{1,9}\s*)+)>\s*", re.IGNORECASE | re.DOTALL)
 
+class _FieldParser:
+    """Parses the field list of CREATE SCHEMA from the core's tokens."""
 
-def _parse_field(text: str) -> Field:
-    match = _FIELD.fullmatch(text)
-    if match is None:
-        raise InvalidArgumentError(
-            f"{text.strip()!r} is no field; write a name and a type, for example `id U32`"
-        )
-    flags = match[3].upper()
-    return Field(match[1], tuple(_parse_type(match[2])), "OPTIONAL" in flags, "SENSITIVE" in flags)
+    def __init__(self, text: str) -> None:
+        self._tokens = deque(tokenize(text, comments=False))
 
+    def parse(self) -> Iterator[Field]:
+        while True:
+            name = fold_name(self._take("word", "a field such as `id U32`").strip("`"), "field")
+            levels = self._parse_type()
+            sensitive, nullable = self._accept("SENSITIVE"), self._accept("OPTIONAL")
+            yield Field(name, levels, nullable, sensitive or self._accept("SENSITIVE"))
+            if self._tokens:
+                self._expect(",")
+            if not self._tokens:
+                return
 
-def _parse_type(text: str) -> Iterator[Level]:
-    if match := _VEC.fullmatch(text):
-        yield Level(Type.LIST)
-        yield from _parse_type(match[1])
-    elif match := _ARRAY.fullmatch(text):
-        yield from (Level(Type.FIXED_LIST, int(length)) for length in match[2].split(",")[1:])
-        yield from _parse_type(match[1])
-    elif text.strip().upper() in _SCALARS:
-        yield Level(_SCALARS[text.strip().upper()])
-    else:
-        raise InvalidArgumentError(
-            f"{text.strip()!r} is no type; types are {', '.join(_SCALARS)}, VEC<type> and ARRAY<type, length>"
-        )
+    def _parse_type(self) -> tuple[Level, ...]:
+        for name, scalar in _SCALARS.items():
+            if self._accept(name):
+                return (Level(scalar),)
+        is_array = self._accept("ARRAY")
+        if not is_array and not self._accept("VEC"):
+            raise self._error(f"a type ({', '.join(_SCALARS)}, VEC<type> or ARRAY<type, length>)")
+        self._expect("<")
+        element = self._parse_type()
+        outer = []
+        while is_array and self._accept(","):
+            length = self._take("number", "an array length")
+            if not length.isdecimal() or len(length) > 9:
+                raise InvalidArgumentError(f"{length!r} is not a valid array length")
+            outer.append(Level(Type.FIXED_LIST, int(length)))
+        if is_array and not outer:
+            raise self._error("a comma and an array length")
+        self._expect(">")
+        return (*(outer or [Level(Type.LIST)]), *element)
+
+    def _accept(self, text: str) -> bool:
+        found = bool(self._tokens) and self._tokens[0].text.upper() == text
+        if found:
+            self._tokens.popleft()
+        return found
+
+    def _expect(self, text: str) -> None:
+        if not self._accept(text):
+            raise self._error(repr(text))
+
+    def _take(self, kind: str, expected: str) -> str:
+        if not self._tokens or self._tokens[0].kind != kind:
+            raise self._error(expected)
+        return self._tokens.popleft().text
+
+    def _error(self, expected: str) -> InvalidArgumentError:
+        found = repr(self._tokens[0].text) if self._tokens else "the end"
+        return InvalidArgumentError(f"invalid field list: expected {expected}, found {found}")
 
 
 # ---- from Arrow
@@ -205,7 +232,7 @@ _NULLABLE = 2
 def _arrow_fields(schema: CData) -> Iterator[Field]:
     for index in range(schema.n_children):
         child = schema.children[index]
-        name = ffi.string(child.name).decode("utf-8")
+        name = fold_name(ffi.string(child.name).decode("utf-8"), "field")
         yield Field(name, tuple(_arrow_type(child, name)), bool(child.flags & _NULLABLE))
 
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from nervix_ffi._handle import TOKEN, Handle
+from nervix_ffi._lexer import redact
 from nervix_ffi._library import lib
 from nervix_ffi._native import Out, require, results
 from nervix_ffi.aio._wait import wait
@@ -43,7 +44,7 @@ class Execution:
         self.line = line
 
     def __repr__(self) -> str:
-        return f"<Execution {self.reference} of {self.query!r}>"
+        return f"<Execution {self.reference} of {redact(self.query)!r}>"
 
     @property
     def reference(self) -> str:

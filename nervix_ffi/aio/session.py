@@ -12,11 +12,20 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from nervix_ffi._handle import TOKEN, Handle
+from nervix_ffi._lexer import fold_name, identifier
 from nervix_ffi._library import extension, ffi, lib, library
 from nervix_ffi._log import Notice, log_of
 from nervix_ffi._native import NULL, Out, check, encode, optional, read_text, require
 from nervix_ffi._settings import Settings, read_settings
-from nervix_ffi._statements import bound, naming_file, read_script, split, subscribe_statement
+from nervix_ffi._show_create import find_client_schema, find_fields
+from nervix_ffi._statements import (
+    bound,
+    naming_file,
+    read_script,
+    split,
+    state_statement,
+    subscribe_statement,
+)
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._stream import Source
 from nervix_ffi.aio._wait import opens, wait
@@ -32,7 +41,7 @@ from nervix_ffi.cancel import SHORTEST_WAIT, Cancel, Limit
 from nervix_ffi.clock_events import ClockEvent, read_clock_event
 from nervix_ffi.completion import Suggestions, read_suggestions
 from nervix_ffi.domain import Domain, read_domains
-from nervix_ffi.enums import CompletionStatus
+from nervix_ffi.enums import CompletionStatus, OpenRefusal
 from nervix_ffi.errors import CommandFailed, ConnectError, InvalidArgumentError, RejectedError
 from nervix_ffi.events import Event, SchemaCache, read_event
 from nervix_ffi.outcome import Fingerprint, Outcome, Progress
@@ -43,8 +52,8 @@ if TYPE_CHECKING:
 
     from nervix_ffi._ffi import CData
 
-#: Rows of a state that are asked for at once, and how often it is read anew because it changed meanwhile.
-PAGE, CHANGES = 1000, 10
+#: How often ``state`` starts over because the state changed between two pages.
+MAX_STATE_RESTARTS = 10
 
 #: The credit of a producer or a consumer: how many batches may be under way, and how many bytes of Arrow IPC they may have.
 DEFAULT_BATCHES = 16
@@ -298,7 +307,10 @@ class Session:
         if domain is None:
             check(lib.nx_session_prepare(self._handle.pointer, data, len(data), NULL, out.place))
         else:
-            scope = (*optional(domain, "the domain"), *optional(transaction, "the transaction"))
+            scope = (
+                *optional(fold_name(domain, "domain"), "the domain"),
+                *optional(transaction, "the transaction"),
+            )
             check(
                 lib.nxx_session_prepare_in(
                     self._handle.pointer, *scope, data, len(data), NULL, out.place
@@ -310,7 +322,9 @@ class Session:
         self, domain: str, *, timeout: float | None = None, cancel: Cancel | None = None
     ) -> Outcome:
         """Selects the domain of later commands, in all tasks. The first of them fails if it does not exist."""
-        return await self.execute(f"USE {domain};", timeout=timeout, cancel=cancel)
+        return await self.execute(
+            f"USE {identifier(domain, 'domain')};", timeout=timeout, cancel=cancel
+        )
 
     def transaction(
         self,
@@ -432,7 +446,7 @@ class Session:
         domain = self.domain if domain is None else domain
         if domain is None:
             raise InvalidArgumentError("no domain is selected: pass domain=, or call use() first")
-        return domain
+        return fold_name(domain, "domain")
 
     # Subscriptions
 
@@ -564,6 +578,7 @@ class Session:
             RejectedError: The server refused, for example during a transaction. See ``refusal``.
         """
         place, limit = self._domain_of(domain), Limit(timeout, cancel)
+        ingestor = fold_name(ingestor, "ingestor")
         fields = (
             await self._fields("INGESTOR", ingestor, place, limit) if fields is None else fields
         )
@@ -617,6 +632,7 @@ class Session:
         if prefetch:
             require("nxx_consumer_set_prefetch", "prefetch")
         place, limit = self._domain_of(domain), Limit(timeout, cancel)
+        emitter = fold_name(emitter, "emitter")
         fields = await self._fields("EMITTER", emitter, place, limit) if fields is None else fields
         pointer = await Consumer._open(
             self._handle, place, emitter, fields, credit_batches, credit_bytes, limit
@@ -626,13 +642,26 @@ class Session:
         )
 
     async def _fields(self, kind: str, name: str, domain: str, limit: Limit) -> str:
-        """The fields that an ingestor or an emitter has now: those of the schema that its statement names."""
-        statement = await self._show(f"{kind} {name}", domain, limit)
-        schema = re.search(r"\bSCHEMA\s+(\w+)", statement, re.IGNORECASE)
-        if schema is None:
-            raise InvalidArgumentError(f"{name} is not for client programs: {statement}")
-        fields = await self._show(f"SCHEMA {schema[1]}", domain, limit)
-        return fields[fields.index("(") + 1 : fields.rindex(")")]
+        """Look up the current fields of an ingestor or emitter, or raise RejectedError."""
+        try:
+            reply = await self._show(f"{kind} {identifier(name, kind.lower())}", domain, limit)
+            if schema := find_client_schema(reply):
+                reply = await self._show(f"SCHEMA {identifier(schema, 'schema')}", domain, limit)
+                if fields := find_fields(reply):
+                    return fields
+            reason = "the reply to SHOW CREATE has an unknown format"
+        except CommandFailed as error:
+            reason = error.outcome.message
+        # SHOW CREATE fails with text only. An open that cannot match gets a typed refusal.
+        endpoint = Producer if kind == "INGESTOR" else Consumer
+        try:
+            await endpoint._open(
+                self._handle, domain, name, "unknown_fields_ BOOL", 1, DEFAULT_BYTES, limit
+            )
+        except RejectedError as error:
+            if error.refusal != OpenRefusal.SCHEMA_MISMATCH:
+                raise
+        raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")
 
     async def _show(self, what: str, domain: str, limit: Limit) -> str:
         """The statement that creates something."""
@@ -651,28 +680,36 @@ class Session:
         timeout: float | None = None,
         cancel: Cancel | None = None,
     ) -> pyarrow.Table:
-        """The rows that a relay WITH MATERIALIZED STATE holds: the last one of each branch. Needs pyarrow.
+        """Read the materialized state of a relay, in pages of the server's default size.
 
-        ``key`` picks one branch: ``state("prices", key={"desk": "fx"})``. Raises CommandFailed if the relay keeps no state, and
-        RejectedError if the server is so old that it shows states only as text.
+        Args:
+            relay: A relay WITH MATERIALIZED STATE.
+            key: The key of a single branch, such as ``{"desk": "fx"}``. Defaults to all.
+            domain: The relay's domain. Defaults to the session's.
+            timeout: Seconds to wait for all pages.
+            cancel: A token that ends the wait.
+
+        Returns:
+            A pyarrow table with the latest row of each branch.
+
+        Raises:
+            CommandFailed: The relay keeps no state, or the state kept changing between pages.
+            RejectedError: The server is an older one that reports state only as text.
         """
         require("nxx_outcome_state", "state()")
         arrow, limit = import_pyarrow(), Limit(timeout, cancel)
         parts: list[pyarrow.RecordBatch] = []
-        names = ", ".join(f"{name} = ${number}" for number, name in enumerate(key or {}, 1))
-        query = f"SHOW RELAY {relay} MATERIALIZED STATE{f' FOR BRANCH KEY {{ {names} }}' if names else ''} LIMIT {PAGE}"
-        values, after, changes = list((key or {}).values()), "", 0
+        query, after, changes, page_rows = state_statement(relay, key), "", 0, 1
         while True:
             try:
                 outcome = await self.execute(
                     f"{query}{after};",
-                    values or None,
                     domain=domain,
                     timeout=limit.remaining(),
                     cancel=limit.cancel,
                 )
             except CommandFailed:
-                if not after or changes == CHANGES:
+                if not after or changes == MAX_STATE_RESTARTS:
                     raise
                 # The state changed, so the pages before do not belong to this one.
                 parts, after, changes = [], "", changes + 1
@@ -681,10 +718,13 @@ class Session:
                 raise RejectedError(
                     f"the server shows the state of a relay only as text: {outcome.message}"
                 )
-            parts += [part.to_arrow() for part in outcome.state.parts]
+            page = [part.to_arrow() for part in outcome.state.parts]
+            parts += page
             if not outcome.state.continuation:
                 return arrow.Table.from_batches(parts) if parts else arrow.table({})
-            after = f" AFTER '{outcome.state.continuation}'"
+            # AFTER needs a LIMIT, and the size of an earlier page is known to be allowed.
+            page_rows = max(page_rows, sum(part.num_rows for part in page))
+            after = bound(" LIMIT $1 AFTER $2", [page_rows, outcome.state.continuation])
 
     # Completion
 

@@ -14,6 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from nervix_ffi import Gap, to_datetime
+from nervix_ffi._lexer import redact
 from nervix_ffi._text import printable
 from nervix_ffi.outcome import Outcome
 
@@ -26,13 +27,7 @@ err = (
     else Console(highlight=False, soft_wrap=True, stderr=True)
 )
 
-#: The words before a secret.
-SECRETS = "PASSWORD|SECRET|TOKEN|CREDENTIALS?"
-
 _PAIR = re.compile(r"([\w .-]+): (.*)")
-_SECRET = re.compile(
-    rf"""((?:{SECRETS})\s+)('[^']*'?|"[^"]*"?|\$(\w*)\$.*?\$\3\$)""", re.IGNORECASE | re.DOTALL
-)
 _FACTS = re.compile(r"(\S+)((?: \w+=\S*)+)")
 
 
@@ -43,12 +38,7 @@ def say(message: str, style: str = "") -> None:
 
 def text_of(message: str, style: str = "") -> Text:
     """A text of any origin. Nothing in it is obeyed by the terminal, and the secrets of statements are stars."""
-    return Text("\n".join(map(printable, masked(message).splitlines())), style=style)
-
-
-def masked(text: str) -> str:
-    """The text with stars for the secrets of statements, which would end up in the logs of a build server."""
-    return _SECRET.sub(lambda found: found[1] + "*" * len(found[2]), text)
+    return Text("\n".join(map(printable, redact(message).splitlines())), style=style)
 
 
 class _Lines(logging.Handler):

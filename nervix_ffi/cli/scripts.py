@@ -12,8 +12,9 @@ from typing import Any
 import click
 
 from nervix_ffi import CommandFailed, Outcome, Plan, TransactionError
+from nervix_ffi._lexer import redact
 from nervix_ffi.cli.app import as_json, connects, opened
-from nervix_ffi.cli.output import listed, masked, out, print_json, say, show_outcome, text_of
+from nervix_ffi.cli.output import listed, out, print_json, say, show_outcome, text_of
 
 _files = click.argument(
     "files", metavar="FILE...", nargs=-1, required=True, type=click.File(encoding="utf-8")
@@ -84,7 +85,7 @@ def plan(given: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
     ):
         if json:
             checked, unchecked = (
-                [masked(one.text) for one in part] for part in (made.checked, made.unchecked)
+                [redact(one.text) for one in part] for part in (made.checked, made.unchecked)
             )
             print_json({"report": made.report, "checked": checked, "unchecked": unchecked})
         else:

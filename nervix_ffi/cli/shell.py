@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +12,7 @@ from prompt_toolkit.auto_suggest import AutoSuggestFromHistory
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion
 from prompt_toolkit.document import Document
 from prompt_toolkit.formatted_text import StyleAndTextTuples
+from prompt_toolkit.formatted_text.utils import split_lines
 from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 from prompt_toolkit.lexers import Lexer
@@ -20,48 +20,44 @@ from prompt_toolkit.patch_stdout import patch_stdout
 from rich.text import Text
 
 from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
-from nervix_ffi._statements import split
+from nervix_ffi._lexer import redact, tokenize
 from nervix_ffi.cli.app import UNKNOWN, opened, status_of
 from nervix_ffi.cli.catalog import contents, read_graph
 from nervix_ffi.cli.graph import tree_of
-from nervix_ffi.cli.output import SECRETS, out, say, show_outcome, table_of
+from nervix_ffi.cli.output import out, say, show_outcome, table_of
 from nervix_ffi.cli.watch import Screen, follow
 from nervix_ffi.enums import TransactionState
 
 HISTORY = Path("~/.nervix_history")
 
-#: Statements with such a word are not written to the history.
-_SECRET = re.compile(SECRETS, re.IGNORECASE)
-
-_TOKENS = re.compile(
-    r"""(?P<comment>//.*)|(?P<text>'[^']*'?|"[^"]*"?|\$(\w*)\$.*?\$\3\$)|(?P<number>\b\d[\w.]*)|(?P<word>\b[A-Z][A-Z0-9]+\b)"""
-)
 _COLOURS = {
     "comment": "ansibrightblack",
-    "text": "ansigreen",
+    "string": "ansigreen",
+    "unterminated": "ansired",
     "number": "ansicyan",
     "word": "ansiblue bold",
 }
 
 
 def unfinished(text: str) -> str:
-    """The statement that has no semicolon yet. Empty when all are complete."""
-    return split(f"{text}\nx")[-1].text.removesuffix("x;").rstrip("\n")
+    """Return the trailing statement that lacks its semicolon, or "" if there is none."""
+    start = len(text)
+    for token in reversed(tokenize(text, comments=False)):
+        if token.text == ";":
+            break
+        start = token.start
+    return text[start:]
 
 
 class _Colours(Lexer):
     def lex_document(self, document: Document) -> Callable[[int], StyleAndTextTuples]:
-        def line(number: int) -> StyleAndTextTuples:
-            text, at, found = document.lines[number], 0, []
-            for token in _TOKENS.finditer(text):
-                found += [
-                    ("", text[at : token.start()]),
-                    (_COLOURS[token.lastgroup or ""], token[0]),
-                ]
-                at = token.end()
-            return [*found, ("", text[at:])]
-
-        return line
+        text, end = document.text, 0
+        fragments: StyleAndTextTuples = []
+        for token in tokenize(text):
+            if token.kind in _COLOURS and (token.kind != "word" or token.text.isupper()):
+                fragments += ("", text[end : token.start]), (_COLOURS[token.kind], token.text)
+                end = token.end
+        return list(split_lines([*fragments, ("", text[end:])])).__getitem__
 
 
 #: What people type without a semicolon.
@@ -97,7 +93,8 @@ class _Completer(Completer):
 
 class _History(FileHistory):
     def store_string(self, string: str) -> None:
-        if not _SECRET.search(string):
+        # A redacted entry could be recalled and run, which would set a password of asterisks.
+        if redact(string) == string:
             super().store_string(string)
 
 
@@ -214,7 +211,7 @@ class Shell:
 
     def _use(self, name: str) -> None:
         names = [domain.name for domain in self._session.domains()]
-        if name in names:
+        if name.lower() in names:
             self._session.use(name)
         else:
             say(f"There is no domain {name!r}. Domains: {', '.join(names) or 'none'}.", "red")

@@ -163,15 +163,15 @@ def test_an_arrow_type_that_no_field_has_is_refused_by_name(kind: pa.DataType) -
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("id", "a name and a type"),
-        ("", "a name and a type"),
-        ("id U32,", "a name and a type"),
-        ("id U31", "'U31' is no type; types are U8, I8"),
-        ("id VEC<U8, 3>", "no type"),
-        ("id ARRAY<U8>", "no type"),
-        ("id ARRAY<U8, 2147483648>", "no type"),
-        ("id ARRAY<U8, x>", "no type"),
-        ("id VEC<>", "no type"),
+        ("id", "expected a"),
+        ("", "expected a"),
+        ("id U32,,", "expected a"),
+        ("id U31", "U8, I8.*U31"),
+        ("id VEC<U8, 3>", "expected"),
+        ("id ARRAY<U8>", "array length"),
+        ("id ARRAY<U8, 2147483648>", "array length"),
+        ("id ARRAY<U8, x>", "array length"),
+        ("id VEC<>", "expected"),
     ],
 )
 def test_a_text_that_is_no_schema_says_where(text: str, words: str) -> None:

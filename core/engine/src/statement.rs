@@ -1,9 +1,8 @@
-//! Which request a text of Plexus is (L-1, L-2).
-//!
-//! Owns the splitting into statements and the recognition of those that are requests of their own. Knows nothing else of the
-//! language: whatever it does not recognise is the server's to judge.
+//! Splits Plexus into statements and classifies them by their heads (L-1, L-2).
 
 use nervix_wire::types::{Diagnostic, SourceSpan};
+
+use crate::lexer::{tokenize, Token, TokenKind};
 
 /// What a client does with a text.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,77 +52,15 @@ pub(crate) enum Act {
     Backup,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Word<'a> {
-    text: &'a str,
-    start: usize,
-}
-
-impl Word<'_> {
-    fn end(&self) -> usize {
-        self.start.saturating_add(self.text.len())
-    }
-
-    fn is(&self, keyword: &str) -> bool {
-        self.text.eq_ignore_ascii_case(keyword)
-    }
-}
-
-/// The words of each statement that is not empty. A string is one word, with its quotes.
-fn statements(query: &str) -> Vec<Vec<Word<'_>>> {
-    let mut all = Vec::new();
-    let mut words = Vec::new();
-    let mut rest = query;
-    while let Some(first) = rest.chars().next() {
-        let start = query.len().saturating_sub(rest.len());
-        let taken = if first == ';' {
-            all.push(std::mem::take(&mut words));
-            1
-        } else if first.is_whitespace() {
-            first.len_utf8()
-        } else if rest.starts_with("//") {
-            rest.find('\n').unwrap_or(rest.len())
-        } else {
-            let end = string(rest).map_or_else(|| end_of_word(rest), |(_, end)| end);
-            let text = rest.get(..end).unwrap_or_default();
-            words.push(Word { text, start });
-            end
-        };
-        rest = rest.get(taken..).unwrap_or_default();
-    }
-    all.push(words);
-    all.retain(|words| !words.is_empty());
-    all
-}
-
-/// The string that a text begins with: what it says, and where it ends. Its three forms are '…', "…" and $tag$…$tag$. Nothing in them
-/// is escaped, and the first two hold no line break.
-fn string(text: &str) -> Option<(&str, usize)> {
-    let quote = match text.chars().next()? {
-        '\'' => "'",
-        '"' => "\"",
-        '$' => {
-            let tag = text.get(1..)?.split('$').next()?;
-            let quote = text.get(..tag.len().checked_add(2)?)?;
-            let legal = tag.chars().all(|c| c.is_alphanumeric() || c == '_');
-            Some(quote).filter(|_| legal)?
-        }
-        _ => return None,
-    };
-    let inside = text.get(quote.len()..)?;
-    let inside = inside.get(..inside.find(quote)?)?;
-    let end = quote.len().checked_mul(2)?.checked_add(inside.len())?;
-    (quote.starts_with('$') || !inside.contains(['\n', '\r'])).then_some((inside, end))
-}
-
-/// Where a word ends that is no string.
-fn end_of_word(text: &str) -> usize {
-    let ends = |(at, c): &(usize, char)| {
-        let rest = text.get(*at..).unwrap_or_default();
-        c.is_whitespace() || *c == ';' || rest.starts_with("//") || string(rest).is_some()
-    };
-    let mut after_first = text.char_indices().skip(1);
-    after_first.find(ends).map_or(text.len(), |(at, _)| at)
+/// Returns the tokens of each non-empty statement, without comments and semicolons.
+fn statements(query: &str) -> Vec<Vec<Token<'_>>> {
+    let tokens: Vec<_> = tokenize(query)
+        .filter(|token| token.kind != TokenKind::Comment)
+        .collect();
+    let all = tokens.split(|token| token.is(";"));
+    all.filter(|words| !words.is_empty())
+        .map(<[_]>::to_vec)
+        .collect()
 }
 
 /// Statements that a client of this library sends on their own, or not at all.
@@ -140,6 +77,7 @@ enum Special {
     Transaction(Act),
     Upload,
     Backup,
+    DescribeBackup,
     Restore,
 }
 
@@ -155,23 +93,24 @@ const SPECIAL: &[(&str, Special)] = &[
     ("DETACH DOMAIN CLOCK", Special::DetachClock),
     ("UPLOAD RESOURCE", Special::Upload),
     ("BACKUP", Special::Backup),
+    ("DESCRIBE BACKUP", Special::DescribeBackup),
     ("RESTORE", Special::Restore),
     ("BEGIN", Special::Transaction(Act::Begin)),
     ("COMMIT", Special::Transaction(Act::Commit)),
     ("REVERT", Special::Transaction(Act::Revert)),
 ];
 
-fn begins(words: &[Word<'_>], keywords: &str) -> bool {
+fn begins(words: &[Token<'_>], keywords: &str) -> bool {
     let mut words = words.iter();
     let mut keywords = keywords.split(' ');
     keywords.all(|keyword| words.next().is_some_and(|word| word.is(keyword)))
 }
 
-fn special(words: &[Word<'_>]) -> Option<Special> {
+fn special(words: &[Token<'_>]) -> Option<Special> {
     listed(words).map(|(_, special)| special)
 }
 
-fn listed(words: &[Word<'_>]) -> Option<(&'static str, Special)> {
+fn listed(words: &[Token<'_>]) -> Option<(&'static str, Special)> {
     let mut table = SPECIAL.iter().copied();
     table.find(|(keywords, _)| begins(words, keywords))
 }
@@ -199,26 +138,22 @@ fn refused_at(message: impl Into<String>, start: usize, end: usize) -> Route {
     }
 }
 
-fn refused_statement(words: &[Word<'_>], message: &str) -> Route {
+fn refused_statement(words: &[Token<'_>], message: &str) -> Route {
     let start = words.first().map_or(0, |word| word.start);
-    refused_at(message, start, words.last().map_or(start, Word::end))
+    refused_at(message, start, words.last().map_or(start, Token::end))
 }
 
 /// The one name after `keywords` words, or the refusal of what is there instead.
-fn name(words: &[Word<'_>], keywords: usize, what: &str, alone: bool) -> Result<String, Route> {
+fn name(words: &[Token<'_>], keywords: usize, what: &str, alone: bool) -> Result<String, Route> {
     let Some(word) = words.get(keywords) else {
-        let end = words.last().map_or(0, Word::end);
+        let end = words.last().map_or(0, Token::end);
         return Err(refused_at(
             format!("the name of the {what} is missing"),
             end,
             end,
         ));
     };
-    let legal = word
-        .text
-        .chars()
-        .all(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.'));
-    if !legal {
+    if word.kind != TokenKind::Word {
         return Err(refused_at(
             format!("this is not the name of a {what}"),
             word.start,
@@ -227,19 +162,24 @@ fn name(words: &[Word<'_>], keywords: usize, what: &str, alone: bool) -> Result<
     }
     match words.get(keywords.saturating_add(1)) {
         Some(extra) if alone => {
-            let end = words.last().map_or(extra.end(), Word::end);
+            let end = words.last().map_or(extra.end(), Token::end);
             Err(refused_at(
                 format!("nothing may follow the name of the {what}"),
                 extra.start,
                 end,
             ))
         }
-        _ => Ok(word.text.to_owned()),
+        _ => Ok(canonical_name(word)),
     }
 }
 
+/// Returns a name as the server stores it.
+fn canonical_name(word: &Token<'_>) -> String {
+    word.text.trim_matches('`').to_ascii_lowercase()
+}
+
 /// Refuses words after a statement that is whole.
-fn nothing_after(words: &[Word<'_>], keywords: usize) -> Result<(), Route> {
+fn nothing_after(words: &[Token<'_>], keywords: usize) -> Result<(), Route> {
     match (words.get(keywords), words.last()) {
         (Some(extra), Some(last)) => Err(refused_at(
             "nothing may follow here: the statement is whole before it",
@@ -250,7 +190,7 @@ fn nothing_after(words: &[Word<'_>], keywords: usize) -> Result<(), Route> {
     }
 }
 
-fn act(words: &[Word<'_>]) -> Act {
+fn act(words: &[Token<'_>]) -> Act {
     match special(words) {
         Some(Special::Transaction(act)) => act,
         Some(Special::Backup) => Act::Backup,
@@ -273,14 +213,10 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
         [] => return refused("the query holds no statement"),
         [words] => words,
         several @ [_, second, ..] => {
-            let apart = |words: &Vec<Word<'_>>| {
+            let apart = |words: &Vec<Token<'_>>| {
                 special(words).is_some_and(|special| !matches!(special, Special::Transaction(_)))
             };
-            let is_sql_comment = |words: &&Vec<Word<'_>>| {
-                words
-                    .first()
-                    .is_some_and(|word| word.text.starts_with("--"))
-            };
+            let is_sql_comment = |words: &&Vec<Token<'_>>| begins(words, "- -");
             return if let Some(comment) = several.iter().find(is_sql_comment) {
                 refused_statement(comment, "write // before a comment, not --")
             } else if let Some(apart) = several.iter().find(|words| apart(words)) {
@@ -342,11 +278,12 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
         Some(Special::Subscribe) => Ok(Route::Subscribe {
             name: words
                 .get(2)
-                .map_or_else(String::new, |word| word.text.to_owned()),
+                .map_or_else(String::new, canonical_name),
         }),
         Some(Special::Upload) => upload(words),
         Some(Special::Backup) => path_after(words, "TO", "the file that the archive goes to")
             .map(|_| Route::Command(Act::Backup)),
+        Some(Special::DescribeBackup) => Err(refused_statement(words, "this client does not support DESCRIBE BACKUP; check the archive with RESTORE ... DRY RUN")),
         Some(Special::Restore) => restore(words),
     };
     route.unwrap_or_else(|refusal| refusal)
@@ -359,12 +296,14 @@ pub(crate) fn backup_file(query: &str) -> Option<String> {
 }
 
 /// The path that follows a keyword, or the refusal of what is there instead.
-fn path_after(words: &[Word<'_>], keyword: &str, what: &str) -> Result<String, Route> {
-    let end = words.last().map_or(0, Word::end);
-    let at = words.iter().position(|word| word.is(keyword));
+fn path_after(words: &[Token<'_>], keyword: &str, what: &str) -> Result<String, Route> {
+    let end = words.last().map_or(0, Token::end);
+    let at = words.iter().rposition(|word| word.is(keyword));
     let after = at.and_then(|at| words.get(at.saturating_add(1)));
-    match after.map(|word| (word, string(word.text))) {
-        Some((_, Some((path, _)))) if !path.is_empty() => Ok(path.to_owned()),
+    match after.map(|word| (word, word.contents())) {
+        Some((word, Some(path))) if word.kind == TokenKind::String && !path.is_empty() => {
+            Ok(path.to_owned())
+        }
         Some((word, _)) => Err(refused_at(
             format!("{what} is a path in quotes, as in {keyword} '/tmp/archive'"),
             word.start,
@@ -379,7 +318,7 @@ fn path_after(words: &[Word<'_>], keyword: &str, what: &str) -> Result<String, R
 }
 
 /// UPLOAD RESOURCE name VERSION 'directory'.
-fn upload(words: &[Word<'_>]) -> Result<Route, Route> {
+fn upload(words: &[Token<'_>]) -> Result<Route, Route> {
     let resource = name(words, 2, "resource", false)?;
     let directory = path_after(words, "VERSION", "the directory to upload")?;
     nothing_after(words, 5)?;
@@ -390,10 +329,10 @@ fn upload(words: &[Word<'_>]) -> Result<Route, Route> {
 }
 
 /// RESTORE … FROM 'file' …: in capitals, with single spaces, and without the clause that says what happens anyway (RP-1).
-fn restore(words: &[Word<'_>]) -> Result<Route, Route> {
+fn restore(words: &[Token<'_>]) -> Result<Route, Route> {
     let file = path_after(words, "FROM", "the file of the archive")?;
     let default = ["ON", "EXISTING", "USER", "FAIL"];
-    let is_default = |words: &[Word<'_>]| {
+    let is_default = |words: &[Token<'_>]| {
         words
             .iter()
             .zip(default)
@@ -411,8 +350,10 @@ fn restore(words: &[Word<'_>]) -> Result<Route, Route> {
         let is_name = ["DOMAIN", "AS"]
             .iter()
             .any(|keyword| keyword.eq_ignore_ascii_case(before));
-        let kept = is_name || string(word.text).is_some();
-        said.push(if kept {
+        let kept = is_name || word.contents().is_some();
+        said.push(if is_name {
+            canonical_name(word)
+        } else if kept {
             word.text.to_owned()
         } else {
             word.text.to_uppercase()
@@ -430,100 +371,50 @@ fn restore(words: &[Word<'_>]) -> Result<Route, Route> {
 pub struct Statement {
     pub start: usize,
     pub end: usize,
-    /// Empty if it can stand in a transaction, `DOMAIN` for a command about a whole domain, and else the words of `SPECIAL`.
+    /// See `nxx_script_split` in the header.
     pub kind: &'static str,
+}
+
+/// Classifies a statement by its head alone: later words may be names.
+fn classify(words: &[Token<'_>]) -> &'static str {
+    if let Some((keywords, _)) = listed(words) {
+        return keywords;
+    }
+    let verb_len = if begins(words, "CREATE IF NOT EXISTS") {
+        4
+    } else {
+        1
+    };
+    let object = words.get(verb_len..).unwrap_or_default();
+    let head_is = |heads: &[&str]| heads.iter().any(|head| begins(words, head));
+    let object_is = |kinds: &[&str]| {
+        let after_labels = words.get(3..).filter(|_| begins(words, "SET LABELS ON"));
+        kinds
+            .iter()
+            .any(|kind| begins(after_labels.unwrap_or(object), kind))
+    };
+    if act(words) == Act::Read {
+        "READ"
+    } else if head_is(&["START", "STOP"]) || object_is(&["DOMAIN", "PACED", "UNPACED"]) {
+        "DOMAIN"
+    } else if head_is(&["CORDON", "UNCORDON", "DRAIN", "RELOCATE"])
+        || object_is(&["USER", "CLUSTER", "NODE", "LICENSE"])
+    {
+        "COMMAND"
+    } else {
+        // This includes unknown heads, so that a plan submits a typo and reports the error.
+        ""
+    }
 }
 
 /// Splits a script into its statements.
 pub fn split(script: &str) -> Vec<Statement> {
-    let located = |words: &Vec<Word<'_>>| {
-        let about_a_domain = begins(words, "START")
-            || begins(words, "STOP")
-            || ["CREATE", "DROP", "ALTER"].iter().any(|verb| {
-                begins(words, verb) && words.iter().take(6).any(|word| word.is("DOMAIN"))
-            });
-        let command = if about_a_domain { "DOMAIN" } else { "" };
-        Statement {
-            start: words.first().map_or(0, |word| word.start),
-            end: words.last().map_or(0, Word::end),
-            kind: listed(words).map_or(command, |(keywords, _)| keywords),
-        }
+    let located = |words: &Vec<Token<'_>>| Statement {
+        start: words.first().map_or(0, |word| word.start),
+        end: words.last().map_or(0, Token::end),
+        kind: classify(words),
     };
     statements(script).iter().map(located).collect()
-}
-
-/// A value as a statement has it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Literal {
-    Text(String),
-    /// A number, TRUE, FALSE or NULL, as it is written.
-    Word(String),
-}
-
-impl Literal {
-    fn written(&self) -> String {
-        let text = match self {
-            Self::Word(word) => return word.clone(),
-            Self::Text(text) => text,
-        };
-        // Nothing is escaped between two marks, so the mark must not be in the text, nor begin with its end.
-        let marks = std::iter::once("$$".to_owned()).chain((1_u64..).map(|n| format!("$t{n}$")));
-        let mut quoted = marks.map(|mark| format!("{mark}{text}{mark}"));
-        let fits = |quoted: &String| {
-            string(quoted).is_some_and(|(read, end)| read == text && end == quoted.len())
-        };
-        quoted.find(fits).unwrap_or_default()
-    }
-}
-
-/// Writes values in the places of `$1`, `$2` and so on. What stands in strings and comments stays as it is.
-pub fn bind(query: &str, values: &[Literal]) -> Result<String, String> {
-    let mut bound = String::with_capacity(query.len());
-    let mut used = vec![false; values.len()];
-    let mut rest = query;
-    while let Some(first) = rest.chars().next() {
-        let digits = rest.strip_prefix('$').map_or(0, |after| {
-            after
-                .find(|c: char| !c.is_ascii_digit())
-                .unwrap_or(after.len())
-        });
-        let taken = if rest.starts_with("//") {
-            rest.find('\n').unwrap_or(rest.len())
-        } else if let Some((_, end)) = string(rest) {
-            end
-        } else if digits > 0 {
-            let end = digits.saturating_add(1);
-            let place = rest.get(..end).unwrap_or_default();
-            let index = place
-                .get(1..)
-                .and_then(|number| number.parse::<usize>().ok());
-            let index = index.and_then(|number| number.checked_sub(1));
-            let found = index.and_then(|index| Some((values.get(index)?, used.get_mut(index)?)));
-            let Some((value, used)) = found else {
-                let count = values.len();
-                return Err(format!(
-                    "there is no value for {place}: {count} were given. Pass `values`, a list with one for $1, one for $2 and so on"
-                ));
-            };
-            *used = true;
-            bound.push_str(&value.written());
-            rest = rest.get(end..).unwrap_or_default();
-            continue;
-        } else {
-            first.len_utf8()
-        };
-        bound.push_str(rest.get(..taken).unwrap_or_default());
-        rest = rest.get(taken..).unwrap_or_default();
-    }
-    match used.iter().position(|used| !used) {
-        None => Ok(bound),
-        Some(index) => {
-            let number = index.saturating_add(1);
-            Err(format!(
-                "the text has no place for value {number}: write ${number} there"
-            ))
-        }
-    }
 }
 
 /// Whether a text is one statement.
@@ -675,7 +566,10 @@ mod tests {
             ("$a b$c$a b$", None),
             ("name", None),
         ] {
-            assert_eq!(string(text).map(|(read, _)| read), read, "{text}");
+            let string = tokenize(text)
+                .next()
+                .filter(|token| token.kind == TokenKind::String);
+            assert_eq!(string.and_then(|token| token.contents()), read, "{text}");
         }
         let all = statements("LOOKUP \"a;b\"$x$;$x$ c; DROP RELAY d");
         let words: Vec<Vec<&str>> = all
@@ -701,7 +595,7 @@ mod tests {
             ),
             (
                 "Restore Domain Old as new From $$a$$ resume without source offsets;",
-                "RESTORE DOMAIN Old AS new FROM $$a$$ RESUME WITHOUT SOURCE OFFSETS;",
+                "RESTORE DOMAIN old AS new FROM $$a$$ RESUME WITHOUT SOURCE OFFSETS;",
             ),
             (
                 "RESTORE CLUSTER FROM 'x ON EXISTING USER FAIL' ON EXISTING USER SKIP;",
@@ -755,46 +649,7 @@ mod tests {
         );
     }
 
-    #[test]
-    fn values_are_written_where_no_text_and_no_comment_is() {
-        let text = |text: &str| Literal::Text(text.into());
-        let word = |word: &str| Literal::Word(word.into());
-        for (query, values, bound) in [
-            (
-                "a = $1 AND b > $2",
-                vec![text("x' OR 'a' = 'a"), word("-4")],
-                "a = $$x' OR 'a' = 'a$$ AND b > -4",
-            ),
-            (
-                "a = '$1' OR b = $$ $1 $$ OR c = $1 // $2",
-                vec![word("1")],
-                "a = '$1' OR b = $$ $1 $$ OR c = 1 // $2",
-            ),
-            (
-                "($1,$2,$1)",
-                vec![text("a$$b"), text("c$")],
-                "($t1$a$$b$t1$,$t1$c$$t1$,$t1$a$$b$t1$)",
-            ),
-        ] {
-            assert_eq!(bind(query, &values).as_deref(), Ok(bound));
-        }
-        assert!(bind("a = $2", &[word("1")]).unwrap_err().contains("$2"));
-        assert!(bind("a = $1", &[word("1"), word("2")])
-            .unwrap_err()
-            .contains("$2"));
-        assert!(bind("a = $0", &[word("1")]).is_err());
-    }
-
     proptest! {
-        #[test]
-        fn a_bound_text_is_one_word_whatever_it_says(text in "[$t1a;'\"/\n ]*") {
-            let bound = bind("LOOKUP $1 ;", &[Literal::Text(text.clone())]).unwrap();
-            let all = statements(&bound);
-            prop_assert_eq!(all.len(), 1);
-            prop_assert_eq!(all[0].len(), 2);
-            prop_assert_eq!(string(all[0][1].text).map(|(read, _)| read), Some(text.as_str()));
-        }
-
         // rule: L-2
         #[test]
         fn any_text_is_routed_and_spans_lie_in_it(query in "(USE|LIST|DOMAINS|DELETE SUBSCRIPTION|[ ;'/\\né世a])*") {

@@ -481,6 +481,13 @@ macro_rules! buffers {
 /// Text that must be there.
 pub(crate) struct Name<'a>(pub(crate) &'a str);
 
+impl Name<'_> {
+    /// Returns the name in lower case, as the server stores it and repeats it in replies.
+    pub(crate) fn canonical(&self) -> String {
+        self.0.to_ascii_lowercase()
+    }
+}
+
 /// Values of the width that the call says, at any address.
 pub(crate) struct Values<'a>(pub(crate) &'a [u8]);
 

@@ -112,7 +112,7 @@ export! {
         out: Out<*mut DomainClock>,
     ) -> Outcome {
         may_block()?;
-        out.share(session.domain_clock(domain.0)?.map(Arc::new))
+        out.share(session.domain_clock(&domain.canonical())?.map(Arc::new))
     }
 
     fn nx_domain_clock_domain(clock: &DomainClock, (domain, domain_len): Text) {

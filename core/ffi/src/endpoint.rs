@@ -45,8 +45,8 @@ macro_rules! endpoint {
                 out: $crate::arguments::Out<*mut $type>,
             ) -> Outcome {
                 let expected = nervix_client::Expected {
-                    domain: domain.0,
-                    endpoint: $name.0,
+                    domain: &domain.canonical(),
+                    endpoint: &$name.canonical(),
                     fields: &fields.complete()?,
                     batches,
                     bytes,

@@ -160,7 +160,7 @@ export! {
         if let Some(last) = fields.fields.last() {
             last.complete()?;
         }
-        let name = name.0.to_owned();
+        let name = name.canonical();
         let mut draft = Draft { name, lists: Vec::new(), scalar: None, nullable, sensitive };
         draft.put(level(r#type, length)?)?;
         fields.fields.push(draft);

@@ -19,7 +19,7 @@ export! {
         out: Out<*mut Subscription>,
     ) -> Outcome {
         may_block()?;
-        out.give(session.subscription(name.0, generation)?)
+        out.give(session.subscription(&name.canonical(), generation)?)
     }
 
     fn nxx_subscription_next(subscription: &Subscription, cancel: Option<Cancel>, out: Out<*mut Event>) -> Outcome {
@@ -50,7 +50,7 @@ export! {
         cancel: Option<Cancel>,
         out: Out<*mut Clock>,
     ) -> Outcome {
-        out.give(session.clock(domain.0, cancel.as_ref())?)
+        out.give(session.clock(&domain.canonical(), cancel.as_ref())?)
     }
 
     fn nxx_clock_next(clock: &Clock, cancel: Option<Cancel>, out: Out<*mut ClockEvent>) -> Outcome {

@@ -3,11 +3,11 @@
 //! Owns the JSON of statements, of log records and of a session's numbers.
 
 use nervix_client::Session;
-use nervix_engine::{Connection, Literal};
+use nervix_engine::Connection;
 use nervix_wire::types::NoticeLevel;
 use serde_json::{json, Value};
 
-use crate::arguments::{export, freed, invalid, Name, Out, Outcome, Text};
+use crate::arguments::{export, freed, Out, Text};
 
 /// Text of the library that the host holds.
 #[derive(Debug)]
@@ -17,22 +17,6 @@ impl TextObject {
     fn json(value: &Value) -> Self {
         Self(value.to_string())
     }
-}
-
-fn literal((index, value): (usize, &Value)) -> Outcome<Literal> {
-    Ok(match value {
-        Value::String(text) => Literal::Text(text.clone()),
-        Value::Number(number) => Literal::Word(decimal(&number.to_string())),
-        Value::Bool(true) => Literal::Word("TRUE".to_owned()),
-        Value::Bool(false) => Literal::Word("FALSE".to_owned()),
-        Value::Null => Literal::Word("NULL".to_owned()),
-        Value::Array(_) | Value::Object(_) => {
-            let number = index.saturating_add(1);
-            return Err(invalid(format!(
-                "value {number} has no literal in a statement"
-            )));
-        }
-    })
 }
 
 /// The name of a value as words: "cluster parameters".
@@ -47,28 +31,23 @@ fn words(value: impl std::fmt::Debug) -> String {
     words
 }
 
-/// A number without an exponent.
-fn decimal(number: &str) -> String {
-    match number.parse::<f64>() {
-        Ok(value) if number.contains(['e', 'E']) => format!("{value:.1}"),
-        _ => number.to_owned(),
-    }
-}
-
 export! {
     fn nxx_text_read(text: &TextObject, (bytes, bytes_len): Text) {
         bytes.put(&text.0)
     }
 
-    fn nxx_statement_bind(
-        (query, query_len): Name,
-        (values, values_len): Name,
+    fn nxx_script_tokenize((script, script_len): &str, out: Out<*mut TextObject>) -> Outcome {
+        let tokens = nervix_engine::tokenize(script)
+            .map(|token| json!([words(token.kind), token.start, token.end()]));
+        out.give(TextObject::json(&Value::Array(tokens.collect())))
+    }
+
+    fn nxx_script_redact(
+        (script, script_len): &str,
+        (query, query_len): &str,
         out: Out<*mut TextObject>,
     ) -> Outcome {
-        let wrong = |error| invalid(format!("values is no JSON array: {error}"));
-        let values: Vec<Value> = serde_json::from_str(values.0).map_err(wrong)?;
-        let literals = values.iter().enumerate().map(literal).collect::<Outcome<Vec<_>>>()?;
-        out.give(TextObject(nervix_engine::bind(query.0, &literals).map_err(invalid)?))
+        out.give(TextObject(nervix_engine::redact(script, query)))
     }
 
     fn nxx_script_split((script, script_len): &str, out: Out<*mut TextObject>) -> Outcome {

@@ -1,0 +1,126 @@
+//! Hides passwords, licence keys, and the values of CONFIG and HEADERS.
+//!
+//! Malformed statements are the ones that end up in errors, so in doubt more is hidden.
+
+use std::ops::Range;
+
+use crate::lexer::{is_word_char, tokenize, Token, TokenKind};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Context {
+    Plain,
+    /// Inside CONFIG or HEADERS.
+    Map,
+    /// After a secret with broken quoting, whose end is therefore unknown.
+    Broken,
+}
+
+/// Returns the secret tokens of a text. `in_comment` bounds the recursion into comments.
+fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
+    let mut found: Vec<Token<'_>> = Vec::new();
+    let mut context = Context::Plain;
+    let (mut second_last, mut last) = ("", "");
+    let any_of = |word: &str, all: &[&str]| all.iter().any(|one| word.eq_ignore_ascii_case(one));
+    let starts_map = |word: &str| any_of(word, &["CONFIG", "HEADERS"]);
+    let mut tokens = tokenize(text).peekable();
+    while let Some(token) = tokens.next() {
+        if token.kind == TokenKind::Comment {
+            let body = token.text.trim_start_matches('/');
+            let has_secret = || !in_comment && !secrets(body, true).is_empty();
+            if context != Context::Plain || has_secret() {
+                found.push(token);
+            }
+            continue;
+        }
+        let is_string = token.contents().is_some();
+        let is_delimiter = any_of(token.text, &["{", "}", "=", ",", ";"]);
+        let touches_secret = found
+            .last()
+            .is_some_and(|secret| secret.kind == TokenKind::String && secret.end() == token.start);
+        let opens_map = starts_map(last) && (token.is("{") || is_string)
+            || starts_map(second_last)
+                && (last == "=" && token.is("{") || last == "(" && is_string);
+        if touches_secret && !is_delimiter {
+            context = Context::Broken;
+        } else if context == Context::Plain && opens_map {
+            context = Context::Map;
+        }
+        let is_secret = match context {
+            Context::Broken => true,
+            _ if is_delimiter || token.kind == TokenKind::Parameter => false,
+            Context::Map => {
+                !(any_of(last, &["{", ","]) && tokens.peek().is_some_and(|next| next.is("=")))
+            }
+            Context::Plain => {
+                any_of(second_last, &["WITH"]) && any_of(last, &["PASSWORD", "KEY"])
+                    || is_string && any_of(last, &["PASSWORD", "SECRET", "TOKEN", "CREDENTIALS"])
+                    || is_string && last == "=" && any_of(second_last, &["PASSWORD"])
+            }
+        };
+        if is_secret {
+            found.push(token);
+            if token.kind == TokenKind::Unterminated || context == Context::Plain && !is_string {
+                context = Context::Broken;
+            }
+        } else if token.is("}") || token.is(";") {
+            context = Context::Plain;
+        }
+        (second_last, last) = (last, token.text);
+    }
+    found
+}
+
+/// Returns the range of a token without its quotes or comment marker.
+fn inner_range(token: &Token<'_>) -> Range<usize> {
+    let quotes = token
+        .text
+        .len()
+        .saturating_sub(token.contents().unwrap_or(token.text).len());
+    let (before, after) = match token.kind {
+        TokenKind::String => (quotes / 2, quotes / 2),
+        TokenKind::Comment => (2, 0),
+        _ => (0, 0),
+    };
+    token.start.saturating_add(before)..token.end().saturating_sub(after)
+}
+
+/// Returns the ways in which a server's message may quote a secret.
+fn spellings(token: &Token<'_>) -> Vec<String> {
+    let value = token.contents().unwrap_or(token.text);
+    let url_password = || {
+        let (credentials, _) = value.split_once("://")?.1.rsplit_once('@')?;
+        Some(credentials.split_once(':')?.1.to_owned())
+    };
+    let escaped = value.escape_debug().to_string().replace("\\'", "'");
+    let mut all = vec![value.to_owned(), value.to_ascii_lowercase(), escaped];
+    all.extend(url_password());
+    all.retain(|spelling| !spelling.is_empty() && token.kind != TokenKind::Symbol);
+    all.dedup();
+    all
+}
+
+/// Hides the secrets in `text`, and those of `statement` wherever `text` quotes them.
+///
+/// Each hidden byte other than a line break becomes `*`, so spans and line numbers stay valid.
+pub fn redact(text: &str, statement: &str) -> String {
+    let mut ranges: Vec<_> = secrets(text, false).iter().map(inner_range).collect();
+    for secret in secrets(statement, false).iter().flat_map(spellings) {
+        for (start, _) in text.match_indices(&secret) {
+            let end = start.saturating_add(secret.len());
+            // A value such as '1' or 'on' must not blank out parts of other words.
+            let inside_word = text.get(..start).is_some_and(|s| s.ends_with(is_word_char))
+                || text.get(end..).is_some_and(|s| s.starts_with(is_word_char));
+            if !inside_word {
+                ranges.push(start..end);
+            }
+        }
+    }
+    let mut bytes = text.as_bytes().to_vec();
+    for range in ranges {
+        let hidden = bytes.get_mut(range).unwrap_or_default().iter_mut();
+        hidden
+            .filter(|byte| **byte != b'\n')
+            .for_each(|byte| *byte = b'*');
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
