@@ -148,6 +148,13 @@ class Endpoint:
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
+    def _ensure_open(self, limit: Limit) -> None:
+        """Reopen an ended endpoint, or raise, as the next call on it would."""
+        handle = self._handle
+        if self.state == EndpointState.REOPEN_REQUIRED:
+            error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
+            self._reopen_or_raise(handle, error, limit)
+
     def _reopen_or_raise(self, ended: Handle, error: ReopenRequiredError, limit: Limit) -> None:
         """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
         reason, refusal = results(

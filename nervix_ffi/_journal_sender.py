@@ -9,9 +9,11 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from typing import NamedTuple
+from weakref import WeakSet
 
 from nervix_ffi._journal import POLL_SECONDS, JournalFile, Record
 from nervix_ffi._log import logger
+from nervix_ffi.cancel import Cancel, Limit
 from nervix_ffi.enums import (
     Admission,
     Disposition,
@@ -19,7 +21,13 @@ from nervix_ffi.enums import (
     SubmissionRefusal,
     SubmissionResult,
 )
-from nervix_ffi.errors import ClosedError, DeadlineError, Error, InvalidArgumentError
+from nervix_ffi.errors import (
+    ClosedError,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+    ReopenRequiredError,
+)
 from nervix_ffi.producer import Producer, Submission
 from nervix_ffi.session import Session
 
@@ -57,6 +65,7 @@ IN_FLIGHT = "state = 'sent' AND process = :process"
 
 #: The timeout of one attempt, so that a slow destination does not hold up the others.
 ATTEMPT_SECONDS = 2.0
+_REOPEN_SECONDS = 30.0
 
 
 class Result(NamedTuple):
@@ -79,7 +88,8 @@ class Sender:
         self.stalled: dict[str, float] = {}
         #: The submission and size in bytes of each batch in flight.
         self.submissions: dict[str, tuple[Submission, int]] = {}
-        self.closing = False
+        self.closing = Cancel()
+        self._ended: WeakSet[Producer] = WeakSet()
         #: Kept until they are on disk, which can take a while if the disk is full.
         self._batch_results: dict[str, Result] = {}
         self._command_results: dict[str, Result] = {}
@@ -111,7 +121,7 @@ class Sender:
             self._batch_results[record.batch_id] = Result("invalid_batch", str(error))
         except Error as error:
             self._batch_results[record.batch_id] = Result("not_sent", str(error))
-            self.stalled[record.destination] = time.monotonic() + POLL_SECONDS
+            self.stalled[record.destination] = time.monotonic() + 2 * POLL_SECONDS
             return
         else:
             self.submissions[record.batch_id] = submission, len(record.data)
@@ -119,6 +129,18 @@ class Sender:
         self.stalled.pop(record.destination, None)
         self.unsent.pop(record.batch_id, None)
         self._file.wake()
+
+    def reopen_producers(self) -> None:
+        """Reopen the producers that have ``reopen=True``, once their domain has restarted."""
+        for target in self.targets.copy().values():
+            if isinstance(target, Producer) and target not in self._ended:
+                try:
+                    target._ensure_open(Limit(_REOPEN_SECONDS, self.closing))
+                except ReopenRequiredError as error:
+                    self._ended.add(target)
+                    logger.warning("the journal needs a new producer for %r: %s", target, error)
+                except Error:
+                    continue  # Still stopped, or closed in the meantime.
 
     def send_commands(self) -> None:
         """Run each domain's oldest command. Later ones may depend on it, so they wait."""
@@ -138,7 +160,7 @@ class Sender:
             if isinstance(error, DeadlineError) and session.connection == "online":
                 return result  # The command is merely slow.
         if result.code in ("no_answer", "not_sent"):
-            self.stalled[record.destination] = time.monotonic() + POLL_SECONDS
+            self.stalled[record.destination] = time.monotonic() + 2 * POLL_SECONDS
         return result
 
     def _queue_heads(self, kind: type, where: str) -> list[tuple[str, int, Producer | Session]]:
@@ -146,7 +168,7 @@ class Sender:
         heads = []
         for destination, latest in self.targets.copy().items():
             stalled = self.stalled.get(destination, 0) > time.monotonic()
-            if self.closing or stalled or not isinstance(latest, kind):
+            if self.closing.triggered or stalled or not isinstance(latest, kind):
                 continue
             for batch_id, size in self._file.select(
                 "batch_id, length(data)",

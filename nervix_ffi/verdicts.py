@@ -12,7 +12,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import datetime
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -39,7 +39,6 @@ from nervix_ffi.errors import (
     DeadlineError,
     Error,
     InvalidArgumentError,
-    ReopenRequiredError,
 )
 from nervix_ffi.producer import Producer
 from nervix_ffi.session import Session
@@ -224,7 +223,12 @@ class WriteJournal:
         if undetermined := len(self.undetermined()):
             logger.warning("the journal %s has %d undetermined writes", self.path, undetermined)
         self._housekeeping()
-        self._tasks = {self._report, self._sender.send_batches, self._sender.send_commands}
+        self._tasks = {
+            self._report,
+            self._sender.send_batches,
+            self._sender.send_commands,
+            self._sender.reopen_producers,
+        }
         self._threads = {
             task: threading.Thread(target=self._repeat, args=[task], daemon=True)
             for task in self._tasks
@@ -250,7 +254,8 @@ class WriteJournal:
             return
         limit = Limit(timeout, None)
         self._stop(self._report, limit)  # First, because handlers may submit writes.
-        self._sender.closing = True
+        self._sender.closing.trigger()
+        self._stop(self._sender.reopen_producers, limit)
         self._stop(self._sender.send_commands, limit)
         self._stop(self._sender.send_batches, limit)
         self._release(self._file.process)
@@ -301,7 +306,7 @@ class WriteJournal:
             TypeError: ``producer`` is not a blocking producer.
             InvalidArgumentError: The rows do not match the schema or exceed the batch limits.
             ClosedError: The producer or the journal is closed.
-            ReopenRequiredError: The producer must be reopened.
+            ReopenRequiredError: The producer has ended and does not reopen by itself.
             JournalError: The batch could not be recorded, and was not sent.
         """
         _require_blocking(producer, Producer)
@@ -317,8 +322,8 @@ class WriteJournal:
             raise InvalidArgumentError("the batch does not have the producer's fields")
         if producer.state == EndpointState.CLOSED:
             raise ClosedError("the producer is closed; open a new one")
-        if producer.state == EndpointState.REOPEN_REQUIRED:
-            raise ReopenRequiredError("the producer has ended; open a new one")
+        with suppress(DeadlineError):  # With reopen=True, the batch waits in the journal.
+            producer._ensure_open(Limit(0, None))
         write, destination = Write(self, uuid.uuid4().hex), name_destination(producer)
         self._add(
             write,
@@ -410,7 +415,7 @@ class WriteJournal:
             raise
 
     def _can_send(self, target: Producer | Session, destination: str) -> bool:
-        return not self._sender.closing and is_usable(target, destination)
+        return not self._sender.closing.triggered and is_usable(target, destination)
 
     def resume(self, target: Producer | Session) -> None:
         """Start sending the pending writes of a destination.

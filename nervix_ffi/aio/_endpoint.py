@@ -147,6 +147,13 @@ class Endpoint:
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
+    async def _ensure_open(self, limit: Limit) -> None:
+        """Reopen an ended endpoint, or raise, as the next call on it would."""
+        handle = self._handle
+        if self.state == EndpointState.REOPEN_REQUIRED:
+            error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
+            await self._reopen_or_raise(handle, error, limit)
+
     async def _reopen_or_raise(
         self, ended: Handle, error: ReopenRequiredError, limit: Limit
     ) -> None:

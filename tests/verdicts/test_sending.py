@@ -15,6 +15,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import aio
+from nervix_ffi.enums import EndpointState
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
 
@@ -45,6 +46,17 @@ def test_new_commands_do_not_overtake_queued_ones(node: LoopbackNode, path: Path
         assert len(journal.pending()) == 2
     with connect(node) as session, WriteJournal(path) as journal:
         journal.execute(session, "DROP RELAY ours;").wait(timeout=PATIENCE)
+
+
+def test_reopening_producer_survives_a_restart(
+    session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    producer = session.open_producer("quick", reopen=True)
+    session.execute("STOP;")
+    until(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
+    write = journal.submit(producer, rows(1))
+    session.execute("START;")
+    write.wait(timeout=PATIENCE)
 
 
 def test_interrupt_at_any_call_leaves_no_write_behind(
