@@ -1,47 +1,64 @@
-"""The pytest fixtures of nervix_ffi.
+"""The pytest fixtures of nervix_ffi. See the guide "Testing".
 
-    @pytest.fixture
-    def loopback_graph():
-        return Path(__file__).with_name("shop.plexus")
-
-    def test_sales_are_seen(loopback_node, loopback_session):
-        sales = loopback_session.subscribe("sales")
-        loopback_node.publish("sales", [{"item": "lamp", "cents": 4200}])
-        assert sales.next(timeout=10).rows() == [{"item": "lamp", "cents": 4200}]
-
-This module is no part of the package, so that pytest loads the client library only for tests that use a fixture.
+This module is outside the package so that pytest loads the client library only when a test uses
+one of the fixtures.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 import pytest
 
 if TYPE_CHECKING:
     from nervix_ffi import Session
-    from nervix_ffi.testing import LoopbackNode
+    from nervix_ffi.testing import LoopbackNode, ScratchDomain
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add ``--nervix-server``. It never defaults to NERVIX_SERVER, which may be production."""
+    parser.getgroup("nervix").addoption(
+        "--nervix-server",
+        metavar="URL",
+        help="run the Nervix fixtures on this disposable server, with a new domain for each test",
+    )
 
 
 @pytest.fixture
 def loopback_graph() -> str | os.PathLike[str] | None:
-    """What ``loopback_node`` loads: a file of statements, or their text. Define a fixture of this name to load your graph."""
+    """The graph to load: a file or its text. Override this fixture to supply your own."""
     return None
 
 
 @pytest.fixture
-def loopback_node(loopback_graph: str | os.PathLike[str] | None) -> Iterator[LoopbackNode]:
-    """A loopback node for one test, without credentials."""
-    from nervix_ffi.testing import LoopbackNode
+def loopback_node(
+    loopback_graph: str | os.PathLike[str] | None, pytestconfig: pytest.Config
+) -> Iterator[LoopbackNode | ScratchDomain]:
+    """A new loopback node running the graph or, with ``--nervix-server``, a new domain there."""
+    from nervix_ffi.testing import LoopbackNode, ScratchDomain
 
-    with LoopbackNode(load=loopback_graph) as node:
+    class ServerNode(ScratchDomain):
+        def __getattr__(self, name: str) -> NoReturn:
+            __tracebackhide__ = True
+            if not name.startswith("_") and callable(getattr(LoopbackNode, name, None)):
+                pytest.skip(f"{name}() needs the loopback node, but --nervix-server is set")
+            raise AttributeError(f"a domain on a server has no attribute {name!r}")
+
+    server = pytestconfig.getoption("--nervix-server")
+    if server == "":
+        raise pytest.UsageError("--nervix-server needs a URL")
+    with (
+        LoopbackNode(load=loopback_graph, start=True)
+        if server is None
+        else ServerNode(server, load=loopback_graph)
+    ) as node:
         yield node
 
 
 @pytest.fixture
-def loopback_session(loopback_node: LoopbackNode) -> Iterator[Session]:
-    """A session with ``loopback_node``, in the domain that the graph used last."""
+def loopback_session(loopback_node: LoopbackNode | ScratchDomain) -> Iterator[Session]:
+    """A session in the domain that the graph selects last."""
     with loopback_node.connect() as session:
         yield session

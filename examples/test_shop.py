@@ -1,4 +1,4 @@
-"""Tests a graph with pytest, on a small Nervix of its own: `pytest examples/test_shop.py`"""
+"""Test a program against a graph on a loopback node: `pytest examples/test_shop.py`"""
 
 import pytest
 
@@ -11,7 +11,6 @@ def loopback_graph():
 
 
 def test_a_sale_reaches_the_ledger(loopback_session):
-    loopback_session.use("shop")
     with (
         loopback_session.open_producer("till") as till,
         loopback_session.open_consumer("ledger") as ledger,

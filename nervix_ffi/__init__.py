@@ -13,6 +13,7 @@ from nervix_ffi import _adapter  # noqa: F401 - routes the C functions before an
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
 from nervix_ffi._library import Library, library
+from nervix_ffi._plan_step import PlanStep
 from nervix_ffi.batch import Batch
 from nervix_ffi.cancel import Cancel
 from nervix_ffi.clock import Clock, ClockReading
@@ -28,6 +29,7 @@ from nervix_ffi.errors import (
     DataError,
     DeadlineError,
     Error,
+    IncompletePlanError,
     InterruptedReadError,
     InvalidArgumentError,
     RejectedError,
@@ -40,7 +42,7 @@ from nervix_ffi.errors import (
 from nervix_ffi.events import Ended, Event, Gap, Rows
 from nervix_ffi.execution import Execution
 from nervix_ffi.loaded import LoadResult, RowRange
-from nervix_ffi.outcome import Outcome
+from nervix_ffi.outcome import ImpactReport, Outcome
 from nervix_ffi.producer import Producer, Submission
 from nervix_ffi.schema import Field, Schema
 from nervix_ffi.script import Plan
@@ -75,6 +77,8 @@ __all__ = [
     "Execution",
     "Field",
     "Gap",
+    "ImpactReport",
+    "IncompletePlanError",
     "InterruptedReadError",
     "InvalidArgumentError",
     "Library",
@@ -82,6 +86,7 @@ __all__ = [
     "Outcome",
     "Pacing",
     "Plan",
+    "PlanStep",
     "Producer",
     "ReadOptions",
     "RejectedError",

@@ -33,3 +33,10 @@ def printable_text(message: str) -> str:
 def one_line(message: str) -> str:
     """A text within a line."""
     return printable(" ".join(cut(message, LONGEST_TEXT).splitlines()))
+
+
+def describe_partial(applied: tuple[str, ...], domain_status: dict[str, str] | None) -> str:
+    """Describe what a failed script left behind, as lines to append to a message."""
+    lines = [f"Already applied: {', '.join(applied)}."] if applied else []
+    lines += [f"Domain {name} is {status}." for name, status in (domain_status or {}).items()]
+    return "".join(f"\n{printable(line)}" for line in lines)

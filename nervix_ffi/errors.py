@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._text import printable_text
+from nervix_ffi._text import describe_partial, printable_text
 from nervix_ffi.enums import ErrorKind, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
@@ -186,6 +186,8 @@ class CommandFailed(Error):
     preceding: tuple[str, ...] = ()
     #: The file of that script, if it was read from one.
     file: str | None = None
+    #: After ``Plan.apply``, the status of each domain of the script, such as "stopped".
+    domain_status: dict[str, str] | None = None
 
     def __init__(self, outcome: Outcome) -> None:
         super().__init__(outcome)
@@ -193,13 +195,7 @@ class CommandFailed(Error):
 
     def __str__(self) -> str:
         text = str(self.outcome) if self.file is None else f"{self.file}: {self.outcome}"
-        if self.preceding:
-            more = f" and {len(self.preceding) - 3} more" if len(self.preceding) > 3 else ""
-            text += (
-                f"\nWhat took effect before: {', '.join(self.preceding[:3])}{more}. To run the script again, take these statements "
-                "out of it, drop what they created, or write CREATE IF NOT EXISTS"
-            )
-        return text
+        return text + describe_partial(self.preceding, self.domain_status)
 
 
 class TransactionError(CommandFailed):
@@ -212,6 +208,15 @@ class TransactionError(CommandFailed):
     def status(self) -> TransactionStatus | None:
         """How the transaction stands. None when the server does not say."""
         return self.outcome.transaction
+
+
+class IncompletePlanError(TransactionError):
+    """The statements of a plan would leave a graph that does not build."""
+
+    @property
+    def problems(self) -> tuple[str, ...]:
+        """The diagnostics of the server's impact report, such as a missing schema."""
+        return self.outcome.impact.problems if self.outcome.impact else ()
 
 
 class BatchFailed(Error):

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import sys
 import threading
@@ -17,6 +16,7 @@ from datetime import datetime
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
+from nervix_ffi._concurrency import call_back, check_callback
 from nervix_ffi._journal import POLL_SECONDS, JournalError, JournalFile, Record
 from nervix_ffi._journal_sender import (
     ATTEMPT_SECONDS,
@@ -379,7 +379,7 @@ class WriteJournal:
         _require_blocking(session, Session)
         limit, query = Limit(timeout, None), bound(statement, values)
         statements = split(query)
-        if len(statements) != 1 or statements[0].kind not in ("", "DOMAIN"):
+        if len(statements) != 1 or statements[0].kind not in ("", "DOMAIN", "COMMAND", "READ"):
             raise InvalidArgumentError(
                 "a journal takes plain commands, one at a time; use session.execute for this"
             )
@@ -466,7 +466,7 @@ class WriteJournal:
         Raises:
             TypeError: ``listener`` is not a blocking function.
         """
-        _require_callback(listener)
+        check_callback(listener, "listener")
         self._listeners.append(listener)
         self._file.wake()
 
@@ -483,7 +483,7 @@ class WriteJournal:
         Raises:
             TypeError: ``handler`` is not a blocking function.
         """
-        _require_callback(handler)
+        check_callback(handler, "handler")
         self._handlers[kind] = handler
         self._file.wake()
 
@@ -584,11 +584,7 @@ class WriteJournal:
 
     def _call(self, callback: Callable[[Write], object], batch_id: str) -> bool:
         try:
-            result = callback(Write(self, batch_id))
-            if inspect.isawaitable(result):
-                if inspect.iscoroutine(result):
-                    result.close()
-                raise TypeError("the callback returned an awaitable, which the journal cannot run")
+            call_back(callback, Write(self, batch_id))
         except BaseException:  # SystemExit would end this thread silently.
             logger.exception("the handler of the rejected write %s failed", batch_id)
             return False
@@ -635,17 +631,6 @@ def _require_blocking(target: object, *classes: type) -> None:
             f"expected a blocking {' or '.join(cls.__name__ for cls in classes)}, got "
             f"{type(target).__module__}.{type(target).__name__}; from asyncio, use "
             "nervix_ffi.connect and call the journal through asyncio.to_thread"
-        )
-
-
-def _require_callback(callback: object) -> None:
-    if not callable(callback) or any(
-        inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
-        for function in (callback, type(callback).__call__)
-    ):
-        raise TypeError(
-            "the journal needs a blocking callback; wrap a coroutine in "
-            "asyncio.run_coroutine_threadsafe(...).result()"
         )
 
 

@@ -1,24 +1,46 @@
-"""Scripts: running a file of statements, and looking first at what it would change."""
+"""Running a script of statements, and planning it first."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from typing import TYPE_CHECKING
 
+from nervix_ffi._lexer import identifier
 from nervix_ffi._library import lib
+from nervix_ffi._log import logger
+from nervix_ffi._outline import Outline, Stage, group_stages
 from nervix_ffi._partial import reported
+from nervix_ffi._plan_step import ACTIONS, PlanStep, compare_fields
 from nervix_ffi._statements import BOUNDARIES, Statement
-from nervix_ffi.aio._wait import result_of
+from nervix_ffi._text import describe_partial
+from nervix_ffi.aio._concurrency import call_back, check_callback
 from nervix_ffi.aio.transaction import REVERT_TIMEOUT, Transaction
 from nervix_ffi.cancel import Cancel, Limit
-from nervix_ffi.enums import TransactionState
-from nervix_ffi.errors import CommandFailed, Error, InvalidArgumentError, TransactionError
+from nervix_ffi.enums import Disposition
+from nervix_ffi.errors import (
+    ClosedError,
+    CommandFailed,
+    Error,
+    IncompletePlanError,
+    InvalidArgumentError,
+    ProtocolError,
+    TransactionError,
+)
 from nervix_ffi.outcome import Outcome
 
 if TYPE_CHECKING:
     from nervix_ffi.aio.session import Session
+
+#: The default limit of a server.
+MAX_TRANSACTION_STATEMENTS = 256
+
+_STATUS_AFTER = {"start": "running", "stop": "stopped"}
+_NO_EFFECT = ("use", "show", "describe", "lookup", "list")
+_UNCHANGED = "already exists, left unchanged"
 
 
 async def run_statements(
@@ -28,7 +50,9 @@ async def run_statements(
     cancel: Cancel | None,
     report: Callable[[Outcome], object] | None = None,
 ) -> list[Outcome]:
-    """Runs statements one by one, until one is refused. A transaction that they began is reverted then."""
+    """Run statements in order. On failure, revert any transaction that they began."""
+    if report is not None:
+        check_callback(report, "report")
     outcomes, begun = [], None
     try:
         for statement in statements:
@@ -38,17 +62,10 @@ async def run_statements(
                 begun = execution if statement.kind == "BEGIN" else None
             outcomes.append(await execution.run(cancel=cancel))
             if report is not None:
-                await result_of(report(outcomes[-1]))
+                await call_back(report, outcomes[-1])
     except BaseException as failure:
-        if isinstance(failure, CommandFailed) and all(
-            statement.kind not in BOUNDARIES for statement in statements
-        ):
-            done = zip(statements, outcomes, strict=False)
-            failure.preceding = tuple(
-                one.head
-                for one, outcome in done
-                if one.kind != "USE" and not reported(outcome, "already_existed")
-            )
+        if isinstance(failure, CommandFailed):
+            failure.preceding = _list_effects(statements, outcomes)
         if begun is not None:
             try:
                 with suppress(Error):
@@ -59,30 +76,51 @@ async def run_statements(
     return outcomes
 
 
+def _list_effects(statements: list[Statement], outcomes: list[Outcome]) -> tuple[str, ...]:
+    """Return the heads of the statements that changed something and were not reverted."""
+    committed: list[str] = []
+    current = committed
+    for statement, outcome in zip(statements, outcomes, strict=False):
+        head = Outline(statement.text).head
+        if statement.kind in BOUNDARIES:
+            if head.verb == "commit" and current is not committed:
+                committed += current
+            current = [] if head.verb == "begin" else committed
+        elif head.verb not in _NO_EFFECT and not reported(outcome, "already_existed"):
+            current.append(str(head))
+    return tuple(committed)
+
+
 class Plan:
-    """What a script would change. ``Session.plan`` returns it.
+    """A preview of what a script would change, returned by ``Session.plan``.
 
-    >>> async with session.plan("CREATE SCHEMA refund (item STRING); CREATE RELAY refunds SCHEMA refund UNBRANCHED;") as plan:
-    ...     print(len(plan.checked), len(plan.unchecked))
+    >>> async with session.plan("CREATE SCHEMA refund (item STRING);") as plan:
+    ...     print(plan.steps[0])
     ...     outcomes = await plan.apply()
-    2 0
+    + line 1: CREATE SCHEMA refund (item STRING);
 
-    ``print(plan)`` shows the server's report. The statements in ``checked`` wait in a transaction, in a connection of their own. Those
-    in ``unchecked`` cannot stand in a transaction, so nobody can say what they would do. If the domain does not exist yet, that is all
-    of them.
+    Each BEGIN ... COMMIT block, and each other run of model changes, is applied as one
+    transaction. The plan keeps the first one open on its own connection, where it expires after
+    15 idle minutes by default. See the guide "Deploy a graph".
 
-    The server forgets the transaction after 15 minutes without a statement, by default. Then plan again.
+    Attributes:
+        report: The server's impact report as text, including the pauses that a commit needs.
+        applied: The statements that ``apply`` has completed so far and that changed something.
     """
 
     def __init__(self, session: Session, statements: list[Statement], domain: str | None) -> None:
         self._session = session
-        self._statements = statements
-        self._domain = domain
+        self._stages = group_stages(
+            statements, identifier(domain, "domain") if domain else session.domain
+        )
+        self._steps: dict[Stage, list[PlanStep]] = {}
         self._own: Session | None = None
         self._transaction: Transaction | None = None
-        self.checked: tuple[Statement, ...] = ()
-        #: What the server says about them.
+        #: The stage that ``_transaction`` contains when planning ends.
+        self._prepared: Stage | None = None
+        self._finished = False
         self.report = ""
+        self.applied: list[Statement] = []
 
     async def __aenter__(self) -> Plan:
         return self
@@ -96,94 +134,283 @@ class Plan:
         )
 
     def __str__(self) -> str:
-        lines = [self.report] if self.report else []
-        if self.unchecked:
-            lines += ["not checked:", *(f"  {statement}" for statement in self.unchecked)]
-        return "\n".join(lines) or "nothing would change"
+        return "\n".join(map(str, self.steps)) or "nothing would change"
+
+    @property
+    def steps(self) -> tuple[PlanStep, ...]:
+        """One step for each statement other than USE, BEGIN and COMMIT, in order."""
+        steps = chain.from_iterable(self._steps.values())
+        return tuple(step for step in steps if step.statement.selects is None)
+
+    @property
+    def checked(self) -> tuple[Statement, ...]:
+        """The statements that the server has validated."""
+        return tuple(step.statement for step in self.steps if step.checked)
 
     @property
     def unchecked(self) -> tuple[Statement, ...]:
-        """The statements that run by themselves."""
-        return tuple(
-            one for one in self._statements if one not in self.checked and one.selects is None
-        )
+        """The statements that the server can only validate during ``apply``."""
+        return tuple(step.statement for step in self.steps if not step.checked)
 
     async def _check(self, limit: Limit) -> None:
-        """Has the server check all statements that can stand in a transaction."""
-        domain, domains, planned = self._domain or self._session.domain, set(), []
-        for statement in self._statements:
-            domain = statement.selects or domain
-            if statement.kind in BOUNDARIES:
-                raise InvalidArgumentError(
-                    f"{statement}: a plan is one transaction, so the script must not begin or end any"
-                )
-            if not statement.kind:
-                domains.add(domain)
-                planned.append(statement)
-        if not planned:
-            return
-        if len(domains) > 1 or None in domains:
-            named = ", ".join(sorted(filter(None, domains))) or "none"
-            raise InvalidArgumentError(
-                f"a plan is of one domain, and the script uses {named}: pass domain=, or split the script"
-            )
         self._own = await self._session._another(limit)
-        transaction = self._own.transaction(domains.pop())
+        status = await self._domain_status(limit)
+        await self._predict(dict(status), limit)
+        checkable = self._select_checkable(status)
+        reports = []
+        for stages in checkable.values():
+            # A stage builds on the earlier ones, so they are checked in one transaction.
+            transaction = await self._begin(stages[0], limit)
+            for stage in stages:
+                await self._append(transaction, stage, limit)
+                report = await self._inspect(transaction, limit)
+            reports.append(report.message)
+        self.report = "\n".join(reports)
+        first = next((stage for stage in self._stages if stage.transactional), None)
+        if first is not None and first.domain in checkable:
+            if list(checkable.values()) != [[first]]:
+                transaction = await self._begin(first, limit)
+                await self._append(transaction, first, limit)
+                await self._inspect(transaction, limit)
+            self._prepared = first
+
+    async def _predict(self, status: dict[str, str], limit: Limit) -> None:
+        """Work out the action of each statement, updating ``status`` as the script would."""
+        dropped: set[tuple[str | None, str, str]] = set()
+        for stage in self._stages:
+            self._steps[stage] = []
+            for statement in stage.statements:
+                outline = Outline(statement.text)
+                head = outline.head
+                if stage.domain is None and (stage.transactional or head.verb in _STATUS_AFTER):
+                    raise InvalidArgumentError(
+                        f"{statement}: no domain is selected; add USE, or specify a domain"
+                    )
+                step = PlanStep(statement, stage.domain, ACTIONS.get(head.verb, "run"))
+                model = stage.domain, head.kind, head.name
+                if head.verb == "drop":
+                    dropped.add(model)
+                elif head.verb in _STATUS_AFTER and stage.domain is not None:
+                    if note := _skip_reason(head.verb, stage.domain, status):
+                        step = replace(step, action="skip", note=note)
+                    status[stage.domain] = _STATUS_AFTER[head.verb]
+                elif head[:2] == ("create", "domain"):
+                    if head.name in status and not head.if_not_exists:
+                        raise InvalidArgumentError(
+                            f"{statement}: the domain already exists; write CREATE IF NOT EXISTS"
+                        )
+                    if head.name in status:
+                        step = replace(step, action="unchanged", note=_UNCHANGED)
+                    status.setdefault(head.name, "stopped")
+                elif head.if_not_exists and stage.transactional and model not in dropped:
+                    step = await self._compare(step, outline, limit)
+                self._steps[stage].append(step)
+
+    async def _compare(self, step: PlanStep, outline: Outline, limit: Limit) -> PlanStep:
+        """Mark a CREATE IF NOT EXISTS as unchanged if the server has its model."""
+        kind, name = outline.head.kind, outline.tokens[outline.name_index].text
+        read = "DESCRIBE" if kind == "resource" else "SHOW CREATE"
+        assert self._own is not None
+        execution = self._own._prepare(f"{read} {kind.upper()} {name};", step.domain)
         try:
-            await transaction.begin(timeout=limit.remaining(), cancel=limit.cancel)
-        except CommandFailed as failure:  # There is no such domain yet.
-            self.report = (
-                f"nothing could be checked: {failure.outcome.message}. To find mistakes in a script that creates its domain, "
-                "load it into a nervix_ffi.testing.LoopbackNode"
-            )
-            return
-        self._transaction = transaction
-        for statement in planned:
+            existing = await execution.run(timeout=limit.remaining(), cancel=limit.cancel)
+        except CommandFailed:
+            return step
+        warning = ""
+        if kind.endswith("schema"):
+            warning = compare_fields(outline, Outline(existing.message))
+        return replace(step, action="unchanged", note=_UNCHANGED, warning=warning)
+
+    def _select_checkable(self, existing: Container[str]) -> dict[str | None, list[Stage]]:
+        """Return each domain's stages that can be checked now, and annotate the others."""
+        checkable: dict[str | None, list[Stage]] = {}
+        obstacles: dict[str | None, str] = {}
+        uploads: set[tuple[str | None, str]] = set()
+        sizes: Counter[str | None] = Counter()
+        restores = False
+        for stage in self._stages:
+            domain, outlines = stage.domain, [Outline(each.text) for each in stage.statements]
+            if not stage.transactional:
+                head = outlines[0].head
+                restores = restores or head.verb == "restore"
+                if head[:2] == ("create", "domain") and head.name not in existing:
+                    obstacles[head.name] = "the domain does not exist yet"
+                elif head.verb == "upload":
+                    uploads.add((domain, head.name))
+                continue
+            sizes[domain] += len(outlines)
+            if restores and domain not in existing:
+                obstacles.setdefault(domain, "the domain does not exist yet")
+            elif any((domain, word) in uploads for each in outlines for word in each.all_words):
+                obstacles.setdefault(domain, "it depends on an upload")
+            elif domain in checkable and sizes[domain] > MAX_TRANSACTION_STATEMENTS:
+                obstacles.setdefault(domain, "it depends on an earlier transaction")
+            note = f"not checked: {obstacles[domain]}" if domain in obstacles else ""
+            self._steps[stage] = [
+                replace(step, checked=not note, note=step.note or note)
+                for step in self._steps[stage]
+            ]
+            if not note:
+                checkable.setdefault(domain, []).append(stage)
+        return checkable
+
+    async def _domain_status(self, limit: Limit) -> dict[str, str]:
+        domains = await self._session.domains(timeout=limit.remaining(), cancel=limit.cancel)
+        return {domain.name: domain.status for domain in domains}
+
+    async def _begin(self, stage: Stage, limit: Limit) -> Transaction:
+        assert self._own is not None
+        if self._transaction is not None and not self._transaction.finished:
+            await self._transaction.revert(timeout=limit.remaining(), cancel=limit.cancel)
+        self._transaction = self._own.transaction(stage.domain)
+        await self._transaction.begin(timeout=limit.remaining(), cancel=limit.cancel)
+        return self._transaction
+
+    async def _append(self, transaction: Transaction, stage: Stage, limit: Limit) -> None:
+        for statement in stage.statements:
             execution = transaction._prepare(statement.text, line=statement.line)
             await execution.run(timeout=limit.remaining(), cancel=limit.cancel)
-        self.checked = tuple(planned)
-        self.report = await transaction.preview(timeout=limit.remaining(), cancel=limit.cancel)
 
-    async def apply(self, *, cancel: Cancel | None = None) -> list[Outcome]:
-        """Commits exactly what was planned, and runs the other statements before it or after it, as the script has them.
-
-        Raises InvalidArgumentError, and does nothing, if a statement that runs by itself stands between others that were planned.
-        Raises TransactionError if the plan is too old.
-        """
-        if self._transaction is None:
-            return await run_statements(self._session, self._statements, self._domain, cancel)
-        places = [
-            index for index, statement in enumerate(self._statements) if statement in self.checked
-        ]
-        first, last = places[0], places[-1] + 1
-        for statement in self._statements[first:last]:
-            if statement in self.unchecked:
-                raise InvalidArgumentError(
-                    f"{statement}: this runs by itself, and stands between statements that take effect together. Move it to the "
-                    "beginning or to the end of the script, or use run_script"
-                )
-        outcomes = await run_statements(
-            self._session, self._statements[:first], self._domain, cancel
+    async def _inspect(self, transaction: Transaction, limit: Limit) -> Outcome:
+        """Refresh the transaction's preview, and raise if its graph does not build."""
+        outcome = await transaction.execute(
+            "DESCRIBE TRANSACTION;", timeout=limit.remaining(), cancel=limit.cancel
         )
-        try:
-            outcomes.append(
-                await self._transaction.commit(
-                    expected=self._transaction.fingerprint, cancel=cancel
-                )
+        if outcome.impact is None:
+            raise ProtocolError("the reply to DESCRIBE TRANSACTION has no impact report")
+        if outcome.impact.problems:
+            message = "\n  ".join(("the resulting graph is not valid:", *outcome.impact.problems))
+            raise IncompletePlanError(
+                replace(outcome, disposition=Disposition.FAILED, message=message)
             )
-        except TransactionError as failure:
-            if failure.status is not None and failure.status.state == TransactionState.EXPIRED:
-                advice = f"{failure.outcome.message}. The plan is too old: plan again"
-                raise TransactionError(replace(failure.outcome, message=advice)) from failure
+        return outcome
+
+    async def apply(
+        self,
+        *,
+        report: Callable[[Outcome], object] | None = None,
+        cancel: Cancel | None = None,
+    ) -> list[Outcome]:
+        """Run the script in order, skipping a START or STOP that is redundant.
+
+        Stages that completed before a failure stay in effect, and ``applied`` lists their
+        statements. A CommandFailed also names them and any domain left stopped. After any other
+        exception, that information is logged as a warning.
+
+        Args:
+            report: Called with each outcome as soon as it is known.
+            cancel: Interrupts the call.
+
+        Returns:
+            One outcome for each transaction and for each other statement.
+
+        Raises:
+            TransactionError: The plan expired, the domain changed after planning (Client manual,
+                X-4), or a commit failed.
+            IncompletePlanError: A stage that could not be checked earlier is not valid.
+            CommandFailed: The server refused a statement.
+            ClosedError: The plan was already applied or closed.
+        """
+        if report is not None:
+            check_callback(report, "report")
+        if self._finished:
+            raise ClosedError("the plan was already applied or closed; plan again")
+        self._finished = True
+        limit, outcomes = Limit(None, cancel), []
+        try:
+            await self._require_current(limit)
+            for stage in self._stages:
+                run = self._commit if stage.transactional else self._run
+                outcomes.append(await run(stage, limit))
+                if report is not None:
+                    await call_back(report, outcomes[-1])
+        except BaseException as error:
+            await self._report_partial(error)
             raise
-        return outcomes + await run_statements(
-            self._session, self._statements[last:], self._transaction.domain, cancel
-        )
+        return outcomes
+
+    async def _require_current(self, limit: Limit) -> None:
+        """Refuse an expired or stale plan before a STOP or an upload can take effect."""
+        if self._prepared is None or self._transaction is None:
+            return
+        reviewed = self._transaction.fingerprint
+        try:
+            outcome = await self._inspect(self._transaction, limit)
+        except CommandFailed as error:
+            message = f"{error.outcome.message}; plan again"
+            raise TransactionError(replace(error.outcome, message=message)) from error
+        if self._transaction.finished or self._transaction.fingerprint != reviewed:
+            message = "the plan has expired, or the domain changed after it was made; plan again"
+            raise TransactionError(
+                replace(outcome, disposition=Disposition.PREVIEW_STALE, message=message)
+            )
+
+    async def _commit(self, stage: Stage, limit: Limit) -> Outcome:
+        transaction = self._transaction
+        if transaction is None or stage is not self._prepared:
+            transaction = await self._begin(stage, limit)
+            await self._append(transaction, stage, limit)
+            await self._inspect(transaction, limit)
+        elif self.applied:  # The script's own STOP, START or UPLOAD made the preview stale.
+            await self._inspect(transaction, limit)
+        steps, count = self._steps[stage], None
+        try:
+            outcome = await transaction.commit(
+                expected=transaction.fingerprint, cancel=limit.cancel
+            )
+        except BaseException:
+            # A failed commit may have applied its first operations.
+            count = transaction.status.applied if transaction.status else 0
+            raise
+        finally:
+            self.applied += [step.statement for step in steps[:count] if step.action != "unchanged"]
+        for step in steps:
+            if step.warning:
+                logger.warning("%s", step.warning)
+        return replace(outcome, line=stage.statements[0].line)
+
+    async def _run(self, stage: Stage, limit: Limit) -> Outcome:
+        (statement,) = stage.statements
+        verb = Outline(statement.text).head.verb
+        if verb in _STATUS_AFTER and stage.domain is not None:
+            status = await self._domain_status(limit)
+            if note := _skip_reason(verb, stage.domain, status):
+                return Outcome(
+                    Disposition.COMPLETED, note, already_existed=True, line=statement.line
+                )
+        domain = None if statement.selects else stage.domain
+        execution = self._session._prepare(statement.text, domain, line=statement.line)
+        outcome = await execution.run(cancel=limit.cancel)
+        if verb not in _NO_EFFECT and not outcome.already_existed:
+            self.applied.append(statement)
+        return outcome
+
+    async def _report_partial(self, error: BaseException) -> None:
+        applied = tuple(str(Outline(statement.text).head) for statement in self.applied)
+        status = {stage.domain: "in an unknown state" for stage in self._stages if stage.domain}
+        try:
+            with suppress(Error):
+                current = await self._domain_status(Limit(REVERT_TIMEOUT, None))
+                status = {name: current[name] for name in status if name in current}
+        finally:
+            if isinstance(error, CommandFailed):
+                error.preceding, error.domain_status = applied, status
+            else:
+                logger.warning("apply did not finish.%s", describe_partial(applied, status))
 
     async def close(self) -> None:
-        """Drops the plan. Nothing that was not applied happens."""
+        """Discard whatever was not applied, and close the plan's connection."""
+        self._finished = True
         if self._own is not None and not self._own.closed:
-            if self._transaction is not None and not self._transaction.finished:
-                with suppress(Error):
-                    await self._transaction.revert(timeout=REVERT_TIMEOUT)
-            await self._own.close()
+            try:
+                if self._transaction is not None and not self._transaction.finished:
+                    with suppress(Error):
+                        await self._transaction.revert(timeout=REVERT_TIMEOUT)
+            finally:
+                await self._own.close()
+
+
+def _skip_reason(verb: str, domain: str, status: dict[str, str]) -> str:
+    if status.get(domain) != _STATUS_AFTER[verb]:
+        return ""
+    return f"{verb.upper()} skipped: domain {domain} is already {status[domain]}"

@@ -345,11 +345,20 @@ class Session:
         report: Callable[[Outcome], object] | None = None,
         cancel: Cancel | None = None,
     ) -> list[Outcome]:
-        """Runs a file of statements, or their text, one by one. ``report`` is called with each outcome as soon as it is there.
+        """Run statements one by one, exactly as written. See the guide "Deploy a graph".
 
-        Stops at the first statement that is refused, and raises CommandFailed with its line. What ran before stays, but a transaction
-        that the script began is reverted. So that a script can run again, write ``CREATE IF NOT EXISTS`` in it. ``plan`` shows what a
-        script would change.
+        Args:
+            script: A file of statements, or their text.
+            domain: The domain until the first USE. Defaults to the selected one.
+            report: Called with each outcome as soon as it is known.
+            cancel: Interrupts the call.
+
+        Returns:
+            The outcome of each statement.
+
+        Raises:
+            CommandFailed: A statement was refused. An open transaction is reverted, and
+                ``error.preceding`` lists the statements that stay in effect.
         """
         with naming_file(script):
             return await run_statements(self, split(read_script(script)), domain, cancel, report)
@@ -363,9 +372,22 @@ class Session:
         timeout: float | None = None,
         cancel: Cancel | None = None,
     ) -> Plan:
-        """Has the server check a script, and changes nothing. See Plan, which can ``apply`` it.
+        """Check a script on the server without changing anything. See the guide "Deploy a graph".
 
-        Raises CommandFailed, with the line, when a statement is refused.
+        Args:
+            script: A file of statements, or their text.
+            domain: The domain until the first USE. Defaults to the selected one.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: Interrupts the call.
+
+        Returns:
+            The plan. Close it, or use it as a context manager.
+
+        Raises:
+            CommandFailed: The server refused a statement.
+            IncompletePlanError: The resulting graph would not build.
+            InvalidArgumentError: The script misuses BEGIN or COMMIT, selects no domain, or
+                creates a domain that exists.
         """
         plan = Plan(self, split(read_script(script)), domain)
         try:

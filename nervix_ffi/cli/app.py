@@ -1,6 +1,6 @@
-"""The command line: its commands, the options that they share, and the status that they leave with.
+"""The command group, shared options and exit statuses.
 
-A command is imported when it is called, so that ``nervix --help`` is quick.
+Commands are imported on demand, which keeps ``nervix --help`` fast.
 """
 
 from __future__ import annotations
@@ -29,41 +29,41 @@ COMMANDS = {
     "Graphs": {
         "run": ("scripts", "Run files of statements."),
         "plan": ("scripts", "Show what a file of statements would change."),
-        "apply": ("scripts", "Show what a file would change, ask, and do it."),
+        "apply": ("scripts", "Show what a file would change, then apply it."),
         "graph": ("graph", "Draw the graph of a domain."),
         "clock": ("clock", "Follow the clock of a domain."),
     },
     "Archives": {
         "upload": ("archives", "Upload a folder as a new version of a resource."),
         "backup": ("archives", "Save a domain, or the whole cluster, to a file."),
-        "restore": ("archives", "Bring back what a backup holds."),
+        "restore": ("archives", "Restore a domain or a cluster from a backup."),
     },
     "Help": {
-        "node": ("node", "Start a small Nervix on this machine, to try things."),
+        "node": ("node", "Run a loopback node on this machine."),
         "draft": ("_draft", "Print a graph for the rows of a file."),
-        "doctor": ("doctor", "Find out why something does not work."),
+        "doctor": ("doctor", "Diagnose the installation and the connection."),
     },
 }
 
 EPILOG = """\b
 Examples:
-  nervix node trips.csv              start a small Nervix here, with a graph for the rows of a file
+  nervix node trips.csv              run a loopback node with a graph for this file
   nervix watch trips                 in another terminal: see the rows that pass
   nervix load trips_in trips.csv     in a third one: send the file
   nervix -c "LIST DOMAINS;"          run a statement
 
 \b
-Environment variables, for what no option says:
+Environment variables (options take precedence):
   NERVIX_SERVER, NERVIX_USERNAME, NERVIX_PASSWORD, NERVIX_DOMAIN, NERVIX_CA_FILE
 
 \b
 Exit status:
-  0    done
-  1    refused, or failed in a part
-  2    the command line is wrong
+  0    success
+  1    refused, or partly failed
+  2    usage error
   3    no connection
-  4    unknown: it may have happened
-  130  ended by Ctrl-C
+  4    unknown outcome; see --reference
+  130  interrupted; a command in flight may still take effect
 """
 
 #: Seconds.
@@ -73,7 +73,7 @@ FAILED, UNREACHABLE, UNKNOWN, INTERRUPTED = 1, 3, 4, 130
 
 
 class Commands(click.Group):
-    """Imports a command when it is called, and ends with the status for what was raised."""
+    """Imports commands lazily and maps exceptions to exit statuses."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return [name for section in COMMANDS.values() for name in section]
@@ -95,23 +95,35 @@ class Commands(click.Group):
                 )
 
     def invoke(self, ctx: click.Context) -> Any:
-        # A service that is stopped ends as if by Ctrl-C, so that its files are complete.
+        # Treat SIGTERM like Ctrl-C, so that output files are finished.
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         try:
             return super().invoke(ctx)
-        except KeyboardInterrupt as stop:
-            doubt = "; it may happen all the same" if getattr(stop, "execution", None) else ""
-            fail(f"interrupted{doubt}", INTERRUPTED)
-        except errors.Error as failure:
-            fail(str(failure), status_of(failure))
+        except KeyboardInterrupt as error:
+            fail(f"interrupted{_describe_uncertainty(error)}", INTERRUPTED)
+        except errors.Error as error:
+            fail(f"{error}{_describe_uncertainty(error)}", status_of(error))
         except BrokenPipeError:
             raise
         except (OSError, ImportError, ValueError) as failure:
             fail(str(failure), FAILED)
 
 
+def is_uncertain(error: BaseException) -> bool:
+    """Return whether a command that ended with ``error`` may have taken effect."""
+    refusals = errors.CommandFailed, errors.InvalidArgumentError, errors.RejectedError
+    return not isinstance(error, (*refusals, errors.ConnectError))
+
+
+def _describe_uncertainty(error: BaseException) -> str:
+    execution = getattr(error, "execution", None)
+    if execution is None or not is_uncertain(error):
+        return ""
+    return f"\nThe command may have taken effect. Its reference is {execution.reference}."
+
+
 def fail(message: str, status: int) -> NoReturn:
-    """Says why, and ends."""
+    """Print an error and exit."""
     from nervix_ffi.cli.output import say
 
     say(message, "red")
@@ -137,7 +149,7 @@ OPTIONS = (
         help="Where to connect, for example node-1 or https://node-1:47391.",
     ),
     click.option(
-        "-d", "--domain", metavar="NAME", help="The domain. If there is only one, it is that."
+        "-d", "--domain", metavar="NAME", help="The domain. Optional if there is only one."
     ),
     click.option(
         "-u",
@@ -148,20 +160,34 @@ OPTIONS = (
     click.option(
         "--ca-file",
         metavar="FILE",
-        help="The authorities that the server's certificate is checked against.",
+        help="CA certificates for verifying the server.",
     ),
+    click.option(
+        "--timeout",
+        metavar="SECONDS",
+        type=click.FloatRange(min=0, min_open=True),
+        help="Time limit for connecting, and for each request or archive transfer.",
+    ),
+)
+
+with_reference = click.option(
+    "--reference",
+    metavar="REFERENCE",
+    help="Resume an interrupted command by its reference, without running it twice.",
 )
 
 as_json = click.option("--json", is_flag=True, help="Print JSON, for programs.")
 
 
 def connects(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Gives a command the options of a connection. It gets what they say as its first argument, a dict for ``opened``."""
+    """Add the connection options to a command, passed as a dict in its first argument."""
 
     @functools.wraps(function)
     @click.pass_context
     def command(ctx: click.Context, *arguments: Any, **values: Any) -> Any:
-        own = {name: values.pop(name) for name in ("server", "domain", "user", "ca_file")}
+        own = {
+            name: values.pop(name) for name in ("server", "domain", "user", "ca_file", "timeout")
+        }
         # They can stand before the command, too.
         ctx.obj = {
             **(ctx.obj or {}),
@@ -175,13 +201,13 @@ def connects(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
-    """A session for the options of ``connects``. If no domain was named and there is only one, that is selected."""
+    """Connect with the options of ``connects``, selecting the only domain by default."""
     from nervix_ffi.cli.output import show_log
 
     show_log()
     settings = read_settings(
         given.get("server"),
-        domain=given.get("domain"),
+        domain=given.get("domain") or None,
         username=given.get("user"),
         password=None,
         ca_file=given.get("ca_file"),
@@ -198,15 +224,19 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
             given.get("server"),
             username=given.get("user"),
             password=password,
-            domain=given.get("domain"),
+            domain=given.get("domain") or None,
             ca_file=given.get("ca_file"),
-            timeout=CONNECT_TIMEOUT,
+            request_timeout=given.get("timeout"),
+            retry_timeout=given.get("timeout"),
+            archive_timeout=given.get("timeout"),
+            timeout=given.get("timeout", CONNECT_TIMEOUT),
         )
     except errors.DeadlineError as failure:
         raise errors.ConnectError(
             f"{failure}: check the address, and whether a firewall is in the way"
         ) from failure
-    if session.domain is None:
+    # An empty --domain selects none, to resume a command that was sent without one.
+    if session.domain is None and (needs_domain or given.get("domain") != ""):
         names = [domain.name for domain in session.domains()]
         if len(names) == 1:
             session.use(names[0])
@@ -229,14 +259,23 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
 )
 @click.version_option(package_name="nervix-ffi")
 @click.option("-c", "statements", metavar="STATEMENTS", help="Run statements.")
+@with_reference
 @as_json
 @connects
 @click.pass_context
-def nervix(ctx: click.Context, given: dict[str, Any], statements: str | None, json: bool) -> None:
-    """Type statements at a Nervix cluster, and see and send its rows.
+def nervix(
+    ctx: click.Context,
+    given: dict[str, Any],
+    statements: str | None,
+    reference: str | None,
+    json: bool,
+) -> None:
+    """Run statements on a Nervix cluster, and send or watch its rows.
 
-    Without a command this is a shell. NAME --help says more of a command.
+    Without a command, this opens a shell. Use COMMAND --help for details.
     """
+    if reference is not None and (ctx.invoked_subcommand or statements is None):
+        raise click.UsageError("Use --reference with -c, or after upload, backup or restore.")
     if ctx.invoked_subcommand is not None:
         if json:
             raise click.UsageError(
@@ -250,7 +289,7 @@ def nervix(ctx: click.Context, given: dict[str, Any], statements: str | None, js
         return
     from nervix_ffi.cli.scripts import run_script
 
-    run_script(given, sys.stdin.read() if statements is None else statements, json)
+    run_script(given, sys.stdin.read() if statements is None else statements, json, reference)
 
 
 # From these, click guesses which command was meant.

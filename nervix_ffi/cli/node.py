@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+import warnings
 from contextlib import suppress
 
 import click
@@ -11,8 +12,8 @@ import click
 from nervix_ffi._files.paths import detect_format
 from nervix_ffi.cli._draft import draft_graph
 from nervix_ffi.cli.app import FAILED, as_json, fail
-from nervix_ffi.cli.output import out, print_json, text_of
-from nervix_ffi.testing import DemoShop, LoopbackNode
+from nervix_ffi.cli.output import out, print_json, say, text_of
+from nervix_ffi.testing import DemoShop, LoopbackNode, PartialGraphWarning
 from nervix_ffi.testing.node import LoopbackError
 
 
@@ -26,20 +27,25 @@ from nervix_ffi.testing.node import LoopbackError
 )
 @as_json
 def node(file: str | None, port: int, json: bool) -> None:
-    """Start a small Nervix on this machine, to try things, until Ctrl-C.
+    """Run a loopback node on this machine until Ctrl-C.
 
-    FILE has the statements of a graph. Of a CSV, JSON Lines or Parquet file a graph for its rows is made. Without FILE there is a shop
-    that sells something every second.
+    FILE is a graph file, or a data file to draft a graph from. Without FILE, the node runs a demo
+    shop that makes a sale every second.
 
-    It has a part of the language, and forgets everything when it ends.
+    The node keeps everything in memory and runs no processors or connectors. Connector ingestors
+    become client ingestors, which nervix load can feed.
     """
     graph = draft_graph([file], {}) if file is not None and detect_format(file) else file
     try:
-        running = (
-            DemoShop(port=port)
-            if graph is None
-            else LoopbackNode(load=graph, options=["--listen", f"127.0.0.1:{port}"])
-        )
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always", PartialGraphWarning)
+            running = (
+                DemoShop(port=port)
+                if graph is None
+                else LoopbackNode(load=graph, start=True, options=["--listen", f"127.0.0.1:{port}"])
+            )
+        for warning in caught:
+            say(f"Warning: {warning.message}", "yellow")
         with running, suppress(KeyboardInterrupt):
             if json:
                 print_json({"server": running.uri})

@@ -1,4 +1,4 @@
-"""Starting a loopback node, and driving it through its control endpoint."""
+"""Starts a loopback node and drives it through its control endpoint."""
 
 from __future__ import annotations
 
@@ -12,14 +12,19 @@ import threading
 import urllib.parse
 import weakref
 from collections.abc import Iterable, Sequence
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+from nervix_ffi._lexer import redact
+from nervix_ffi._outline import Outline
 from nervix_ffi._platform import NODE_FILE, OWN_PROCESS_GROUP
-from nervix_ffi._statements import is_script, read_script, split
+from nervix_ffi._statements import Statement
 from nervix_ffi.batch import BatchData, batch_of
+from nervix_ffi.errors import Error
 from nervix_ffi.schema import batch_schema
 from nervix_ffi.session import Session, connect
+from nervix_ffi.testing._graph import IsolatedGraph
 
 #: The variable that names another node binary.
 VARIABLE = "NERVIX_LOOPBACK"
@@ -31,7 +36,7 @@ _PACKAGED = Path(__file__).resolve().parent.parent / NODE_FILE
 
 
 class LoopbackError(Exception):
-    """The node did not start, or it refused a request. ``status`` is the HTTP status of a refusal."""
+    """The node did not start or refused a request. ``status`` is the HTTP status, if any."""
 
     def __init__(self, message: str, status: int | None = None) -> None:
         super().__init__(message)
@@ -39,7 +44,7 @@ class LoopbackError(Exception):
 
 
 def binary() -> Path:
-    """The node's program. Raises LoopbackError when there is none."""
+    """Return the path of the node executable, or raise LoopbackError if it is missing."""
     named = os.environ.get(VARIABLE)
     path = Path(named) if named else _PACKAGED
     if not path.is_file():
@@ -55,7 +60,7 @@ def binary() -> Path:
 
 
 class LoopbackNode:
-    """A Nervix for tests, in a process of its own. It keeps everything in memory and listens on 127.0.0.1 alone.
+    """An in-memory test double for a Nervix server, in a subprocess that listens on 127.0.0.1.
 
     >>> from nervix_ffi.testing import LoopbackNode
     >>> GRAPH = '''
@@ -71,13 +76,23 @@ class LoopbackNode:
     ...     subscription.next(timeout=10).rows()
     [{'item': 'lamp', 'cents': 4200}]
 
-    ``load`` is a file of statements, or their text. With ``password``, sessions need it, together with ``user``. ``tls_cert`` and
-    ``tls_key`` are PEM files, for sessions over TLS: connect with the ``ca_file`` of that certificate. ``nodes=3`` makes a cluster of
-    three. ``form="nxsm"`` serves the protocol as older servers speak it, and ``form=["nxsm", "nxel", "nxel"]`` has one form for each
-    node. ``options`` are further arguments of the program.
+    The node stops when the block ends, on ``stop()``, or when this process exits.
 
-    The node ends with the ``with`` block, with ``stop()``, or with this process. Raises LoopbackError when it does not start within
-    ``timeout`` seconds.
+    Args:
+        nodes: The number of nodes in the cluster.
+        user: The user name that goes with ``password``.
+        password: If given, sessions must authenticate.
+        tls_cert: A PEM certificate file, to serve sessions over TLS.
+        tls_key: The PEM file of its private key.
+        load: A graph file or its text. Connector ingestors become client ingestors, and a
+            PartialGraphWarning names what does not run. See the guide "Testing".
+        start: Whether to start the graph if it has no START.
+        form: The protocol version, ``"nxel"`` or the older ``"nxsm"``, or one for each node.
+        options: Extra command-line arguments for the node.
+        timeout: Seconds to wait for the node to start.
+
+    Raises:
+        LoopbackError: The node did not start, or refused the graph.
     """
 
     def __init__(
@@ -89,11 +104,12 @@ class LoopbackNode:
         tls_cert: str | os.PathLike[str] | None = None,
         tls_key: str | os.PathLike[str] | None = None,
         load: str | os.PathLike[str] | None = None,
+        start: bool = False,
         form: str | Sequence[str] | None = None,
         options: Sequence[str] = (),
         timeout: float = 10.0,
     ) -> None:
-        #: What a session with this node needs, so that ``connect`` works without arguments.
+        #: Default arguments of ``connect``.
         self._credentials: dict[str, Any] = (
             {"username": user, "password": password} if password is not None else {}
         )
@@ -115,17 +131,12 @@ class LoopbackNode:
         form = form or os.environ.get("NERVIX_LOOPBACK_FORM")
         if form is not None:
             command += ["--form", form if isinstance(form, str) else ",".join(form)]
-        with (
-            tempfile.TemporaryFile() as errors,
-            tempfile.NamedTemporaryFile(suffix=".plexus") as text,
-        ):
-            if isinstance(load, str) and is_script(load):
-                text.write(load.encode("utf-8"))
-                text.flush()
-                command += ["--load", text.name]
-            elif load is not None:
-                command += ["--load", os.fspath(load)]
-            # In a session of its own, the node does not get the Ctrl-C that a terminal sends to this program.
+        try:
+            graph = None if load is None else IsolatedGraph(load, loopback=True, start=start)
+        except (OSError, ValueError) as error:
+            raise LoopbackError(f"cannot load the graph: {error}") from error
+        with tempfile.TemporaryFile() as errors:
+            # A new session keeps the terminal's Ctrl-C from reaching the node.
             process = subprocess.Popen(
                 [*command, *options],
                 stdin=subprocess.PIPE,
@@ -138,22 +149,46 @@ class LoopbackNode:
             if not line:
                 self.stop()
                 errors.seek(0)
-                said = (
-                    errors.read()
-                    .decode("utf-8", "replace")
-                    .strip()
-                    .replace(f"{text.name}:", "load:")
-                )
-                raise LoopbackError(
-                    f"the loopback node did not start: {said or f'it said nothing within {timeout} seconds'}"
-                )
+                reason = errors.read().decode("utf-8", "replace").strip()
+                reason = reason or f"no output within {timeout} seconds"
+                raise LoopbackError(f"the loopback node did not start: {reason}")
         started = json.loads(line)
         self._process = process
         #: The session URI of each node by its name.
         self.nodes: dict[str, str] = {node["name"]: node["uri"] for node in started["nodes"]}
         self._leader = started["leader"]
         self._control = urllib.parse.urlsplit(started["control"])
-        self._loaded = "" if load is None else read_script(load)
+        self._domain = None if graph is None else graph.domain
+        if graph is not None:
+            try:
+                for stage in graph.stages:
+                    for statement in stage.statements:
+                        self._load(graph, statement, stage.domain)
+                graph.warn()
+            except BaseException:
+                self._finish()
+                raise
+
+    def _load(self, graph: IsolatedGraph, statement: Statement, domain: str | None) -> None:
+        head = Outline(statement.text).head
+        try:
+            if head.verb == "upload":
+                with self.connect(domain=domain) as session:
+                    session.execute(statement.text)
+            else:
+                # Unlike a session, the control endpoint leaves the node's counters at zero.
+                scope = {} if domain is None else {"domain": domain}
+                self.control("execute", statement=statement.text, **scope)
+        except (LoopbackError, Error) as error:
+            unsupported = (
+                isinstance(error, LoopbackError) and error.status == HTTPStatus.NOT_IMPLEMENTED
+            )
+            if unsupported and head.verb == "create" and head.kind in ("ingestor", "emitter"):
+                graph.omit(head, "uses a clause or function that the loopback node lacks")
+                return
+            location = f"{graph.file or 'load'}:{statement.line}"
+            reason = redact(str(error), statement.text)
+            raise LoopbackError(f"cannot load the graph: {location}: {head}: {reason}") from None
 
     def __enter__(self) -> LoopbackNode:
         return self
@@ -166,7 +201,7 @@ class LoopbackNode:
 
     @property
     def pid(self) -> int:
-        """The node's process."""
+        """The node's process ID."""
         return self._process.pid
 
     @property
@@ -181,7 +216,7 @@ class LoopbackNode:
 
     @property
     def leader(self) -> str:
-        """The session URI of the node that led when it started."""
+        """The session URI of the initial leader."""
         return self.nodes.get(self._leader, self.uri)
 
     @property
@@ -190,27 +225,36 @@ class LoopbackNode:
         return [uri for uri in self.uris if uri != self.leader]
 
     def stop(self) -> None:
-        """Ends the node. Doing it again does nothing."""
+        """Stop the node. Calling it again has no effect."""
         self._finish()
 
     @property
     def domain(self) -> str | None:
-        """The domain that ``load`` used last, or the only one of the node."""
-        used = [statement.selects for statement in split(self._loaded) if statement.selects]
-        domains = used[-1:] or self._request("GET", "health")["domains"]
+        """The domain that the graph selects last, or else the node's only domain."""
+        domains = [self._domain] if self._domain else self._request("GET", "health")["domains"]
         return str(domains[0]) if len(domains) == 1 else None
 
     def connect(self, **options: Any) -> Session:
-        """Opens a session with the node, in its ``domain``. ``options`` are those of ``nervix_ffi.connect``."""
+        """Open a session in ``domain``. ``options`` are passed to ``nervix_ffi.connect``."""
         return connect(self.uri, **{"domain": self.domain, **self._credentials, **options})
 
     def publish(
         self, relay: str, data: BatchData, *, domain: str | None = None, cast: bool = False
     ) -> dict[str, Any]:
-        """Puts rows into a relay, past its ingestors.
+        """Put rows directly into a relay, bypassing its ingestors.
 
-        ``data`` and ``cast`` are as in ``Producer.submit``, and so are the errors for rows that do not fit. The domain is that
-        of ``connect`` by default.
+        Args:
+            relay: The name of the relay.
+            data: Anything that ``Producer.submit`` accepts.
+            domain: Defaults to the node's ``domain``.
+            cast: Whether to convert columns of other types.
+
+        Returns:
+            The control endpoint's reply.
+
+        Raises:
+            InvalidArgumentError: The rows do not match the relay's schema.
+            LoopbackError: The node refused the rows.
         """
         domain = self.domain if domain is None else domain
         if domain is None:
@@ -224,13 +268,22 @@ class LoopbackNode:
         )
 
     def control(self, action: str, /, **body: object) -> dict[str, Any]:
-        """Asks the control endpoint for ``action`` with a JSON body and returns its answer. Raises LoopbackError when it refuses."""
+        """Send a request to the control endpoint and return its JSON reply.
+
+        Args:
+            action: One of the actions listed in ``core/node/README.md``.
+            **body: The action's parameters.
+
+        Raises:
+            LoopbackError: The node refused the request.
+        """
         return self._request("POST", action, json.dumps(body).encode("utf-8"))
 
     def counts(self, *, references: Iterable[str] | None = None) -> dict[str, Any]:
-        """What the node counted: frames and requests by kind, connections, how sessions ended.
+        """Return the node's counters of frames, requests, connections and sessions.
 
-        With ``references``, it counts these commands and the open sessions alone, so that the answer of an old node stays short.
+        Args:
+            references: Report only these commands and the open sessions, for a shorter reply.
         """
         return (
             self._request("GET", "counts")
@@ -239,26 +292,32 @@ class LoopbackNode:
         )
 
     def transactions(self) -> list[dict[str, Any]]:
-        """The node's transactions: identity, domain, owner, state, counts of operations, the session that holds it, its statements."""
+        """Return every transaction, with its state, owner and statements."""
         found: list[dict[str, Any]] = self._request("GET", "transactions")["transactions"]
         return found
 
     def batches(self) -> list[dict[str, Any]]:
-        """The different batches that the node received, oldest first, each with the outcomes that the node sent."""
+        """Return each distinct batch received, oldest first, with its outcomes."""
         found: list[dict[str, Any]] = self._request("GET", "batches")["batches"]
         return found
 
     def journal(self, since: int = 0) -> dict[str, Any]:
-        """What passed in the node, in order: ``entries`` from number ``since`` on, and the number of the ``next`` one."""
+        """Return the trace ``entries`` from number ``since``, and the ``next`` number."""
         return self._request("GET", f"journal?since={since}")
 
     def wait(
         self, *, timeout: float = 10.0, references: Iterable[str] | None = None, **counts: object
     ) -> dict[str, Any]:
-        """Waits inside the node until each count named is reached, and returns the counts as ``counts(references=references)``.
+        """Wait until counters reach the given values, and return them as ``counts`` does.
 
-        A count is a number to reach (0 is exactly none) or ``{"exactly": number}``; for ``frames`` and ``ended``, a dict of such by
-        kind. Raises LoopbackError after ``timeout`` seconds.
+        Args:
+            timeout: Seconds to wait.
+            references: As for ``counts``.
+            **counts: A minimum for each counter, or ``{"exactly": n}``. Zero is always exact.
+                ``frames`` and ``ended`` take a dict of such values by kind.
+
+        Raises:
+            LoopbackError: The timeout passed.
         """
         only = {} if references is None else {"references": list(references)}
         return self.control("wait", timeout_ms=math.ceil(timeout * 1000), **only, **counts)
@@ -297,7 +356,7 @@ class LoopbackNode:
 
 
 def _first_line(process: subprocess.Popen[bytes], timeout: float) -> bytes:
-    """The line that the node prints when it serves. Empty when the node ended, which it does after ``timeout`` seconds."""
+    """Return the node's startup line, or nothing if it exits or exceeds ``timeout`` seconds."""
     assert process.stdout is not None
     timer = threading.Timer(timeout, process.kill)
     timer.start()
@@ -309,7 +368,7 @@ def _first_line(process: subprocess.Popen[bytes], timeout: float) -> bytes:
 
 
 def _stop(process: subprocess.Popen[bytes], owner: int) -> None:
-    """Ends the node's process, unless this one is a child that inherited the object."""
+    """Terminate the node, unless this process is a forked child of its owner."""
     if os.getpid() != owner:
         return
     process.terminate()

@@ -159,9 +159,9 @@ def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
 
 
 def test_a_node_that_cannot_start_says_why() -> None:
-    with pytest.raises(LoopbackError, match=r"did not start: .*load:2: .*nonsense"):
+    with pytest.raises(LoopbackError, match=r"load:2: .*nonsense"):
         LoopbackNode(load="CREATE UNPACED DOMAIN d;\nnonsense;")
-    with pytest.raises(LoopbackError, match=r"did not start: .*no-such\.plexus cannot be read"):
+    with pytest.raises(LoopbackError, match=r"no-such\.plexus"):
         LoopbackNode(load="no-such.plexus")
 
 
@@ -173,7 +173,7 @@ def test_a_node_that_says_nothing_is_given_up(
     silent.write_text("#!/bin/sh\nexec cat\n", encoding="utf-8")
     silent.chmod(0o755)
     monkeypatch.setenv("NERVIX_LOOPBACK", str(silent))
-    with pytest.raises(LoopbackError, match=r"said nothing within 0\.1 seconds"):
+    with pytest.raises(LoopbackError, match=r"no output within 0\.1 seconds"):
         LoopbackNode(timeout=0.1)
 
 

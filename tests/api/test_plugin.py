@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from nervix_ffi.testing import LoopbackNode
+
 
 def test_the_fixture_is_a_running_node(tmp_path: Path, root: Path) -> None:
     test = tmp_path / "test_it.py"
@@ -46,3 +48,22 @@ def test_the_fixture_is_a_running_node(tmp_path: Path, root: Path) -> None:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "3 passed" in done.stdout
+
+
+def test_server_subset_runs_on_a_separate_node(root: Path) -> None:
+    with LoopbackNode(password="secret", form="nxel") as node, node.connect() as session:
+        url = node.uri.replace("http://", "nervix://default:secret@")
+        options = ["-m", "real_server", "-p", "no:cacheprovider", f"--nervix-server={url}"]
+        done = subprocess.run(
+            [sys.executable, "-m", "pytest", "tests/test_server.py", *options],
+            cwd=root,
+            # The run must neither start its own node nor connect to NERVIX_SERVER.
+            env={**os.environ, "NERVIX_LOOPBACK": "missing", "NERVIX_SERVER": "127.0.0.1:1"},
+            capture_output=True,
+            encoding="utf-8",
+            check=False,
+        )
+        domains = session.domains()
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert f" {len(domains)} passed in" in done.stdout
+    assert {domain.status for domain in domains} == {"stopped"}

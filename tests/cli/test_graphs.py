@@ -30,7 +30,8 @@ def test_a_plan_changes_nothing_and_apply_does_what_it_said(nervix: Nervix, chan
     assert planned.returncode == 0
     assert "DROP EMITTER ledger" in planned.stdout
     assert nervix("graph", "--json").stdout == before
-    assert nervix("apply", change).returncode == 0
+    assert nervix("apply", change).returncode == 1, "dropping a model needs --yes"
+    assert nervix("apply", "--yes", change).returncode == 0
     after = {part["name"] for part in json.loads(nervix("graph", "--json").stdout)}
     assert after == {"till", "sales", "entries", "refunds"}
 
@@ -90,7 +91,7 @@ def test_ctrl_c_has_a_status_of_its_own(
     screen = terminal("-c", "CREATE SCHEMA refund (item STRING);")
     node.wait(frames={"in": {"CommandRequest": 1}})
     screen.type(CTRL_C)
-    screen.expect("it may happen all the same")
+    screen.expect("--reference")
     assert screen.status() == 130
 
 

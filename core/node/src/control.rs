@@ -87,6 +87,8 @@ enum Problem {
     Bad(String),
     /// What it waited for did not come.
     TimedOut(Value),
+    /// The statement is outside the subset of Plexus that the node runs.
+    Unsupported(String),
     NoSuchAction,
 }
 
@@ -141,6 +143,9 @@ impl Control {
                 StatusCode::REQUEST_TIMEOUT,
                 &json!({ "error": "what was waited for did not come", "counts": counts }),
             ),
+            Err(Problem::Unsupported(message)) => {
+                respond(StatusCode::NOT_IMPLEMENTED, &json!({ "error": message }))
+            }
             Err(Problem::NoSuchAction) => respond(
                 StatusCode::NOT_FOUND,
                 &json!({ "error": format!("there is no action `{path}`; actions are posted; health, counts, batches, journal and transactions are got") }),
@@ -324,10 +329,17 @@ impl Control {
                 Disposition::Completed { already_existed } => {
                     Ok(json!({ "message": result.message, "already_existed": already_existed }))
                 }
-                Disposition::Failed => Err(Problem::Bad(format!(
-                    "the statement failed: {}",
-                    result.message
-                ))),
+                Disposition::Failed => {
+                    let details = result.diagnostics.iter().map(|each| each.message.as_str());
+                    let mut parts = vec!["the statement failed", &result.message];
+                    parts.extend(details.filter(|detail| *detail != result.message));
+                    let message = parts.join(": ");
+                    if message.contains("loopback node does not support") {
+                        Err(Problem::Unsupported(message))
+                    } else {
+                        Err(Problem::Bad(message))
+                    }
+                }
             }
         })
     }

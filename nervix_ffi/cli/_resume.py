@@ -1,0 +1,63 @@
+"""Resuming a command whose outcome is unknown (Client manual, B-1 and E-3).
+
+``--reference`` takes the execution reference. A COMMIT must also be repeated with its original
+position and preview, so these are appended: ``REFERENCE:POSITION:AT:BASIS:TRANSACTION``.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import click
+
+from nervix_ffi._lexer import redact
+from nervix_ffi._statements import split
+from nervix_ffi.cli.app import is_uncertain
+from nervix_ffi.cli.output import say
+from nervix_ffi.errors import ReferenceExpired
+from nervix_ffi.execution import Execution
+from nervix_ffi.outcome import Fingerprint
+from nervix_ffi.session import Session
+
+
+def prepare(session: Session, query: str, token: str | None) -> Execution:
+    """Prepare a new command, or the repetition that a ``--reference`` value describes."""
+    if token is None or ":" not in token:
+        return session.prepare(query, reference=token)
+    try:
+        reference, sent_at, previewed_at, basis, transaction = token.split(":", 4)
+        position = int(sent_at) if sent_at else None
+        preview = Fingerprint(transaction, int(previewed_at), bytes.fromhex(basis))
+        return session.prepare(query, reference=reference, position=position, fingerprint=preview)
+    except (ValueError, OverflowError):
+        raise click.UsageError("Pass --reference exactly as it was printed.") from None
+
+
+@contextmanager
+def resumable(session: Session) -> Iterator[None]:
+    """Print how to resume the command, if the block ends with an unknown outcome."""
+    try:
+        yield
+    except BaseException as error:
+        execution = getattr(error, "execution", None)
+        if execution and is_uncertain(error) and not isinstance(error, ReferenceExpired):
+            _print_hint(execution, session.domain)
+        raise
+
+
+def _print_hint(execution: Execution, domain: str | None) -> None:
+    token, position, query = execution.reference, execution.position, redact(execution.query)
+    if preview := execution.fingerprint:
+        token += f":{'' if position is None else position}:{preview.position}"
+        token += f":{preview.digest.hex()}:{preview.transaction}"
+    elif position is not None or split(execution.query)[0].kind == "BEGIN":
+        return  # Its transaction is never committed, so it has no effect.
+    secrets = "" if query == execution.query else ", with the secrets filled in"
+    say(
+        f"To get the outcome without running the command twice, run this on the same server{secrets}:"
+    )
+    command = ["nervix", "--domain", domain or "", "--reference", token, "-c", query]
+    # Not through rich, which rewrites whitespace: a repetition needs the exact text.
+    click.echo(f"  {shlex.join(command)}", err=True)

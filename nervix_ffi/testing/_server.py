@@ -1,0 +1,88 @@
+"""Loads a graph into a fresh domain of a running server."""
+
+from __future__ import annotations
+
+import os
+import uuid
+from typing import Any
+
+from nervix_ffi._log import logger
+from nervix_ffi._statements import naming_file, split
+from nervix_ffi.errors import Error
+from nervix_ffi.script import run_statements
+from nervix_ffi.session import Session, connect
+from nervix_ffi.testing._graph import IsolatedGraph
+
+
+class ScratchDomain:
+    """A uniquely named domain on a running server, with a test's graph loaded and started.
+
+    This is what ``pytest --nervix-server`` uses; see the guide "Testing". Connectors are replaced
+    as for ``LoopbackNode``, but processors run. Nervix cannot drop a domain, so use a disposable
+    server.
+
+    Args:
+        server: An address or URL, as for ``nervix_ffi.connect``.
+        load: A graph file or its text. Without one, the domain is empty.
+        timeout: Seconds to wait for the connection, and for STOP at the end.
+
+    Attributes:
+        uri: The server's address, without credentials.
+        domain: The generated name of the domain that the graph selects last.
+
+    Raises:
+        ConnectError: The server is unreachable or refused the credentials.
+        CommandFailed: The server refused the graph.
+    """
+
+    def __init__(
+        self, server: str, *, load: str | os.PathLike[str] | None = None, timeout: float = 10.0
+    ) -> None:
+        source = "START;" if load is None else load
+        graph = IsolatedGraph(
+            source, loopback=False, start=True, suffix=f"_{uuid.uuid4().hex[:12]}"
+        )
+        self._server = server
+        self._timeout = timeout
+        self.domain = graph.select_domain()
+        self._domains = graph.domains
+        session = self.connect(timeout=timeout)
+        try:
+            with session, naming_file(source):
+                self.uri = session.server
+                for stage in graph.stages:
+                    statements = stage.statements
+                    if stage.explicit:
+                        statements = [*split("BEGIN;"), *statements, *split("COMMIT;")]
+                    run_statements(session, statements, stage.domain, None)
+            graph.warn()
+        except BaseException:
+            self.stop()
+            raise
+
+    def __enter__(self) -> ScratchDomain:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def __repr__(self) -> str:
+        return f"<ScratchDomain {self.domain}>"
+
+    def connect(self, **options: Any) -> Session:
+        """Open a session in ``domain``. ``options`` are passed to ``nervix_ffi.connect``."""
+        return connect(self._server, **{"domain": self.domain, **options})
+
+    def stop(self) -> None:
+        """Stop the graph's domains, logging any failure. Calling it again has no effect."""
+        while self._domains:
+            name = self._domains.pop()
+            try:
+                # STOP waits for emitters that have no consumer, so it needs a timeout. It is
+                # refused if the test has already stopped the domain.
+                with self.connect(domain=name, timeout=self._timeout) as session:
+                    domains = session.domains(timeout=self._timeout)
+                    if any(each.name == name and each.status != "stopped" for each in domains):
+                        session.execute("STOP;", timeout=self._timeout)
+            except Error as error:
+                logger.warning("the test domain %s may still be running: %s", name, error)

@@ -1,0 +1,77 @@
+"""Resuming uncertain commands, and restoring a cluster, from the command line."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from nervix_ffi.cli.app import INTERRUPTED, UNKNOWN, nervix
+from nervix_ffi.testing import LoopbackNode
+
+
+@pytest.fixture(autouse=True)
+def keep_process_state(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr("nervix_ffi.cli.output.show_log", lambda: None)
+    handler = signal.getsignal(signal.SIGTERM)
+    yield
+    signal.signal(signal.SIGTERM, handler)
+
+
+def invoke(node: LoopbackNode, *arguments: str) -> Result:
+    return CliRunner().invoke(nervix, ["-s", node.uri, *arguments], catch_exceptions=False)
+
+
+@pytest.mark.rule("B-1", "E-3")
+@pytest.mark.parametrize(
+    ("graph", "script"),
+    [
+        (None, "CREATE UNPACED DOMAIN d;"),
+        ("CREATE DOMAIN d;", "CREATE SCHEMA s (\n\tn I64 // it's\r\n);"),
+        ("CREATE DOMAIN d;", "BEGIN; CREATE SCHEMA s (n I64); COMMIT;"),
+    ],
+)
+def test_printed_command_recovers_the_outcome(graph: str | None, script: str) -> None:
+    with LoopbackNode(load=graph) as node:
+        node.control("drop_reply", kind="CommandRequest", nth=script.count(";"), count=1000)
+
+        def interrupt() -> None:
+            node.wait(frames={"in": {"CommandRequest": script.count(";")}}, timeout=60)
+            signal.raise_signal(signal.SIGTERM)
+
+        threading.Thread(target=interrupt).start()
+        lost = invoke(node, "-c", script)
+        assert lost.exit_code == INTERRUPTED, lost.output
+        node.control("clear")
+        hint = lost.stderr_bytes.decode().partition("  nervix ")[2].partition(";'\n")[0] + ";'"
+        resumed = invoke(node, *shlex.split(hint))
+        assert resumed.exit_code == 0, resumed.output
+        assert invoke(node, "-c", script).exit_code == 1, "it already exists"
+
+
+def test_timeout_ends_an_unanswered_command(node: LoopbackNode) -> None:
+    node.control("drop_reply", kind="CommandRequest", count=1000)
+    result = invoke(node, "-d", "shop", "--timeout", "3", "-c", "STOP;")
+    assert (result.exit_code, "--reference" in result.stderr) == (UNKNOWN, True)
+
+
+def test_piped_backup_fills_a_new_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NERVIX_PASSWORD", "secret")
+    file = tmp_path / "backup"
+    with LoopbackNode(password="secret", load="CREATE DOMAIN d;") as old:
+        file.write_bytes(invoke(old, "backup", "--cluster", "-o", "-").stdout_bytes)
+    with LoopbackNode(password="secret") as new:
+        for options, status in (
+            ("", 1),
+            ("--without-state --without-source-offsets", 2),
+            ("--on-existing-user replace --resume --dry-run --without-source-offsets", 0),
+            ("--on-existing-user skip --without-state", 0),
+        ):
+            result = invoke(new, "restore", "--cluster", str(file), *options.split())
+            assert result.exit_code == status, result.output
+        assert new.domain == "d"
