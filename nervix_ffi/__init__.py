@@ -14,6 +14,8 @@ from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
 from nervix_ffi._library import Library, library
 from nervix_ffi._plan_step import PlanStep
+from nervix_ffi._write_buffer import FailedRows, WriterStats
+from nervix_ffi._writer import Receipt, Writer
 from nervix_ffi.batch import Batch
 from nervix_ffi.cancel import Cancel
 from nervix_ffi.clock import Clock, ClockReading
@@ -75,6 +77,7 @@ __all__ = [
     "Error",
     "Event",
     "Execution",
+    "FailedRows",
     "Field",
     "Gap",
     "ImpactReport",
@@ -89,6 +92,7 @@ __all__ = [
     "PlanStep",
     "Producer",
     "ReadOptions",
+    "Receipt",
     "RejectedError",
     "ReopenRequiredError",
     "RowRange",
@@ -102,6 +106,8 @@ __all__ = [
     "TransactionError",
     "TransportError",
     "UncertainError",
+    "Writer",
+    "WriterStats",
     "connect",
     "from_datetime",
     "get_include",

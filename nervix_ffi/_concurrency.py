@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 __all__ = [
     "BatchReader",
     "Wakeup",
+    "Worker",
     "call_back",
     "call_handler",
     "check_callback",
@@ -24,6 +25,33 @@ __all__ = [
 ]
 
 Wakeup = threading.Event
+
+
+class Worker:
+    """A daemon thread that is started on demand. The caller serializes ``start`` and ``retire``."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._thread: threading.Thread | None = None
+
+    def start(self, function: Callable[[], None]) -> None:
+        """Run the function, unless the worker is running."""
+
+        def run() -> None:
+            if self.is_current():  # A thread whose start was interrupted may have been replaced.
+                function()
+
+        if self._thread is None or not self._thread.is_alive():
+            self._thread = threading.Thread(target=run, name=self._name, daemon=True)
+            self._thread.start()
+
+    def retire(self) -> None:
+        """Record that the function is about to return."""
+        self._thread = None
+
+    def is_current(self) -> bool:
+        """Return whether the caller runs in this worker."""
+        return self._thread is threading.current_thread()
 
 
 class CallbackKindError(TypeError):

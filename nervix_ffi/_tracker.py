@@ -21,9 +21,11 @@ from nervix_ffi._log import logger
 from nervix_ffi._native import NULL, Out, check
 from nervix_ffi.contract import Grant
 from nervix_ffi.enums import SubmissionResult
-from nervix_ffi.errors import ClosedError, InvalidArgumentError
+from nervix_ffi.errors import ClosedError, Error, InvalidArgumentError
 from nervix_ffi.submission import SubmissionOutcome, read_submission_outcome
 
+#: How long to wait for batches in flight after an exception or a cancellation.
+EXIT_FLUSH_TIMEOUT_S = 2.0
 #: Failed batches that are kept for the next BatchFailed. Further ones are only counted.
 MAX_LISTED = 100
 #: How often an idle producer with batches in flight checks for failures.
@@ -32,6 +34,12 @@ WATCH_INTERVAL_S = 1.0
 LOG_INTERVAL_S = 10.0
 #: Not 0, which another library may use as an identity.
 _NOT_SUBMITTED = 2**64 - 1
+
+
+def exit_flush_timeout(error: BaseException) -> float:
+    """Return how long to keep flushing after the error has interrupted ``close``."""
+    # A timeout, a token or Ctrl-C asks to end this very flush.
+    return 0 if isinstance(error, (Error, KeyboardInterrupt)) else EXIT_FLUSH_TIMEOUT_S
 
 
 class Ticket:

@@ -9,6 +9,7 @@ from nervix_ffi._text import describe_partial, printable_text
 from nervix_ffi.enums import ErrorKind, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
+    from nervix_ffi._write_buffer import FailedRows
     from nervix_ffi.loaded import LoadResult
     from nervix_ffi.outcome import Outcome, TransactionStatus
     from nervix_ffi.submission import SubmissionOutcome
@@ -225,6 +226,9 @@ class BatchFailed(Error):
     ``Producer.flush``, ``close`` and the end of a producer's block raise it once for all batches whose ``result`` nobody called.
     ``count`` says how many there are, and ``submissions`` has the first 100.
     """
+
+    #: From a writer, instead of ``submissions``: the rows and outcomes of the first 100 batches.
+    failed_rows: tuple[FailedRows, ...] = ()
 
     def __init__(
         self, outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -68,8 +69,10 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
 
 def test_web_handler_survives_faults(node: LoopbackNode) -> None:
     def post(cents: int) -> int:
+        body = json.dumps({"item": "lamp", "cents": cents}).encode()
+        request = urllib.request.Request(f"{url}/sales", body, {"Content-Type": "application/json"})
         try:
-            response = urllib.request.urlopen(f"{url}/sales?item=lamp&cents={cents}", b"", PATIENCE)
+            response = urllib.request.urlopen(request, timeout=PATIENCE)
         except urllib.error.HTTPError as error:
             response = error
         with response:

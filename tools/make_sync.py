@@ -16,6 +16,7 @@ PACKAGE = Path(__file__).resolve().parent.parent / "nervix_ffi"
 MODULES = (
     "_endpoint",
     "_stream",
+    "_writer",
     "clock",
     "consumer",
     "execution",

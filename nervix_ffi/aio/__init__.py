@@ -7,6 +7,7 @@
 What is not here is in ``nervix_ffi``: events, outcomes and exceptions are the same. Cancelling a task ends its wait and loses nothing.
 """
 
+from nervix_ffi.aio._writer import Receipt, Writer
 from nervix_ffi.aio.clock import Clock, ClockReading
 from nervix_ffi.aio.consumer import Consumer, Delivery
 from nervix_ffi.aio.execution import Execution
@@ -24,9 +25,11 @@ __all__ = [
     "Execution",
     "Plan",
     "Producer",
+    "Receipt",
     "Session",
     "Submission",
     "Subscription",
     "Transaction",
+    "Writer",
     "connect",
 ]

@@ -9,7 +9,7 @@ import asyncio
 import contextvars
 import inspect
 from asyncio import sleep, to_thread
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Sized
+from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Iterator, Sized
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
@@ -24,6 +24,7 @@ from nervix_ffi.cancel import POLL_INTERVAL_S, Limit
 __all__ = [
     "BatchReader",
     "Wakeup",
+    "Worker",
     "call_back",
     "call_handler",
     "check_callback",
@@ -75,6 +76,32 @@ class Wakeup:
     async def wait(self, seconds: float) -> None:
         """Wait until the event is set, or for ``seconds``."""
         await asyncio.wait([self._future], timeout=seconds)
+
+
+class Worker:
+    """A task that is started on demand."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run the function, unless the worker is running."""
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run(function), name=self._name)
+
+    @staticmethod
+    async def _run(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        await sleep(0)  # An eager task factory would run the function inside ``start``.
+        await function()
+
+    def retire(self) -> None:
+        """Record that the function is about to return."""
+        self._task = None
+
+    def is_current(self) -> bool:
+        """Return whether the caller runs in this worker."""
+        return self._task is asyncio.current_task()
 
 
 async def convert(to_batch: Callable[[Any], Batch], data: object) -> Batch:

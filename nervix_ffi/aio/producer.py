@@ -15,7 +15,8 @@ from nervix_ffi._handle import TOKEN, Handle
 from nervix_ffi._library import ffi, lib
 from nervix_ffi._log import logger
 from nervix_ffi._text import printable_name
-from nervix_ffi._tracker import SubmissionTracker, Ticket
+from nervix_ffi._tracker import EXIT_FLUSH_TIMEOUT_S, SubmissionTracker, Ticket, exit_flush_timeout
+from nervix_ffi._write_buffer import FailedRows
 from nervix_ffi.aio._concurrency import (
     BatchReader,
     Wakeup,
@@ -27,6 +28,7 @@ from nervix_ffi.aio._concurrency import (
 )
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._wait import wait
+from nervix_ffi.aio._writer import Writer
 from nervix_ffi.batch import Batch, BatchData, batch_of
 from nervix_ffi.cancel import POLL_INTERVAL_S, SHORTEST_WAIT, Cancel, Limit
 from nervix_ffi.enums import Admission, EndpointState, read
@@ -46,8 +48,6 @@ if TYPE_CHECKING:
 
     from nervix_ffi._ffi import CData
 
-#: How long a producer waits for its batches after an exception or a cancellation.
-EXIT_FLUSH_TIMEOUT_S = 2.0
 MIN_POLL_INTERVAL_S = 0.005
 
 
@@ -73,6 +73,7 @@ class Producer(Endpoint):
     ) -> None:
         super().__init__(session, domain, name, pointer, reopen=reopen)
         self._tracker = SubmissionTracker(printable_name(f"{domain}.{name}"))
+        self._writers: set[Writer] = set()
         weakref.finalize(self, self._tracker.finalize)
 
     async def __aenter__(self) -> Producer:
@@ -165,6 +166,50 @@ class Producer(Endpoint):
         limit = Limit(timeout, cancel)
         submission = await self.submit(data, cast=cast, timeout=timeout, cancel=cancel)
         return await submission.result(timeout=limit.remaining(), cancel=cancel, check=check)
+
+    def writer(
+        self,
+        *,
+        linger: float = 0.005,
+        batch_rows: int = 2000,
+        buffer_batches: int = 8,
+        ordered: bool = False,
+        cast: bool = False,
+        on_failure: Callable[[FailedRows], object] | None = None,
+    ) -> Writer:
+        """Create a writer, which collects single rows into batches (guide: "Single events").
+
+        Args:
+            linger: Seconds that the first row of a batch waits for more rows.
+            batch_rows: The rows in a full batch. A batch is also full at 1 MiB, or at the limits
+                of ``grant``.
+            buffer_batches: How many batches can wait to be sent before ``write`` waits.
+            ordered: Keep one batch in flight at a time, so that rows arrive in order.
+            cast: Convert values of other types, if no value changes.
+            on_failure: Called in a background task with the rows of each batch that was not
+                completed. They are never resent (Client manual, P-5). Without it, or if it raises,
+                ``flush`` and ``close`` raise BatchFailed.
+
+        Returns:
+            The writer. Flushing or closing the producer also flushes or closes it.
+
+        Raises:
+            InvalidArgumentError: A limit is out of range.
+            ClosedError: The producer was closed.
+        """
+        if self.state == EndpointState.CLOSED:
+            raise ClosedError("the producer was closed")
+        writer = Writer(
+            self,
+            linger=linger,
+            batch_rows=batch_rows,
+            buffer_batches=buffer_batches,
+            ordered=ordered,
+            cast=cast,
+            on_failure=on_failure,
+        )
+        self._writers.add(writer)
+        return writer
 
     async def load(
         self,
@@ -339,7 +384,7 @@ class Producer(Endpoint):
         return batch_of(self.schema, data, cast)
 
     async def flush(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
-        """Wait for the outcome of every batch submitted so far.
+        """Wait for the outcome of every batch submitted and every row written so far.
 
         Args:
             timeout: Seconds to wait. None waits forever.
@@ -349,7 +394,10 @@ class Producer(Endpoint):
             BatchFailed: Batches failed, and neither ``result`` nor an earlier flush reported them.
             DeadlineError: The timeout expired. The batches stay in flight.
         """
-        await self._drain(self._tracker.in_flight(), Limit(timeout, cancel, SHORTEST_WAIT))
+        limit = Limit(timeout, cancel, SHORTEST_WAIT)
+        for writer in self._writers.copy():
+            await writer._drain(limit)
+        await self._drain(self._tracker.in_flight(), limit)
         self._raise_failures()
 
     async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
@@ -368,14 +416,14 @@ class Producer(Endpoint):
         """
         limit = Limit(timeout, cancel)
         try:
+            for writer in self._writers.copy():
+                await writer._close(limit)
             await self._drain(self._tracker.in_flight(), limit)
             await self._close(limit)
             # Other tasks may have submitted during the flush.
             await self._drain(self._tracker.in_flight(), limit)
         except BaseException as error:
-            # A timeout, a token or Ctrl-C asks to end this very flush.
-            seconds = 0 if isinstance(error, (Error, KeyboardInterrupt)) else EXIT_FLUSH_TIMEOUT_S
-            await self._abort(min(seconds, limit.remaining()))
+            await self._abort(min(exit_flush_timeout(error), limit.remaining()))
             raise
         self._tracker.stop_timer()
         self._raise_failures()
@@ -462,9 +510,12 @@ class Producer(Endpoint):
 
     async def _abort(self, seconds: float) -> None:
         """Flush briefly, close and log what is left, while another exception propagates."""
+        limit = Limit(seconds, None)
         try:
+            for writer in self._writers.copy():
+                await writer._abort(limit)
             with suppress(Error):
-                await self._drain(self._tracker.in_flight(), Limit(seconds, None))
+                await self._drain(self._tracker.in_flight(), limit)
         finally:
             try:
                 with suppress(Error):
@@ -479,6 +530,8 @@ class Producer(Endpoint):
             first = tickets[0].outcome if tickets else None
             submissions = [Submission(self, ticket) for ticket in tickets]
             raise failure_of(first or report.latest, submissions, report.counts.total())
+        for writer in self._writers.copy():
+            writer._buffer.raise_failures()
 
 
 def _attach_result(error: BaseException, result: LoadResult) -> None:

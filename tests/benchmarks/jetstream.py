@@ -6,10 +6,11 @@ Owns the server's process, the connection and the event loop it runs in.
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 
 import pytest
@@ -43,21 +44,30 @@ class Client:
 
     def there_and_back(self, payload: bytes, count: int) -> None:
         """Publish so many messages, and at the same time fetch and acknowledge them."""
+        self._round_trip([payload] * count, count, len)
 
+    def round_trip_json(self, rows: Sequence[object]) -> None:
+        """Publish each row as JSON, while fetching, decoding and acknowledging the messages."""
+        self._round_trip((json.dumps(row).encode() for row in rows), len(rows), json.loads)
+
+    def _round_trip(
+        self, payloads: Iterable[bytes], count: int, decode: Callable[[bytes], object]
+    ) -> None:
         async def both() -> None:
-            await asyncio.gather(self._publish(payload, count), self._consume(count))
+            await asyncio.gather(self._publish(payloads), self._consume(count, decode))
 
         self._loop.run_until_complete(both())
 
-    async def _publish(self, payload: bytes, count: int) -> None:
-        for _ in range(count):
+    async def _publish(self, payloads: Iterable[bytes]) -> None:
+        for payload in payloads:
             await self._stream.publish_async(SUBJECT, payload)
         await self._stream.publish_async_completed()
 
-    async def _consume(self, count: int) -> None:
+    async def _consume(self, count: int, decode: Callable[[bytes], object]) -> None:
         while count:
             messages = await self._subscription.fetch(min(self._under_way, count), timeout=30)
             for message in messages:
+                decode(message.data)
                 await message.ack()
             count -= len(messages)
 

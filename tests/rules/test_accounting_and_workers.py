@@ -28,6 +28,7 @@ node = node_with(GRAPH)
 
 def set_exit_flush(monkeypatch, producer, seconds):
     monkeypatch.setattr(sys.modules[type(producer).__module__], "EXIT_FLUSH_TIMEOUT_S", seconds)
+    monkeypatch.setattr("nervix_ffi._tracker.EXIT_FLUSH_TIMEOUT_S", seconds)
 
 
 def eventually(condition):

@@ -1,0 +1,118 @@
+"""Single events through the buffered writer, against confluent-kafka and NATS JetStream."""
+
+from __future__ import annotations
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from ..endpoints import emitter, ingestor
+from ..support import PATIENCE, node_with
+from .conftest import timed
+from .jetstream import jetstream
+
+LINGER_S = 0.005
+BATCHING = "BATCH MAX MESSAGES 2000 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
+
+node = node_with(f"""
+    CREATE UNPACED DOMAIN lab; USE lab;
+    CREATE SCHEMA row (id U64, score F64, page STRING, who STRING OPTIONAL, known BOOL);
+    CREATE RELAY quiet SCHEMA row UNBRANCHED;
+    CREATE RELAY watched SCHEMA row UNBRANCHED;
+    {ingestor("quick", "quiet")}
+    {ingestor("held", "watched")}
+    {emitter("out", "watched", tail=BATCHING)}
+    START;
+""")
+
+
+@pytest.fixture
+def events():
+    names = ["u17", None, None]
+    return [
+        {"id": n, "score": n / 7, "page": f"/p/{n}", "who": names[n % 3], "known": n % 2 == 0}
+        for n in range(50_000)
+    ]
+
+
+@pytest.fixture
+def writer(session):
+    with session.open_producer("quick") as producer:
+        yield producer.writer(linger=LINGER_S)
+
+
+def write_all(writer, events):
+    for event in events:
+        writer.write(event)
+    writer.flush(timeout=PATIENCE)
+
+
+def test_write_until_confirmed(compare, writer, events):
+    kafka = pytest.importorskip("confluent_kafka", reason="pip install -e '.[benchmarks]'")
+    producer = kafka.Producer({"test.mock.num.brokers": 1, "acks": "all", "log_level": 0})
+
+    def produce():
+        for event in events:
+            producer.produce("visits", json.dumps(event))
+        assert producer.flush(PATIENCE) == 0
+
+    compare(
+        "write(row), until all are confirmed",
+        timed(lambda: write_all(writer, events), parts=len(events)),
+        "confluent-kafka produce(json.dumps(row)) and flush",
+        timed(produce, parts=len(events)),
+        goal="time ≤ 0.5",
+    )
+
+
+def test_write_consume_and_acknowledge(compare, session, events, tmp_path):
+    def round_trip():
+        writing, remaining = pool.submit(write_all, writer, events), len(events)
+        while remaining:
+            with consumer.next(timeout=PATIENCE) as delivery:
+                remaining -= len(delivery.rows())
+        writing.result()
+
+    with (
+        session.open_producer("held") as producer,
+        session.open_consumer("out") as consumer,
+        producer.writer() as writer,
+        ThreadPoolExecutor(1) as pool,
+        jetstream(str(tmp_path), 2000) as nats,
+    ):
+        compare(
+            "an event written, consumed as a dict and acknowledged",
+            timed(round_trip, parts=len(events)),
+            "NATS JetStream with JSON",
+            timed(lambda: nats.round_trip_json(events), parts=len(events)),
+            goal="time ≤ 0.2",
+            rounds=5,
+        )
+
+
+def test_lone_event(compare, writer, events):
+    round_trip = timed(lambda: writer.producer.send(events[:1]), calls=20)
+    compare(
+        "a lone event, until it is confirmed",
+        timed(lambda: writer.write(events[0]).result(), calls=20),
+        "the linger time plus two send([row])",
+        lambda: LINGER_S + 2 * round_trip(),
+        goal="time ≤ 1",
+    )
+
+
+def test_memory_is_flat(compare, writer, events):
+    process = pytest.importorskip("psutil", reason="pip install -e '.[benchmarks]'").Process()
+
+    def growth():
+        sizes = []
+        for _ in range(200):
+            for event in events:
+                writer.write(event)
+            sizes.append(process.memory_info().rss)
+        writer.flush(timeout=PATIENCE)
+        assert writer.stats().completed == 10_000_000
+        return max(sizes) - max(sizes[:20])
+
+    compare("memory growth from 1 to 10 million writes", growth, goal="flat", rounds=1, unit="B")
