@@ -165,7 +165,10 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
         )
     # A copy of the tests, so that they import the installed package instead of the source tree.
     shutil.copytree(ROOT / "tests", folder / "tests")
-    shutil.copy(ROOT / "pyproject.toml", folder)
+    for name in ("docs", "examples"):
+        shutil.copytree(ROOT / name, folder / name)
+    for name in ("build_ffi.py", "pyproject.toml"):
+        shutil.copy(ROOT / name, folder)
     for program in [*PROGRAMS, ["-m", "pytest", "-q", "--tb=short", *PORTABLE_TESTS]]:
         run("wine", home / "python.exe", *program, cwd=folder, **wine)
 
