@@ -1,4 +1,4 @@
-"""What ``connect`` is told: by its arguments, by a URL, and by environment variables, in this order."""
+"""Connection settings, from arguments, a URL and the environment, in that order of precedence."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 from nervix_ffi._lexer import fold_name
 from nervix_ffi._library import ffi, lib
-from nervix_ffi._native import check, encode, optional, require
+from nervix_ffi._native import check, encode, optional
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -20,29 +20,40 @@ if TYPE_CHECKING:
 DEFAULT_SERVER = "http://127.0.0.1:47391"
 DEFAULT_USER = "default"
 
-#: nervix://user:password@server,server/domain
-_URL = re.compile(r"nervix(s?)://(?:([^/]*)@)?([^/]*)(?:/([^/]*))?/?", re.IGNORECASE)
+TIMEOUT_OPTIONS = (
+    "request_timeout",
+    "retry_timeout",
+    "archive_timeout",
+    "keepalive_interval",
+    "keepalive_timeout",
+)
 
-#: http://server:port
-_ADDRESS = re.compile(r"(https?://)?[^/@]*/?", re.IGNORECASE)
+# Errors quote servers, so this is strict enough that no part of a password can pass for one.
+_HOST = r"\s*(?:\[[^]/@]*\]|[^]/@?#:,[]*)(?::\d*)?\s*"
+_ADDRESS = re.compile(r"(https?://)?[^/@?#]*/?", re.IGNORECASE)
+_URL = re.compile(
+    rf"nervix(?P<tls>s?)://(?:(?P<credentials>[^/]*)@)?(?P<hosts>{_HOST}(?:,{_HOST})*)"
+    r"(?:/(?P<domain>[^/@?#]*))?/?(?:\?(?P<query>[^@#]*))?",
+    re.IGNORECASE,
+)
 
 
 @dataclass(frozen=True)
 class Settings:
-    """Where a session connects, and as whom."""
+    """The servers, credentials and timeouts of a session."""
 
     servers: tuple[str, ...]
     domain: str | None
     username: str | None
     password: str | None = field(repr=False)
     ca_file: str | os.PathLike[str] | None
-    #: Timeouts of later calls, in seconds, by the names of their options.
+    #: The ``TIMEOUT_OPTIONS`` that were set, in seconds.
     timeouts: dict[str, float]
     #: The environment variables that were used.
     variables: tuple[str, ...]
 
     def arguments(self) -> tuple[object, ...]:
-        """The first arguments of nx_session_connect."""
+        """Return the leading arguments of nx_session_connect."""
         address = encode(self.servers[0], "server")
         return (
             *(address, len(address)),
@@ -52,13 +63,9 @@ class Settings:
         )
 
     def options(self) -> CData | None:
-        """The native options. None when all of them have their defaults."""
+        """Return the native options, or None if all of them have their defaults."""
         if len(self.servers) == 1 and self.ca_file is None and not self.timeouts:
             return None
-        require(
-            "nxx_connect_options_",
-            "connecting with several servers, ca_file or a timeout for later calls",
-        )
         options = ffi.gc(lib.nxx_connect_options_new(), lib.nxx_connect_options_free)
         for server in self.servers[1:]:
             address = encode(server, "each server")
@@ -68,25 +75,59 @@ class Settings:
             check(lib.nxx_connect_options_ca_file(options, path, len(path)))
         for name, seconds in self.timeouts.items():
             if not isinstance(seconds, (int, float)):
-                raise TypeError(
-                    f"{name} is a number of seconds or None, not {type(seconds).__name__}"
-                )
+                raise TypeError(f"{name} must be a number of seconds, not {type(seconds).__name__}")
             if not 0.001 <= seconds < 1e9:
-                raise InvalidArgumentError(
-                    f"{name} is a number of seconds, 0.001 or more, not {seconds}"
-                )
+                raise InvalidArgumentError(f"{name} must be 0.001 to 1e9 seconds, not {seconds}")
             check(getattr(lib, f"nxx_connect_options_{name}")(options, round(seconds * 1000)))
         return options
 
 
-def _addresses(text: str) -> list[str]:
-    """The servers in a text like "node-1,node-2:5000". One without a scheme has that of the one before it."""
-    found, scheme = [], "http"
+def _parse_addresses(text: str) -> list[str]:
+    """Split a list such as "node-1,node-2:5000". Each address inherits the previous scheme."""
+    addresses, scheme = [], "http"
     for address in text.split(","):
-        before, separator, host = address.strip().rpartition("://")
-        scheme = before if separator else scheme
-        found.append(f"{scheme}://{host}")
-    return found
+        prefix, separator, host = address.strip().rpartition("://")
+        scheme = prefix if separator else scheme
+        addresses.append(f"{scheme}://{host}")
+    return addresses
+
+
+def _parse_query(query: str) -> dict[str, Any]:
+    """Parse the options of a URL. Errors do not quote it, since it may contain a password."""
+    options: dict[str, Any] = {}
+    for pair in filter(None, query.split("&")):
+        name, _, value = map(unquote, pair.partition("="))
+        if name not in ("ca_file", *TIMEOUT_OPTIONS):
+            raise InvalidArgumentError(
+                f"the URL has an unknown option; use ca_file, {', '.join(TIMEOUT_OPTIONS)}"
+            )
+        if name in options or not value:
+            raise InvalidArgumentError(f"the URL option {name} needs exactly one value")
+        try:
+            options[name] = value if name == "ca_file" else float(value)
+        except ValueError:
+            raise InvalidArgumentError(f"the URL option {name} must be in seconds") from None
+    return options
+
+
+def _parse_server(text: str, source: str) -> tuple[list[str], dict[str, Any]]:
+    """Return the addresses in a URL or an address list, and the other settings that it has."""
+    if not isinstance(text, str):
+        raise TypeError(f"each server must be a str, not {type(text).__name__}")
+    if url := _URL.fullmatch(text):
+        username, _, password = (url["credentials"] or "").partition(":")
+        parts = {"username": username, "password": password, "domain": url["domain"]}
+        settings = {name: unquote(value) for name, value in parts.items() if value}
+        settings |= _parse_query(url["query"] or "")
+        return _parse_addresses(f"http{url['tls'].lower()}://{url['hosts']}"), settings
+    if all(_ADDRESS.fullmatch(address.strip()) for address in text.split(",")):
+        return _parse_addresses(text), {}
+    # The text may contain a password, so the message does not quote it.
+    raise InvalidArgumentError(
+        f"{source} must be an address like node-1:47391 or https://node-1, or a URL like "
+        "nervix://user:password@server/domain. Write nervixs:// for https, and / in a password "
+        "as %2F"
+    )
 
 
 def read_settings(
@@ -98,57 +139,45 @@ def read_settings(
     ca_file: str | os.PathLike[str] | None,
     **timeouts: float | None,
 ) -> Settings:
-    """The settings of a session."""
-    variables = []
+    """Resolve the arguments of ``connect``."""
+    variables: list[str] = []
+    from_url: dict[str, Any] = {}
 
-    def first(name: str, *given: Any) -> Any:
-        """The first that is not None, or else what the environment variable says."""
-        found = next((one for one in given if one is not None), None)
-        if found is None and (found := os.environ.get(name) or None) is not None:
-            variables.append(name)
-        return found
+    def resolve(name: str, argument: Any) -> Any:
+        value, variable = (
+            from_url.get(name) if argument is None else argument,
+            f"NERVIX_{name.upper()}",
+        )
+        if value is None and os.environ.get(variable):
+            variables.append(variable)
+            return os.environ[variable]
+        return value
 
-    given = first("NERVIX_SERVER", server)
-    given = DEFAULT_SERVER if given is None else given
-    what = "NERVIX_SERVER" if variables else "the server"
-    if not isinstance(given, (str, Iterable)):
-        raise TypeError(f"the server is text (str), or several texts, not {type(given).__name__}")
-    servers, user, secret, place = [], None, None, None
-    for text in [given] if isinstance(given, str) else given:
-        if not isinstance(text, str):
-            raise TypeError(f"each server is text (str), not {type(text).__name__}")
-        url = _URL.fullmatch(text)
-        if url is None and not all(_ADDRESS.fullmatch(one.strip()) for one in text.split(",")):
-            # The message does not show the text, since it may have a password.
-            raise InvalidArgumentError(
-                f"{what} must be an address like node-1:47391 or https://node-1, or a URL like "
-                "nervix://user:password@server/domain. Write nervixs:// for https, and / in a password as %2F"
-            )
-        if url is None:
-            servers += _addresses(text)
-            continue
-        if url[2]:
-            user, _, secret = (unquote(part) or None for part in url[2].partition(":"))
-        place = unquote(url[4] or "") or place
-        servers += _addresses(f"http{url[1].lower()}://{url[3]}")
+    targets = resolve("server", server)
+    targets = DEFAULT_SERVER if targets is None else targets
+    if not isinstance(targets, Iterable):
+        raise TypeError(f"server must be a str or a list of str, not {type(targets).__name__}")
+    servers = []
+    for text in [targets] if isinstance(targets, str) else targets:
+        addresses, settings = _parse_server(text, "NERVIX_SERVER" if variables else "the server")
+        servers += addresses
+        from_url |= settings
     if not servers:
+        raise InvalidArgumentError("the list of servers is empty; pass at least one, or None")
+    insecure = [address for address in servers if not address.lower().startswith("https://")]
+    if insecure and (ca_file is not None or "ca_file" in from_url):
         raise InvalidArgumentError(
-            "the list of servers is empty: name at least one, or leave it out"
+            f"ca_file is for https:// or nervixs:// addresses, and {insecure[0]} is neither"
         )
-    plain = [address for address in servers if not address.lower().startswith("https://")]
-    if plain and ca_file is not None:
-        raise InvalidArgumentError(
-            f"ca_file is for https:// or nervixs:// addresses, and {plain[0]} is neither"
-        )
-    domain = first("NERVIX_DOMAIN", domain, place)
-    username = first("NERVIX_USERNAME", username, user)
-    password = first("NERVIX_PASSWORD", password, secret)
+    domain = resolve("domain", domain)
+    username, password = resolve("username", username), resolve("password", password)
+    url_timeouts = {name: from_url[name] for name in TIMEOUT_OPTIONS if name in from_url}
     return Settings(
         tuple(servers),
         None if domain is None else fold_name(domain, "domain"),
         DEFAULT_USER if username is None and password is not None else username,
         password,
-        first("NERVIX_CA_FILE", ca_file),
-        {name: seconds for name, seconds in timeouts.items() if seconds is not None},
+        resolve("ca_file", ca_file),
+        url_timeouts | {name: value for name, value in timeouts.items() if value is not None},
         tuple(variables),
     )

@@ -31,7 +31,9 @@ def test_a_class_opens_with_an_example_that_works(name: str, shop: dict[str, obj
     finder = doctest.DocTestFinder(exclude_empty=True)
     tests = [test for test in finder.find(shown, name, globs=shop) if test.examples]
     is_record = dataclasses.is_dataclass(shown) or issubclass(shown, (tuple, dict))
-    assert is_record or any(test.name == name for test in tests), f"the docstring of {name} has no example"
+    assert is_record or any(test.name == name for test in tests), (
+        f"the docstring of {name} has no example"
+    )
     for test in tests:
         said: list[str] = []
         runner = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE)

@@ -640,3 +640,9 @@ def test_a_line_that_was_cut_short_is_dropped(tmp_path: Path) -> None:
     store.close()
     assert [json.loads(line)["reading_id"] for line in path.read_text().splitlines()] == ["a", "b"]
     assert os.path.getsize(path) == len(path.read_bytes())
+
+
+def test_run_on_official_library(tmp_path: Path, imitation: Path) -> None:
+    driver = Driver(tmp_path, "--library", str(imitation), "--ticks", "12", "--inspect-every", "6")
+    assert driver.finish() == (0, "")
+    assert driver.summary()["effects"] == 36

@@ -101,3 +101,12 @@ def test_lock_lasts_until_file_is_closed(folder: Path) -> None:
         assert not try_lock(other)
         owner.close()
         assert try_lock(other)
+
+
+def test_backup_removes_only_abandoned_downloads(node: LoopbackNode, folder: Path) -> None:
+    (folder / ".shop.backup.killed.nervix-part").touch()
+    running = folder / ".shop.backup.active.nervix-part"
+    with node.connect() as session, running.open("x") as file:
+        assert try_lock(file)
+        session.execute("BACKUP DOMAIN shop TO $1;", [str(folder / "shop.backup")])
+    assert set(folder.iterdir()) == {running, folder / "shop.backup"}

@@ -71,42 +71,57 @@ async def connect(
     request_timeout: float | None = None,
     retry_timeout: float | None = None,
     archive_timeout: float | None = None,
+    keepalive_interval: float | None = None,
+    keepalive_timeout: float | None = None,
     timeout: float | None = None,
     cancel: Cancel | None = None,
 ) -> Session:
-    """Opens a session.
+    """Open a session with a Nervix cluster (guide: "Connections and TLS").
 
-    >>> session = await nervix_ffi.aio.connect("http://node-1:47391", username="ada", password="secret", domain="shop")
+    >>> session = await nervix_ffi.aio.connect("nervix://ada:secret@node-1/shop")
 
-    ``server`` is the address of a server, or several to try: ``"node-1,node-2"``. A URL says all at once:
-    ``nervix://ada:secret@node-1,node-2/shop``. With ``https://`` and ``nervixs://`` the connection is encrypted. Without an address it
-    is this machine, and without a port 47391.
+    Arguments override the URL, which overrides ``NERVIX_SERVER``, ``NERVIX_USERNAME``,
+    ``NERVIX_PASSWORD``, ``NERVIX_DOMAIN`` and ``NERVIX_CA_FILE``.
 
-    What you leave out is taken from the environment variables NERVIX_SERVER, NERVIX_USERNAME, NERVIX_PASSWORD, NERVIX_DOMAIN and
-    NERVIX_CA_FILE.
+    Args:
+        server: An address, several addresses to try, or a ``nervix://`` URL. ``https://`` and
+            ``nervixs://`` use TLS. Defaults to this machine and port 47391.
+        username: The user. Defaults to ``default`` if there is a password.
+        password: The user's password.
+        domain: The domain for later calls. It is not checked until the first of them.
+        ca_file: A PEM file of CA certificates to trust instead of the system's.
+        request_timeout: Seconds to wait for each reply. Defaults to 120.
+        retry_timeout: Seconds for each later call, including its retries. Defaults to 120.
+        archive_timeout: Seconds for a backup, upload or restore. Defaults to 600.
+        keepalive_interval: Seconds between HTTP/2 pings. Defaults to 30.
+        keepalive_timeout: Seconds of silence after a ping before reconnecting. Defaults to 20.
+        timeout: Seconds to wait for this call.
+        cancel: A token that ends this call.
 
-    ``domain`` is the domain of later commands. The first of them fails if it does not exist. The certificate of an https server is
-    checked against the authorities of the system, or those of a PEM file, ``ca_file``.
+    Returns:
+        The session. Close it, or use it as a context manager.
 
-    Times are in seconds. ``timeout`` is for this call. Later calls wait 120 s for each reply (``request_timeout``), and 120 s with
-    all their retries (``retry_timeout``). A backup, an upload and a restore have 600 s (``archive_timeout``).
-
-    Raises ConnectError when no server answers, its certificate is not trusted, or the credentials are refused.
+    Raises:
+        ConnectError: No server is reachable or trusted, or the credentials were refused.
+        InvalidArgumentError: An address or option is malformed.
     """
     timeouts = {
         "request_timeout": request_timeout,
         "retry_timeout": retry_timeout,
         "archive_timeout": archive_timeout,
+        "keepalive_interval": keepalive_interval,
+        "keepalive_timeout": keepalive_timeout,
     }
     settings = read_settings(
         server, domain=domain, username=username, password=password, ca_file=ca_file, **timeouts
     )
     try:
         return await _connect(settings, Limit(timeout, cancel))
-    except (InvalidArgumentError, ConnectError) as failure:
-        if settings.variables:
-            failure.args = (f"{failure} (from the environment: {', '.join(settings.variables)})",)
-        raise
+    except (InvalidArgumentError, ConnectError) as error:
+        if not settings.variables:
+            raise
+        source = ", ".join(settings.variables)
+        raise type(error)(f"{error} (from the environment: {source})") from error
 
 
 async def _connect(settings: Settings, limit: Limit) -> Session:

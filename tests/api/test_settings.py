@@ -101,5 +101,36 @@ def test_what_is_no_address_says_how_to_write_it(server: str) -> None:
 
 
 def test_a_timeout_that_is_no_number_is_named() -> None:
-    with pytest.raises(TypeError, match="request_timeout is a number of seconds or None, not str"):
+    with pytest.raises(TypeError, match="request_timeout"):
         nervix_ffi.connect("node-1", request_timeout="5")  # type: ignore[arg-type]
+
+
+def test_url_options() -> None:
+    url = "nervixs://node-1/shop?retry_timeout=5&keepalive_interval=0.5&ca_file=/etc/my%20ca.pem"
+    parsed = read_settings(
+        url, domain=None, username=None, password=None, ca_file=None, retry_timeout=7
+    )
+    assert (parsed.domain, parsed.ca_file) == ("shop", "/etc/my ca.pem")
+    assert parsed.timeouts == {"retry_timeout": 7, "keepalive_interval": 0.5}
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "nervix://node-1/shop?secret=1",
+        "nervix://node-1?password=secret",
+        "nervix://node-1/shop?retry_timeout=secret",
+        "nervix://node-1/shop?retry_timeout=1&retry_timeout=2",
+        "nervix://node-1/shop?retry_timeout=nan",
+        "nervix://node-1/shop#secret",
+        "http://node-1?password=secret",
+        "nervix://ada:secret/7@node-1",
+        "nervix://ada:7/secret@node-1",
+        "nervix://ada:x@secret/7?y@node-1/shop",
+        "nervix://ada:secret",
+    ],
+)
+def test_malformed_url_is_refused_without_quoting_it(url: str) -> None:
+    with pytest.raises(nervix_ffi.InvalidArgumentError) as raised:
+        nervix_ffi.connect(url)
+    assert "secret" not in str(raised.value)

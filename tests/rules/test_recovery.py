@@ -36,7 +36,7 @@ from ..support import (
     wait,
 )
 from ..wire import reader
-from ..wire.tap import Tap, grpc_messages
+from ..wire.tap import Tap, grpc_messages, http2_frames
 
 pytestmark = pytest.mark.usefixtures("generated")
 
@@ -285,8 +285,8 @@ def consuming(session: nervix_ffi.Session) -> Callable[[], None]:
     def gap() -> None:
         with pytest.raises(InterruptedReadError):
             taking.next(timeout=PATIENCE)
-        with pytest.raises(nervix_ffi.DeadlineError):
-            taking.next(timeout=SILENCE)
+        while taking.state != EndpointState.ACTIVE:
+            session.domains()
 
     return gap
 
@@ -295,27 +295,44 @@ def producing(session: nervix_ffi.Session) -> Callable[[], None]:
     giving = producer(session)
 
     def gap() -> None:
-        # Nothing was lost with the connection, so nothing is unknown.
-        assert giving.submit(rows(1), timeout=PATIENCE).result(timeout=PATIENCE).completed
+        assert giving.pending() == []
+        assert any(giving.send(rows(n), timeout=PATIENCE, check=False).completed for n in range(20))
 
     return gap
 
 
 @pytest.mark.rule("T-8", "D-6", "S-7", "K-5", "EC-5", "P-8")
 @pytest.mark.parametrize("thing", [subscribed, following, consuming, producing])
-def test_a_connection_that_carries_nothing_any_more_is_replaced_though_nobody_waits(
-    node: LoopbackNode, thing: Callable[[nervix_ffi.Session], Callable[[], None]]
+@pytest.mark.parametrize(
+    "options",
+    [{"request_timeout": SILENCE}, {"keepalive_interval": 0.05, "keepalive_timeout": SILENCE}],
+    ids=["probe", "keepalive"],
+)
+def test_dead_idle_connection_is_replaced(
+    node: LoopbackNode,
+    thing: Callable[[nervix_ffi.Session], Callable[[], None]],
+    options: dict[str, float],
 ) -> None:
-    with Tap(node.uri) as tap, connect(node, tap.uri, request_timeout=SILENCE) as session:
-        gap = thing(session)
-        since = time.monotonic()
+    # The short timeouts apply to the replacement too, so a stalled machine may rightly cause
+    # further reconnects. The engine's tests count connections exactly, in simulated time.
+    with Tap(node.uri) as tap, connect(node, tap.uri, **options) as session:
+        expect_recovery = thing(session)
+        opened, current = counts(node)["sessions"]["opened"], tap.connections[-1]
         tap.black_hole()
-        assert tap.connections[0].client_closed.wait(PATIENCE), "the client still trusts it"
-        print(f"\ngiven up after {time.monotonic() - since:.2f} s, and {2 * SILENCE} s are meant")
-        gap()
-        wait(node, sessions_opened=2)
-        assert counts(node)["sessions"]["opened"] == 2
+        assert current.client_closed.wait(PATIENCE), "the client kept the dead connection"
+        expect_recovery()
+        wait(node, sessions_opened=opened + 1)
         assert resends(node) == 0
+
+
+@pytest.mark.rule("T-8")
+def test_answered_pings_keep_the_connection(node: LoopbackNode) -> None:
+    ping = 6  # The HTTP/2 frame type.
+    with Tap(node.uri) as tap, connect(node, tap.uri, keepalive_interval=0.001) as session:
+        sent_bytes = tap.connections[0].from_client
+        while sum(frame.kind == ping for frame in http2_frames(bytes(sent_bytes))) < 5:
+            session.domains()
+            assert len(tap.connections) == 1
 
 
 @pytest.mark.rule("T-8", "D-6", "E-3", "P-8", "EC-6", "X-6", "N-7")

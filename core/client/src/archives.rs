@@ -229,12 +229,16 @@ fn prepare(local: &Local, given_up: &GivenUp) -> Result<Kept, String> {
                 _ => Path::new("."),
             };
             let name = path.file_name().unwrap_or_default();
+            let prefix = format!(".{}.", name.to_string_lossy());
+            remove_abandoned_downloads(folder, &prefix);
             // Its owner alone can read it.
             let file = tempfile::Builder::new()
-                .prefix(&format!(".{}.", name.to_string_lossy()))
-                .suffix(".part")
+                .prefix(&prefix)
+                .suffix(PARTIAL_SUFFIX)
                 .tempfile_in(folder)
                 .map_err(|error| format!("no file can be made in {}: {error}", folder.display()))?;
+            // Where locks are unsupported, no file counts as abandoned either.
+            crate::platform::claim(file.as_file());
             let folder = folder
                 .canonicalize()
                 .map_err(|error| format!("{}: {error}", folder.display()))?;
@@ -242,6 +246,22 @@ fn prepare(local: &Local, given_up: &GivenUp) -> Result<Kept, String> {
                 file,
                 path: folder.join(name),
             })
+        }
+    }
+}
+
+const PARTIAL_SUFFIX: &str = ".nervix-part";
+
+/// Deletes the partial downloads that killed processes left for the same target, where possible.
+fn remove_abandoned_downloads(folder: &Path, prefix: &str) {
+    for entry in folder.read_dir().into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with(prefix)
+            && name.ends_with(PARTIAL_SUFFIX)
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
+            && crate::platform::is_abandoned(&entry.path())
+        {
+            let _ = std::fs::remove_file(entry.path());
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
 pub(crate) use sockets::{descriptor, socket_pair, Socket};
 
@@ -61,4 +62,28 @@ pub(crate) fn preallocate(file: &File, size: u64) -> io::Result<()> {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn preallocate(_: &File, _: u64) -> io::Result<()> {
     Ok(())
+}
+
+/// Marks an open file as in use until it is closed, however the process exits.
+#[cfg(unix)]
+pub(crate) fn claim(file: &File) -> bool {
+    rustix::fs::flock(file, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok()
+}
+
+/// Returns whether no process has claimed the file.
+#[cfg(unix)]
+pub(crate) fn is_abandoned(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| claim(&file))
+}
+
+/// On Windows, having the file open is enough.
+#[cfg(windows)]
+pub(crate) fn claim(_: &File) -> bool {
+    true
+}
+
+#[cfg(windows)]
+pub(crate) fn is_abandoned(path: &Path) -> bool {
+    use std::os::windows::fs::OpenOptionsExt;
+    File::options().read(true).share_mode(0).open(path).is_ok()
 }

@@ -9,7 +9,7 @@ use std::pin::{pin, Pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use h2::client::{Connection, ResponseFuture, SendRequest};
+use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use nervix_engine::{Cause, Origin};
@@ -19,7 +19,8 @@ use tokio::time::timeout;
 
 use crate::authorities::Authorities;
 use crate::framing::{Assembler, Message};
-use crate::transport::{self, Stream};
+use crate::keepalive::{Connection, Keepalive};
+use crate::transport;
 
 const EXCHANGE: &str = "/nervix.session.Session/Exchange";
 
@@ -54,6 +55,7 @@ pub(crate) struct Access {
     /// What all addresses of a name may take together. The engine bounds a whole attempt a little above it, so that the last
     /// address still gets its turn and its own reason.
     pub(crate) patience: Duration,
+    pub(crate) keepalive: Keepalive,
 }
 
 pub(crate) type Orders = UnboundedReceiver<Order>;
@@ -101,7 +103,7 @@ pub(crate) async fn run(
 
 /// A call that was begun on a connection of its own.
 pub(crate) struct Opened {
-    pub(crate) connection: Connection<Box<dyn Stream>, Message>,
+    pub(crate) connection: Connection,
     pub(crate) sending: SendStream<Message>,
     pub(crate) response: ResponseFuture,
     /// The connection closes once nobody can open another stream on it.
@@ -115,7 +117,7 @@ pub(crate) async fn open(
     path: &str,
     offered: Option<&Limits>,
 ) -> Result<Opened, String> {
-    let (stream, heard) =
+    let (stream, reads) =
         transport::connect(origin, access.trusted.as_ref(), access.patience).await?;
     let refused = |error: h2::Error| format!("HTTP/2 with {origin} failed: {error}");
     let (requests, mut connection) = h2::client::Builder::new()
@@ -137,7 +139,7 @@ pub(crate) async fn open(
                 "{why}: check that a session port of Nervix is there, and no other server"
             )))
         }
-        Poll::Pending if heard.get() => Poll::Ready(Ok(())),
+        Poll::Pending if reads.get() > 0 => Poll::Ready(Ok(())),
         Poll::Pending => Poll::Pending,
     })
     .await?;
@@ -145,7 +147,7 @@ pub(crate) async fn open(
     let request = request(origin, path, access.authorization, offered)?;
     let (response, sending) = requests.send_request(request, false).map_err(refused)?;
     Ok(Opened {
-        connection,
+        connection: access.keepalive.supervise(connection, reads),
         sending,
         response,
         requests,
@@ -186,7 +188,7 @@ fn request(
 }
 
 struct Exchange<F> {
-    connection: Connection<Box<dyn Stream>, Message>,
+    connection: Connection,
     sending: SendStream<Message>,
     answer: Answer,
     _requests: SendRequest<Message>,
@@ -230,8 +232,7 @@ impl<F: FnMut(Frame)> Exchange<F> {
             }
             // One task does everything, so that a message costs one wake; what is read below was read from the socket here.
             let over = match Pin::new(&mut self.connection).poll(cx) {
-                Poll::Ready(Ok(())) => Some("the connection was closed".to_owned()),
-                Poll::Ready(Err(error)) => Some(lost(&error)),
+                Poll::Ready(reason) => Some(reason),
                 Poll::Pending => None,
             };
             let mut progress = false;

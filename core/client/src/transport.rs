@@ -5,7 +5,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::thread;
@@ -29,21 +29,18 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// that has not thought of it; a single buffer is written without.
 struct Socket {
     stream: TcpStream,
-    /// Where HTTP/2 is to be spoken without TLS, until the first byte is here.
-    unheard: Option<Heard>,
+    /// Whether the first byte must be the start of HTTP/2 instead of TLS.
+    plaintext: bool,
+    reads: ReadCounter,
 }
 
-/// Whether the server's first byte was received, and could be one of HTTP/2.
+/// Counts the successful reads of a socket, as evidence that the server is alive.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Heard(Arc<AtomicBool>);
+pub(crate) struct ReadCounter(Arc<AtomicU64>);
 
-impl Heard {
-    pub(crate) fn get(&self) -> bool {
+impl ReadCounter {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
-    }
-
-    fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -68,12 +65,12 @@ impl AsyncRead for Socket {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if let Some(first) = buffer.filled().get(before) {
-            if let Some(heard) = self.unheard.take() {
+            if self.plaintext && self.reads.get() == 0 {
                 if let Some(why) = other_protocol(*first) {
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
                 }
-                heard.set();
             }
+            self.reads.0.fetch_add(1, Ordering::Relaxed);
         }
         read
     }
@@ -97,17 +94,16 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// Connects to an origin, over TLS when it is https; then the server was heard. The error is one line.
+/// Connects to an origin, over TLS when it is https. The error is one line.
 pub(crate) async fn connect(
     origin: &Origin,
     trusted: Option<&Authorities>,
     patience: Duration,
-) -> Result<(Box<dyn Stream>, Heard), String> {
-    let heard = Heard::default();
-    let mut stream = dial(origin, patience).await?;
+) -> Result<(Box<dyn Stream>, ReadCounter), String> {
+    let stream = dial(origin, patience).await?;
+    let reads = stream.reads.clone();
     if !origin.secure {
-        stream.unheard = Some(heard.clone());
-        return Ok((Box::new(stream), heard));
+        return Ok((Box::new(stream), reads));
     }
     let checks = authorities::checks(trusted).await?;
     // The certificate is held to the name in the address, whichever address the name led to (T-2).
@@ -118,10 +114,7 @@ pub(crate) async fn connect(
         .await
         .map_err(|error| authorities::describe(&error, trusted))?;
     match stream.get_ref().1.alpn_protocol() {
-        Some(HTTP2) => {
-            heard.set();
-            Ok((Box::new(stream), heard))
-        }
+        Some(HTTP2) => Ok((Box::new(stream), reads)),
         _ => Err(NO_HTTP2.to_owned()),
     }
 }
@@ -162,7 +155,8 @@ async fn dial(origin: &Origin, patience: Duration) -> Result<Socket, String> {
                 let _ = stream.set_nodelay(true);
                 return Ok(Socket {
                     stream,
-                    unheard: None,
+                    plaintext: !origin.secure,
+                    reads: ReadCounter::default(),
                 });
             }
             Ok(Err(error)) => failures.push(format!("{address}: {error}")),

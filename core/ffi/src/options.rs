@@ -49,6 +49,16 @@ export! {
         Ok(())
     }
 
+    fn nxx_connect_options_keepalive_interval(options: &mut Options, millis: u64) -> Outcome {
+        options.keepalive.interval = timeout("the keepalive interval", millis)?;
+        Ok(())
+    }
+
+    fn nxx_connect_options_keepalive_timeout(options: &mut Options, millis: u64) -> Outcome {
+        options.keepalive.timeout = timeout("the keepalive timeout", millis)?;
+        Ok(())
+    }
+
     fn nxx_connect_options_ca_file(options: &mut Options, (path, path_len): &[u8]) -> Outcome {
         if path.is_empty() {
             return Err(invalid("path is empty: name the CA file"));

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::client::{Connection, SendRequest};
+use h2::client::SendRequest;
 use h2::SendStream;
 use nervix_engine::{ArchiveEnd, ArchiveStep, Cause, Origin, ARCHIVE_REQUEST};
 use nervix_wire::types::{
@@ -22,8 +22,8 @@ use tokio::time::timeout;
 
 use super::{reserve, Kept, Patience, Source, Work};
 use crate::framing::Message;
+use crate::keepalive::Connection;
 use crate::stream::{self, Access, Answer};
-use crate::transport::Stream;
 
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 const RESTORE: &str = "/nervix.session.Session/RestoreBackup";
@@ -200,7 +200,7 @@ async fn make(
 
 /// One call on a connection of its own.
 struct Call {
-    connection: Connection<Box<dyn Stream>, Message>,
+    connection: Connection,
     sending: SendStream<Message>,
     answer: Answer,
     _requests: SendRequest<Message>,
@@ -239,8 +239,7 @@ impl Call {
     fn drive(&mut self, cx: &mut Context<'_>) {
         while self.over.is_none() && self.arrived.is_empty() {
             let broken = match Pin::new(&mut self.connection).poll(cx) {
-                Poll::Ready(Ok(())) => Some("the connection was closed".to_owned()),
-                Poll::Ready(Err(error)) => Some(stream::lost(&error)),
+                Poll::Ready(reason) => Some(reason),
                 Poll::Pending => None,
             };
             match self.answer.poll(cx, |frame| self.arrived.push_back(frame)) {
