@@ -41,7 +41,7 @@ from nervix_ffi._log import logger
 from nervix_ffi._native import NULL, Out, check, read_error, results, unsupported_error
 from nervix_ffi._statements import split
 from nervix_ffi.clock_events import PACING
-from nervix_ffi.enums import ClockEventKind, ClockState, Disposition, ErrorKind, EventKind
+from nervix_ffi.enums import ClockEventKind, ClockState, Disposition, ErrorKind
 from nervix_ffi.errors import (
     CancelledError,
     DeadlineError,
@@ -474,13 +474,23 @@ def nxx_event_end_reason(event: CData, reason: CData) -> bool:
     return available
 
 
-def nxx_event_message(event: CData, message: CData, length: CData) -> bool:
-    available = hasattr(official, "nx_event_restoration_message") and bool(
-        official.nx_event_kind_of(event) == EventKind.RESTORATION_FAILED
-    )
-    if available:
-        check(official.nx_event_restoration_message(event, message, length))
-    return available
+def _read_restoration(
+    prefix: str, event: CData, cause: CData, message: CData, length: CData, delay: CData
+) -> bool:
+    """Read a RESTORATION_FAILED event, if the library has the functions for it."""
+    for part, out in ("cause", [cause]), ("message", [message, length]), ("retry_after", [delay]):
+        function = getattr(official, f"{prefix}_restoration_{part}", None)
+        if function is None:
+            return False
+        check(function(event, *out))
+    return True
+
+
+nxx_event_restoration = partial(_read_restoration, "nx_event")
+nxx_clock_event_restoration = partial(_read_restoration, "nx_clock_event")
+
+if hasattr(official, "nx_outcome_upload_failure"):
+    nxx_outcome_upload_failure = official.nx_outcome_upload_failure
 
 
 # Batches cross between the libraries as Arrow IPC.

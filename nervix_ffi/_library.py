@@ -48,7 +48,16 @@ _CONNECT_FUNCTIONS = {
 #: Later additions that are used when present.
 _OPTIONAL_FUNCTIONS = {
     "nx_event_end_reason": "nx_error *(*)(nx_event *, nxx_end_reason *)",
-    "nx_event_restoration_message": "nx_error *(*)(nx_event *, const uint8_t **, size_t *)",
+    "nx_outcome_upload_failure": "bool (*)(nx_outcome *, nxx_upload_failure *)",
+    **{
+        f"{event}_restoration_{part}": f"nx_error *(*)({event} *, {out})"
+        for event in ("nx_event", "nx_clock_event")
+        for part, out in [
+            ("cause", "nxx_restoration_cause *"),
+            ("message", "const uint8_t **, size_t *"),
+            ("retry_after", "uint64_t *"),
+        ]
+    },
 }
 
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from nervix_ffi._library import lib
-from nervix_ffi._native import results
-from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, read
+from nervix_ffi._native import read_restoration, results
+from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, RestorationCause, read
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -94,9 +94,16 @@ class ClockGap(ClockEvent):
     Attributes:
         kind: INTERRUPTED, or RESTORATION_FAILED if the server refused to reattach the clock.
             The session retries.
+        cause: Why the restoration failed. This and the following are None for INTERRUPTED, and
+            with an official library that does not report them.
+        message: The server's explanation.
+        retry_after: Seconds until the next attempt.
     """
 
     kind: ClockEventKind | int
+    cause: RestorationCause | int | None = None
+    message: str | None = None
+    retry_after: float | None = None
 
 
 @dataclass(frozen=True)
@@ -131,6 +138,8 @@ def read_clock_event(event: CData) -> ClockEvent:
                 *results(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason"),
             ),
         )
+    if kind == ClockEventKind.RESTORATION_FAILED:
+        return ClockGap(domain, kind, *read_restoration(lib.nxx_clock_event_restoration, event))
     if kind not in (ClockEventKind.STATE, ClockEventKind.TICK):
         return ClockGap(domain, kind)
     (generation,) = results(lib.nx_clock_event_generation, event, out="uint64_t")

@@ -284,6 +284,29 @@ class SkipCause(NamedEnum):
     ENCODING_FAILED = 3
 
 
+class RestorationCause(NamedEnum):
+    """Why a subscription or a clock could not be restored (Client manual, S-7 and K-5)."""
+
+    IN_TRANSACTION = 1
+    INVALID_STATEMENT = 2
+    NAME_IN_USE = 3
+    INVALID_FILTER = 4
+    UNAVAILABLE = 5
+    REJECTED = 6
+    FAILED = 7
+
+
+class UploadFailure(NamedEnum):
+    """Why the server refused an upload (Client manual, U-3)."""
+
+    INVALID_STREAM = 1
+    RESOURCE_NOT_DECLARED = 2
+    SIZE_MISMATCH = 3
+    QUOTA_EXCEEDED = 4
+    INSTALLATION_FAILED = 5
+    IDENTITY_CONFLICT = 6
+
+
 class TransactionState(NamedEnum):
     """What became of a transaction so far."""
 

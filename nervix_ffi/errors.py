@@ -93,6 +93,9 @@ class DataError(InvalidArgumentError):
 class ConnectError(Error, ConnectionError):
     """No session could be opened. No server answered, or the credentials were refused."""
 
+    #: Whether ``connect`` failed on wrong or missing credentials. None with the official library.
+    unauthenticated: bool | None = None
+
 
 class TransportError(Error):
     """The connection was lost. The next call opens another one."""

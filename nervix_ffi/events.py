@@ -11,12 +11,12 @@ from nervix_ffi import arrow
 from nervix_ffi._html import show_rows
 from nervix_ffi._library import extension, ffi, lib
 from nervix_ffi._log import logger
-from nervix_ffi._native import Out, borrowed, check, require, results
+from nervix_ffi._native import Out, borrowed, check, read_restoration, require, results
 from nervix_ffi._text import LONGEST_TEXT, cut, printable_name, printable_text
 from nervix_ffi.arrow import Table
 from nervix_ffi.batch import read_batch_column
 from nervix_ffi.column import Cells, Column, dicts, read_column
-from nervix_ffi.enums import EndReason, EventKind, Part, SkipCause, read
+from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, read
 from nervix_ffi.schema import Schema, read_schema
 from nervix_ffi.values import Value
 
@@ -74,7 +74,9 @@ class Gap(Event):
     kind: EventKind | int
     message: str | None = None
     count: int | None = None
-    cause: SkipCause | int | None = None
+    cause: SkipCause | RestorationCause | int | None = None
+    #: For RESTORATION_FAILED, the seconds until the next attempt. ``cause`` is why this one failed.
+    retry_after: float | None = None
 
     def __str__(self) -> str:
         lost = "" if self.count is None else f", {self.count} rows"
@@ -227,16 +229,18 @@ def read_event(event: CData, schemas: SchemaCache) -> Event:
     count = int(lib.nx_event_row_count(event))
     if kind == EventKind.ROWS:
         return Rows(subscription, generation, count, event, schemas)
-    (message,) = results(lib.nxx_event_message, event, out="text") or (None,)
+    extended = extension("nxx_event_message")
+    message = results(lib.nxx_event_message, event, out="text")[0] if extended else None
     if kind == EventKind.ENDED:
         reason = results(lib.nxx_event_end_reason, event, out="nxx_end_reason")
         return Ended(subscription, generation, message, reason and read(EndReason, *reason))
-    extended = extension("nxx_event_")
     gap = Gap(subscription, generation, kind, message)
     if kind in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED):
         gap.count = count
     if kind == EventKind.ROWS_SKIPPED and extended:
         gap.cause = read(SkipCause, *results(lib.nxx_event_skip_cause, event, out="nxx_skip_cause"))
+    if kind == EventKind.RESTORATION_FAILED:
+        gap.cause, gap.message, gap.retry_after = read_restoration(lib.nxx_event_restoration, event)
     if kind == EventKind.CONSUMER_OVERFLOW and extended:
         (gap.count,) = results(lib.nxx_event_dropped, event, out="uint64_t")
     logger.warning("subscription %s: rows may be missing: %s", printable_name(subscription), gap)

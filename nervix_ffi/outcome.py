@@ -17,7 +17,7 @@ from nervix_ffi._partial import partial_result, reported
 from nervix_ffi._text import ELLIPSIS, cut, one_line, printable, printable_text
 from nervix_ffi.archives import Backup, Restore, Upload, read_backup, read_restore, read_upload
 from nervix_ffi.arrow import Exported, Table
-from nervix_ffi.enums import Disposition, Origin, TransactionState, read
+from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure, read
 from nervix_ffi.errors import (
     CommandFailed,
     Error,
@@ -177,6 +177,8 @@ class Outcome:
     #: Set for DESCRIBE TRANSACTION.
     impact: ImpactReport | None = None
     upload: Upload | None = None
+    #: Why the server refused an upload.
+    upload_failure: UploadFailure | int | None = None
     backup: Backup | None = None
     restore: Restore | None = None
     state: State | None = None
@@ -330,6 +332,8 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
             "restore": read_restore(outcome),
             "line": line,
         }
+        if extension("nxx_outcome_upload_failure"):
+            known["upload_failure"] = _read_upload_failure(outcome)
         return partial_result(Outcome, known)
     found = results(lib.nxx_outcome_origin, outcome, out="nxx_origin")
     admission = results(lib.nxx_outcome_admission, outcome, out="uint64_t text uint64_t bytes")
@@ -352,11 +356,17 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         impact=_read_impact(outcome),
         fingerprint=None if admission is None else Fingerprint(*admission[1:]),
         upload=read_upload(outcome),
+        upload_failure=_read_upload_failure(outcome),
         backup=read_backup(outcome),
         restore=read_restore(outcome),
         state=_state(outcome),
         line=line,
     )
+
+
+def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
+    found = results(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
+    return None if found is None else read(UploadFailure, found[0])
 
 
 def _state(outcome: CData) -> State | None:

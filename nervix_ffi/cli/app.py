@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 import click
 
 from nervix_ffi import errors
-from nervix_ffi._settings import read_settings
+from nervix_ffi._settings import DEFAULT_USER, read_settings
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.session import Session, connect
 
@@ -235,6 +235,10 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
         raise errors.ConnectError(
             f"{failure}: check the address, and whether a firewall is in the way"
         ) from failure
+    except errors.ConnectError as error:
+        if error.unauthenticated and settings.username is None and sys.stdin.isatty():
+            return opened({**given, "user": DEFAULT_USER}, needs_domain=needs_domain)
+        raise
     # An empty --domain selects none, to resume a command that was sent without one.
     if session.domain is None and (needs_domain or given.get("domain") != ""):
         names = [domain.name for domain in session.domains()]

@@ -288,11 +288,38 @@ nx_error *nx_event_end_reason(const nx_event *event, nxx_end_reason *reason) {
   return base_nxx_event_end_reason(event, reason) ? NULL : invalid_argument();
 }
 
+nx_error *nx_event_restoration_cause(
+    const nx_event *event, nxx_restoration_cause *out) {
+  return base_nxx_event_restoration(event, out, NULL, NULL, NULL) ? NULL : invalid_argument();
+}
+
 nx_error *nx_event_restoration_message(
-    const nx_event *event, const uint8_t **message, size_t *message_len) {
-  if (base_nx_event_kind_of(event) != NX_EVENT_RESTORATION_FAILED) return invalid_argument();
-  base_nxx_event_message(event, message, message_len);
-  return NULL;
+    const nx_event *event, const uint8_t **out, size_t *len) {
+  return base_nxx_event_restoration(event, NULL, out, len, NULL) ? NULL : invalid_argument();
+}
+
+nx_error *nx_event_restoration_retry_after(
+    const nx_event *event, uint64_t *out) {
+  return base_nxx_event_restoration(event, NULL, NULL, NULL, out) ? NULL : invalid_argument();
+}
+
+nx_error *nx_clock_event_restoration_cause(
+    const nx_clock_event *event, nxx_restoration_cause *out) {
+  return base_nxx_clock_event_restoration(event, out, NULL, NULL, NULL) ? NULL : invalid_argument();
+}
+
+nx_error *nx_clock_event_restoration_message(
+    const nx_clock_event *event, const uint8_t **out, size_t *len) {
+  return base_nxx_clock_event_restoration(event, NULL, out, len, NULL) ? NULL : invalid_argument();
+}
+
+nx_error *nx_clock_event_restoration_retry_after(
+    const nx_clock_event *event, uint64_t *out) {
+  return base_nxx_clock_event_restoration(event, NULL, NULL, NULL, out) ? NULL : invalid_argument();
+}
+
+bool nx_outcome_upload_failure(const nx_outcome *outcome, nxx_upload_failure *out) {
+  return base_nxx_outcome_upload_failure(outcome, out);
 }
 
 #endif

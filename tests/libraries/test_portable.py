@@ -35,9 +35,10 @@ def first(events: Any, kind: type) -> Any:
 
 def test_credentials(nervix: Any) -> None:
     with LoopbackNode(password="sesame") as node:
-        nervix.connect(node.uri, username="default", password="sesame").close()
-        with pytest.raises(nervix.ConnectError):
+        nervix.connect(node.uri, password="sesame").close()
+        with pytest.raises(nervix.ConnectError) as caught:
             nervix.connect(node.uri, username="default", password="wrong")
+    assert caught.value.unauthenticated is (True if nervix.library().bundled else None)
 
 
 def test_seeds_and_timeouts(nervix: Any, node: LoopbackNode) -> None:
@@ -141,7 +142,7 @@ def test_events(nervix: Any, node: LoopbackNode, session: Any) -> None:
     session.execute("CREATE SUBSCRIPTION watch TO spare WHERE input.item = $1;", ["lamp"])
     node.control("publish", domain="shop", relay="spare", rows=ROWS)
     assert session.next_event().rows() == ROWS[:1]
-    node.control("refuse_subscribe", message="not now")
+    node.control("refuse_subscribe", message="not now", refusal="NameInUse")
     node.control("cut")
     interrupted, refused = session.next_event(), session.next_event()
     assert (interrupted.kind.name, refused.kind.name) == ("INTERRUPTED", "RESTORATION_FAILED")
@@ -150,8 +151,32 @@ def test_events(nervix: Any, node: LoopbackNode, session: Any) -> None:
     ended = session.next_event()
     if nervix.library().bundled or nervix.library().generation == 3:
         assert (refused.message, ended.reason.name) == ("not now", "RELAY_REMOVED")
+        assert refused.cause.name == "NAME_IN_USE"
+        assert refused.retry_after > 0
     else:
         assert (refused.message, ended.reason) == (None, None)
+
+
+def test_upload_failure(nervix: Any, session: Any, tmp_path: Path) -> None:
+    (tmp_path / "prices.csv").write_text("a")
+    outcome = session.execute("UPLOAD RESOURCE typo VERSION $1;", [str(tmp_path)], check=False)
+    reported = nervix.library().bundled or nervix.library().generation == 3
+    with nullcontext() if reported else pytest.raises(nervix.errors.UnsupportedError):
+        assert outcome.upload_failure.name == "RESOURCE_NOT_DECLARED"
+
+
+def test_refused_clock_restoration(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    session.execute("ATTACH DOMAIN CLOCK;")
+    node.control("reject", kind="AttachDomainClockRequest", reason="ServerBusy", count=1000)
+    node.control("cut")
+    events = iter(session.next_clock_event, None)
+    first(events, nervix.ClockGap)
+    gap = first(events, nervix.ClockGap)
+    if nervix.library().bundled or nervix.library().generation == 3:
+        assert gap.cause.name == "REJECTED"
+        assert gap.retry_after > 0
+    else:
+        assert (gap.cause, gap.retry_after) == (None, None)
 
 
 def test_clock_events(nervix: Any, session: Any) -> None:

@@ -387,7 +387,8 @@ def test_a_refused_restoration_is_reported_and_repeated(
     node.control("cut")
     event_of(clock, ClockGap)
     failed = event_of(clock, ClockGap)
-    assert failed == ClockGap(DOMAIN, ClockEventKind.RESTORATION_FAILED)
+    assert (failed.domain, failed.kind) == (DOMAIN, ClockEventKind.RESTORATION_FAILED)
+    assert None not in (failed.cause, failed.message, failed.retry_after)
     event: ClockEvent = failed
     while is_gap(event, ClockEventKind.RESTORATION_FAILED):
         event = clock.next(timeout=PATIENCE)

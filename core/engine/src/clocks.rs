@@ -11,9 +11,10 @@ use nervix_wire::types::{
     DomainClockTicked,
 };
 
-use crate::api::{ClockEvent, ClockEventKind, ClockId, ConnId, Next};
+use crate::api::{brief, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
 use crate::projection::{DomainClock, Tick};
 use crate::reach::{Backoff, Jitter, BACKGROUND};
+use crate::restoration::RestorationCause;
 
 /// What an attachment is in the middle of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,7 @@ struct Clock {
 #[derive(Debug, Default)]
 struct Unread {
     interrupted: bool,
-    restoration_failed: bool,
+    restoration_failed: Option<ClockEventKind>,
     state: bool,
     tick: bool,
     ended: Option<DomainClockAttachmentEndReason>,
@@ -58,7 +59,7 @@ struct Unread {
 impl Unread {
     fn any(&self) -> bool {
         self.interrupted
-            || self.restoration_failed
+            || self.restoration_failed.is_some()
             || self.state
             || self.tick
             || self.ended.is_some()
@@ -210,6 +211,8 @@ impl Clocks {
         conn: ConnId,
         now: u64,
         jitter: &mut Jitter,
+        cause: RestorationCause,
+        message: String,
     ) {
         let Some(clock) = self.attaching_on(domain, conn) else {
             return;
@@ -220,7 +223,11 @@ impl Clocks {
         let wait = clock.backoff.next(BACKGROUND, jitter);
         clock.held = Held::Waiting(Some(now.saturating_add(wait)));
         clock.attaching = None;
-        clock.unread.restoration_failed = true;
+        clock.unread.restoration_failed = Some(ClockEventKind::RestorationFailed {
+            cause,
+            retry_after_ns: wait,
+            message: brief(message),
+        });
         self.touch(domain);
     }
 
@@ -428,8 +435,8 @@ impl Clock {
         let unread = &mut self.unread;
         if std::mem::take(&mut unread.interrupted) {
             Some(ClockEventKind::Interrupted)
-        } else if std::mem::take(&mut unread.restoration_failed) {
-            Some(ClockEventKind::RestorationFailed)
+        } else if let Some(failure) = unread.restoration_failed.take() {
+            Some(failure)
         } else if std::mem::take(&mut unread.state) {
             Some(ClockEventKind::State(self.clock.clone()))
         } else if let (true, Some(tick)) = (std::mem::take(&mut unread.tick), self.tick) {
@@ -446,7 +453,7 @@ impl Clock {
     fn interrupt(&mut self) {
         self.forget_tick();
         self.unread.state = false;
-        self.unread.restoration_failed = false;
+        self.unread.restoration_failed = None;
         self.unread.interrupted = true;
     }
 

@@ -139,6 +139,7 @@ pub(crate) fn outcome(disposition: Disposition, message: impl Into<String>) -> O
         backup: None,
         restore: None,
         uploaded: None,
+        upload_failure: None,
         transaction: None,
         inspection: None,
         admission: None,

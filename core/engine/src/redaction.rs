@@ -19,6 +19,7 @@ enum Context {
 fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
     let mut found: Vec<Token<'_>> = Vec::new();
     let mut context = Context::Plain;
+    let mut open_braces = 0_usize;
     let (mut second_last, mut last) = ("", "");
     let any_of = |word: &str, all: &[&str]| all.iter().any(|one| word.eq_ignore_ascii_case(one));
     let starts_map = |word: &str| any_of(word, &["CONFIG", "HEADERS"]);
@@ -62,8 +63,13 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
             if token.kind == TokenKind::Unterminated || context == Context::Plain && !is_string {
                 context = Context::Broken;
             }
-        } else if token.is("}") || token.is(";") {
-            context = Context::Plain;
+        } else if context == Context::Map && token.is("{") {
+            open_braces = open_braces.saturating_add(1);
+        } else if token.is("}") || token.is(";") && open_braces == 0 {
+            open_braces = open_braces.saturating_sub(1);
+            if open_braces == 0 {
+                context = Context::Plain;
+            }
         }
         (second_last, last) = (last, token.text);
     }

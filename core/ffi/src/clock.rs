@@ -8,7 +8,7 @@ use nervix_client::{Cancel, Session};
 use nervix_engine::{ClockEvent, ClockEventKind, DomainClock, Error};
 use nervix_wire::types::{DomainClockAttachmentEndReason, DomainClockObservedState};
 
-use crate::arguments::{counted, export, may_block, MaybeOut, Name, Out, Text};
+use crate::arguments::{counted, export, may_block, MaybeOut, MaybeOutBytes, Name, Out, Text};
 use crate::event::mistyped;
 
 fn state_number(state: &DomainClockObservedState) -> i32 {
@@ -37,8 +37,25 @@ export! {
             ClockEventKind::Tick { .. } => 2,
             ClockEventKind::Ended(_) => 3,
             ClockEventKind::Interrupted => 4,
-            ClockEventKind::RestorationFailed => 5,
+            ClockEventKind::RestorationFailed { .. } => 5,
         }
+    }
+
+    fn nxx_clock_event_restoration(
+        event: &ClockEvent,
+        cause: MaybeOut<i32>,
+        (message, message_len): MaybeOutBytes,
+        wait_nanos: MaybeOut<u64>,
+    ) -> bool {
+        let ClockEventKind::RestorationFailed { cause: code, message: text, retry_after_ns } =
+            &event.kind
+        else {
+            return false;
+        };
+        cause.put(*code as i32);
+        message.put(text);
+        wait_nanos.put(*retry_after_ns);
+        true
     }
 
     fn nx_clock_event_domain(event: &ClockEvent, (domain, domain_len): Text) {

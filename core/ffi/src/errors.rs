@@ -74,6 +74,10 @@ export! {
         text.map(|text| reference.put(text)).is_some()
     }
 
+    fn nxx_error_unauthenticated(error: &ErrorObject) -> bool {
+        error.error.unauthenticated
+    }
+
     fn nx_error_open_refusal(error: &ErrorObject, refusal: MaybeOut<i32>) -> bool {
         let why = error.error.refusal;
         why.map(|why| refusal.put(refusal_number(why))).is_some()

@@ -13,7 +13,7 @@ use nervix_wire::types::{
 use nervix_wire::{CellRef, CheckedRows, Part};
 
 use crate::arguments::{
-    counted, export, fill, invalid, MaybeOut, Out, OutBytes, Outcome, Room, Text,
+    counted, export, fill, invalid, MaybeOut, MaybeOutBytes, Out, OutBytes, Outcome, Room, Text,
 };
 use crate::batch::{refused, varlen_rooms};
 use crate::schema;
@@ -327,6 +327,23 @@ export! {
         true
     }
 
+    fn nxx_event_restoration(
+        event: &Event,
+        cause: MaybeOut<i32>,
+        (message, message_len): MaybeOutBytes,
+        wait_nanos: MaybeOut<u64>,
+    ) -> bool {
+        let EventKind::RestorationFailed { cause: code, message: text, retry_after_ns } =
+            &event.kind
+        else {
+            return false;
+        };
+        cause.put(*code as i32);
+        message.put(text);
+        wait_nanos.put(*retry_after_ns);
+        true
+    }
+
     fn nxx_event_dropped(event: &Event, rows: MaybeOut<u64>) -> bool {
         let EventKind::Overflow { dropped } = &event.kind else {
             return false;
@@ -340,7 +357,7 @@ export! {
             EventKind::RowsSkipped { message, .. }
             | EventKind::Ended { message, .. }
             | EventKind::Interrupted { message }
-            | EventKind::RestorationFailed { message } => message.as_str(),
+            | EventKind::RestorationFailed { message, .. } => message.as_str(),
             EventKind::Overflow { .. } => "the reader was too slow: what was queued is dropped",
             EventKind::Rows(_) | EventKind::DeliveryLost { .. } => "",
         })

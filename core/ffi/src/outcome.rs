@@ -9,7 +9,7 @@ use nervix_engine::{Disposition, Error, ErrorKind, Outcome as Answer, StatementR
 use nervix_wire::types::{
     Cell, Diagnostic, OutcomeOrigin, RestoreMode, RestoreStepOutcome, RestoredDomain, RowSchema,
     ServerBody, StateInspectionPage, StateInspectionResult, StateInspectionSection, StateRowFrame,
-    SubscriptionHandle, TransactionState,
+    SubscriptionHandle, TransactionState, UploadFailure,
 };
 use nervix_wire::{decode_server, decode_state_rows, encode_rows, Dialect, Form, Frame, Part};
 
@@ -242,6 +242,7 @@ export! {
             || outcome.inspection.is_some()
             || outcome.admission.is_some()
             || outcome.uploaded.is_some()
+            || outcome.upload_failure.is_some()
             || outcome.backup.is_some()
             || outcome.restore.is_some()
             || outcome.state.is_some();
@@ -291,6 +292,18 @@ export! {
     fn nxx_outcome_origin(outcome: &OutcomeObject, origin: MaybeOut<i32>) -> bool {
         let number = outcome.outcome.origin.map(origin_number);
         number.map(|number| origin.put(number)).is_some()
+    }
+
+    fn nxx_outcome_upload_failure(outcome: &OutcomeObject, failure: MaybeOut<i32>) -> bool {
+        let code = outcome.outcome.upload_failure.map(|cause| match cause {
+            UploadFailure::InvalidStream => 1,
+            UploadFailure::ResourceNotDeclared => 2,
+            UploadFailure::SizeMismatch => 3,
+            UploadFailure::QuotaExceeded => 4,
+            UploadFailure::InstallationFailed => 5,
+            UploadFailure::IdentityConflict => 6,
+        });
+        code.map(|code| failure.put(code)).is_some()
     }
 
     fn nxx_outcome_already_existed(outcome: &OutcomeObject) -> bool {

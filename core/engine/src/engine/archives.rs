@@ -245,7 +245,10 @@ impl Engine {
                     self.fail_runs_of(execution, &error);
                     return;
                 }
-                let outcome = made(Disposition::Failed, None, None);
+                let outcome = Outcome {
+                    upload_failure: Some(failed.failure),
+                    ..made(Disposition::Failed, None, None)
+                };
                 if failed.failure != UploadFailure::InstallationFailed {
                     self.settle(execution, outcome);
                     return;

@@ -277,7 +277,10 @@ fn a_detach_stops_the_repetition_of_a_refused_attach() {
     let (id, _) = bench.clock_attach(conn);
     bench.reply(conn, id, clock_attach_failed("not now"));
     let event = read(&mut bench, reader);
-    assert_eq!(event.kind, ClockEventKind::RestorationFailed);
+    assert!(matches!(
+        event.kind,
+        ClockEventKind::RestorationFailed { .. }
+    ));
     let (call, ..) = bench.execute(DETACH);
     bench.pass(5 * SEC);
     if bench.is_waiting(call) {
@@ -678,10 +681,10 @@ fn a_refused_restoration_is_told_and_repeated_after_growing_waits() {
         };
         waits.push(bench.now - since);
         bench.reply(conn, id, clock_attach_failed("not now"));
-        assert_eq!(
+        assert!(matches!(
             read(&mut bench, reader).kind,
-            ClockEventKind::RestorationFailed
-        );
+            ClockEventKind::RestorationFailed { .. }
+        ));
         assert!(bench.engine.domain_clock("d").is_some(), "kept interrupted");
         reader = bench.call(Call::NextClockEvent);
         assert!(bench.is_waiting(reader));
@@ -731,7 +734,7 @@ fn an_unanswered_restoration_ends_its_session() {
         }
         assert!(matches!(
             event.kind,
-            ClockEventKind::RestorationFailed | ClockEventKind::Interrupted
+            ClockEventKind::RestorationFailed { .. } | ClockEventKind::Interrupted
         ));
         reader = bench.call(Call::NextClockEvent);
     }
@@ -1285,7 +1288,7 @@ fn told(events: &[ClockEvent]) -> Vec<String> {
         .iter()
         .map(|event| match &event.kind {
             ClockEventKind::Interrupted => "gap".to_owned(),
-            ClockEventKind::RestorationFailed => "refused".to_owned(),
+            ClockEventKind::RestorationFailed { .. } => "refused".to_owned(),
             ClockEventKind::State(clock) => format!("state {clock:?}"),
             ClockEventKind::Tick { generation, tick } => {
                 format!("tick {} of {generation}", tick.id)
@@ -1420,13 +1423,13 @@ fn a_move_whose_attach_is_refused_is_a_gap() {
     let (id, _) = bench.clock_attach(next);
     bench.reply(next, id, clock_attach_failed("not now"));
     let kinds: Vec<_> = bench.clock_events().into_iter().map(|e| e.kind).collect();
-    assert_eq!(
-        kinds,
+    assert!(matches!(
+        kinds[..],
         [
             ClockEventKind::Interrupted,
-            ClockEventKind::RestorationFailed
+            ClockEventKind::RestorationFailed { .. }
         ]
-    );
+    ));
     assert_eq!(tick_read(&bench), None);
     bench.frame(conn, clock_ticked("d", 7, 11));
     bench.no_clock_event();
@@ -1476,10 +1479,10 @@ fn the_clock_that_an_abandoned_attach_restored_is_told() {
     bench.stop(call, Stop::Cancelled);
     bench.fails(call, ErrorKind::Cancelled);
     bench.reply(conn, own, clock_attach_failed("not now"));
-    assert_eq!(
+    assert!(matches!(
         read(&mut bench, reader).kind,
-        ClockEventKind::RestorationFailed
-    );
+        ClockEventKind::RestorationFailed { .. }
+    ));
     bench.reply(conn, asked, clock_attached("d", clock(8, paced())));
     bench.frame(conn, clock_ticked("d", 8, 3));
     assert_eq!(*state_of(&bench.clock_event()), clock(8, paced()));

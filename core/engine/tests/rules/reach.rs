@@ -237,7 +237,7 @@ fn what_was_being_opened_again_when_a_server_found_it_malformed_is_told_so() {
             "{told:?}"
         );
         let told = bench.clock_event().kind;
-        assert_eq!(told, ClockEventKind::RestorationFailed);
+        assert!(matches!(told, ClockEventKind::RestorationFailed { .. }));
     }
 }
 

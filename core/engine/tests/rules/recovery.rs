@@ -420,7 +420,10 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
         if !bench.is_waiting(clocks) {
             match bench.result(clocks) {
                 Ok(Done::ClockEvent(event)) => {
-                    assert_eq!(event.kind, ClockEventKind::RestorationFailed);
+                    assert!(matches!(
+                        event.kind,
+                        ClockEventKind::RestorationFailed { .. }
+                    ));
                 }
                 other => panic!("{other:?}"),
             }

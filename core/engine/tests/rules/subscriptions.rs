@@ -428,7 +428,7 @@ fn a_refused_reopening_is_told_and_repeated_after_growing_waits() {
             bench.reply(conn, sent[0].request_id, not_opened("not ready"));
             match bench.result(reader) {
                 Ok(Done::Event(event)) => match event.kind {
-                    EventKind::RestorationFailed { message } => {
+                    EventKind::RestorationFailed { message, .. } => {
                         assert!(message.contains("not ready"), "{message}");
                     }
                     other => panic!("{other:?}"),

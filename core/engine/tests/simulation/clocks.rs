@@ -304,7 +304,7 @@ impl World {
                 known.gap = true;
                 self.counts.clock_gaps += 1;
             }
-            ClockEventKind::RestorationFailed => {
+            ClockEventKind::RestorationFailed { .. } => {
                 assert!(
                     known.gap || known.bridged,
                     "a failed restoration of what was not lost"

@@ -97,7 +97,15 @@ fn an_event_carries_what_its_kind_has() {
             [TYPE, TYPE, TYPE, TYPE, 0],
         ),
         (ClockEventKind::Interrupted, 4, [TYPE; 5]),
-        (ClockEventKind::RestorationFailed, 5, [TYPE; 5]),
+        (
+            ClockEventKind::RestorationFailed {
+                cause: nervix_engine::RestorationCause::Failed,
+                retry_after_ns: 1,
+                message: String::new(),
+            },
+            5,
+            [TYPE; 5],
+        ),
     ];
     for (carried, number, kinds) in cases {
         let event = event(carried);

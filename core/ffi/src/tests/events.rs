@@ -353,6 +353,8 @@ fn events_without_rows_say_what_they_carry() {
     };
     let overflow = EventKind::Overflow { dropped: 9 };
     let failed = EventKind::RestorationFailed {
+        cause: nervix_engine::RestorationCause::Failed,
+        retry_after_ns: 1,
         message: "no".to_owned(),
     };
     let all = [
