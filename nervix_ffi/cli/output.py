@@ -37,8 +37,8 @@ def say(message: str, style: str = "") -> None:
 
 
 def text_of(message: str, style: str = "") -> Text:
-    """A text of any origin. Nothing in it is obeyed by the terminal, and the secrets of statements are stars."""
-    return Text("\n".join(map(printable, redact(message).splitlines())), style=style)
+    """Return styled text with terminal control characters escaped."""
+    return Text("\n".join(map(printable, message.splitlines())), style=style)
 
 
 class _Lines(logging.Handler):
@@ -82,7 +82,7 @@ def listed(message: str) -> list[dict[str, str]]:
 
 def show_outcome(outcome: Outcome) -> None:
     """Prints what a server answered: as a table in a terminal, and as it is elsewhere."""
-    rows = listed(outcome.message) if out.is_terminal else []
+    rows = listed(redact(outcome.message)) if out.is_terminal else []
     if rows:
         out.print(
             table_of(
@@ -92,7 +92,7 @@ def show_outcome(outcome: Outcome) -> None:
             )
         )
     else:
-        out.print(text_of(outcome.message))
+        out.print(text_of(redact(outcome.message)))
 
 
 def table_of(names: Sequence[str], rows: Iterable[Sequence[Any]], *, header: bool = True) -> Table:

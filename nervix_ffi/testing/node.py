@@ -261,7 +261,9 @@ class LoopbackNode:
             raise LoopbackError(
                 "the node has no domain, or several, and its script selects none: pass domain="
             )
-        action = "publish?" + urllib.parse.urlencode({"domain": domain, "relay": relay})
+        action = "publish?" + urllib.parse.urlencode(
+            {"domain": domain.lower(), "relay": relay.lower()}
+        )
         schema = batch_schema(self._request("GET", action)["fields"])
         return self._request(
             "POST", action, batch_of(schema, data, cast).ipc, "application/vnd.apache.arrow.stream"

@@ -59,6 +59,7 @@ def test_classification(kind: str, script: str) -> None:
         "CREATE X CLIENT shown CONFIG { 'a' = { 'b' = 'hush' }, 'c' = 'hush' };",
         "CREATE X shown HEADERS { 'a' = concat('hush', 'hush'), 'b' = 'hush",
         "CREATE SCHEMA config (password STRING, headers STRING, shown I64);",
+        "config 'a' has no entry with key 'shown'",
         "SHOW RELAY r MATERIALIZED STATE FOR BRANCH KEY { a = 'shown' };",
     ],
 )

@@ -19,6 +19,7 @@ enum Context {
 fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
     let mut found: Vec<Token<'_>> = Vec::new();
     let mut context = Context::Plain;
+    let mut about_license = false;
     let mut open_braces = 0_usize;
     let (mut second_last, mut last) = ("", "");
     let any_of = |word: &str, all: &[&str]| all.iter().any(|one| word.eq_ignore_ascii_case(one));
@@ -38,10 +39,13 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         let touches_secret = found
             .last()
             .is_some_and(|secret| secret.kind == TokenKind::String && secret.end() == token.start);
-        let opens_map = starts_map(last) && (token.is("{") || is_string)
-            || starts_map(second_last)
-                && (last == "=" && token.is("{") || last == "(" && is_string);
-        if touches_secret && !is_delimiter {
+        let is_key = tokens.peek().is_some_and(|next| next.is("="));
+        let follows_keyword =
+            starts_map(last) || starts_map(second_last) && any_of(last, &["=", "(", "["]);
+        let opens_map = follows_keyword && (token.is("{") || is_string && is_key);
+        let is_operator = context == Context::Map && token.kind == TokenKind::Symbol;
+        about_license |= any_of(token.text, &["ACTIVATE", "LICENSE"]);
+        if touches_secret && !is_delimiter && !is_operator {
             context = Context::Broken;
         } else if context == Context::Plain && opens_map {
             context = Context::Map;
@@ -49,13 +53,12 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         let is_secret = match context {
             Context::Broken => true,
             _ if is_delimiter || token.kind == TokenKind::Parameter => false,
-            Context::Map => {
-                !(any_of(last, &["{", ","]) && tokens.peek().is_some_and(|next| next.is("=")))
-            }
+            Context::Map => !(is_key && any_of(last, &["{", ","])),
             Context::Plain => {
-                any_of(second_last, &["WITH"]) && any_of(last, &["PASSWORD", "KEY"])
-                    || is_string && any_of(last, &["PASSWORD", "SECRET", "TOKEN", "CREDENTIALS"])
-                    || is_string && last == "=" && any_of(second_last, &["PASSWORD"])
+                let names_secret =
+                    |word| any_of(word, &["PASSWORD"]) || about_license && any_of(word, &["KEY"]);
+                names_secret(last) && (is_string || any_of(second_last, &["WITH"]))
+                    || names_secret(second_last) && last == "=" && is_string
             }
         };
         if is_secret {

@@ -756,6 +756,10 @@ const NEVER: &[&str] = &[
     "nxx_session_progress",
     "nxx_cancel_goes_on",
     "nxx_event_dropped",
+    "nxx_event_restoration",
+    "nxx_clock_event_restoration",
+    "nxx_outcome_upload_failure",
+    "nxx_error_unauthenticated",
 ];
 
 /// Whether inputs together call every function of the headers with the objects that it works on, and with success. Says how
