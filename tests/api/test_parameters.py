@@ -18,8 +18,6 @@ from nervix_ffi._statements import bound
 from nervix_ffi.enums import OpenRefusal
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
-from ..support import PATIENCE
-
 FLOATS = st.floats(allow_nan=False, allow_infinity=False)
 STRINGS = st.text("$t1a;'\"/\\\n é")
 ZONES = st.integers(-720, 720).map(lambda minutes: timezone(timedelta(minutes=minutes)))
@@ -81,7 +79,7 @@ def test_round_trip(server: LoopbackNode, client: Session, case: tuple[str, Any]
         where, values = "v = $1 AND v IN $2", [value, [value]]
     with client.subscribe(f"r_{kind}", where=f"n = 1 OR {where} // end", values=values) as rows:
         server.publish(f"r_{kind}", [{"n": n, "v": value} for n in (0, 1)], domain="shop")
-        assert next(rows.rows(timeout=PATIENCE))["n"] == 0
+        assert next(rows.rows())["n"] == 0
 
 
 def test_clauses_get_bare_literals() -> None:
