@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, overload
 
-from nervix_ffi._models import Hint, is_pydantic, model_hints
+from nervix_ffi._models import Hint, Model, is_pydantic, model_hints
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import DataError, TypeMismatchError
 from nervix_ffi.schema import Field, Level
@@ -27,6 +27,37 @@ _READ_AS: dict[Type | int, dict[type, Converter]] = {
     Type.DATETIME: {datetime: to_datetime, int: None},
     Type.DURATION: {timedelta: lambda ns: timedelta(microseconds=ns // 1000), int: None},
 }
+
+
+class RowContainer:
+    """The ``rows`` method of batches, deliveries and events."""
+
+    @overload
+    def rows(self, *, datetimes: bool = False) -> list[dict[str, Any]]: ...
+
+    @overload
+    def rows(self, model: type[Model]) -> list[Model]: ...
+
+    def rows(self, model: type | None = None, *, datetimes: bool = False) -> list[Any]:
+        """Return the rows as dicts or as instances of a model (guide: "Typed rows").
+
+        Args:
+            model: A dataclass, NamedTuple, TypedDict or pydantic model class.
+            datetimes: In dicts, return DATETIME and DURATION as ``datetime`` and ``timedelta``,
+                rounded down to microseconds, instead of integer nanoseconds.
+
+        Returns:
+            One item per row, with None for a null and REDACTED for a redacted value. An event
+            other than Rows has no rows.
+
+        Raises:
+            TypeMismatchError: The model does not match the schema, or two fields share a name.
+            DataError: The model's own validation refuses a value.
+        """
+        return self._read_rows(model, datetimes)
+
+    def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
+        return []
 
 
 @lru_cache(maxsize=256)

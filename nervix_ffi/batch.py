@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sized
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi import arrow
 from nervix_ffi._convert import convert_arrow
 from nervix_ffi._html import show_rows
 from nervix_ffi._library import ffi, lib
+from nervix_ffi._model_reader import RowContainer, model_reader
 from nervix_ffi._models import RowLike
 from nervix_ffi._native import borrowed, check, require
 from nervix_ffi._pandas import unwrap_frame
@@ -19,7 +20,6 @@ from nervix_ffi.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
 from nervix_ffi.column import Cells, Column, dicts, read_column
 from nervix_ffi.errors import InvalidArgumentError
 from nervix_ffi.schema import Field, Schema, batch_schema
-from nervix_ffi.values import Value
 
 if TYPE_CHECKING:
     import pyarrow
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 
-class Batch(Table):
+class Batch(Table, RowContainer):
     """Rows for an ingestor, or from an emitter. ``Producer.batch`` and ``Delivery.batch`` return it.
 
     >>> producer = session.open_producer("till", "item STRING, cents I64")
@@ -51,7 +51,7 @@ class Batch(Table):
 
         Args:
             schema: The fields of the batch.
-            data: An Arrow table, a DataFrame, or one dict per row. Columns are matched by name.
+            data: An Arrow table, a DataFrame, or rows as dicts or models.
             cast: Convert columns of other types, if no value changes.
 
         Returns:
@@ -83,14 +83,14 @@ class Batch(Table):
         index = self.schema.index(column)
         return read_batch_column(self._pointer, index, self.schema.fields[index], self._count)
 
-    def rows(self, *, datetimes: bool = False) -> list[dict[str, Value]]:
-        """The rows as dicts. A null is None.
-
-        A DATETIME is an int of nanoseconds. With ``datetimes`` it is a datetime, which has only microseconds.
-        """
-        return dicts(
-            [self.column(index) for index in range(len(self.schema.fields))], self._count, datetimes
-        )
+    def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
+        if model is not None:
+            return list(map(model_reader(model, self.schema.fields, False), self.rows()))
+        columns = [
+            read_batch_column(self._pointer, index, field, self._count)
+            for index, field in enumerate(self.schema.fields)
+        ]
+        return dicts(columns, self._count, datetimes)
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         require("nxx_batch_", "reading a batch as Arrow")

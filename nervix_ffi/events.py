@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from nervix_ffi import arrow
 from nervix_ffi._html import show_rows
 from nervix_ffi._library import extension, ffi, lib
 from nervix_ffi._log import logger
+from nervix_ffi._model_reader import RowContainer, model_reader
 from nervix_ffi._native import Out, borrowed, check, read_restoration, require, results
 from nervix_ffi._text import LONGEST_TEXT, cut, printable_name, printable_text
 from nervix_ffi.arrow import Table
@@ -18,7 +19,6 @@ from nervix_ffi.batch import read_batch_column
 from nervix_ffi.column import Cells, Column, dicts, read_column
 from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, read
 from nervix_ffi.schema import Schema, read_schema
-from nervix_ffi.values import Value
 
 if TYPE_CHECKING:
     import pyarrow
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(eq=False, repr=False)
-class Event:
+class Event(RowContainer):
     """Something that a subscription reports: Rows, a Gap, or Ended.
 
     >>> def lamps(event: nervix_ffi.Event) -> int:
@@ -38,10 +38,6 @@ class Event:
 
     subscription: str
     generation: int
-
-    def rows(self, *, datetimes: bool = False) -> list[dict[str, Value]]:
-        """The rows as dicts. Only Rows has any, so a loop over events need not ask which kind each event is."""
-        return []
 
     def __repr__(self) -> str:
         said = ", ".join(
@@ -151,16 +147,13 @@ class Rows(Event, Table):
         return self._schemas.read(lib.nx_event_schema, self._event)
 
     @property
-    def key(self) -> dict[str, Value] | None:
+    def key(self) -> dict[str, Any] | None:
         """The values of the branch that the rows are of. None for a relay without branches."""
         return self._dicts(Part.BRANCH_KEY)[0] if self.schema.key_fields else None
 
-    def rows(self, *, datetimes: bool = False) -> list[dict[str, Value]]:
-        """The rows as dicts. A missing value is None, and a withheld one REDACTED.
-
-        A DATETIME is an int of nanoseconds. With ``datetimes`` it is a datetime, which has only microseconds. Raises
-        TypeMismatchError where two fields have one name: a dict would lose a value.
-        """
+    def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
+        if model is not None:
+            return list(map(model_reader(model, self.schema.fields, True), self.rows()))
         return self._dicts(Part.ROWS, datetimes)
 
     def column(self, column: int | str, part: Part = Part.ROWS) -> Column:
@@ -177,7 +170,7 @@ class Rows(Event, Table):
         check(lib.nx_event_frame(self._event, pointer, length))
         return borrowed(pointer[0], length[0], self._event)
 
-    def _dicts(self, part: Part, datetimes: bool = False) -> list[dict[str, Value]]:
+    def _dicts(self, part: Part, datetimes: bool = False) -> list[dict[str, Any]]:
         columns = [self._column(index, part) for index in range(len(self.schema.part(part)))]
         return dicts(columns, self._rows_of(part), datetimes)
 

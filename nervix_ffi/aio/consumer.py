@@ -13,6 +13,7 @@ from nervix_ffi._concurrency import CallbackKindError
 from nervix_ffi._handle import TOKEN, Handle
 from nervix_ffi._library import ffi, lib
 from nervix_ffi._log import logger
+from nervix_ffi._model_reader import RowContainer
 from nervix_ffi._native import Out, check, encode, results
 from nervix_ffi.aio._concurrency import call_handler, check_callback
 from nervix_ffi.aio._endpoint import Endpoint
@@ -34,7 +35,6 @@ from nervix_ffi.errors import (
     TransportError,
     UncertainError,
 )
-from nervix_ffi.values import Value
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -211,7 +211,7 @@ def _prevents_ack(method: _Method) -> _Method:
     return cast(_Method, wrapper)
 
 
-class Delivery(Table):
+class Delivery(Table, RowContainer):
     """One attempt to deliver a batch. Settle it with ``ack``, ``retry`` or ``reject``.
 
     >>> consumer = await session.open_consumer("ledger")
@@ -311,16 +311,8 @@ class Delivery(Table):
             self._batch = Batch(self.consumer.schema, out.take())
         return self._batch
 
-    def rows(self, *, datetimes: bool = False) -> list[dict[str, Value]]:
-        """Convert the rows to Python values.
-
-        Args:
-            datetimes: Return DATETIME values as datetimes instead of integer nanoseconds.
-
-        Returns:
-            One dict per row, as from ``Batch.rows``.
-        """
-        return self.batch().rows(datetimes=datetimes)
+    def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
+        return self.batch()._read_rows(model, datetimes)
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         return self.batch().__arrow_c_array__(requested_schema)
