@@ -64,7 +64,8 @@ def _read_enums() -> dict[str, dict[str, int]]:
 
 def _source_text() -> str:
     """Return the C source that precedes the code that cffi generates."""
-    lines = ['#include "_glue.c"', *(f'#include "{header.name}"' for header in HEADERS)]
+    lines = ['#include "_glue.c"', '#include "_cells.c"']
+    lines += [f'#include "{header.name}"' for header in HEADERS]
     functions = read_functions(*HEADERS)
     for name, function in functions.items():
         pointer = c_ast.Decl(name, [], [], ["static"], [], c_ast.PtrDecl([], function), None, None)

@@ -39,12 +39,15 @@ def main() -> None:
         session.execute("USE shop;")
         session.execute("CREATE RESOURCE prices;")
         uploaded = session.execute(f"UPLOAD RESOURCE prices VERSION '{prices}';", progress=bar)
+        assert uploaded.upload is not None
         print(f"installed version {uploaded.upload.version}")
 
         made = session.execute(f"BACKUP DOMAIN shop TO '{archive}';", progress=bar)
+        assert made.backup is not None
         print(f"the backup has {made.backup.total_bytes} bytes")
 
         restored = session.execute(f"RESTORE DOMAIN shop AS copy FROM '{archive}';", progress=bar)
+        assert restored.restore is not None
         for domain in restored.restore.domains:
             print(f"{domain.source} is back as {domain.domain}, {domain.status}")
 

@@ -76,7 +76,7 @@ def read(everything: bool) -> pa.Table:
 
 def late(flights: pa.Table) -> pa.Table:
     """The late flights, as they come out of the graph."""
-    wanted = pc.sum(pc.greater_equal(flights["dep_delay"], LATE)).as_py()
+    wanted = len(flights.filter(pc.field("dep_delay") >= LATE))
     with (
         LoopbackNode(load=GRAPH) as node,
         node.connect() as session,

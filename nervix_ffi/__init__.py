@@ -51,7 +51,7 @@ from nervix_ffi.script import Plan
 from nervix_ffi.session import Session, connect
 from nervix_ffi.subscription import Subscription
 from nervix_ffi.transaction import Transaction
-from nervix_ffi.values import REDACTED, from_datetime, to_datetime
+from nervix_ffi.values import REDACTED, Redacted, from_datetime, to_datetime
 
 __all__ = [
     "REDACTED",
@@ -93,6 +93,7 @@ __all__ = [
     "Producer",
     "ReadOptions",
     "Receipt",
+    "Redacted",
     "RejectedError",
     "ReopenRequiredError",
     "RowRange",

@@ -45,4 +45,9 @@ void nervix_arrow_schema_free(struct ArrowSchema *schema);
 void nervix_arrow_array_free(struct ArrowArray *array);
 void *nervix_arrow_schema_destructor(void);
 void *nervix_arrow_array_destructor(void);
+
+/* The addresses of the functions in _cells.c. */
+void *nervix_cells_pack(void);
+void *nervix_cells_split(void);
+void *nervix_cells_zip(void);
 void nervix_arrow_stream(struct ArrowArrayStream *stream, struct nervix_arrow_table *table);

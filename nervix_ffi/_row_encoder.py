@@ -9,7 +9,7 @@ from math import inf
 from typing import Any
 
 from nervix_ffi._models import as_dict, unwrap
-from nervix_ffi._rows import NANOSECONDS, pack_columns
+from nervix_ffi._rows import NANOSECONDS, pack_rows
 from nervix_ffi.batch import Batch, batch_of
 from nervix_ffi.column import FORMATS
 from nervix_ffi.enums import Type
@@ -52,7 +52,7 @@ class RowEncoder:
         values, size = [], self._null_bytes
         try:
             for name, kind, low, high, field in self._checks:
-                value = cells.get(name)
+                value: Any = cells.get(name)
                 if type(value) is not kind:
                     if value is not None or not field.nullable:
                         value = _normalize(value, field.levels)
@@ -69,8 +69,8 @@ class RowEncoder:
 
     def batch(self, rows: Sequence[Sequence[Any]]) -> Batch:
         """Join values returned by ``encode``."""
-        columns = ([row[index] for row in rows] for index in range(len(self._checks)))
-        return Batch(self._schema, pack_columns(self._schema, len(rows), columns, NANOSECONDS))
+        keys = range(len(self._checks))
+        return Batch(self._schema, pack_rows(self._schema, rows, keys, NANOSECONDS))
 
     def _convert(self, cells: dict[Any, Any]) -> tuple[tuple[Any, ...], int]:
         """Let the conversion table decide about a row that is not plainly valid."""

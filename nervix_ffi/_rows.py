@@ -9,13 +9,16 @@ from __future__ import annotations
 import json
 import math
 import struct
+from array import array
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from itertools import accumulate, chain
 from types import NoneType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from nervix_ffi._cells import PackedCells, pack_cells
 from nervix_ffi._convert import CoreOptions, convert_text, relocate
 from nervix_ffi._library import ffi, lib
 from nervix_ffi._models import as_dict, unwrap
@@ -47,8 +50,7 @@ _PYTHON_TYPES: dict[Type | int, type] = {
     Type.LIST: list,
 }
 _UNIT_OPTIONS: dict[Type | int, str] = {Type.DATETIME: "epoch_unit", Type.DURATION: "duration_unit"}
-#: Every integer up to this one is exact in both float types.
-_MAX_EXACT_INTEGER = 2**24
+_CODES = {**FORMATS, Type.STRING: "s", Type.BYTES: "y"}
 _MAX_DEPTH = 64
 
 
@@ -99,10 +101,9 @@ def plain(value: Any) -> Any:
 
 def convert_rows(schema: Schema, rows: list[Row], options: CoreOptions) -> CData:
     """Return a native batch of the rows, or raise DataError."""
-    try:
-        return _pack_rows(schema, rows, options)
-    except (TypeError, OverflowError, UnicodeError, struct.error):
-        pass
+    if not options.get("rename"):
+        with suppress(TypeError):
+            return pack_rows(schema, rows, _find_keys(schema, rows), options)
     lines = (json.dumps({str(key): _tag(value) for key, value in row.items()}) for row in rows)
     try:
         return convert_text(schema, "\n".join(lines).encode(), {**options, "format": "rows"})[0]
@@ -110,98 +111,97 @@ def convert_rows(schema: Schema, rows: list[Row], options: CoreOptions) -> CData
         raise relocate(error, None, 0) from None
 
 
-def _pack_rows(schema: Schema, rows: list[Row], options: CoreOptions) -> CData:
-    """Pack rows that need no conversion. Raises TypeError for any other."""
-    if options.get("rename"):
-        raise TypeError
-    columns, complete = [], True
-    for name in schema.names:
-        try:
-            columns.append([row[name] for row in rows])
-        except KeyError:
-            columns.append([row.get(name) for row in rows])
-            complete = False
-    exact_keys = complete and sum(map(len, rows)) == len(rows) * len(columns)
-    if not exact_keys and not set(schema.names).issuperset(chain.from_iterable(rows)):
-        raise TypeError
-    return pack_columns(schema, len(rows), columns, options)
+def _find_keys(schema: Schema, rows: list[Row]) -> Sequence[str]:
+    """Return the field names as the first row capitalises them."""
+    keys = [key for key in rows[0] if type(key) is str and key.isascii()] if rows else []
+    spellings = {key.lower(): key for key in keys}
+    return [spellings.get(name, name) for name in schema.names]
 
 
-def pack_columns(
-    schema: Schema, count: int, columns: Iterable[list[Any]], options: CoreOptions
+def pack_rows(
+    schema: Schema, rows: Sequence[Any], keys: Sequence[str | int], options: CoreOptions
 ) -> CData:
-    """Pack ``count`` values per field that need no conversion. Raises TypeError for any other."""
+    """Pack dicts or tuples that need no conversion. Raises TypeError for any other."""
+    rows, found = tuple(rows), 0
     out = Out("nx_batch_builder", lib.nx_batch_builder_free)
-    check(lib.nx_batch_builder_new(schema._native, count, out.place))
+    check(lib.nx_batch_builder_new(schema._native, len(rows), out.place))
     builder = out.take()
-    for index, (field, cells) in enumerate(zip(schema.fields, columns)):
-        _pack_column(builder, index, field, cells, options)
+    for index, (field, key) in enumerate(zip(schema.fields, keys)):
+        level, scalar = len(field.levels) - 1, field.levels[-1].type
+        if field.is_list or scalar in _UNIT_OPTIONS:
+            cells, present = _get_cells(rows, key)
+            packed = _pack_nested(builder, index, field, cells, options)._replace(found=present)
+        else:
+            packed = pack_cells(rows, key, _CODES[scalar], field.nullable)
+        found += packed.found
+        check(lib.nx_batch_builder_states(builder, index, packed.states, len(rows)))
+        if scalar in FORMATS:
+            check(
+                lib.nx_batch_builder_fixed(builder, index, level, *_view("uint8_t[]", packed.slots))
+            )
+        else:
+            buffers = *_view("uint64_t[]", packed.slots), *_view("uint8_t[]", packed.data)
+            check(lib.nx_batch_builder_varlen(builder, index, level, *buffers))
+    if found != sum(map(len, rows)) or len(set(keys)) < len(keys):  # Some key may have no field.
+        raise TypeError
     out = Out("nx_batch", lib.nx_batch_release)
     check(lib.nx_batch_builder_finish(builder, out.place))
     return out.take()
 
 
-def _pack_column(
+def _view(c_type: str, data: object) -> tuple[CData, int]:
+    view = ffi.from_buffer(c_type, data)
+    return view, len(view)
+
+
+def _get_cells(rows: Sequence[Any], key: str | int) -> tuple[list[Any], int]:
+    """Return a column, and the number of rows that have its key."""
+    try:
+        return [row[key] for row in rows], len(rows)
+    except KeyError:
+        return [row.get(key) for row in rows], sum(key in row for row in rows)
+
+
+def _pack_nested(
     builder: CData, index: int, field: Field, cells: list[Any], options: CoreOptions
-) -> None:
-    kinds = set(map(type, cells))
-    null, present = int(CellState.NULL), int(CellState.VALUE)
-    states = bytes([present]) * len(cells)
-    if field.nullable and NoneType in kinds:
-        kinds.remove(NoneType)
-        states = bytes([null if cell is None else present for cell in cells])
+) -> PackedCells:
+    """Set the offsets of any list levels, and pack the innermost values."""
+    *lists, (scalar, _) = field.levels
+    if not lists:
+        return pack_cells(_to_nanoseconds(scalar, cells, options), None, "q", field.nullable)
+    states = pack_cells(
+        [None if cell is None else True for cell in cells], None, "?", field.nullable
+    ).states
+    if CellState.NULL in states:
         padding = _padding(field.levels)
         cells = [padding if cell is None else cell for cell in cells]
-    check(lib.nx_batch_builder_states(builder, index, states, len(states)))
-    *lists, (scalar, _) = field.levels
     for level, (kind, length) in enumerate(lists):
-        if not kinds <= {list, tuple}:
+        if not set(map(type, cells)) <= {list, tuple}:
             cells = list(map(plain, cells))
             if not set(map(type, cells)) <= {list, tuple}:
                 raise TypeError
         if kind == Type.LIST:
-            check(lib.nx_batch_builder_offsets(builder, index, level, *_offsets(cells)))
+            offsets = array("Q", accumulate(map(len, cells), initial=0))
+            check(
+                lib.nx_batch_builder_offsets(builder, index, level, *_view("uint64_t[]", offsets))
+            )
         elif not set(map(len, cells)) <= {length}:
             raise TypeError
         cells = list(chain.from_iterable(cells))
-        kinds = set(map(type, cells))
-    cells = _to_primitives(scalar, cells, kinds, options)
-    if scalar in FORMATS:
-        # Only the standard size checks a float for overflow; the native one is faster.
-        mode = "=" if scalar == Type.F32 else "@"
-        data = struct.Struct(f"{mode}{len(cells)}{FORMATS[scalar]}").pack(*cells)
-        values = ffi.from_buffer("uint8_t[]", data)
-        check(lib.nx_batch_builder_fixed(builder, index, len(lists), values, len(data)))
-        return
-    if scalar == Type.STRING and (text := "".join(cells)).isascii():
-        data = text.encode()
-    else:
-        cells = list(map(str.encode, cells)) if scalar == Type.STRING else cells
-        data = b"".join(cells)
-    check(
-        lib.nx_batch_builder_varlen(builder, index, len(lists), *_offsets(cells), data, len(data))
-    )
+    if scalar in _UNIT_OPTIONS:
+        cells = _to_nanoseconds(scalar, cells, options)
+    return pack_cells(cells, None, _CODES[scalar], False)._replace(states=states)
 
 
-def _to_primitives(
-    scalar: Type | int, cells: list[Any], kinds: set[type], options: CoreOptions
-) -> list[Any]:
-    expected = _PYTHON_TYPES.get(scalar, int)
-    if int in kinds and scalar in _UNIT_OPTIONS and options.get(_UNIT_OPTIONS[scalar]) != "ns":
+def _to_nanoseconds(scalar: Type | int, cells: list[Any], options: CoreOptions) -> list[Any]:
+    kinds = set(map(type, cells)) - {NoneType}
+    if not kinds or (kinds == {int} and options.get(_UNIT_OPTIONS[scalar]) == "ns"):
+        return cells
+    zero = _EPOCH_UTC if scalar == Type.DATETIME else timedelta()
+    if kinds != {type(zero)}:
         raise TypeError
-    if kinds <= {expected}:
-        return cells
-    if scalar == Type.DATETIME and kinds == {datetime}:  # A naive one raises TypeError.
-        return [(cell - _EPOCH_UTC) // _MICROSECOND * 1000 if cell else 0 for cell in cells]
-    if scalar == Type.DURATION and kinds == {timedelta}:
-        return [cell // _MICROSECOND * 1000 if cell else 0 for cell in cells]
-    if (
-        expected is float
-        and kinds <= {int, float}
-        and all(abs(cell) <= _MAX_EXACT_INTEGER for cell in cells if type(cell) is int)
-    ):
-        return cells
-    raise TypeError
+    # Subtracting from a naive datetime raises TypeError too.
+    return [None if cell is None else (cell - zero) // _MICROSECOND * 1000 for cell in cells]
 
 
 def _padding(levels: Sequence[Level]) -> object:
@@ -210,11 +210,6 @@ def _padding(levels: Sequence[Level]) -> object:
     if kind == Type.FIXED_LIST:
         return [_padding(levels[1:])] * length
     return _PYTHON_TYPES.get(kind, int)()
-
-
-def _offsets(cells: list[Any]) -> tuple[CData, int]:
-    data = struct.Struct(f"{len(cells) + 1}q").pack(*accumulate(map(len, cells), initial=0))
-    return ffi.from_buffer("uint64_t[]", data), len(cells) + 1
 
 
 def _tag(value: Any, depth: int = 0) -> object:

@@ -6,9 +6,9 @@ import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from itertools import repeat
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from nervix_ffi._cells import split_cells, zip_cells
 from nervix_ffi._library import ffi
 from nervix_ffi._native import NULL, check
 from nervix_ffi._text import printable_name
@@ -77,21 +77,21 @@ class Column:
             cells = _cut(
                 cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist()
             )
-        if self.states.tobytes().count(CellState.VALUE) == len(self):
+        states, present = self.states.tobytes(), int(CellState.VALUE)
+        if states.count(present) == len(states):
             return cells
-        others = {int(CellState.NULL): None, int(CellState.REDACTED): REDACTED}
-        return [others.get(state, cell) for cell, state in zip(cells, self.states)]
+        null = int(CellState.NULL)
+        return [
+            cell if state == present else None if state == null else REDACTED
+            for cell, state in zip(cells, states)
+        ]
 
     def _innermost(self) -> list[Any]:
         kind = self.field.levels[-1].type
         if kind in FORMATS:
             return self.values.tolist()
-        data, ends = self.values.tobytes(), self.offsets[len(self.field.levels) - 1].tolist()
-        if kind != Type.STRING:
-            return _cut(data, ends)
-        if data.isascii():  # Offsets in bytes are offsets in characters.
-            return _cut(data.decode("ascii"), ends)
-        return [text.decode("utf-8") for text in _cut(data, ends)]
+        offsets = self.offsets[len(self.field.levels) - 1]
+        return split_cells(self.values.tobytes(), offsets.tobytes(), kind == Type.STRING)
 
 
 #: What makes the objects of the datetime module.
@@ -113,12 +113,7 @@ def dicts(columns: Sequence[Column], count: int, datetimes: bool = False) -> lis
         raise TypeMismatchError(
             f"two columns are called {twice}, so rows cannot be dicts; read column() by position, or Arrow"
         )
-    # Filling copies of one dict column by column is twice as fast as dict(zip(names, row)).
-    rows: list[dict[str, Any]] = list(map(dict.copy, repeat(dict.fromkeys(names), count)))
-    for name, column in zip(names, columns):
-        for row, value in zip(rows, column.to_list(datetimes=datetimes)):
-            row[name] = value
-    return rows
+    return zip_cells(names, [column.to_list(datetimes=datetimes) for column in columns], count)
 
 
 class Cells(NamedTuple):

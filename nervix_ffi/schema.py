@@ -8,11 +8,16 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from nervix_ffi._html import show_schema
-from nervix_ffi._lexer import fold_name, tokenize
+from nervix_ffi._lexer import fold_name, identifier, tokenize
 from nervix_ffi._library import bundled, ffi, lib
 from nervix_ffi._native import NULL, Out, check, encode, read_bytes, results
 from nervix_ffi._text import one_line
-from nervix_ffi.arrow import ArrowSchemaExporter, schema_pointer
+from nervix_ffi.arrow import (
+    ArrowArrayExporter,
+    ArrowSchemaExporter,
+    ArrowStreamExporter,
+    schema_pointer,
+)
 from nervix_ffi.enums import Part, Type, read
 from nervix_ffi.errors import InvalidArgumentError
 
@@ -77,29 +82,30 @@ class Schema:
     >>> print(session.open_producer("till", "item STRING, cents I64").schema)
     item STRING, cents I64
 
-    Write the fields as in a CREATE SCHEMA statement, or pass an Arrow schema. An ``OPTIONAL`` field can be null. Subscriptions do
-    not show the values of a ``SENSITIVE`` field, which no Arrow schema has.
+    Write the fields as in a CREATE SCHEMA statement, or pass a model class, a DataFrame, an Arrow
+    table or an Arrow schema (guide: "Typed rows"). An ``OPTIONAL`` field can be null. Subscriptions
+    redact the values of a ``SENSITIVE`` field.
 
     A branched relay has a ``branch``, and the fields of its key in ``key_fields``.
     """
 
     def __init__(
         self,
-        source: SchemaLike | tuple[Field, ...],
+        source: SchemaLike | ArrowArrayExporter | ArrowStreamExporter | tuple[Field, ...],
         key_fields: tuple[Field, ...] = (),
         branch: str | None = None,
     ) -> None:
         if isinstance(source, str):
             self.fields = tuple(_FieldParser(source).parse())
-        elif isinstance(source, (Schema, tuple)):
+        elif isinstance(source, Schema) or type(source) is tuple:
             self.fields = source.fields if isinstance(source, Schema) else source
-        elif isinstance(source, ArrowSchemaExporter):
+        elif isinstance(source, ArrowSchemaExporter) and not isinstance(source, type):
             capsule = source.__arrow_c_schema__()
             self.fields = tuple(_arrow_fields(schema_pointer(capsule)))
         else:
-            raise TypeError(
-                f"fields are a text such as 'item STRING, cents I64' or an Arrow schema, not {type(source).__name__}"
-            )
+            from nervix_ffi._schema_sources import derive_fields  # It imports this module.
+
+            self.fields = derive_fields(source)
         self.key_fields = key_fields
         self.branch = branch
         #: The library's own schema, which batches are built from. Only the schema of a producer or a consumer has it.
@@ -134,6 +140,21 @@ class Schema:
         """The names of the fields."""
         return tuple(field.name for field in self.fields)
 
+    def create_statement(self, name: str) -> str:
+        """Return the statement that creates this schema on a server.
+
+        >>> print(nervix_ffi.Schema("item STRING").create_statement("sale"))
+        CREATE SCHEMA sale (item STRING);
+
+        Args:
+            name: The name of the schema.
+
+        Raises:
+            InvalidArgumentError: ``name`` or the name of a field is not a valid identifier.
+        """
+        fields = (field._replace(name=identifier(field.name, "field")) for field in self.fields)
+        return f"CREATE SCHEMA {identifier(name, 'schema')} ({', '.join(map(str, fields))});"
+
     def part(self, part: Part) -> tuple[Field, ...]:
         """The fields of the rows, or of the branch key."""
         return self.key_fields if part == Part.BRANCH_KEY else self.fields
@@ -152,8 +173,8 @@ class Schema:
         )
 
 
-#: What describes fields: a text such as ``"item STRING, cents I64"``, a Schema, or an Arrow schema.
-SchemaLike: TypeAlias = str | Schema | ArrowSchemaExporter
+#: A string such as ``"item STRING, cents I64"``, a Schema, an Arrow schema or a model class.
+SchemaLike: TypeAlias = str | Schema | ArrowSchemaExporter | type
 
 
 # ---- from a text
@@ -223,8 +244,9 @@ class _FieldParser:
 #: The codes of Arrow types, those of U8, I8 and so on first.
 _ARROW = dict(zip("CcSsIiLlfgbuz", _SCALARS.values()))
 _ARROW |= {"U": Type.STRING, "vu": Type.STRING, "Z": Type.BYTES, "vz": Type.BYTES}
-_ARROW["tDn"] = Type.DURATION
-_ARROW |= {f"tsn:{utc}": Type.DATETIME for utc in ("+00:00", "UTC", "Etc/UTC", "Z")}
+#: By the first two characters of the code. All but nanoseconds need ``cast`` to be sent.
+_ARROW |= {"ts": Type.DATETIME, "td": Type.DATETIME, "tD": Type.DURATION, "tt": Type.STRING}
+_ARROW |= {"d:": Type.STRING, "w:": Type.BYTES, "e": Type.F32}
 
 _NULLABLE = 2
 
@@ -240,8 +262,8 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
     if schema.dictionary != NULL:
         schema = schema.dictionary
     code = ffi.string(schema.format).decode("utf-8")
-    if code in _ARROW:
-        yield Level(_ARROW[code])
+    if code[:2] in _ARROW:
+        yield Level(_ARROW[code[:2]])
     elif code in ("+l", "+L", "+vl", "+vL"):
         yield Level(Type.LIST)
         yield from _arrow_type(schema.children[0], name)
@@ -249,10 +271,8 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
         yield Level(Type.FIXED_LIST, int(code[3:]))
         yield from _arrow_type(schema.children[0], name)
     else:
-        raise InvalidArgumentError(
-            f"field {name} has an Arrow type that no field of Nervix has (format {code!r}); a DATETIME is a timestamp in "
-            "nanoseconds with the zone UTC"
-        )
+        problem = "is nested" if code.startswith("+") else "has no matching field type"
+        raise InvalidArgumentError(f"field {name} {problem}; convert it, or write the fields out")
 
 
 # ---- from and to the library

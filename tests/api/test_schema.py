@@ -142,16 +142,9 @@ def test_other_spellings_of_an_arrow_type_are_the_same_field() -> None:
 @pytest.mark.parametrize(
     "kind",
     [
-        pa.timestamp("us", "UTC"),
-        pa.timestamp("ns"),
-        pa.timestamp("ns", "Europe/Berlin"),
-        pa.float16(),
-        pa.date32(),
-        pa.decimal128(5),
         pa.struct([("x", pa.int32())]),
-        pa.list_(pa.duration("us")),
+        pa.list_(pa.month_day_nano_interval()),
         pa.null(),
-        pa.binary(4),
     ],
     ids=str,
 )

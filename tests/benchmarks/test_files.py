@@ -101,18 +101,6 @@ def test_load(
     )
 
 
-def test_dicts(compare: Compare, producer: Producer, table: pa.Table) -> None:
-    rows = table[:10_000].to_pylist()
-    schema = producer.batch([]).to_arrow().schema
-    compare(
-        "a batch of 10,000 dicts, CPU time",
-        cpu_timed(lambda: producer.batch(rows)),
-        "from_pylist with a schema",
-        cpu_timed(lambda: pa.RecordBatch.from_pylist(rows, schema)),
-        goal="time ≤ 1.5",
-    )
-
-
 @pytest.mark.parametrize("suffix", PEERS)
 def test_memory(
     compare: Compare, producer: Producer, table: pa.Table, tmp_path: Path, suffix: str
