@@ -8,7 +8,12 @@ from typing import Any, Final, TypeAlias, final
 
 @final
 class Redacted:
-    """The type of REDACTED. It is false, so that ``if row["secret"]`` never takes it for a value."""
+    """The type of REDACTED, for annotating a SENSITIVE field (guide: "Typed rows").
+
+    >>> card: str | nervix_ffi.Redacted = nervix_ffi.REDACTED
+    >>> bool(card)
+    False
+    """
 
     __slots__ = ()
     _only: Redacted | None = None
