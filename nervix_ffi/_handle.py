@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from nervix_ffi._library import extension, lib
 from nervix_ffi._native import check
+from nervix_ffi._pickling import refuse_pickling
 from nervix_ffi.errors import CancelledError, ClosedError, Error
 
 if TYPE_CHECKING:
@@ -34,6 +35,9 @@ class Handle:
         self.log = log
         #: The tokens of its pending calls.
         self._calls: set[CData] = set()
+
+    def __reduce__(self) -> str:
+        refuse_pickling(self.what)
 
     @property
     def pointer(self) -> CData:

@@ -65,6 +65,9 @@ _OPTIONAL_FUNCTIONS = {
 class Library:
     """The client library that owns this process's sessions (guide: "Other libraries").
 
+    >>> nervix_ffi.library().bundled
+    True
+
     Attributes:
         path: Its file, or the name that the system loader resolved.
         generation: The generation of its `nx_` interface: 1, 2 or 3.

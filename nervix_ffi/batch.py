@@ -14,6 +14,7 @@ from nervix_ffi._model_reader import RowContainer, model_reader
 from nervix_ffi._models import RowLike
 from nervix_ffi._native import borrowed, check, require
 from nervix_ffi._pandas import unwrap_frame
+from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._rows import NANOSECONDS, collect_rows, convert_rows
 from nervix_ffi._text import printable_name
 from nervix_ffi.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
@@ -44,6 +45,9 @@ class Batch(Table, RowContainer):
         self.schema = schema
         self._pointer = pointer
         self._count = int(lib.nx_batch_row_count(pointer))
+
+    def __reduce__(self) -> str:
+        refuse_pickling("batch", COPY_ROWS)
 
     @staticmethod
     def from_data(schema: Schema, data: BatchData, *, cast: bool = False) -> Batch:

@@ -7,6 +7,7 @@ import time
 from typing import TYPE_CHECKING
 
 from nervix_ffi._library import lib
+from nervix_ffi._pickling import refuse_pickling
 from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -51,6 +52,9 @@ class Cancel:
         self._calls: set[CData] = set()
         #: Whether ``trigger`` was called.
         self.triggered = False
+
+    def __reduce__(self) -> str:
+        refuse_pickling("cancel token", "pass a timeout instead")
 
     def trigger(self) -> None:
         """Ends the calls that wait, and every later call, with CancelledError."""

@@ -13,6 +13,7 @@ from nervix_ffi._library import extension, ffi, lib
 from nervix_ffi._log import logger
 from nervix_ffi._model_reader import RowContainer, model_reader
 from nervix_ffi._native import Out, borrowed, check, read_restoration, require, results
+from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._text import LONGEST_TEXT, cut, printable_name, printable_text
 from nervix_ffi.arrow import Table
 from nervix_ffi.batch import read_batch_column
@@ -131,6 +132,9 @@ class Rows(Event, Table):
         self._schemas = schemas
         #: The parts that were read as a batch so far.
         self._batches: dict[Part, CData] = {}
+
+    def __reduce__(self) -> str:
+        refuse_pickling("event", COPY_ROWS)
 
     def __len__(self) -> int:
         return self._count

@@ -15,6 +15,7 @@ from nervix_ffi._library import ffi, lib
 from nervix_ffi._log import logger
 from nervix_ffi._model_reader import RowContainer
 from nervix_ffi._native import Out, check, encode, results
+from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi.aio._concurrency import call_handler, check_callback
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._stream import Source, Stream
@@ -252,6 +253,9 @@ class Delivery(Table, RowContainer):
         self.execution_now = int(lib.nx_delivery_execution_now(pointer))
         self._count = int(lib.nx_delivery_members(pointer))
         self._unsettled = True
+
+    def __reduce__(self) -> str:
+        refuse_pickling("delivery", COPY_ROWS)
 
     def __len__(self) -> int:
         return self._count

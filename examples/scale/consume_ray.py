@@ -1,0 +1,28 @@
+"""Share an emitter between Ray actors, until it is idle for ten seconds."""
+
+import os
+from contextlib import suppress
+
+import ray
+
+import nervix_ffi
+
+
+@ray.remote
+class Worker:
+    def run(self, server):
+        rows = 0
+        with (
+            nervix_ffi.connect(server, domain="shop") as session,
+            session.open_consumer("ledger", credit_bytes=2 << 20) as ledger,
+            suppress(nervix_ffi.DeadlineError),
+        ):
+            while True:
+                with ledger.next(timeout=10) as delivery:
+                    rows += len(delivery.rows())
+        return rows
+
+
+server = os.environ["NERVIX_SERVER"]
+workers = [Worker.remote() for _ in range(2)]
+print(sum(ray.get([worker.run.remote(server) for worker in workers])))

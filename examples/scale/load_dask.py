@@ -1,0 +1,27 @@
+"""Load Parquet with Dask. At-least-once: a retry sends its rows again."""
+
+import os
+import sys
+
+import dask.dataframe
+
+import nervix_ffi
+
+
+@dask.delayed
+def load(partition, server):
+    with (
+        nervix_ffi.connect(server, domain="shop") as session,
+        session.open_producer("till", credit_bytes=2 << 20) as till,
+    ):
+        result = till.load(partition)
+    if not result.completed:
+        raise RuntimeError(str(result))
+    return result
+
+
+# Arrow types keep nullable integers exact.
+sales = dask.dataframe.read_parquet(sys.argv[1], dtype_backend="pyarrow")
+# map_partitions without meta= would also call load on two invented rows.
+server = os.environ["NERVIX_SERVER"]
+print(sum(dask.compute(*(load(part, server) for part in sales.to_delayed()))))

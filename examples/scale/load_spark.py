@@ -1,0 +1,28 @@
+"""Load Parquet with Spark. At-least-once: a retry sends its rows again."""
+
+import os
+import sys
+
+import pyarrow
+from pyspark.sql import SparkSession
+
+import nervix_ffi
+
+SERVER = os.environ["NERVIX_SERVER"]
+
+
+def load(batches):
+    with (
+        nervix_ffi.connect(SERVER, domain="shop") as session,
+        session.open_producer("till", credit_bytes=2 << 20) as till,
+    ):
+        result = till.load(batches)
+    if not result.completed:
+        raise RuntimeError(str(result))
+    yield pyarrow.record_batch({"rows": [result.rows]})
+
+
+sales = SparkSession.builder.getOrCreate().read.parquet(sys.argv[1])
+# Run exactly one action: each action sends all rows again.
+counts = sales.mapInArrow(load, "rows long").collect()
+print(sum(count.rows for count in counts))

@@ -1,0 +1,61 @@
+"""The Ray sink on a local Ray. The slow tests are in faults.py."""
+
+from __future__ import annotations
+
+import pickle
+from pathlib import Path
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi._write_ledger import Attempt, Ledger, WriteResult
+
+from .support import PASSWORD, Shop, make_dataset, read_saved
+
+
+@pytest.mark.rule("P-5")
+@pytest.mark.filterwarnings("ignore")  # Ray's own.
+@pytest.mark.usefixtures("ray_cluster")
+def test_write_accounts_for_every_row(shop: Shop, tmp_path: Path) -> None:
+    from nervix_ffi.ray import NervixDatasink, WriteIncomplete
+
+    sink = NervixDatasink("till", server=shop.url, unprocessed_path=tmp_path)
+    make_dataset().write_datasink(sink)
+    assert (sink.result, shop.arrived()) == (WriteResult(4000), list(range(4000)))
+    assert PASSWORD not in repr(sink)
+
+    shop.node.control("cut", direction="in", kind="SubmitBatchRequest", when="before")
+    with pytest.raises(WriteIncomplete) as caught:
+        make_dataset().write_datasink(sink)
+    assert pickle.loads(pickle.dumps(caught.value)).result == WriteResult(3000, unknown=1000)
+    assert sorted(shop.arrived() + read_saved(tmp_path / "unknown")) == list(range(4000))
+
+
+def test_superseded_attempt_cannot_send_or_report() -> None:
+    ledger, (first, second, third) = Ledger(), (Attempt("write", 0, name) for name in "abc")
+    ledger.open("write")
+    assert (ledger.begin(first), ledger.begin(second)) == ("new", "new")
+    assert (ledger.claim(first, 5), ledger.claim(second, 5)) == (False, True)
+    assert ledger.begin(third) == "lost"
+    ledger.finish(second, WriteResult(5))
+    ledger.finish(third, WriteResult(unknown=3))
+    assert ledger.begin(first) == "finished"
+    assert ledger.close("write") == (WriteResult(unknown=5), None)
+
+
+def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:
+    with shop.node.connect() as session, session.open_producer("till") as till:
+        batch = till.batch([{"item": "lamp", "cents": 1}])
+        submission = till.submit(batch)
+        clock, execution = session.attach_clock(), session.prepare("STOP;")
+        handles = session, till, batch, submission, shop.sales, shop.sales.next(), clock, execution
+        for handle in (*handles, clock.read(), nervix_ffi.Cancel()):
+            with pytest.raises(TypeError, match=r"belongs to this process; \w+"):
+                pickle.dumps(handle)
+
+
+def test_exhausted_credit_names_the_option(shop: Shop) -> None:
+    with shop.node.connect() as session:
+        shop.node.control("answer", kind="OpenIngestorRequest", **{"with": "NodeCapacityExhausted"})
+        with pytest.raises(nervix_ffi.RejectedError, match="credit_bytes"):
+            session.open_producer("till")
