@@ -55,5 +55,7 @@ class _Partial:
 
 @cache
 def _subclass(cls: type) -> type:
-    unknown = {field.name: _UnknownField() for field in fields(cls)}
-    return type(cls.__name__, (_Partial, cls), unknown)
+    members: dict[str, object] = {field.name: _UnknownField() for field in fields(cls)}
+    if not vars(cls)["__dataclass_params__"].repr:  # A handwritten one, which may redact.
+        members["__repr__"] = cls.__repr__
+    return type(cls.__name__, (_Partial, cls), members)

@@ -28,6 +28,7 @@ from nervix_ffi._journal_sender import (
     name_destination,
 )
 from nervix_ffi._log import logger
+from nervix_ffi._native import require
 from nervix_ffi._platform import use_utf8_pipes
 from nervix_ffi._statements import bound, split
 from nervix_ffi._text import one_line, printable_text
@@ -377,6 +378,7 @@ class WriteJournal:
             JournalError: The command could not be recorded, and was not sent.
         """
         _require_blocking(session, Session)
+        require("nxx_session_prepare", "journalling a command")
         limit, query = Limit(timeout, None), bound(statement, values)
         statements = split(query)
         if len(statements) != 1 or statements[0].kind not in ("", "DOMAIN", "COMMAND", "READ"):
@@ -428,6 +430,8 @@ class WriteJournal:
             TypeError: ``target`` is not a blocking producer or session.
         """
         _require_blocking(target, Producer, Session)
+        if isinstance(target, Session):
+            require("nxx_session_prepare", "resuming journalled commands")
         self._sender.targets[name_destination(target)] = target
         self._file.wake()
 

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 import click
 
 from nervix_ffi._lexer import redact
+from nervix_ffi._library import library
 from nervix_ffi._statements import split
 from nervix_ffi.cli.app import is_uncertain
 from nervix_ffi.cli.output import say
@@ -43,7 +44,10 @@ def resumable(session: Session) -> Iterator[None]:
     except BaseException as error:
         execution = getattr(error, "execution", None)
         if execution and is_uncertain(error) and not isinstance(error, ReferenceExpired):
-            _print_hint(execution, session.domain)
+            if library().bundled:
+                _print_hint(execution, session.domain)
+            else:  # It cannot repeat a command under an earlier reference.
+                say(f"The command's reference is {execution.reference}.")
         raise
 
 

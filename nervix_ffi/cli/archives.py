@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
@@ -14,6 +15,8 @@ import click
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeElapsedColumn
 
 from nervix_ffi._lexer import identifier
+from nervix_ffi._library import library
+from nervix_ffi._partial import reported
 from nervix_ffi._statements import bound
 from nervix_ffi.cli._resume import prepare, resumable
 from nervix_ffi.cli.app import as_json, connects, opened, with_reference
@@ -43,18 +46,22 @@ def _transfer(
         Progress(*columns, console=err, disable=not err.is_terminal) as bar,
     ):
         task = bar.add_task(title, total=None)
-        return prepare(session, query, reference).run(
-            progress=lambda done, total: bar.update(task, completed=done, total=total)
-        )
+
+        def update(done: int, total: int) -> None:
+            bar.update(task, completed=done, total=total)
+
+        execution = prepare(session, query, reference)
+        return execution.run(progress=update if library().bundled else None)
 
 
 def _show(outcome: Outcome, json: bool) -> None:
-    report = outcome.upload or outcome.backup or outcome.restore
+    report = reported(outcome, "upload") or outcome.backup or outcome.restore
     if json:
-        print_json({"message": outcome.message} if report is None else asdict(report))
+        to_dict: Callable[[Any], object] = asdict if library().bundled else vars
+        print_json({"message": outcome.message} if report is None else to_dict(report))
         return
     show_outcome(outcome)
-    if outcome.restore is not None:
+    if outcome.restore is not None and reported(outcome.restore, "steps"):
         steps = ((step.kind, step.domain or "", step.outcome) for step in outcome.restore.steps)
         out.print(table_of(["step", "domain", "outcome"], steps))
 

@@ -42,7 +42,10 @@ def _findings(given: dict[str, Any]) -> Iterator[Finding]:
         return
     with session:
         yield "connection", True, repr(session).strip("<>")
-        yield from _domain(session)
+        if nervix_ffi.library().bundled:
+            yield from _domain(session)
+        else:
+            yield "domains", True, "not checked, because that needs the bundled library"
 
 
 def _domain(session: Session) -> Iterator[Finding]:

@@ -98,7 +98,7 @@ def test_rows_follow_use(nervix: Any, node: LoopbackNode) -> None:
         with session.open_producer("till", domain="shop") as till:
             assert (till.domain, session.domain) == ("shop", None)
         session.use("simulation")
-        session.execute("// comment\n use shop")
+        session.execute("// comment\n use SHOP")
         session.execute("BEGIN;")
         assert not session.execute("USE simulation;", check=False).completed
         session.execute("REVERT;")
