@@ -33,7 +33,9 @@ def test_flights() -> None:
 @pytest.mark.parametrize("engine", ["ray", "spark", "dask"])
 def test_load(engine: str, shop: Shop, ray_cluster: Any, tmp_path: Path) -> None:
     for part in range(4):
-        pyarrow.parquet.write_table(make_sales(range(part, 4000, 4)), tmp_path / f"{part}.parquet")
+        # Spark's Snappy codec does not load on a glibc system that also has musl.
+        sales = make_sales(range(part, 4000, 4))
+        pyarrow.parquet.write_table(sales, tmp_path / f"{part}.parquet", compression="gzip")
     variables = {"NERVIX_SERVER": shop.url, "RAY_ADDRESS": ray_cluster.address}
     assert "4000" in run(f"scale/load_{engine}.py", tmp_path, **variables)
     assert shop.arrived() == list(range(4000))
