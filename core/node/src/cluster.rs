@@ -618,7 +618,11 @@ impl Cluster {
         }
     }
 
-    pub fn suggest(&self, request: &SuggestRequest) -> Result<SuggestOutcome, RequestRejected> {
+    pub fn suggest(
+        &self,
+        session: &Session,
+        request: &SuggestRequest,
+    ) -> Result<SuggestOutcome, RequestRejected> {
         check_domain(request.domain.as_deref())?;
         let page_size = usize::from(request.page_size);
         if !(1..=100).contains(&page_size) {
@@ -631,7 +635,10 @@ impl Cluster {
                 "the cursor is no character boundary of the input",
             ));
         }
-        Ok(self.state.lock().world.suggest(
+        let state = self.state.lock();
+        let held = state.transactions.held(session.id);
+        let staged = held.and_then(|held| transactions::staged(&state, held, false).ok());
+        Ok(staged.as_ref().unwrap_or(&state.world).suggest(
             request.domain.as_deref(),
             &request.input,
             cursor,

@@ -649,7 +649,7 @@ fn handle(
             Ok(ReplyBody::InspectionOutcome(outcome).into())
         }
         ClientRequest::SuggestRequest(request) => cluster
-            .suggest(&request)
+            .suggest(session, &request)
             .map(|outcome| ReplyBody::SuggestOutcome(outcome).into()),
         ClientRequest::ListDomainsRequest => Ok(ReplyBody::DomainList(DomainList {
             domains: cluster.domains(),

@@ -5,41 +5,50 @@ use nervix_wire::types::{
     ActualStepImpact, AffectedTopology, ConfigurationChanged, ConfigurationCreated,
     ConfigurationDropped, ConfigurationImpact, ConfigurationTransition, DomainLifecycleAction,
     DomainLifecycleImpact, ExecutionStepOutcome, ExecutionStepReport, ImpactCompleteness,
-    ImpactEffects, ImpactTopology, OperationRange, OperationReport, PauseRequirement,
-    PlannedStepImpact, ResourceCatalogAction, ResourceCatalogImpact, TransactionImpactReport,
+    ImpactDiagnostic, ImpactDiagnosticKind, ImpactEffects, ImpactIncomplete, ImpactTopology,
+    NodeRef, OperationRange, OperationReport, PauseRequirement, PlannedStepImpact,
+    ResourceCatalogAction, ResourceCatalogImpact, TransactionFailed, TransactionImpactReport,
     TransactionOperation, TransactionPreviewIdentity, Unread,
 };
 
-use crate::transactions::Operation;
+use crate::transactions::{steps, Operation};
 
 /// The report of these operations. `committed` is whether they took effect.
 pub fn report(
     domain: &str,
     preview: TransactionPreviewIdentity,
     operations: &[Operation],
+    failure: Option<&TransactionFailed>,
     committed: bool,
 ) -> TransactionImpactReport {
     let mut reports = Vec::new();
-    let mut steps = Vec::new();
-    for (number, Operation { operation, .. }) in (1_u64..).zip(operations) {
-        let alone = OperationRange {
-            first: number,
-            last: number,
-        };
-        reports.push(OperationReport {
+    let mut execution_steps = Vec::new();
+    for (first, step) in steps(operations) {
+        let numbered = || (first..).zip(step.iter().map(|each| &each.operation));
+        let last = numbered().last().map_or(first, |(number, _)| number);
+        let range = OperationRange { first, last };
+        let failure = failure.filter(|failure| failure.failing_operation <= last);
+        reports.extend(numbered().map(|(number, operation)| OperationReport {
             number,
             operation: operation.clone(),
-            execution_step: alone,
-            completeness: ImpactCompleteness::ImpactComplete,
+            execution_step: range,
+            completeness: completeness(failure),
             reasons: Vec::new(),
             contribution: effects(Some((number, operation))),
-        });
-        steps.push(ExecutionStepReport {
-            operations: alone,
+        }));
+        // Only model statements share a step.
+        let mut planned = effects(numbered().next());
+        for other in numbered().skip(1) {
+            planned
+                .changed_configuration
+                .extend(effects(Some(other)).changed_configuration);
+        }
+        execution_steps.push(ExecutionStepReport {
+            operations: range,
             planned: PlannedStepImpact {
-                completeness: ImpactCompleteness::ImpactComplete,
+                completeness: completeness(failure),
                 pause: PauseRequirement::NoPause,
-                effects: effects(Some((number, operation))),
+                effects: planned.clone(),
             },
             actual: ActualStepImpact {
                 outcome: if committed {
@@ -48,7 +57,7 @@ pub fn report(
                     ExecutionStepOutcome::StepUnattempted
                 },
                 quiescence: Vec::new(),
-                effects: effects(committed.then_some((number, operation))),
+                effects: if committed { planned } else { effects(None) },
             },
         });
     }
@@ -56,9 +65,81 @@ pub fn report(
         domain: domain.to_owned(),
         position: preview.position,
         planning_basis: preview.planning_basis,
-        completeness: ImpactCompleteness::ImpactComplete,
+        completeness: completeness(failure),
         operations: reports.into(),
-        execution_steps: steps.into(),
+        execution_steps: execution_steps.into(),
+    }
+}
+
+fn completeness(failure: Option<&TransactionFailed>) -> ImpactCompleteness {
+    failure.map_or(ImpactCompleteness::ImpactComplete, |failure| {
+        ImpactCompleteness::ImpactIncomplete(ImpactIncomplete {
+            diagnostics: vec![ImpactDiagnostic {
+                kind: ImpactDiagnosticKind::Planning,
+                operation: Some(failure.failing_operation),
+                message: failure.error.clone(),
+            }],
+        })
+    })
+}
+
+/// Returns the lines of DESCRIBE TRANSACTION that follow the planning basis.
+pub fn describe(operations: &[Operation], only: Option<u64>, committed: bool) -> Vec<String> {
+    let mut lines = vec!["quiesce level: DYNAMIC\npause: NO_PAUSE".to_owned()];
+    let mut step_lines = Vec::new();
+    let outcome = if committed { "APPLIED" } else { "UNATTEMPTED" };
+    for (first, step) in steps(operations) {
+        let last = (first..).take(step.len()).last().unwrap_or(first);
+        if only.is_some_and(|only| !(first..=last).contains(&only)) {
+            continue;
+        }
+        let range = if first == last {
+            first.to_string()
+        } else {
+            format!("{first}-{last}")
+        };
+        step_lines.push(format!(
+            "execution step {range}: planned DYNAMIC, actual DYNAMIC, outcome {outcome}"
+        ));
+        step_lines.push("  pause: NO_PAUSE".to_owned());
+        for (number, operation) in (first..).zip(step) {
+            let (name, subject, change) = words(&operation.operation);
+            if only.is_none_or(|only| only == number) {
+                lines.push(format!("operation {number}: {name} {subject}"));
+                lines.push(format!("  execution step: {range}"));
+                lines.extend(change.map(|change| {
+                    format!("  reason: CONFIGURATION {subject} aspect=ENTITY_{change}")
+                }));
+            }
+            step_lines.extend(change.map(|change| {
+                format!("  effect: configuration {change} {subject} operations={number}")
+            }));
+        }
+    }
+    lines.extend(step_lines);
+    lines
+}
+
+/// Returns an operation's name, its subject, and what happens to a model, as a report prints them.
+fn words(operation: &TransactionOperation) -> (&'static str, String, Option<&'static str>) {
+    use TransactionOperation as Op;
+    let model = |node: &NodeRef| format!("kind={:?} name={}", node.kind, node.name).to_lowercase();
+    match operation {
+        Op::CreateConfigurationOperation(it) => {
+            ("CREATE_CONFIGURATION", model(&it.node), Some("CREATED"))
+        }
+        Op::AlterConfigurationOperation(it) => {
+            ("ALTER_CONFIGURATION", model(&it.node), Some("CHANGED"))
+        }
+        Op::DropConfigurationOperation(it) => {
+            ("DROP_CONFIGURATION", model(&it.node), Some("DROPPED"))
+        }
+        Op::CreateResourceOperation(it) => {
+            ("CREATE_RESOURCE", format!("resource={}", it.resource), None)
+        }
+        Op::StartDomainOperation(it) => ("START_DOMAIN", format!("domain={}", it.domain), None),
+        Op::StopDomainOperation(it) => ("STOP_DOMAIN", format!("domain={}", it.domain), None),
+        other => ("OTHER", format!("{other:?}"), None),
     }
 }
 

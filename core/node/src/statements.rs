@@ -55,7 +55,7 @@ pub fn split(text: &str) -> Vec<Statement<'_>> {
 }
 
 /// The first words of a statement in capitals, comments left out.
-fn words(statement: &str, count: usize) -> Vec<String> {
+pub fn words(statement: &str, count: usize) -> Vec<String> {
     let mut words = Vec::new();
     for line in statement.lines() {
         let code = line.split("//").next().unwrap_or_default();

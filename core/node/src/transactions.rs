@@ -8,9 +8,10 @@ use nervix_wire::types::{
     TransactionOperation, TransactionOperationAdmission, TransactionPreviewIdentity,
     TransactionState, TransactionStatus,
 };
+use nervix_wire::Form;
 use serde_json::{json, Value};
 
-use crate::impact::report;
+use crate::impact::{self, report};
 
 /// What holds a transaction that a test took over: no session has this number.
 pub const HIDDEN_SESSION: u64 = 0;
@@ -22,8 +23,41 @@ pub struct Operation {
     pub reference: String,
     pub statement: String,
     pub operation: TransactionOperation,
-    /// What it does, in a line for people, as of its append.
-    pub summary: String,
+    /// The protocol version of the session that appended it.
+    pub form: Form,
+}
+
+impl Operation {
+    /// Whether it creates, alters or drops a model. Consecutive ones form a run: one step.
+    pub fn changes_model(&self) -> bool {
+        matches!(
+            self.operation,
+            TransactionOperation::CreateConfigurationOperation(_)
+                | TransactionOperation::AlterConfigurationOperation(_)
+                | TransactionOperation::DropConfigurationOperation(_)
+        )
+    }
+}
+
+/// Splits operations into execution steps, each with the number of its first operation.
+pub fn steps(operations: &[Operation]) -> impl Iterator<Item = (u64, &[Operation])> {
+    let mut next = 1_u64;
+    operations
+        .chunk_by(|a, b| a.changes_model() && b.changes_model())
+        .map(move |step| {
+            let first = next;
+            next = next.saturating_add(number(step.len()));
+            (first, step)
+        })
+}
+
+/// The result of planning a transaction against its domain.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// A hash of the domain's state at the time.
+    pub basis: [u8; 32],
+    /// Why a commit would fail.
+    pub failure: Option<TransactionFailed>,
 }
 
 #[derive(Debug)]
@@ -32,6 +66,8 @@ pub struct Transaction {
     pub owner: String,
     pub domain: String,
     pub operations: Vec<Operation>,
+    /// As of the last append, inspection or commit.
+    pub plan: Plan,
     state: TransactionState,
     applied: u64,
     /// Since when nothing renewed it.
@@ -76,6 +112,7 @@ impl Transaction {
     /// What a commit would carry out now.
     pub fn preview(&self) -> TransactionPreviewIdentity {
         let mut basis = blake3::Hasher::new();
+        basis.update(&self.plan.basis);
         for operation in &self.operations {
             let text = operation.statement.as_bytes();
             basis.update(&number(text.len()).to_le_bytes());
@@ -117,11 +154,7 @@ impl Transaction {
         self.finish(now, TransactionState::TransactionCommitted);
     }
 
-    pub fn fail(&mut self, now: i64, failing_operation: u64, error: String) {
-        let failed = TransactionFailed {
-            failing_operation,
-            error,
-        };
+    pub fn fail(&mut self, now: i64, failed: TransactionFailed) {
         self.finish(now, TransactionState::TransactionFailed(failed));
     }
 
@@ -131,7 +164,13 @@ impl Transaction {
 
     pub fn report(&self) -> TransactionImpactReport {
         let committed = self.state == TransactionState::TransactionCommitted;
-        report(&self.domain, self.preview(), &self.operations, committed)
+        report(
+            &self.domain,
+            self.preview(),
+            &self.operations,
+            self.plan.failure.as_ref(),
+            committed,
+        )
     }
 
     pub fn inspected(&self, operation: Option<u64>) -> TransactionInspected {
@@ -142,20 +181,26 @@ impl Transaction {
         }
     }
 
-    /// The transaction in words, one line for each operation, or for one of them alone.
+    /// Returns the text of DESCRIBE TRANSACTION, for all operations or only one.
     pub fn describe(&self, only: Option<u64>) -> String {
-        let mut lines = vec![format!(
-            "{} of the domain {}: {}, operations: {}",
-            self.id,
-            self.domain,
-            self.state_name(),
-            self.position()
-        )];
-        for (number, operation) in (1_u64..).zip(&self.operations) {
-            if only.is_none_or(|only| only == number) {
-                lines.push(format!("{number}. {}", operation.summary));
-            }
+        let (accepted, applied) = (self.position(), self.applied);
+        let pending = accepted.saturating_sub(applied);
+        let mut lines = vec![
+            format!("transaction: {}", self.id),
+            format!("domain: {}", self.domain),
+            format!("state: {}", self.state_name()),
+            format!("operations: {accepted} accepted, {applied} applied, {pending} pending"),
+        ];
+        match &self.plan.failure {
+            None => lines.push("report: COMPLETE".to_owned()),
+            Some(failure) => lines.push(format!(
+                "report: INCOMPLETE\n- kind=PLANNING operation={} {}",
+                failure.failing_operation, failure.error
+            )),
         }
+        let basis = blake3::Hash::from_bytes(self.preview().planning_basis.bytes);
+        lines.push(format!("planning basis: {basis}"));
+        lines.extend(impact::describe(&self.operations, only, applied > 0));
         lines.join("\n")
     }
 }
@@ -168,6 +213,7 @@ pub fn plan(domain: &str, operations: Vec<Operation>) -> TransactionImpactReport
         domain: domain.to_owned(),
         operations,
         state: TransactionState::TransactionOpen,
+        plan: Plan::default(),
         applied: 0,
         touched: 0,
         finished_at: None,
@@ -249,6 +295,7 @@ impl Transactions {
                 domain: domain.to_owned(),
                 operations: Vec::new(),
                 state: TransactionState::TransactionOpen,
+                plan: Plan::default(),
                 applied: 0,
                 touched: now,
                 finished_at: None,

@@ -110,7 +110,7 @@ fn operations(domain: &DomainBackup) -> Vec<Operation> {
             reference: String::new(),
             statement: statement.clone(),
             operation,
-            summary: String::new(),
+            form: nervix_wire::Form::default(),
         })
     });
     operations.collect()

@@ -9,17 +9,22 @@ use nervix_wire::types::{
     InspectionDisposition, InspectionOutcome, InspectionRejected, InspectionRejection,
     InspectionTarget, LeaderRedirect, PreviewStale, ResourceDescription, SourceSpan,
     StateInspection, StatementDisposition, StatementOutcome, TransactionAlreadyFinished,
-    TransactionAttached, TransactionDetached, TransactionInspected, TransactionOperation,
-    TransactionOperationAdmission, TransactionTakenOver,
+    TransactionAttached, TransactionDetached, TransactionFailed, TransactionInspected,
+    TransactionOperation, TransactionOperationAdmission, TransactionTakenOver,
 };
 use serde_json::Value;
 
 use super::{endpoints, misplaced, status, Cluster, State};
 use crate::forms;
-use crate::graph::{Act, Disposition, Now, StatementResult, World};
+use crate::graph::{Act, ClusterStatus, Disposition, Failure, Now, StatementResult, World};
+use crate::lang::parse::parse_as;
 use crate::session::Session;
-use crate::statements::Statement;
-use crate::transactions::{Attach, Binding, Operation, Transaction, HIDDEN_SESSION};
+use crate::statements::{words, Statement};
+use crate::transactions::{steps, Attach, Binding, Operation, Plan, Transaction, HIDDEN_SESSION};
+
+/// A server's default limits for one transaction.
+const MAX_OPERATIONS: usize = 256;
+const MAX_TEXT_BYTES: usize = 1 << 20;
 
 /// What a command came to, and whether its reference stands for that from now on.
 pub(super) struct Decision {
@@ -310,6 +315,9 @@ impl Cluster {
                     Err(rejected) => Step::failed(rejected.message),
                 }
             }
+            Act::Read if state.transactions.held(work.session.id).is_some() => {
+                not_queued(work, text)
+            }
             Act::Read => self.run_for(state, work, text),
             Act::Operation(operation)
                 if state.transactions.held(work.session.id).is_some()
@@ -320,7 +328,10 @@ impl Cluster {
             Act::Operation(_) | Act::Apart
                 if state.transactions.held(work.session.id).is_some() =>
             {
-                self.refuse(state, work, text)
+                match self.place(state, work, Place::Stated) {
+                    Ok(_) => not_queued(work, text),
+                    Err(refusal) => Step::failed(refusal),
+                }
             }
             Act::Operation(_) | Act::Apart => self.outside(state, work, text),
         }
@@ -390,23 +401,6 @@ impl Cluster {
         }
     }
 
-    /// What the graph would be with the operations of a transaction, or the number of the one that it refuses, and why.
-    fn staged(&self, state: &State, now: i64, id: &str) -> Result<World, (u64, String)> {
-        let mut world = state.world.clone();
-        let Some(transaction) = state.transactions.get(id) else {
-            return Ok(world);
-        };
-        let status = status(state);
-        for (number, operation) in (1_u64..).zip(&transaction.operations) {
-            let domain = Some(transaction.domain.as_str());
-            let result = world.execute(Now(now), &status, domain, &operation.statement);
-            if result.disposition == Disposition::Failed {
-                return Err((number, result.message));
-            }
-        }
-        Ok(world)
-    }
-
     fn append(
         &self,
         state: &mut State,
@@ -418,55 +412,38 @@ impl Cluster {
             Ok(id) => id,
             Err(refusal) => return Step::failed(refusal),
         };
-        let mut world = match self.staged(state, work.now, &id) {
-            Ok(world) => world,
-            Err((number, error)) => {
-                return Step::failed(format!(
-                    "operation {number} of transaction {id} does not apply any more: {error}"
-                ))
-            }
+        let Some(transaction) = state.transactions.get(&id) else {
+            return Step::failed("the session holds no transaction");
         };
-        let status = status(state);
-        let domain = work.request.domain.as_deref();
-        let (result, summary) = world.rehearse(Now(work.now), &status, domain, text);
-        let mut step: Step = result.into();
-        if !step.is_completed() {
-            return step;
+        let queued = &transaction.operations;
+        let bytes: usize = queued.iter().map(|each| each.statement.len()).sum();
+        if queued.len() >= MAX_OPERATIONS || bytes.saturating_add(text.len()) > MAX_TEXT_BYTES {
+            return Step::failed(format!(
+                "a transaction holds at most {MAX_OPERATIONS} statements and 1 MiB of text"
+            ));
         }
         let operation = Operation {
             reference: work.request.execution_reference.clone(),
             statement: text.to_owned(),
             operation,
-            summary: summary.clone(),
+            form: work.session.outbox.dialect.form,
         };
+        let mut world = match staged(state, transaction, !operation.changes_model()) {
+            Ok(world) => world,
+            Err(failure) => return Step::failed(failure.error),
+        };
+        let mut step: Step = stage(state, &mut world, &transaction.domain, &operation).into();
+        if !step.is_completed() {
+            return step;
+        }
         if let Some(transaction) = state.transactions.get_mut(&id) {
             transaction.append(work.now, operation);
-            let admission = transaction.admission();
-            step.message = format!(
-                "accepted as operation {} of {id}. {summary}",
-                admission.operation
-            );
-            step.admission = Some(admission);
+        }
+        if let Some(transaction) = replan(state, &id) {
+            step.message = format!("queued as operation {} of {id}", transaction.position());
+            step.admission = Some(transaction.admission());
         }
         step
-    }
-
-    /// Says why a statement is not appended: what is wrong with it, if anything is.
-    fn refuse(&self, state: &State, work: &mut Work<'_>, text: &str) -> Step {
-        let id = match self.place(state, work, Place::Stated) {
-            Ok(id) => id,
-            Err(refusal) => return Step::failed(refusal),
-        };
-        if let Ok(mut world) = self.staged(state, work.now, &id) {
-            let domain = work.request.domain.as_deref();
-            let step: Step = world
-                .execute(Now(work.now), &status(state), domain, text)
-                .into();
-            if !step.is_completed() {
-                return step;
-            }
-        }
-        Step::failed("this statement is no operation of a transaction: run it outside one")
     }
 
     fn commit(&self, state: &mut State, work: &mut Work<'_>) -> Step {
@@ -474,7 +451,7 @@ impl Cluster {
             Ok(id) => id,
             Err(refusal) => return Step::failed(refusal),
         };
-        let Some(transaction) = state.transactions.get_mut(&id) else {
+        let Some(transaction) = replan(state, &id) else {
             return Step::failed("the session holds no transaction");
         };
         if let Some(expected) = &work.request.expected_preview {
@@ -492,18 +469,26 @@ impl Cluster {
         }
         transaction.touch(work.now);
         let operations = transaction.operations.clone();
-        if let Err((number, error)) = self.staged(state, work.now, &id) {
+        if let Some(failure) = transaction.plan.failure.clone() {
+            let (number, error) = (failure.failing_operation, &failure.error);
             let message = format!("operation {number} of transaction {id} failed: {error}");
-            if let Some(transaction) = state.transactions.get_mut(&id) {
-                transaction.fail(work.now, number, error);
-            }
+            transaction.fail(work.now, failure);
             return Step::failed(message);
         }
-        for operation in &operations {
-            // It went well a moment ago, with the same graph at the same time.
-            let domain = work.request.domain.as_deref();
-            self.run(state, None, domain, &operation.statement);
-            self.counts.applied(&operation.reference);
+        let domain = transaction.domain.clone();
+        // Nothing here can fail: planning just did the same to a copy, under the same lock.
+        for (_, step) in steps(&operations) {
+            state.world.begin_run(&domain);
+            for operation in step {
+                self.run(
+                    state,
+                    Some(operation.form),
+                    Some(&domain),
+                    &operation.statement,
+                );
+                self.counts.applied(&operation.reference);
+            }
+            let _ = state.world.end_run(Now(state.clock.now()), &domain);
         }
         if let Some(transaction) = state.transactions.get_mut(&id) {
             transaction.commit(work.now);
@@ -593,7 +578,7 @@ impl Cluster {
             InspectionTarget::AttachedTransaction => None,
             InspectionTarget::TransactionById(target) => Some(target.transaction_id.as_str()),
         };
-        let disposition = match inspect(&state, session, target, request.operation) {
+        let disposition = match inspect(&mut state, session, target, request.operation) {
             Ok(transaction) => {
                 let inspected = transaction.inspected(request.operation);
                 InspectionDisposition::TransactionInspected(inspected)
@@ -650,6 +635,84 @@ impl Cluster {
     }
 }
 
+/// Refuses a statement that no transaction can hold.
+fn not_queued(work: &Work<'_>, text: &str) -> Step {
+    if let Err(error) = parse_as(text, work.session.outbox.dialect.form) {
+        let Failure {
+            message,
+            diagnostics,
+        } = error.into();
+        return Step {
+            diagnostics,
+            ..Step::failed(message)
+        };
+    }
+    let head = match words(text, 1).concat().as_str() {
+        "CREATE" => "CREATE DOMAIN".to_owned(),
+        verb => verb.to_owned(),
+    };
+    Step::failed(format!("{head} cannot be queued in a transaction"))
+}
+
+/// Runs one operation in a copy of the world, without checking the graph as a whole.
+fn stage(state: &State, world: &mut World, domain: &str, operation: &Operation) -> StatementResult {
+    let status = ClusterStatus {
+        form: operation.form,
+        ..status(state)
+    };
+    world.begin_run(domain);
+    world.execute(
+        Now(state.clock.now()),
+        &status,
+        Some(domain),
+        &operation.statement,
+    )
+}
+
+/// Returns a copy of the world with the transaction applied.
+///
+/// The graph must build after each step; after the last only if `complete` is set.
+pub(super) fn staged(
+    state: &State,
+    transaction: &Transaction,
+    complete: bool,
+) -> Result<World, TransactionFailed> {
+    let failed = |failing_operation, error| TransactionFailed {
+        failing_operation,
+        error,
+    };
+    let mut world = state.world.clone();
+    let mut steps = steps(&transaction.operations).peekable();
+    while let Some((first, step)) = steps.next() {
+        for (number, operation) in (first..).zip(step) {
+            let result = stage(state, &mut world, &transaction.domain, operation);
+            if result.disposition == Disposition::Failed {
+                return Err(failed(number, result.message));
+            }
+        }
+        if complete || steps.peek().is_some() {
+            world
+                .end_run(Now(state.clock.now()), &transaction.domain)
+                .map_err(|failure| failed(first, failure.message))?;
+        }
+    }
+    Ok(world)
+}
+
+/// Plans an open transaction against the current state of its domain, and returns it.
+fn replan<'a>(state: &'a mut State, id: &str) -> Option<&'a mut Transaction> {
+    let transaction = state.transactions.get(id).filter(|found| found.is_open())?;
+    let plan = Plan {
+        basis: state
+            .world
+            .planning_basis(&status(state), &transaction.domain),
+        failure: staged(state, transaction, true).err(),
+    };
+    let transaction = state.transactions.get_mut(id)?;
+    transaction.plan = plan;
+    Some(transaction)
+}
+
 fn begin(state: &mut State, work: &mut Work<'_>) -> Step {
     if let Some(held) = state.transactions.held(work.session.id) {
         return Step::failed(format!(
@@ -676,11 +739,18 @@ fn begin(state: &mut State, work: &mut Work<'_>) -> Step {
 
 /// The transaction that an inspection is about.
 fn inspect<'a>(
-    state: &'a State,
+    state: &'a mut State,
     session: &Session,
     target: Option<&str>,
     operation: Option<u64>,
 ) -> Result<&'a Transaction, InspectionRejected> {
+    let held = state
+        .transactions
+        .held(session.id)
+        .map(|held| held.id.clone());
+    if let Some(id) = target.or(held.as_deref()) {
+        replan(state, id);
+    }
     let reject = |rejection, message: String| InspectionRejected { rejection, message };
     let transaction = match target {
         None => state.transactions.held(session.id).ok_or_else(|| {

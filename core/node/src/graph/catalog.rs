@@ -9,11 +9,15 @@ use crate::spelling::hint;
 /// The models of a domain, by kind and name.
 #[derive(Debug, Clone, Default)]
 pub struct Catalog {
+    /// The name of the domain, for messages.
+    pub domain: String,
     pub(super) models: BTreeMap<(Kind, String), Model>,
     /// How often they changed.
     pub revision: u64,
     /// Whether the domain is paced, so that every ingestor needs TIMESTAMP.
     pub paced: bool,
+    /// Set during a transaction's run of model statements: references are checked at its end.
+    pub deferred: bool,
 }
 
 /// A relay with everything it refers to.
@@ -101,7 +105,7 @@ impl Catalog {
             .ok_or_else(|| self.unknown(Kind::Relay, name))
     }
 
-    fn unknown(&self, kind: Kind, name: &Name) -> Failure {
+    pub fn unknown(&self, kind: Kind, name: &Name) -> Failure {
         Failure::name(self.missing(kind, &name.text), name)
     }
 

@@ -1,4 +1,6 @@
-//! Creating, altering and dropping the models of a domain. A change is made only when all models fit together afterwards.
+//! Creating, altering and dropping the models of a domain.
+//!
+//! A change must leave a graph that builds, unless a transaction has deferred that check.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +30,9 @@ impl Catalog {
                 name,
             ));
         }
-        self.check(&model)?;
+        if !self.deferred {
+            self.check(&model)?;
+        }
         self.models.insert((kind, name.text.clone()), model);
         self.revision += 1;
         Ok(())
@@ -43,7 +47,11 @@ impl Catalog {
     /// Removes a model that nothing uses.
     pub fn drop_model(&mut self, kind: Kind, name: &Name) -> Result<(), Failure> {
         self.find(kind, name)?;
-        if let Some(user) = self.users(kind, &name.text).next() {
+        if let Some(user) = self
+            .users(kind, &name.text)
+            .next()
+            .filter(|_| !self.deferred)
+        {
             return Err(Failure::name(
                 format!(
                     "the {} `{}` is used by the {} `{}`; drop that first",
@@ -62,17 +70,24 @@ impl Catalog {
 
     /// Changes a relay; true when its rows look different from now on.
     pub fn alter_relay(&mut self, name: &Name, changes: &[RelayChange]) -> Result<bool, Failure> {
-        let before = self.find_relay(name)?.relay.clone();
+        let before = self
+            .relay(&name.text)
+            .cloned()
+            .ok_or_else(|| self.unknown(Kind::Relay, name))?;
         let mut after = before.clone();
         for change in changes {
             match change {
                 RelayChange::Schema(schema) => {
-                    self.find_schema(schema)?;
+                    if !self.deferred {
+                        self.find_schema(schema)?;
+                    }
                     after.schema = schema.clone();
                 }
                 RelayChange::Unbranched => after.branch = None,
                 RelayChange::BranchedBy(branch) => {
-                    self.find_branch(branch)?;
+                    if !self.deferred {
+                        self.find_branch(branch)?;
+                    }
                     after.branch = Some(branch.clone());
                 }
                 RelayChange::Materialized(false) if !after.materialized => {
@@ -103,16 +118,27 @@ impl Catalog {
         let key = (model.kind(), model.name().text.clone());
         after.models.insert(key, model);
         after.revision += 1;
-        for model in after.models.values() {
-            after.check(model).map_err(|failure| {
-                failure.elsewhere(&format!(
-                    "the {} `{}` would no longer fit",
-                    model.kind().word(),
-                    model.name().text
-                ))
-            })?;
+        if !self.deferred {
+            after.check_all()?;
         }
         *self = after;
+        Ok(())
+    }
+
+    /// Checks that the graph as a whole builds.
+    pub fn check_all(&self) -> Result<(), Failure> {
+        for model in self.models.values() {
+            let context = format!("model '{}' in domain '{}'", model.name(), self.domain);
+            let mut used = uses(model).into_iter();
+            if let Some((kind, name)) = used.find(|(kind, name)| self.get(*kind, name).is_none()) {
+                let kind = kind.word();
+                return Err(Failure::new(format!(
+                    "{context} requires missing {kind} '{name}'"
+                )));
+            }
+            self.check(model)
+                .map_err(|failure| failure.elsewhere(&context))?;
+        }
         Ok(())
     }
 

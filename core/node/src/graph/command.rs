@@ -289,34 +289,7 @@ fn in_domain(
             if_not_exists,
             model,
         } => create_model(domain, if_not_exists, model),
-        Statement::Drop { kind, name } => {
-            domain.catalog.drop_model(kind, &name)?;
-            if kind == Kind::Resource {
-                domain.resources.remove(&name.text);
-            }
-            if let Some(flow) = &mut domain.flow {
-                match kind {
-                    Kind::Ingestor => flow.end_ingestor(
-                        &name.text,
-                        ProducerEndReason::EndpointRemoved,
-                        "the ingestor was dropped",
-                    ),
-                    Kind::Emitter => flow.end_emitter(&name.text, "the emitter was dropped"),
-                    Kind::Relay => flow.end_relay(&name.text, "the relay was dropped"),
-                    _ => (),
-                }
-            }
-            let done = Done::says(format!("dropped the {} `{}`", kind.word(), name.text));
-            Ok(if kind == Kind::Relay {
-                done.ending(
-                    domain.end_readers(&name.text),
-                    SubscriptionEndReason::RelayRemoved,
-                    "the relay was dropped",
-                )
-            } else {
-                done
-            })
-        }
+        Statement::Drop { kind, name } => drop_model(domain, kind, &name),
         Statement::AlterRelay { name, changes } => alter_relay(domain, &name, &changes),
         Statement::AlterSchema { name, changes } => alter_schema(domain, &name, &changes),
         Statement::Start { at, rate } => start(domain, now, at, rate),
@@ -383,6 +356,41 @@ fn create_model(domain: &mut Domain, if_not_exists: bool, model: Model) -> Resul
         kind.word(),
         name.text
     )))
+}
+
+fn drop_model(domain: &mut Domain, kind: Kind, name: &Name) -> Result<Done, Failure> {
+    domain.catalog.drop_model(kind, name)?;
+    let name = name.text.as_str();
+    let why = format!("the {} was dropped", kind.word());
+    match (&mut domain.flow, kind) {
+        (Some(flow), Kind::Ingestor) => {
+            flow.end_ingestor(name, ProducerEndReason::EndpointRemoved, &why)
+        }
+        (Some(flow), Kind::Emitter) => flow.end_emitter(name, &why),
+        _ => (),
+    }
+    // A transaction may drop a model that is in use and create it again: its users are rebuilt.
+    let relays = match kind {
+        Kind::Relay => vec![name.to_owned()],
+        Kind::Schema => domain.catalog.relays_of_schema(name),
+        _ => domain
+            .catalog
+            .users(kind, name)
+            .filter(|user| user.kind() == Kind::Relay)
+            .map(|relay| relay.name().text.clone())
+            .collect(),
+    };
+    domain.end_changed(&relays, (kind == Kind::Schema).then_some(name), &why);
+    let ended = relays
+        .iter()
+        .flat_map(|relay| domain.end_readers(relay))
+        .collect();
+    let reason = match kind {
+        Kind::Relay => SubscriptionEndReason::RelayRemoved,
+        _ => SubscriptionEndReason::RelayChanged,
+    };
+    let message = format!("dropped model '{name}' from domain '{}'", domain.name);
+    Ok(Done::says(message).ending(ended, reason, &why))
 }
 
 fn alter_relay(domain: &mut Domain, name: &Name, changes: &[RelayChange]) -> Result<Done, Failure> {

@@ -49,7 +49,7 @@ pub struct Domain {
 impl Domain {
     pub fn new(name: String, pace: Pace) -> Self {
         Self {
-            name,
+            name: name.clone(),
             pace,
             start_version: 0,
             clock: None,
@@ -57,6 +57,7 @@ impl Domain {
             ticked: 0,
             uninstalled: false,
             catalog: Catalog {
+                domain: name,
                 paced: pace != Pace::Unpaced,
                 ..Catalog::default()
             },
@@ -144,8 +145,8 @@ impl Domain {
     /// Sets up what was declared since.
     pub fn sync(&mut self) -> Result<(), Failure> {
         match &mut self.flow {
-            Some(flow) => flow.sync(&self.catalog),
-            None => Ok(()),
+            Some(flow) if !self.catalog.deferred => flow.sync(&self.catalog),
+            _ => Ok(()),
         }
     }
 

@@ -1,4 +1,4 @@
-//! What a statement is to a transaction, and what it would do. Must not know which transactions there are or what they hold.
+//! How statements relate to transactions, and the graph operations that transactions need.
 
 use nervix_wire::types::{
     AlterConfigurationOperation, CreateConfigurationOperation, CreateResourceOperation,
@@ -6,10 +6,9 @@ use nervix_wire::types::{
     TransactionOperation,
 };
 
-use super::{ClusterStatus, Disposition, Effect, Now, StatementResult, World};
-use crate::lang::ast::{Kind, Model, Statement};
+use super::{ClusterStatus, Failure, Now, World};
+use crate::lang::ast::{Kind, Statement};
 use crate::lang::parse::parse;
-use crate::lang::print::Listed;
 
 /// What a statement does to the transaction that a session may hold.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,7 +16,7 @@ pub enum Act {
     Begin,
     Commit,
     Revert,
-    /// Takes no position, and is carried out at once, transaction or not.
+    /// Changes nothing. Refused inside a transaction.
     Read,
     ShowTransactions,
     DescribeTransaction {
@@ -118,98 +117,35 @@ impl Act {
 }
 
 impl World {
-    /// Runs a statement in this world, a copy, and says in a line for people what it does.
-    pub fn rehearse(
-        &mut self,
-        now: Now,
-        cluster: &ClusterStatus,
-        domain: Option<&str>,
-        query: &str,
-    ) -> (StatementResult, String) {
-        let Ok(statement) = parse(query) else {
-            return (self.execute(now, cluster, domain, query), String::new());
-        };
-        let mut consequences = Vec::new();
-        let altered = match &statement {
-            Statement::AlterRelay { name, .. } => Some((Kind::Relay, name)),
-            Statement::AlterSchema { name, .. } => Some((Kind::Schema, name)),
-            _ => None,
-        };
-        let domain_of = domain.and_then(|name| self.domains.get(name));
-        if let Some(((kind, name), domain)) = altered.zip(domain_of) {
-            let users = domain.catalog.users(kind, &name.text);
-            let users: Vec<String> = users
-                .map(|user| format!("{} {}", user.kind().word(), user.name()))
-                .collect();
-            if !users.is_empty() {
-                consequences.push(format!("used by {}", users.join(", ")));
-            }
+    /// Starts or continues a run of model statements, during which the graph need not build.
+    pub fn begin_run(&mut self, domain: &str) {
+        if let Some(domain) = self.domains.get_mut(domain) {
+            domain.catalog.deferred = true;
         }
-        self.take_effects();
-        let result = self.execute(now, cluster, domain, query);
-        let (mut producers, mut consumers) = (0, 0);
-        for effect in self.take_effects() {
-            match effect {
-                Effect::ProducerEnded { .. } => producers += 1,
-                Effect::ConsumerEnded { .. } => consumers += 1,
-                _ => (),
-            }
-        }
-        let ended: Vec<String> = [
-            ("subscription", result.ended.len()),
-            ("producer", producers),
-            ("consumer", consumers),
-        ]
-        .into_iter()
-        .filter(|(_, count)| *count > 0)
-        .map(|(what, count)| format!("{count} {what}{}", if count > 1 { "s" } else { "" }))
-        .collect();
-        if !ended.is_empty() {
-            consequences.push(format!("ends {}", ended.join(", ")));
-        }
-        if matches!(
-            result.disposition,
-            Disposition::Completed {
-                already_existed: true
-            }
-        ) {
-            consequences.push("exists already".to_owned());
-        }
-        let mut summary = brief(&statement);
-        if !consequences.is_empty() {
-            summary = format!("{summary}: {}", consequences.join("; "));
-        }
-        (result, summary)
     }
-}
 
-/// A statement without what only its author needs to see.
-fn brief(statement: &Statement) -> String {
-    match statement {
-        Statement::CreateModel {
-            model: Model::Ingestor(it),
-            ..
-        } => format!(
-            "CREATE INGESTOR {} FROM CLIENT SCHEMA {} TO {}",
-            it.name,
-            it.schema,
-            Listed(
-                &it.routes
-                    .iter()
-                    .map(|route| &route.relay)
-                    .collect::<Vec<_>>()
-            )
-        ),
-        Statement::CreateModel {
-            model: Model::Emitter(it),
-            ..
-        } => format!(
-            "CREATE EMITTER {} FROM {} TO CLIENT SCHEMA {}",
-            it.name,
-            Listed(&it.relays),
-            it.schema
-        ),
-        other => other.to_string(),
+    /// Ends a run of model statements and starts its models. Fails if the graph does not build.
+    pub fn end_run(&mut self, now: Now, domain: &str) -> Result<(), Failure> {
+        if let Some(domain) = self.domains.get_mut(domain) {
+            domain.catalog.deferred = false;
+            domain.catalog.check_all()?;
+            domain.sync()?;
+        }
+        self.move_all(now);
+        Ok(())
+    }
+
+    /// Hashes everything outside a transaction that its plan depends on.
+    pub fn planning_basis(&self, cluster: &ClusterStatus, domain: &str) -> [u8; 32] {
+        let mut facts: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
+        if let Some(domain) = self.domains.get(domain) {
+            facts.push(format!("{:?}", domain.info()));
+            facts.extend(domain.catalog.iter().map(ToString::to_string));
+            for (name, versions) in &domain.resources {
+                facts.push(format!("{name} {}", versions.len()));
+            }
+        }
+        blake3::hash(format!("{facts:?}").as_bytes()).into()
     }
 }
 

@@ -132,26 +132,6 @@ fn a_name_that_does_not_exist_is_answered_with_the_one_that_was_meant() {
 }
 
 #[test]
-fn a_rehearsal_says_whom_a_statement_concerns() {
-    let mut world = world(&[SCHEMA, "CREATE RELAY r SCHEMA s UNBRANCHED"]);
-    subscribe(&mut world, "CREATE SUBSCRIPTION one TO r");
-    subscribe(&mut world, "CREATE SUBSCRIPTION two TO r");
-    for (query, consequences) in [
-        ("CREATE SCHEMA t (a U8)", ""),
-        ("CREATE IF NOT EXISTS SCHEMA s (a U8)", ": exists already"),
-        (
-            "ALTER SCHEMA s ADD FIELD b U8",
-            ": used by relay r; ends 2 subscriptions",
-        ),
-        ("ALTER RELAY r SET CAPACITY 2", ""),
-        ("DROP RELAY r", ": ends 2 subscriptions"),
-    ] {
-        let (_, summary) = world.clone().rehearse(NOW, &cluster(), Some("d"), query);
-        assert_eq!(summary, format!("{query}{consequences}"));
-    }
-}
-
-#[test]
 fn domains_are_listed_with_their_pace_status_and_generation() {
     let mut world = World::new();
     let created = run(
