@@ -387,7 +387,11 @@ class Plan:
 
     async def _report_partial(self, error: BaseException) -> None:
         applied = tuple(str(Outline(statement.text).head) for statement in self.applied)
-        status = {stage.domain: "in an unknown state" for stage in self._stages if stage.domain}
+        status = {
+            step.domain: "in an unknown state"
+            for step in self.steps
+            if step.domain and Outline(step.statement.text).head.kind != "domain"
+        }
         try:
             with suppress(Error):
                 current = await self._domain_status(Limit(REVERT_TIMEOUT, None))

@@ -110,7 +110,7 @@ def test_failed_apply_reports_its_effects(session: Session) -> None:
     with session.plan(script) as plan, pytest.raises(IncompletePlanError) as caught:
         plan.apply()
     assert caught.value.preceding == ("CREATE DOMAIN new", "CREATE SCHEMA visit")
-    assert caught.value.domain_status == {DOMAIN: "running", "new": "stopped"}
+    assert caught.value.domain_status == {"new": "stopped"}
 
 
 def test_cancelled_apply_logs_its_effects(
