@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from math import inf
 from typing import Any
@@ -21,55 +21,48 @@ _F32_MAX = 3.4e38
 #: Each nesting level has up to three buffers, each aligned to 64 bytes.
 _LEVEL_PADDING_BYTES = 3 * 64
 
+_Encode = Callable[[Any], tuple[tuple[Any, ...], int]]
+
+# A loop over the fields takes twice as long, so ``encode`` is generated, as the methods of a
+# dataclass are. Only numbers are formatted into the source; names and types are passed as globals.
+_ENCODE = """
+def encode(row):
+    cells = row if type(row) is dict else to_cells(row)
+    if names.issuperset(cells):
+        size = {null_bytes}
+        try:{checks}
+            return ({values}), size
+        except ValueError:
+            pass
+    return convert(cells)
+"""
+_CHECK = """
+            value{i} = cells.get(name{i})
+            if type(value{i}) is kind{i} and {in_range}:
+                {add_size}
+            elif value{i} is not None or required{i}:
+                value{i} = normalize(value{i}, levels{i})
+                size += size_of(value{i}, levels{i})"""
+
 
 class RowEncoder:
     """Checks and copies single rows, and joins them into batches. Thread-safe.
 
     Attributes:
+        encode: Returns a copy of a row's values in field order, and an upper bound on their bytes.
+            Raises DataError if the row does not fit, and TypeError if it is not a dict or a model.
         overhead: An upper bound on the bytes that a batch needs besides its rows.
     """
 
     def __init__(self, schema: Schema, cast: bool = False) -> None:
         self._schema, self._cast = schema, cast
-        self._names = frozenset(schema.names)
-        self._checks = [(field.name, *_accepted(field.levels), field) for field in schema.fields]
-        self._null_bytes = sum(1 + _size(None, field.levels) for field in schema.fields)
+        self.encode = _compile_encode(schema, self._convert)
         levels = sum(len(field.levels) for field in schema.fields)
         self.overhead = len(self.batch([]).ipc) + levels * _LEVEL_PADDING_BYTES
 
-    def encode(self, row: Any) -> tuple[tuple[Any, ...], int]:
-        """Return a copy of the row's values in field order, and an upper bound on their bytes.
-
-        Raises:
-            DataError: The row does not fit the schema.
-            TypeError: It is neither a mapping nor a model.
-        """
-        cells = row if type(row) is dict else as_dict(row)
-        if cells is None:
-            raise TypeError(f"a row must be a dict or a model, not {type(row).__name__}")
-        if not self._names.issuperset(cells):
-            return self._convert(cells)
-        values, size = [], self._null_bytes
-        try:
-            for name, kind, low, high, field in self._checks:
-                value: Any = cells.get(name)
-                if type(value) is not kind:
-                    if value is not None or not field.nullable:
-                        value = _normalize(value, field.levels)
-                        size += _size(value, field.levels)
-                elif kind is str:
-                    size += len(value) if value.isascii() else len(value.encode())
-                elif not low <= value <= high:
-                    raise ValueError
-                values.append(value)
-            return tuple(values), size
-        except ValueError:
-            pass
-        return self._convert(cells)
-
     def batch(self, rows: Sequence[Sequence[Any]]) -> Batch:
         """Join values returned by ``encode``."""
-        keys = range(len(self._checks))
+        keys = range(len(self._schema.fields))
         return Batch(self._schema, pack_rows(self._schema, rows, keys, NANOSECONDS))
 
     def _convert(self, cells: dict[Any, Any]) -> tuple[tuple[Any, ...], int]:
@@ -82,6 +75,37 @@ class RowEncoder:
             1 + _size(value, field.levels) for value, field in zip(values, self._schema.fields)
         )
         return values, sum(sizes)
+
+
+def _compile_encode(schema: Schema, convert: _Encode) -> _Encode:
+    """Build a function that accepts plainly valid rows and passes the others to ``convert``."""
+    scope: dict[str, Any] = {
+        "names": frozenset(schema.names),
+        "to_cells": _to_cells,
+        "normalize": _normalize,
+        "size_of": _size,
+        "convert": convert,
+    }
+    checks = values = ""
+    for i, field in enumerate(schema.fields):
+        kind, low, high = _accepted(field.levels)
+        scope |= {f"name{i}": field.name, f"levels{i}": field.levels, f"kind{i}": kind}
+        scope |= {f"required{i}": not field.nullable, f"low{i}": low, f"high{i}": high}
+        in_range = f"low{i} <= value{i} <= high{i}" if kind in (int, float) else "True"
+        add_size = f"size += len(value{i}.encode())" if kind is str else "pass"
+        checks += _CHECK.format(i=i, in_range=in_range, add_size=add_size)
+        values += f"value{i}, "
+    null_bytes = sum(1 + _size(None, field.levels) for field in schema.fields)
+    exec(_ENCODE.format(null_bytes=null_bytes, checks=checks, values=values), scope)
+    encode: _Encode = scope["encode"]
+    return encode
+
+
+def _to_cells(row: object) -> dict[Any, Any]:
+    cells = as_dict(row)
+    if cells is None:
+        raise TypeError(f"a row must be a dict or a model, not {type(row).__name__}")
+    return cells
 
 
 def _integer_range(code: str) -> tuple[type, int, int]:

@@ -87,6 +87,8 @@ class Writer:
         # Two workers, because a submit can wait for a long time while outcomes keep arriving.
         self._sender, self._reporter = Worker("nervix-writer-send"), Worker("nervix-writer-report")
         self._aborted = Cancel()
+        #: Shared by the rows of the open batch.
+        self._receipt: Receipt
         self._finalizer = weakref.finalize(self, self._buffer.log_unfinished, "was discarded")
 
     def __repr__(self) -> str:
@@ -123,10 +125,20 @@ class Writer:
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         values, size = self._encoder.encode(row)
-        chunk = self._append(values, size)
-        if chunk is None:
-            chunk = self._start_batch(values, size, Limit(timeout, cancel))
-        return Receipt(self, chunk)
+        buffer, limit = self._buffer, None
+        while True:
+            with buffer.lock:
+                chunk = buffer.open
+                if chunk is not None and (total := chunk.size + size) <= self._batch_bytes:
+                    chunk.size = total
+                    chunk.rows.append(values)
+                    if len(chunk.rows) >= self._batch_rows:
+                        buffer.seal()
+                    return self._receipt
+                buffer.seal()
+            limit = limit or Limit(timeout, cancel)
+            if receipt := self._start_batch(values, size, limit):
+                return receipt
 
     def flush(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
         """Send the buffered rows now, and wait until every row written so far is reported.
@@ -175,51 +187,41 @@ class Writer:
         """
         return self._buffer.stats()
 
-    def _append(self, values: Any, size: int) -> Chunk | None:
-        """Add a row to the open batch, if there is one and the row fits."""
-        buffer = self._buffer
-        with buffer.lock:
-            chunk = buffer.open
-            if chunk is None or chunk.size + size > self._batch_bytes:
-                return None
-            chunk.size += size
-            chunk.rows.append(values)
-            if len(chunk.rows) >= self._batch_rows:
-                buffer.seal()
-            return chunk
-
-    def _start_batch(self, values: Any, size: int, limit: Limit) -> Chunk:
-        buffer, max_bytes = self._buffer, self.producer.grant.max_batch_bytes
-        if size > self._batch_bytes and len(self._encoder.batch([values]).ipc) > max_bytes:
+    def _check_size(self, values: Any) -> None:
+        max_bytes = self.producer.grant.max_batch_bytes
+        if len(self._encoder.batch([values]).ipc) > max_bytes:
             raise DataError(f"the row exceeds the producer's limit of {max_bytes} bytes per batch")
 
-        def has_room() -> bool:
-            # on_failure may write, but cannot wait: no room is freed until it returns.
-            return len(buffer.unsent) < self._max_unsent or self._reporter.is_current()
+    def _has_room(self) -> bool:
+        # on_failure may write, but cannot wait: no room is freed until it returns.
+        return len(self._buffer.unsent) < self._max_unsent or self._reporter.is_current()
 
-        while True:
-            with buffer.lock:
-                if buffer.error is not None:
-                    raise copy.copy(buffer.error)
-                if chunk := self._append(values, size):  # Another thread has started a batch.
-                    return chunk
+    def _start_batch(self, values: Any, size: int, limit: Limit) -> Receipt | None:
+        """Start a batch with the row. Return None if another thread got there first."""
+        if size > self._batch_bytes:
+            self._check_size(values)
+        buffer = self._buffer
+        self._wait_until(
+            lambda: self._has_room() or buffer.open or buffer.error,
+            buffer.waiters,
+            limit,
+            "the row was not written, because the buffer is full. Check that the ingestor is "
+            "reachable and that a consumer acknowledges the rows",
+        )
+        with buffer.lock:
+            if buffer.error is not None:
+                raise copy.copy(buffer.error)
+            if buffer.open or not self._has_room():
+                return None
+            chunk = Chunk(values, size, time.monotonic() + self._linger)
+            self._receipt = Receipt(self, chunk)
+            self._start_workers()
+            buffer.unsent.append(chunk)
+            buffer.open = chunk
+            if self._batch_rows == 1 or size >= self._batch_bytes:
                 buffer.seal()
-                if has_room():
-                    chunk = Chunk(values, size, time.monotonic() + self._linger)
-                    self._start_workers()
-                    buffer.unsent.append(chunk)
-                    buffer.open = chunk
-                    if self._batch_rows == 1 or size >= self._batch_bytes:
-                        buffer.seal()
-                    buffer.waiters.wake()
-                    return chunk
-            self._wait_until(
-                lambda: has_room() or buffer.open or buffer.error,
-                buffer.waiters,
-                limit,
-                "the row was not written, because the buffer is full. Check that the ingestor is "
-                "reachable and that a consumer acknowledges the rows",
-            )
+            buffer.waiters.wake()
+            return self._receipt
 
     def _drain(self, limit: Limit) -> None:
         with self._buffer.lock:
@@ -364,7 +366,7 @@ def _wait(ready: Callable[[], object], waiters: Waiters, seconds: float) -> None
 
 
 class Receipt:
-    """A buffered row, returned by ``Writer.write``. It has the outcome of its batch.
+    """The future outcome of a row, returned by ``Writer.write``. Rows of one batch share it.
 
     >>> with session.open_producer("till") as producer:
     ...     writer = producer.writer()

@@ -79,7 +79,7 @@ def test_write_consume_and_acknowledge(compare, session, events, tmp_path):
         session.open_consumer("out") as consumer,
         producer.writer() as writer,
         ThreadPoolExecutor(1) as pool,
-        jetstream(str(tmp_path), 2000) as nats,
+        jetstream(str(tmp_path), 500) as nats,  # It allows 1,000 unacknowledged messages.
     ):
         compare(
             "an event written, consumed as a dict and acknowledged",
