@@ -179,7 +179,7 @@ class Producer(Endpoint):
         """Create a writer, which collects single rows into batches (guide: "Single events").
 
         Args:
-            linger: Seconds that the first row of a batch waits for more rows.
+            linger: The longest time, in seconds, that a row waits for its batch to fill.
             batch_rows: The rows in a full batch. A batch is also full at 1 MiB, or at the limits
                 of ``grant``.
             buffer_batches: How many batches can wait to be sent before ``write`` waits.

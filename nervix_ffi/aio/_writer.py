@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 #: A batch is full at this size. A larger row is sent alone.
 MAX_BATCH_BYTES = 1024 * 1024
+#: Timers fire up to this much late. They are set early, because ``linger`` is an upper bound.
+TIMER_SLACK_S = 0.001
 #: Idle workers exit after this time, so that a discarded producer can be garbage collected.
 IDLE_TIMEOUT_S = 1.0
 #: How often to check whether a batch has finished before an older one.
@@ -77,7 +79,7 @@ class Writer:
             check_callback(on_failure, "on_failure")
         self.producer, grant = producer, producer.grant
         self._encoder = RowEncoder(producer.schema, cast)
-        self._linger = linger
+        self._linger = linger - min(TIMER_SLACK_S, linger / 2)
         self._batch_rows = min(batch_rows, grant.max_batch_rows)
         self._batch_bytes = min(MAX_BATCH_BYTES, grant.max_batch_bytes) - self._encoder.overhead
         self._max_unsent = buffer_batches

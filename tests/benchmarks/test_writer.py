@@ -79,13 +79,13 @@ def test_write_consume_and_acknowledge(compare, session, events, tmp_path):
         session.open_consumer("out") as consumer,
         producer.writer() as writer,
         ThreadPoolExecutor(1) as pool,
-        jetstream(str(tmp_path), 500) as nats,  # It allows 1,000 unacknowledged messages.
+        jetstream(str(tmp_path), 256) as nats,
     ):
         compare(
             "an event written, consumed as a dict and acknowledged",
             timed(round_trip, parts=len(events)),
             "NATS JetStream with JSON",
-            timed(lambda: nats.round_trip_json(events), parts=len(events)),
+            timed(lambda: nats.round_trip_json(events[:5000]), parts=5000),
             goal="time ≤ 0.2",
             rounds=5,
         )
