@@ -49,10 +49,9 @@ class Ticket:
     is lost when the caller is interrupted just after the call.
     """
 
-    __slots__ = ("handle", "identity_ptr", "ignored", "outcome", "report", "size", "takers")
+    __slots__ = ("handle", "identity_ptr", "ignored", "outcome", "report", "takers")
 
-    def __init__(self, size: int, *, ignored: bool = False) -> None:
-        self.size = size
+    def __init__(self, *, ignored: bool = False) -> None:
         #: Whether the caller accounts for a failure, so that the producer need not.
         self.ignored = ignored
         self.identity_ptr = ffi.new("uint64_t *", _NOT_SUBMITTED)
@@ -101,16 +100,16 @@ class SubmissionTracker:
         self._logged_at = -math.inf
         self._timer: threading.Timer | None = None
 
-    def reserve(self, ticket: Ticket, grant: Grant) -> bool:
+    def reserve(self, ticket: Ticket, size: int, grant: Grant) -> bool:
         """Give the batch its credit if it is first in line and fits (P-4)."""
         with self._lock:
             if (
                 not self.is_next(ticket)
                 or len(self._credit) >= grant.batches
-                or (self._credit and sum(self._credit.values()) + ticket.size > grant.bytes)
+                or (self._credit and sum(self._credit.values()) + size > grant.bytes)
             ):
                 return False
-            self._credit[ticket] = ticket.size
+            self._credit[ticket] = size
             self._dequeue(ticket)
             return True
 

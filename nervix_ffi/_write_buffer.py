@@ -82,7 +82,7 @@ class Chunk:
         self.size = size
         #: The monotonic time at which to send the batch.
         self.due = due
-        self.ticket = Ticket(0, ignored=True)
+        self.ticket = Ticket(ignored=True)
         self.outcome: SubmissionOutcome | None = None
         self.waiters = Waiters()
 

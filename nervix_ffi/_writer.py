@@ -12,7 +12,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._concurrency import Wakeup, Worker, call_back, check_callback
-from nervix_ffi._library import lib
 from nervix_ffi._log import logger
 from nervix_ffi._row_encoder import RowEncoder
 from nervix_ffi._text import printable_name
@@ -265,7 +264,8 @@ class Writer:
 
     def _check_can_wait(self) -> None:
         """Raise instead of waiting for a worker that the caller itself holds up."""
-        if self._reporter.is_current() or self._buffer.lock._is_owned():  # type: ignore[attr-defined]
+        inside_write = self._buffer.lock._is_owned()  # type: ignore[attr-defined]
+        if inside_write or self._reporter.is_current():
             raise RuntimeError("cannot wait for a writer in its on_failure or in a signal handler")
 
     def _start_workers(self) -> None:
@@ -305,9 +305,7 @@ class Writer:
         try:
             limit = Limit(None, self._aborted)
             limit.check("the writer was closed")
-            batch = self._encoder.batch(chunk.rows)
-            ticket.size = len(batch.ipc)
-            self.producer._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+            self.producer._submit(ticket, self._encoder.batch(chunk.rows), limit)
         except Exception as error:
             if isinstance(error, (ClosedError, ReopenRequiredError)):
                 buffer.refuse_writes(copy.copy(error))

@@ -114,8 +114,8 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         batch = convert(partial(self.batch, cast=cast), data)
-        ticket, limit = Ticket(len(batch.ipc)), Limit(timeout, cancel, SHORTEST_WAIT)
-        self._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+        ticket, limit = Ticket(), Limit(timeout, cancel, SHORTEST_WAIT)
+        self._submit(ticket, batch, limit)
         return Submission(self, ticket)
 
     def submit_ipc(
@@ -132,8 +132,8 @@ class Producer(Endpoint):
             The submission, whose ``result`` waits for the outcome.
         """
         with ffi.from_buffer("uint8_t[]", ipc) as data:
-            ticket, limit = Ticket(len(data)), Limit(timeout, cancel, SHORTEST_WAIT)
-            self._submit(ticket, limit, lib.nx_producer_submit_ipc, data, len(data))
+            ticket, limit = Ticket(), Limit(timeout, cancel, SHORTEST_WAIT)
+            self._submit(ticket, data, limit)
         return Submission(self, ticket)
 
     def send(
@@ -263,9 +263,7 @@ class Producer(Endpoint):
         """
         limit = Limit(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
-        if progress is not None:
-            check_callback(progress, "progress")
-        total = None if progress is None else to_thread(count_rows, source, options)
+        total = _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
 
         def report_progress() -> None:
@@ -277,9 +275,9 @@ class Producer(Endpoint):
         try:
             while (item := reader.read(limit)) is not None:
                 first, batch = item
-                ticket = Ticket(len(batch.ipc), ignored=True)
+                ticket = Ticket(ignored=True)
                 result._tickets[ticket] = range(first, first + len(batch))
-                self._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+                self._submit(ticket, batch, limit)
                 if ordered:
                     self._wait_for(ticket, limit)
                 report_progress()
@@ -287,25 +285,7 @@ class Producer(Endpoint):
                 self._wait_for(ticket, limit)
                 report_progress()
         except BaseException as error:
-            result.interrupted = True
-            _attach_result(error, result)
-            seconds = EXIT_FLUSH_TIMEOUT_S
-            if isinstance(error, InvalidArgumentError):
-                # The caller will fix the value and resume, which needs every outcome.
-                seconds = max(seconds, min(self.policy.ack_timeout / 1e9, limit.remaining()))
-            flush = Limit(seconds, None if limit.is_over else cancel)
-            try:
-                reader.close()
-                with suppress(Error):
-                    self._drain(list(result._tickets), flush)
-            except BaseException as interruption:
-                _attach_result(interruption, result)
-                raise
-            finally:
-                result._finish(reader.position)
-                self._tracker.collect()
-                if result.ranges:
-                    logger.warning("%r: the load was interrupted: %s", self, result)
+            self._interrupt_load(error, result, reader, limit)
             raise
         result._finish(reader.position)
         if not result.completed:
@@ -348,9 +328,7 @@ class Producer(Endpoint):
         """
         limit, rows = Limit(timeout, cancel), 0
         _, skipped = plan_load(skip, None, ())
-        if progress is not None:
-            check_callback(progress, "progress")
-        total = None if progress is None else to_thread(count_rows, source, options)
+        total = _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
         try:
             while (item := reader.read(limit)) is not None:
@@ -360,6 +338,30 @@ class Producer(Endpoint):
         finally:
             reader.close()
         return rows
+
+    def _interrupt_load(
+        self, error: BaseException, result: LoadResult, reader: BatchReader, limit: Limit
+    ) -> None:
+        """Stop reading, wait briefly for the batches in flight, and give the error the result."""
+        result.interrupted = True
+        _attach_result(error, result)
+        seconds = EXIT_FLUSH_TIMEOUT_S
+        if isinstance(error, InvalidArgumentError):
+            # The caller will fix the value and resume, which needs every outcome.
+            seconds = max(seconds, min(self.policy.ack_timeout / 1e9, limit.remaining()))
+        flush = Limit(seconds, None if limit.is_over else limit.cancel)
+        try:
+            reader.close()
+            with suppress(Error):
+                self._drain(list(result._tickets), flush)
+        except BaseException as interruption:
+            _attach_result(interruption, result)
+            raise
+        finally:
+            result._finish(reader.position)
+            self._tracker.collect()
+            if result.ranges:
+                logger.warning("%r: the load was interrupted: %s", self, result)
 
     def _open_source(
         self, source: object, skip: list[range], cast: bool, options: ReadOptions
@@ -442,9 +444,14 @@ class Producer(Endpoint):
         """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
         return read(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    def _submit(
-        self, ticket: Ticket, limit: Limit, function: Callable[..., CData], *batch: object
-    ) -> None:
+    def _submit(self, ticket: Ticket, data: Batch | CData, limit: Limit) -> None:
+        """Submit a batch or an IPC buffer, waiting for credit and reopening if necessary."""
+        function: Callable[..., CData]
+        batch: tuple[object, ...]
+        if isinstance(data, Batch):
+            function, batch, size = lib.nx_producer_submit, (data._pointer,), len(data.ipc)
+        else:
+            function, batch, size = lib.nx_producer_submit_ipc, (data, len(data)), len(data)
         self._tracker.log_failures()
         while True:
             handle = self._handle
@@ -452,8 +459,8 @@ class Producer(Endpoint):
             try:
                 try:
                     # The library refuses a batch of an invalid size without waiting.
-                    if 0 < ticket.size <= self.grant.max_batch_bytes:
-                        self._reserve(ticket, limit)
+                    if 0 < size <= self.grant.max_batch_bytes:
+                        self._reserve(ticket, size, limit)
                     wait(ticket.handle, function, limit, *batch, TOKEN, ticket.identity_ptr)
                     return
                 finally:
@@ -461,17 +468,17 @@ class Producer(Endpoint):
             except ReopenRequiredError as error:
                 self._reopen_or_raise(handle, error, limit)
 
-    def _reserve(self, ticket: Ticket, limit: Limit) -> None:
+    def _reserve(self, ticket: Ticket, size: int, limit: Limit) -> None:
         """Wait for credit. The first caller in line takes outcomes while the others sleep."""
         tracker = self._tracker
-        if tracker.reserve(ticket, self.grant):
+        if tracker.reserve(ticket, size, self.grant):
             return
         turn, interval = Wakeup(), MIN_POLL_INTERVAL_S
         tracker.enqueue(ticket, turn.set)
         while True:
             if first := tracker.is_next(ticket):
                 tracker.collect()
-                if tracker.reserve(ticket, self.grant):
+                if tracker.reserve(ticket, size, self.grant):
                     return
             if self.state == EndpointState.CLOSED:
                 raise ClosedError("the producer was closed; nothing was submitted")
@@ -487,7 +494,7 @@ class Producer(Endpoint):
             if in_flight := tracker.in_flight():
                 with suppress(DeadlineError, CancelledError):
                     self._wait_for(in_flight[0], Limit(seconds, limit.cancel))
-            elif tracker.reserve(ticket, self.grant):
+            elif tracker.reserve(ticket, size, self.grant):
                 return
             else:  # Other submits hold the credit while they wait for the connection.
                 sleep(seconds)
@@ -531,6 +538,15 @@ class Producer(Endpoint):
             raise failure_of(first or report.latest, submissions, report.counts.total())
         for writer in self._writers.copy():
             writer._buffer.raise_failures()
+
+
+def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:
+    """Check the progress callback, if there is one, and count the source's rows for it."""
+    if progress is None:
+        return None
+    check_callback(progress, "progress")
+    total: int | None = to_thread(count_rows, source, options)
+    return total
 
 
 def _attach_result(error: BaseException, result: LoadResult) -> None:

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._library import lib
 from nervix_ffi._log import logger
 from nervix_ffi._row_encoder import RowEncoder
 from nervix_ffi._text import printable_name
@@ -266,7 +265,8 @@ class Writer:
 
     def _check_can_wait(self) -> None:
         """Raise instead of waiting for a worker that the caller itself holds up."""
-        if self._reporter.is_current() or self._buffer.lock._is_owned():  # type: ignore[attr-defined]
+        inside_write = self._buffer.lock._is_owned()  # type: ignore[attr-defined]
+        if inside_write or self._reporter.is_current():
             raise RuntimeError("cannot wait for a writer in its on_failure or in a signal handler")
 
     def _start_workers(self) -> None:
@@ -306,9 +306,7 @@ class Writer:
         try:
             limit = Limit(None, self._aborted)
             limit.check("the writer was closed")
-            batch = self._encoder.batch(chunk.rows)
-            ticket.size = len(batch.ipc)
-            await self.producer._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+            await self.producer._submit(ticket, self._encoder.batch(chunk.rows), limit)
         except Exception as error:
             if isinstance(error, (ClosedError, ReopenRequiredError)):
                 buffer.refuse_writes(copy.copy(error))

@@ -114,8 +114,8 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         batch = await convert(partial(self.batch, cast=cast), data)
-        ticket, limit = Ticket(len(batch.ipc)), Limit(timeout, cancel, SHORTEST_WAIT)
-        await self._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+        ticket, limit = Ticket(), Limit(timeout, cancel, SHORTEST_WAIT)
+        await self._submit(ticket, batch, limit)
         return Submission(self, ticket)
 
     async def submit_ipc(
@@ -133,8 +133,8 @@ class Producer(Endpoint):
         """
         await asyncio.sleep(0)  # A loop of submits must let other tasks run.
         with ffi.from_buffer("uint8_t[]", ipc) as data:
-            ticket, limit = Ticket(len(data)), Limit(timeout, cancel, SHORTEST_WAIT)
-            await self._submit(ticket, limit, lib.nx_producer_submit_ipc, data, len(data))
+            ticket, limit = Ticket(), Limit(timeout, cancel, SHORTEST_WAIT)
+            await self._submit(ticket, data, limit)
         return Submission(self, ticket)
 
     async def send(
@@ -264,9 +264,7 @@ class Producer(Endpoint):
         """
         limit = Limit(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
-        if progress is not None:
-            check_callback(progress, "progress")
-        total = None if progress is None else await to_thread(count_rows, source, options)
+        total = await _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
 
         async def report_progress() -> None:
@@ -278,9 +276,9 @@ class Producer(Endpoint):
         try:
             while (item := await reader.read(limit)) is not None:
                 first, batch = item
-                ticket = Ticket(len(batch.ipc), ignored=True)
+                ticket = Ticket(ignored=True)
                 result._tickets[ticket] = range(first, first + len(batch))
-                await self._submit(ticket, limit, lib.nx_producer_submit, batch._pointer)
+                await self._submit(ticket, batch, limit)
                 if ordered:
                     await self._wait_for(ticket, limit)
                 await report_progress()
@@ -288,25 +286,7 @@ class Producer(Endpoint):
                 await self._wait_for(ticket, limit)
                 await report_progress()
         except BaseException as error:
-            result.interrupted = True
-            _attach_result(error, result)
-            seconds = EXIT_FLUSH_TIMEOUT_S
-            if isinstance(error, InvalidArgumentError):
-                # The caller will fix the value and resume, which needs every outcome.
-                seconds = max(seconds, min(self.policy.ack_timeout / 1e9, limit.remaining()))
-            flush = Limit(seconds, None if limit.is_over else cancel)
-            try:
-                await reader.close()
-                with suppress(Error):
-                    await self._drain(list(result._tickets), flush)
-            except BaseException as interruption:
-                _attach_result(interruption, result)
-                raise
-            finally:
-                result._finish(reader.position)
-                self._tracker.collect()
-                if result.ranges:
-                    logger.warning("%r: the load was interrupted: %s", self, result)
+            await self._interrupt_load(error, result, reader, limit)
             raise
         result._finish(reader.position)
         if not result.completed:
@@ -349,9 +329,7 @@ class Producer(Endpoint):
         """
         limit, rows = Limit(timeout, cancel), 0
         _, skipped = plan_load(skip, None, ())
-        if progress is not None:
-            check_callback(progress, "progress")
-        total = None if progress is None else await to_thread(count_rows, source, options)
+        total = await _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
         try:
             while (item := await reader.read(limit)) is not None:
@@ -361,6 +339,30 @@ class Producer(Endpoint):
         finally:
             await reader.close()
         return rows
+
+    async def _interrupt_load(
+        self, error: BaseException, result: LoadResult, reader: BatchReader, limit: Limit
+    ) -> None:
+        """Stop reading, wait briefly for the batches in flight, and give the error the result."""
+        result.interrupted = True
+        _attach_result(error, result)
+        seconds = EXIT_FLUSH_TIMEOUT_S
+        if isinstance(error, InvalidArgumentError):
+            # The caller will fix the value and resume, which needs every outcome.
+            seconds = max(seconds, min(self.policy.ack_timeout / 1e9, limit.remaining()))
+        flush = Limit(seconds, None if limit.is_over else limit.cancel)
+        try:
+            await reader.close()
+            with suppress(Error):
+                await self._drain(list(result._tickets), flush)
+        except BaseException as interruption:
+            _attach_result(interruption, result)
+            raise
+        finally:
+            result._finish(reader.position)
+            self._tracker.collect()
+            if result.ranges:
+                logger.warning("%r: the load was interrupted: %s", self, result)
 
     def _open_source(
         self, source: object, skip: list[range], cast: bool, options: ReadOptions
@@ -443,9 +445,14 @@ class Producer(Endpoint):
         """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
         return read(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    async def _submit(
-        self, ticket: Ticket, limit: Limit, function: Callable[..., CData], *batch: object
-    ) -> None:
+    async def _submit(self, ticket: Ticket, data: Batch | CData, limit: Limit) -> None:
+        """Submit a batch or an IPC buffer, waiting for credit and reopening if necessary."""
+        function: Callable[..., CData]
+        batch: tuple[object, ...]
+        if isinstance(data, Batch):
+            function, batch, size = lib.nx_producer_submit, (data._pointer,), len(data.ipc)
+        else:
+            function, batch, size = lib.nx_producer_submit_ipc, (data, len(data)), len(data)
         self._tracker.log_failures()
         while True:
             handle = self._handle
@@ -453,8 +460,8 @@ class Producer(Endpoint):
             try:
                 try:
                     # The library refuses a batch of an invalid size without waiting.
-                    if 0 < ticket.size <= self.grant.max_batch_bytes:
-                        await self._reserve(ticket, limit)
+                    if 0 < size <= self.grant.max_batch_bytes:
+                        await self._reserve(ticket, size, limit)
                     await wait(ticket.handle, function, limit, *batch, TOKEN, ticket.identity_ptr)
                     return
                 finally:
@@ -462,17 +469,17 @@ class Producer(Endpoint):
             except ReopenRequiredError as error:
                 await self._reopen_or_raise(handle, error, limit)
 
-    async def _reserve(self, ticket: Ticket, limit: Limit) -> None:
+    async def _reserve(self, ticket: Ticket, size: int, limit: Limit) -> None:
         """Wait for credit. The first caller in line takes outcomes while the others sleep."""
         tracker = self._tracker
-        if tracker.reserve(ticket, self.grant):
+        if tracker.reserve(ticket, size, self.grant):
             return
         turn, interval = Wakeup(), MIN_POLL_INTERVAL_S
         tracker.enqueue(ticket, turn.set)
         while True:
             if first := tracker.is_next(ticket):
                 tracker.collect()
-                if tracker.reserve(ticket, self.grant):
+                if tracker.reserve(ticket, size, self.grant):
                     return
             if self.state == EndpointState.CLOSED:
                 raise ClosedError("the producer was closed; nothing was submitted")
@@ -488,7 +495,7 @@ class Producer(Endpoint):
             if in_flight := tracker.in_flight():
                 with suppress(DeadlineError, CancelledError):
                     await self._wait_for(in_flight[0], Limit(seconds, limit.cancel))
-            elif tracker.reserve(ticket, self.grant):
+            elif tracker.reserve(ticket, size, self.grant):
                 return
             else:  # Other submits hold the credit while they wait for the connection.
                 await sleep(seconds)
@@ -532,6 +539,15 @@ class Producer(Endpoint):
             raise failure_of(first or report.latest, submissions, report.counts.total())
         for writer in self._writers.copy():
             writer._buffer.raise_failures()
+
+
+async def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:
+    """Check the progress callback, if there is one, and count the source's rows for it."""
+    if progress is None:
+        return None
+    check_callback(progress, "progress")
+    total: int | None = await to_thread(count_rows, source, options)
+    return total
 
 
 def _attach_result(error: BaseException, result: LoadResult) -> None:
