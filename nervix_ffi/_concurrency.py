@@ -66,7 +66,7 @@ def check_callback(callback: object, name: str, *, allow_async: bool = False) ->
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise CallbackKindError(f"{name} is a generator function; remove its yield")
         if inspect.iscoroutinefunction(function) and not allow_async:
-            raise CallbackKindError(f"{name} is async; use a plain function, or nervix_ffi.aio")
+            raise CallbackKindError(f"{name} is async, but this call needs a plain function")
 
 
 def check_finished(result: object) -> None:

@@ -1,11 +1,12 @@
-"""What a session has to say beside its results: the logger ``nervix_ffi``, and the notices of its server."""
+"""Forward a session's log records to the ``nervix_ffi`` logger, and keep its server notices."""
 
 from __future__ import annotations
 
 import json
 import logging
+import weakref
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from nervix_ffi._library import extension, lib
@@ -17,18 +18,23 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("nervix_ffi")
 
-#: Notices that are kept until somebody reads them. The oldest go first.
 MAX_NOTICES = 1000
 
 
 @dataclass(frozen=True)
 class Notice:
-    """Something that a server says without being asked: rows that an emitter could not publish, for example.
+    """An unsolicited message from the server (guide: "Logging and metrics").
 
-    ``level`` is "info", "warning" or "error". Newer servers also say the ``kind``: "membership", "leadership", "cluster parameters",
-    "runtime", "control plane" or "licensing". Of a row that failed in the graph, they say the ``error_class``, the ``node`` and its
-    ``node_kind``. With the classes "unavailable", "throttled", "timeout", "interrupted" and "internal" it may help to send the data
-    again; with the others, the data is the reason.
+    Attributes:
+        level: "info", "warning" or "error".
+        message: The server's text.
+        kind: On ``nxel`` servers, "membership", "leadership", "cluster parameters", "runtime",
+            "control plane" or "licensing".
+        error_class: Why a row failed in the graph. "unavailable", "throttled", "timeout",
+            "interrupted" and "internal" are transient; any other class points to the data.
+        node_kind: The kind of the model in which the row failed.
+        node: That model's name.
+        received_at: When the notice arrived, in seconds since the Unix epoch.
     """
 
     level: str
@@ -37,33 +43,53 @@ class Notice:
     error_class: str | None = None
     node_kind: str | None = None
     node: str | None = None
+    received_at: float = field(default=0.0, compare=False)
 
     def __str__(self) -> str:
         return f"{self.level}: {one_line(self.message)}"
 
 
 class Log:
-    """Hands what the library noted about a session to Python's logging, without a thread: each call reads it."""
+    """A session's log. It has no thread: every call drains it, and so does its finalizer."""
 
     def __init__(self, session: CData) -> None:
         self._session = session
         self.notices: deque[Notice] = deque(maxlen=MAX_NOTICES)
+        self.notices_dropped = 0
+        weakref.finalize(self, _drain, session)
 
     def read(self) -> None:
-        """Logs what is new."""
-        out = Out("nxx_text", lib.nxx_text_free)
-        if not lib.nxx_session_records(self._session, out.place):
-            return
-        for record in json.loads(read_text(out)):
-            level, message = record["level"], one_line(record["message"])
-            if record["notice"]:
-                error = record.get("error") or {}
-                about = record.get("kind"), error.get("class"), error.get("kind"), error.get("node")
-                self.notices.append(Notice(level, record["message"], *about))
-                message = f"the server says: {message}"
-            logger.log(logging.getLevelName(level.upper()), "%s", message)
+        """Log the new records, and keep the notices among them."""
+        for notice in _drain(self._session):
+            self.notices_dropped += len(self.notices) == MAX_NOTICES
+            self.notices.append(notice)
+
+
+def _drain(session: CData) -> list[Notice]:
+    out = Out("nxx_text", lib.nxx_text_free)
+    if not lib.nxx_session_records(session, out.place):
+        return []
+    notices = []
+    for record in json.loads(read_text(out)):
+        level, message, millis = record["level"], record["message"], record["unix_millis"]
+        if record["notice"]:
+            error = record["error"] or {}
+            details = record["kind"], error.get("class"), error.get("kind"), error.get("node")
+            notices.append(Notice(level, message, *details, millis / 1000))
+            message = f"server notice: {message}"
+        _log_at(millis, getattr(logging, level.upper()), one_line(message))
+    return notices
+
+
+def _log_at(unix_millis: int, level: int, message: str) -> None:
+    """Log a record with the time of its event instead of the current time."""
+    if logger.isEnabledFor(level):
+        record = logger.makeRecord(logger.name, level, __file__, 0, "%s", (message,), None)
+        record.relativeCreated += unix_millis - record.created * 1000
+        record.created, record.msecs = unix_millis / 1000, unix_millis % 1000
+        logger.handle(record)
 
 
 def log_of(session: CData) -> Log | None:
-    """The log of a session. None with a library that notes nothing."""
+    """Return a session's log, or None if the library keeps none."""
     return Log(session) if extension("nxx_session_records") else None

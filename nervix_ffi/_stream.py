@@ -34,18 +34,14 @@ class Source:
         self,
         call: Callable[..., None],
         limit: Limit,
-        arrived: Callable[[CData], bool] | None = None,
     ) -> Any:
-        """Waits for an object. None when there will be no more. ``call`` is ``wait``, its first arguments given.
-
-        ``arrived`` takes an object that is there already, which is much quicker.
-        """
+        """Wait for an object with ``call``, a partial ``wait``. Return None at the end."""
         try:
             out = self.missed.pop()
         except IndexError:
             out = self._new()
         try:
-            if out.pointer == NULL and (arrived is None or limit.is_over or not arrived(out.place)):
+            if out.pointer == NULL:
                 call(limit, TOKEN, out.place)
             return None if out.pointer == NULL else out.take()
         except BaseException:
@@ -61,6 +57,21 @@ def of_session(
     return partial(wait, session, lambda _, *arguments: function(pointer, *arguments))
 
 
+class CallIterator(Generic[Item]):
+    """Calls a function until it returns None. Unlike a generator, it survives an exception."""
+
+    def __init__(self, function: Callable[[], Item | None]) -> None:
+        self._function = function
+
+    def __iter__(self) -> Iterator[Item]:
+        return self
+
+    def __next__(self) -> Item:
+        if (item := self._function()) is None:
+            raise StopIteration
+        return item
+
+
 class Stream(Generic[Item]):
     """Iterating it waits for one item after the other. Threads can share it, and each item goes to one of them."""
 
@@ -72,8 +83,7 @@ class Stream(Generic[Item]):
         raise NotImplementedError
 
     def __iter__(self) -> Iterator[Item]:
-        while (item := self._wait(Limit(None, None))) is not None:
-            yield item
+        return CallIterator(partial(self._wait, Limit(None, None)))
 
     def next(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> Item:
         """Waits for the next one. ``timeout`` is in seconds; 0 takes what has arrived.

@@ -204,7 +204,8 @@ class SubmissionTracker:
                 report.tickets.append(ticket)
             ticket.report = report
         ticket.handle.close()  # Wakes the other takers.
-        self._credit.pop(ticket, None)
+        if self._credit.pop(ticket, None) is not None:
+            logger.debug("batch %s of %s: %s", ticket.identity, self._name, outcome)
 
     def ignore(self, ticket: Ticket) -> None:
         """Leave the batch out of errors and warnings."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._text import describe_partial, printable_text
-from nervix_ffi.enums import ErrorKind, OpenRefusal, ReopenReason, Settlement
+from nervix_ffi.enums import EndReason, ErrorKind, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
     from nervix_ffi._write_buffer import FailedRows
@@ -149,6 +149,16 @@ class ClosedError(Error):
 
     A command that was waited for may have happened. Another session can find out: see ``Session.prepare``.
     """
+
+
+class SubscriptionEndedError(ClosedError):
+    """The server ended a subscription because its relay was dropped or changed. Subscribe again.
+
+    Attributes:
+        reason: The server's reason, or None if the library does not report it.
+    """
+
+    reason: EndReason | int | None = None
 
 
 class InterruptedReadError(Error):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from nervix_ffi import arrow
 from nervix_ffi._html import show_rows
@@ -16,9 +16,10 @@ from nervix_ffi._native import Out, borrowed, check, read_restoration, require, 
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._text import LONGEST_TEXT, cut, printable_name, printable_text
 from nervix_ffi.arrow import Table
-from nervix_ffi.batch import read_batch_column
+from nervix_ffi.batch import Batch, read_batch_column
 from nervix_ffi.column import Cells, Column, dicts, read_column
 from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, read
+from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
 from nervix_ffi.schema import Schema, read_schema
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(eq=False, repr=False)
-class Event(RowContainer):
+class Event(RowContainer, Table):
     """Something that a subscription reports: Rows, a Gap, or Ended.
 
     >>> def lamps(event: nervix_ffi.Event) -> int:
@@ -42,7 +43,9 @@ class Event(RowContainer):
 
     def __repr__(self) -> str:
         said = ", ".join(
-            f"{name}={value!r}" for name, value in vars(self).items() if value is not None
+            f"{name}={value!r}"
+            for name, value in vars(self).items()
+            if value is not None and name[0] != "_"
         )
         return cut(f"{type(self).__name__}({said})", LONGEST_TEXT)
 
@@ -74,9 +77,21 @@ class Gap(Event):
     cause: SkipCause | RestorationCause | int | None = None
     #: For RESTORATION_FAILED, the seconds until the next attempt. ``cause`` is why this one failed.
     retry_after: float | None = None
+    _schema: Schema | None = None
+
+    @property
+    def is_lower_bound(self) -> bool:
+        """Whether more rows than ``count`` may be missing. Only the server's counts are exact."""
+        return self.kind not in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED)
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
+        if self._schema is None:
+            raise TypeMismatchError("a gap from next_event has no columns; check for Rows first")
+        return Batch.from_data(self._schema, []).__arrow_c_array__()
 
     def __str__(self) -> str:
-        lost = "" if self.count is None else f", {self.count} rows"
+        qualifier = "at least " if self.is_lower_bound else ""
+        lost = "" if self.count is None else f", {qualifier}{self.count} rows"
         return printable_text(f"{self.kind}{lost}" + (f": {self.message}" if self.message else ""))
 
 
@@ -92,6 +107,19 @@ class Ended(Event):
 
     message: str | None = None
     reason: EndReason | int | None = None
+
+    def rows(self, *_: object, **__: object) -> NoReturn:
+        """Raise SubscriptionEndedError, so that the end cannot be mistaken for a quiet relay."""
+        raise self._to_error()
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> NoReturn:
+        raise self._to_error()
+
+    def _to_error(self) -> SubscriptionEndedError:
+        name, cause = printable_name(self.subscription), self.message or self.reason
+        error = SubscriptionEndedError(f"the server ended subscription {name}: {cause}")
+        error.reason = self.reason
+        return error
 
 
 class SchemaCache:
@@ -110,7 +138,7 @@ class SchemaCache:
         return last[1]
 
 
-class Rows(Event, Table):
+class Rows(Event):
     """Rows of a relay. All are of one branch.
 
     >>> with session.subscribe("sales") as sales:
@@ -207,20 +235,28 @@ class Rows(Event, Table):
         return read_column(cells, index, field, self._rows_of(part))
 
 
-def join(events: list[CData]) -> list[pyarrow.RecordBatch]:
-    """The rows of events of the library, in as few batches as their schemas allow."""
-    require("nxx_events_batch", "reading several events as Arrow")
-    batches = []
+def join_events(events: list[CData]) -> tuple[CData, int]:
+    """Join the leading row events that fit one native batch. Return it and their number."""
+    out, joined = Out("nx_batch", lib.nx_batch_release), ffi.new("size_t *")
+    check(lib.nxx_events_batch(ffi.new("nx_event *[]", events), len(events), joined, out.place))
+    return out.take(), joined[0]
+
+
+def events_to_table(events: list[CData]) -> pyarrow.Table:
+    """Convert row events to a table, stopping before a change of schema."""
+    batches: list[pyarrow.RecordBatch] = []
     while events:
-        out, taken = Out("nx_batch", lib.nx_batch_release), ffi.new("size_t *")
-        check(lib.nxx_events_batch(ffi.new("nx_event *[]", events), len(events), taken, out.place))
-        batches.append(arrow.Exported(out.take()).to_arrow())
-        events = events[taken[0] :]
-    return batches
+        native, joined = join_events(events)
+        batch = arrow.Exported(native).to_arrow()
+        if batches and not batch.schema.equals(batches[0].schema, check_metadata=True):
+            break
+        batches.append(batch)
+        events = events[joined:]
+    return arrow.import_pyarrow().Table.from_batches(batches)
 
 
-def read_event(event: CData, schemas: SchemaCache) -> Event:
-    """The object for an event of the library, which it shares."""
+def read_event(event: CData, schemas: SchemaCache, schema: Schema | None = None) -> Event:
+    """Wrap a native event, logging gaps and ends. ``schema`` is the subscription's, if known."""
     subscription, generation = results(lib.nx_event_subscription, event, out="text uint64_t")
     kind = read(EventKind, lib.nx_event_kind_of(event))
     count = int(lib.nx_event_row_count(event))
@@ -230,8 +266,10 @@ def read_event(event: CData, schemas: SchemaCache) -> Event:
     message = results(lib.nxx_event_message, event, out="text")[0] if extended else None
     if kind == EventKind.ENDED:
         reason = results(lib.nxx_event_end_reason, event, out="nxx_end_reason")
-        return Ended(subscription, generation, message, reason and read(EndReason, *reason))
-    gap = Gap(subscription, generation, kind, message)
+        ended = Ended(subscription, generation, message, reason and read(EndReason, *reason))
+        logger.warning("%s", ended._to_error())
+        return ended
+    gap = Gap(subscription, generation, kind, message, _schema=schema)
     if kind in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED):
         gap.count = count
     if kind == EventKind.ROWS_SKIPPED and extended:

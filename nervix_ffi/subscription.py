@@ -1,29 +1,37 @@
 # Made by `python tools/make_sync.py` from aio/subscription.py. Do not edit.
-"""Subscriptions: reading the rows of a relay as they pass."""
+"""Subscriptions, which observe the rows that pass through a relay."""
 
 from __future__ import annotations
 
 import weakref
-from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._concurrency import to_thread
+from nervix_ffi._event_queue import EventQueue
 from nervix_ffi._handle import Handle
 from nervix_ffi._library import lib
-from nervix_ffi._native import NULL, Out, check, encode
-from nervix_ffi._stream import Source, Stream, of_session
+from nervix_ffi._native import Out, check, encode
+from nervix_ffi._stream import CallIterator, Source, Stream, of_session
 from nervix_ffi._text import printable_name
 from nervix_ffi.arrow import frame_of, import_pyarrow
-from nervix_ffi.batch import Batch, arrow_schema
+from nervix_ffi.batch import arrow_schema
 from nervix_ffi.cancel import SHORTEST_WAIT, Cancel, Limit
 from nervix_ffi.enums import EventKind
-from nervix_ffi.errors import DeadlineError, InvalidArgumentError
-from nervix_ffi.events import Event, SchemaCache, join, read_event
+from nervix_ffi.errors import (
+    ClosedError,
+    DeadlineError,
+    InvalidArgumentError,
+    SubscriptionEndedError,
+)
+from nervix_ffi.events import Ended, Event, SchemaCache, events_to_table, read_event
 from nervix_ffi.schema import Schema
-from nervix_ffi.values import Value
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     import pandas
     import polars
     import pyarrow
@@ -31,12 +39,8 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 
-#: ``rows`` joins small events, at most until they have this many rows.
-ENOUGH_ROWS = 1000
-
-
 class Subscription(Stream[Event]):
-    """The rows of a relay as they pass. ``Session.subscribe`` returns it.
+    """The rows that pass through a relay, from ``Session.subscribe`` (guide: "Subscriptions").
 
     >>> with session.subscribe("sales") as sales:
     ...     for row in sales.rows():
@@ -44,23 +48,19 @@ class Subscription(Stream[Event]):
     ...         break
     lamp
 
-    Iterate the subscription itself to get events. An event has rows, or says why there are none:
+    Iterate the subscription itself for events, which include gaps. The ways of reading can be
+    mixed freely: each continues at the first unread row. If the server ends the subscription,
+    all of them raise SubscriptionEndedError after the last row.
 
-    >>> with session.subscribe("sales") as sales:
-    ...     for event in sales:
-    ...         if isinstance(event, nervix_ffi.Gap):
-    ...             print("rows may be missing:", event)
-    ...             continue
-    ...         frame = event.to_pandas()
-    ...         break
+    The subscription is closed by ``close``, at the end of its block, or on garbage collection.
 
-    After a Gap the subscription goes on, and some rows may come twice. Ended is the last event.
-
-    ``schema`` is that of the relay when the subscription was opened. The relay can change later: each Rows event has a schema of its
-    own. A subscription ends with ``close``, with a ``with`` block, or when your program has no reference to it any more.
+    Attributes:
+        name: Its name on the server.
+        generation: The number that the server first gave it.
+        schema: The relay's schema when it was opened. Each Rows event has the current one.
     """
 
-    _over = "the subscription is over: it ended, was deleted or was closed; subscribe again"
+    _over = "the subscription was closed; subscribe again"
 
     def __init__(self, session: Handle, name: str, generation: int, schema: Schema) -> None:
         self._session = session
@@ -71,15 +71,10 @@ class Subscription(Stream[Event]):
         out = Out("nxx_subscription", lib.nxx_subscription_free)
         check(lib.nxx_session_subscription(session.pointer, data, len(data), generation, out.place))
         self._pointer = out.take()
-        self._events = Source("nx_event", lib.nx_event_release)
+        self._source = Source("nx_event", lib.nx_event_release)
         self._schemas = SchemaCache()
-        #: Events that a call took, and that the next one gets, because the call was cancelled.
-        self._unread: deque[CData] = deque()
-        #: Rows that were being read when ``rows`` was interrupted.
-        self._batches: list[Out] = []
-        #: Rows that were read, and that ``rows`` has not handed out.
-        self._rest: deque[dict[str, Value]] = deque()
-        #: Closes the subscription once, at the latest when nobody has the object any more.
+        self._queue = EventQueue(self._pointer, self._schemas)
+        self._ended: Ended | None = None
         self._close = weakref.finalize(self, lib.nxx_subscription_close, self._pointer)
         self._close.atexit = False
 
@@ -93,125 +88,168 @@ class Subscription(Stream[Event]):
         self.close()
 
     def close(self) -> None:
-        """Ends the subscription, here and on the server. Never waits; closing again does nothing.
+        """Close the subscription and discard its unread rows. Idempotent, and never waits.
 
-        Threads that wait for its events come back. While a transaction is open, the server is told after the transaction.
+        Loops over it end normally. The server is notified once no transaction is open.
         """
         self._close()
-        self._rest.clear()
-        self._batches.clear()
+        self._queue.clear()
+        self._source.missed.clear()
 
-    def rows(self, *, datetimes: bool = False) -> Iterator[dict[str, Value]]:
-        """Every row as a dict, one after the other: see ``Rows.rows``. A gap is only logged.
+    def rows(self, *, datetimes: bool = False) -> Iterator[dict[str, Any]]:
+        """Iterate over the rows. Gaps are only logged.
 
-        Several rows are read at once. If you leave the loop between them, the next ``rows()`` goes on there. Other methods do not
-        return these rows.
+        Args:
+            datetimes: Return timestamps as datetimes, truncated to microseconds, instead of as
+                integer nanoseconds.
+
+        Returns:
+            An iterator of one dict per row. It stays usable after an interrupted wait.
+
+        Raises:
+            SubscriptionEndedError: The server ended the subscription.
         """
-        enough = 1
-        while True:
-            try:
-                row = self._rest.popleft()
-            except IndexError:
-                row = None
-            if row is not None:
-                yield row
-                continue
-            if self._read_arrived(enough, datetimes):
-                enough = min(2 * enough, ENOUGH_ROWS)  # A loop that ends soon reads little ahead.
-                continue
-            event = self._wait(Limit(None, None))
-            if event is None:
-                return
-            self._rest.extend(event.rows(datetimes=datetimes))
+        return CallIterator(partial(self._next_row, datetimes))
 
     def to_arrow(
         self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
     ) -> pyarrow.Table:
-        """Collects rows into a pyarrow.Table: as soon as there are ``rows`` of them, or after ``timeout`` seconds.
+        """Collect rows into an Arrow table. Gaps are only logged.
 
-        All rows of an event are taken, so there may be a few more. A gap is only logged.
+        Args:
+            rows: Stop once there are this many. Whole events are taken, so there may be more.
+            timeout: Stop after this many seconds, even with no rows.
+            cancel: A token that ends the wait. The next read gets the rows collected so far.
+
+        Returns:
+            The rows. There are fewer than requested if the subscription ended or changed schema.
+
+        Raises:
+            SubscriptionEndedError: The server ended the subscription, and no rows are left.
         """
-        if rows is None and timeout is None:
-            raise InvalidArgumentError("say when to stop: pass rows, timeout, or both")
-        taken: list[CData] = []
-        count, limit = 0, Limit(timeout, cancel, SHORTEST_WAIT)
-        try:
-            with suppress(DeadlineError):
-                while (rows is None or count < rows) and (event := self._next(limit)) is not None:
-                    if lib.nx_event_kind_of(event) == EventKind.ROWS:
-                        taken.append(event)
-                        count += lib.nx_event_row_count(event)
-                    else:
-                        read_event(event, self._schemas)  # Logs a gap.
-            return (
-                import_pyarrow().Table.from_batches(join(taken))
-                if taken
-                else arrow_schema(self.schema).empty_table()
-            )
-        except BaseException:
-            self._unread.extendleft(reversed(taken))  # The next call gets them.
-            raise
+        result: pyarrow.Table = self._collect(lambda table: table, rows, timeout, cancel)
+        return result
 
     def to_pandas(
         self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
     ) -> pandas.DataFrame:
-        """Collects rows into a pandas DataFrame: see ``to_arrow``."""
-        return frame_of(self.to_arrow(rows, timeout=timeout, cancel=cancel))
+        """Collect rows into a pandas DataFrame. Gaps are only logged.
+
+        Args:
+            rows: Stop once there are this many. Whole events are taken, so there may be more.
+            timeout: Stop after this many seconds, even with no rows.
+            cancel: A token that ends the wait. The next read gets the rows collected so far.
+
+        Returns:
+            The rows. There are fewer than requested if the subscription ended or changed schema.
+
+        Raises:
+            SubscriptionEndedError: The server ended the subscription, and no rows are left.
+        """
+        result: pandas.DataFrame = self._collect(frame_of, rows, timeout, cancel)
+        return result
 
     def to_polars(
         self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
     ) -> polars.DataFrame:
-        """Collects rows into a polars DataFrame: see ``to_arrow``. Needs pyarrow, too."""
+        """Collect rows into a polars DataFrame. Gaps are only logged.
+
+        Args:
+            rows: Stop once there are this many. Whole events are taken, so there may be more.
+            timeout: Stop after this many seconds, even with no rows.
+            cancel: A token that ends the wait. The next read gets the rows collected so far.
+
+        Returns:
+            The rows. There are fewer than requested if the subscription ended or changed schema.
+
+        Raises:
+            SubscriptionEndedError: The server ended the subscription, and no rows are left.
+        """
         import polars
 
-        return polars.DataFrame(self.to_arrow(rows, timeout=timeout, cancel=cancel))
+        result: polars.DataFrame = self._collect(polars.DataFrame, rows, timeout, cancel)
+        return result
 
-    def _read_arrived(self, enough: int, datetimes: bool) -> bool:
-        """Reads rows that have arrived, until there are ``enough``. Many small events are read much quicker together than alone."""
-        if (
-            self._session.closed or self._unread or self._events.missed
-        ):  # What an interrupted call left is older.
-            return False
-        out = self._batches.pop() if self._batches else Out("nx_batch", lib.nx_batch_release)
+    def _next_row(self, datetimes: bool) -> dict[str, Any] | None:
+        while (row := self._queue.pop_row(datetimes)) is None:
+            if self._can_fetch() and self._queue.decode(datetimes):
+                continue
+            if (event := self._next(Limit(None, None))) is None:
+                self._raise_if_ended()
+                break
+            if lib.nx_event_kind_of(event) == EventKind.ROWS:
+                self._queue.put_back([event], lib.nx_event_row_count(event))
+            else:
+                self._read(event)
+        return row
+
+    def _collect(
+        self,
+        convert: Callable[[Any], Any],
+        rows: int | None,
+        timeout: float | None,
+        cancel: Cancel | None,
+    ) -> Any:
+        if rows is None and timeout is None:
+            raise InvalidArgumentError("pass rows, timeout, or both, so that collecting can stop")
+        import_pyarrow()
+        events: list[CData] = []
+        unread, limit = 0, Limit(timeout, cancel, SHORTEST_WAIT)
         try:
-            if out.pointer == NULL:
-                check(lib.nxx_subscription_rows(self._pointer, enough, out.place))
-            if out.pointer == NULL:
-                return False
-            rows = Batch(self._schemas.read(lib.nx_batch_schema, out.pointer), out.pointer).rows(
-                datetimes=datetimes
-            )
-            out.take()
-            self._rest.extend(rows)
-            self._session.read_log()
-            return True
-        except BaseException:  # Ctrl-C, for example. The next call reads them.
-            self._batches.append(out)
-            raise
+            with suppress(DeadlineError):
+                while rows is None or unread < rows:
+                    if (event := self._next(limit)) is None:
+                        if events:
+                            break
+                        self._raise_if_ended()
+                        raise ClosedError(self._over)
+                    if lib.nx_event_kind_of(event) == EventKind.ROWS:
+                        events.append(event)
+                        unread += lib.nx_event_row_count(event)
+                    else:
+                        self._read(event)
+            if not events:
+                return convert(arrow_schema(self.schema).empty_table())
+            result = to_thread(lambda: convert(events_to_table(events)))
+            unread -= len(result)
+            return result
+        finally:
+            self._queue.put_back(events, unread)
 
     def _wait(self, limit: Limit) -> Event | None:
-        event = self._next(limit)
-        return None if event is None else read_event(event, self._schemas)
+        if (event := self._next(limit)) is None:
+            self._raise_if_ended()
+            return None
+        return self._read(event)
 
     def _next(self, limit: Limit) -> CData | None:
-        if self._unread:
-            return self._unread.popleft()
-        event: CData | None = self._events.next(
-            of_session(self._session, lib.nxx_subscription_next, self._pointer),
-            limit,
-            self._arrived,
-        )
+        event = self._queue.pop_event(fetch=self._can_fetch() and not limit.is_over)
+        if event is None or self._session.closed:
+            call = of_session(self._session, lib.nxx_subscription_next, self._pointer)
+            event = self._source.next(call, limit)
         return event
 
-    def _poll(self) -> Event | None:
-        """Return an event that the library has queued, without waiting for one."""
-        out = Out("nx_event", lib.nx_event_release)
-        if not self._arrived(out.place) or out.pointer == NULL:
-            return None
-        return read_event(out.take(), self._schemas)
-
-    def _arrived(self, place: CData) -> bool:
-        if self._session.closed or not lib.nxx_subscription_arrived(self._pointer, place):
-            return False
+    def _can_fetch(self) -> bool:
+        """Catch up on interrupted calls and on the log. Return False if the session is closed."""
+        with suppress(IndexError):
+            while self._source.missed:
+                self._queue.push(self._source.missed.pop(0).take())
         self._session.read_log()
-        return True
+        return not self._session.closed
+
+    def _poll(self) -> Event | None:
+        """Return the next event if it has arrived."""
+        event = self._queue.pop_event(fetch=self._can_fetch())
+        return None if event is None else self._read(event)
+
+    def _read(self, pointer: CData) -> Event:
+        event = read_event(pointer, self._schemas, self.schema)
+        if isinstance(event, Ended):
+            self._ended = event
+        return event
+
+    def _raise_if_ended(self) -> None:
+        if self._ended is not None:
+            raise self._ended._to_error()
+        if self._close.alive:  # A concurrent reader has the Ended event, or a statement deleted it.
+            raise SubscriptionEndedError("the subscription ended or was deleted; subscribe again")

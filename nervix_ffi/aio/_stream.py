@@ -34,18 +34,14 @@ class Source:
         self,
         call: Callable[..., Awaitable[None]],
         limit: Limit,
-        arrived: Callable[[CData], bool] | None = None,
     ) -> Any:
-        """Waits for an object. None when there will be no more. ``call`` is ``wait``, its first arguments given.
-
-        ``arrived`` takes an object that is there already, which is much quicker.
-        """
+        """Wait for an object with ``call``, a partial ``wait``. Return None at the end."""
         try:
             out = self.missed.pop()
         except IndexError:
             out = self._new()
         try:
-            if out.pointer == NULL and (arrived is None or limit.is_over or not arrived(out.place)):
+            if out.pointer == NULL:
                 await call(limit, TOKEN, out.place)
             await asyncio.sleep(0)  # A loop over what has arrived lets other tasks run.
             return None if out.pointer == NULL else out.take()
@@ -62,6 +58,21 @@ def of_session(
     return partial(wait, session, lambda _, *arguments: function(pointer, *arguments))
 
 
+class CallIterator(Generic[Item]):
+    """Calls a function until it returns None. Unlike a generator, it survives an exception."""
+
+    def __init__(self, function: Callable[[], Awaitable[Item | None]]) -> None:
+        self._function = function
+
+    def __aiter__(self) -> AsyncIterator[Item]:
+        return self
+
+    async def __anext__(self) -> Item:
+        if (item := await self._function()) is None:
+            raise StopAsyncIteration
+        return item
+
+
 class Stream(Generic[Item]):
     """Iterating it waits for one item after the other. Tasks can share it, and each item goes to one of them."""
 
@@ -72,9 +83,8 @@ class Stream(Generic[Item]):
         """The next item, None when there will be no more."""
         raise NotImplementedError
 
-    async def __aiter__(self) -> AsyncIterator[Item]:
-        while (item := await self._wait(Limit(None, None))) is not None:
-            yield item
+    def __aiter__(self) -> AsyncIterator[Item]:
+        return CallIterator(partial(self._wait, Limit(None, None)))
 
     async def next(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> Item:
         """Waits for the next one. ``timeout`` is in seconds; 0 takes what has arrived.

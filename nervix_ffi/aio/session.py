@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import os
 import re
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 from functools import partial
@@ -27,6 +29,7 @@ from nervix_ffi._statements import (
     subscribe_statement,
 )
 from nervix_ffi._text import printable_name
+from nervix_ffi.aio._concurrency import sleep
 from nervix_ffi.aio._stream import Source
 from nervix_ffi.aio._wait import opens, wait
 from nervix_ffi.aio.clock import Clock, ClockReading, read_clock
@@ -42,7 +45,14 @@ from nervix_ffi.clock_events import ClockEvent, read_clock_event
 from nervix_ffi.completion import Suggestions, read_suggestions
 from nervix_ffi.domain import Domain, read_domains
 from nervix_ffi.enums import CompletionStatus, OpenRefusal
-from nervix_ffi.errors import CommandFailed, ConnectError, InvalidArgumentError, RejectedError
+from nervix_ffi.errors import (
+    ClosedError,
+    CommandFailed,
+    ConnectError,
+    Error,
+    InvalidArgumentError,
+    RejectedError,
+)
 from nervix_ffi.events import Event, SchemaCache, read_event
 from nervix_ffi.outcome import Fingerprint, Outcome, Progress
 from nervix_ffi.schema import SchemaLike
@@ -51,6 +61,8 @@ if TYPE_CHECKING:
     import pyarrow
 
     from nervix_ffi._ffi import CData
+
+NOTICE_POLL_INTERVAL_S = 0.02
 
 #: How often ``state`` starts over because the state changed between two pages.
 MAX_STATE_RESTARTS = 10
@@ -126,13 +138,14 @@ async def connect(
 
 async def _connect(settings: Settings, limit: Limit) -> Session:
     options, out = settings.options(), Out("nx_session", lib.nx_session_free)
-    if options is None:
-        await wait(None, lib.nx_session_connect, limit, *settings.arguments(), TOKEN, out.place)
-    else:
-        await wait(
-            None, lib.nxx_session_connect, limit, *settings.arguments(), options, TOKEN, out.place
-        )
-    return Session(out.take(), settings)
+    function, extra = (
+        (lib.nx_session_connect, []) if options is None else (lib.nxx_session_connect, [options])
+    )
+    try:
+        await wait(None, function, limit, *settings.arguments(), *extra, TOKEN, out.place)
+        return Session(out.take(), settings)
+    finally:
+        del out  # Frees a session that opened just as the call was interrupted.
 
 
 class Session:
@@ -153,6 +166,8 @@ class Session:
     def __init__(self, pointer: CData, settings: Settings) -> None:
         self._handle = Handle("session", pointer, log_of(pointer))
         self._settings = settings
+        self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
+        self._last_status: dict[str, Any] = {"counts": {}}
         #: The extra sessions that ``_for_domain`` opened.
         self._siblings: dict[str, Session] = {}
         self._events = Source("nx_event", lib.nx_event_release)
@@ -187,6 +202,8 @@ class Session:
 
         Its producers and consumers go on, and keep the connection open until they are closed.
         """
+        with suppress(Error):  # Unavailable after a fork, and on other libraries.
+            self._status()  # Drains the log and keeps the final counters.
         self._handle.close()
         for sibling in list(self._siblings.values()):
             await sibling.close()
@@ -210,26 +227,64 @@ class Session:
         return str(self._status().get("connection", "online"))
 
     def stats(self) -> dict[str, int]:
-        """What the session did so far, in numbers that only grow: rows, commands, lost connections and so on."""
+        """Return the session's counters, or their final values after ``close``.
+
+        Returns:
+            Monotonic counters, which the guide "Logging and metrics" explains: ``connections``,
+            ``connections_lost``, ``commands``, ``events``, ``rows``, ``rows_dropped``,
+            ``batches_sent``, ``batches_completed``, ``batches_failed``, ``batches_unknown``,
+            ``deliveries``, ``settlements``, ``records_dropped`` and ``notices_dropped``.
+        """
         require("nxx_session_status", "stats()")
         return dict(self._status()["counts"])
 
     def notices(self) -> list[Notice]:
-        """What the server said without being asked, since the last call. The last 1,000 notices are kept."""
-        require("nxx_session_records", "notices()")
-        log = self._handle.log
-        if log is None:
-            return []
-        log.read()
-        return [log.notices.popleft() for _ in range(len(log.notices))]
+        """Take the unread server notices without waiting. The latest 1,000 are kept."""
+        return list(iter(self._pop_notice, None))
+
+    async def next_notice(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> Notice:
+        """Wait for a server notice (guide: "Logging and metrics").
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The oldest unread notice.
+
+        Raises:
+            DeadlineError: None arrived in time.
+            ClosedError: The session is closed, and all its notices have been read.
+        """
+        limit = Limit(timeout, cancel)
+        while (notice := self._pop_notice()) is None:
+            if self.closed:
+                raise ClosedError("the session was closed")
+            limit.check("no notice arrived")
+            await sleep(min(NOTICE_POLL_INTERVAL_S, limit.remaining()))
+        return notice
+
+    def _pop_notice(self) -> Notice | None:
+        require("nxx_session_records", "reading notices")
+        if not self._notices:
+            self._handle.read_log()
+        with suppress(IndexError):
+            return self._notices.popleft()
+        return None
 
     def _status(self) -> dict[str, Any]:
+        log = self._handle.log
         if self.closed:
-            return {"connection": "closed"}
+            return self._last_status | {"connection": "closed"}
         require("nxx_session_status", "the connection status")
+        self._handle.read_log()
         out = Out("nxx_text", lib.nxx_text_free)
         check(lib.nxx_session_status(self._handle.pointer, out.place))
         status: dict[str, Any] = json.loads(read_text(out))
+        status["counts"]["notices_dropped"] = log.notices_dropped if log else 0
+        self._last_status = status
         return status
 
     async def _another(self, limit: Limit, domain: str | None = None) -> Session:
@@ -511,7 +566,7 @@ class Session:
         connection. With DROPPING the server drops rows instead, and reports it. A slow program holds nothing back: of what it has not
         read, 32 MiB are kept, and a Gap tells of more.
 
-        Raises what ``execute`` raises. After UncertainError, run ``error.execution`` again, and pass the outcome to ``subscription``.
+        Raises the same errors as ``execute``. After any error no subscription is left open.
         """
         statement = subscribe_statement(
             source,
@@ -522,9 +577,12 @@ class Session:
             sample_rate=sample_rate,
         )
         require("nxx_subscription_", "subscribe()")
-        return self.subscription(
-            await self.execute(statement, domain=domain, timeout=timeout, cancel=cancel)
-        )
+        execution = self._prepare(statement, domain)
+        try:
+            return self.subscription(await execution.run(timeout=timeout, cancel=cancel))
+        except BaseException:
+            lib.nxx_execution_abandon(execution._pointer)
+            raise
 
     def subscription(self, outcome: Outcome) -> Subscription:
         """The subscription that a CREATE SUBSCRIPTION opened, from the outcome of ``execute``."""
@@ -560,7 +618,15 @@ class Session:
         data = encode(name, "the domain")
         owner = await self._for_domain(name, limit)
         out = Out("nxx_clock", lib.nxx_clock_free)
-        await wait(owner._handle, lib.nxx_session_clock, limit, data, len(data), TOKEN, out.place)
+        try:
+            await wait(
+                owner._handle, lib.nxx_session_clock, limit, data, len(data), TOKEN, out.place
+            )
+        except BaseException:
+            if out.pointer != NULL and library().bundled:  # It succeeded as it was interrupted.
+                del out
+                lib.nxx_execution_abandon(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
+            raise
         return Clock(owner, name, out.take())
 
     def domain_clock(self, domain: str | None = None) -> ClockReading | None:

@@ -56,7 +56,7 @@ def test_what_the_server_says_is_logged_and_kept(
             "warning: emitter out: publish failed"
         ]
         assert session.notices() == []
-    assert "the server says: emitter out: publish failed" in caplog.text
+    assert "server notice: emitter out: publish failed" in caplog.text
 
 
 def test_a_session_shows_where_it_is_connected_and_as_whom() -> None:

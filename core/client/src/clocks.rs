@@ -42,6 +42,7 @@ impl Session {
                 Err(error)
             }
             (Err(error), _) => {
+                attach.abandon();
                 let message = match error.kind {
                     ErrorKind::Deadline => "the time was over: ask for the clock again".to_owned(),
                     ErrorKind::Cancelled => {

@@ -2,12 +2,7 @@
 //!
 //! Owns that a subscription has a reader for as long as this one is there. Knows nothing of what is kept for it.
 
-use std::sync::Arc;
-
-use nervix_batch::levels;
 use nervix_engine::{Call, Done, Engine, Error, ErrorKind, Event, SubscriptionId};
-use nervix_wire::types::{FieldType, FieldTypeShape, RowField};
-use nervix_wire::CheckedRows;
 
 use crate::cancel::Cancel;
 use crate::session::{unexpected, Session};
@@ -49,19 +44,6 @@ impl Subscription {
     pub fn arrived(&self) -> Option<Event> {
         let arrived = |engine: &mut Engine, now| engine.arrived_event(now, self.id);
         self.session.enter(arrived).ok().flatten()
-    }
-
-    /// The rows that have arrived, of several events with one schema, until there are `enough`.
-    pub fn arrived_rows(&self, enough: usize) -> Vec<CheckedRows> {
-        // Nulls of fixed lists take room in a batch. Those of many events may be too many for one.
-        let is_fixed =
-            |level: &FieldType| matches!(level.shape, FieldTypeShape::FixedListFieldType(_));
-        let is_plain = |field: &RowField| !levels(&field.field_type).any(is_fixed);
-        let joins = |first: &CheckedRows, next: &CheckedRows| {
-            Arc::ptr_eq(first.schema(), next.schema()) && first.schema().fields.iter().all(is_plain)
-        };
-        let arrived = |engine: &mut Engine, now| engine.arrived_rows(now, self.id, enough, joins);
-        self.session.enter(arrived).unwrap_or_default()
     }
 
     /// Ends the subscription, and has the server told. Never waits for that.

@@ -78,6 +78,13 @@ pub(crate) struct Clocks {
 }
 
 impl Clocks {
+    /// Returns whether the clock is attached without any handle.
+    pub(crate) fn is_unowned(&self, domain: &str) -> bool {
+        self.clocks
+            .get(domain)
+            .is_some_and(|clock| clock.readers == 0)
+    }
+
     pub(crate) fn any(&self) -> bool {
         !self.clocks.is_empty()
     }
@@ -104,7 +111,10 @@ impl Clocks {
 
     /// A reader of its own takes the clock's events from here on.
     pub(crate) fn hold(&mut self, domain: &str) -> Option<ClockId> {
-        let clock = self.clocks.get_mut(domain)?;
+        let clock = self
+            .clocks
+            .get_mut(domain)
+            .filter(|clock| !clock.detaching)?;
         clock.readers = clock.readers.saturating_add(1);
         Some(clock.id)
     }

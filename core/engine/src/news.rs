@@ -8,12 +8,14 @@ use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerNotice};
 
 use crate::api::{brief, Done, Event, EventKind, SubmissionResult};
 
-/// Records that are kept until the host reads them. The oldest go first.
-const KEPT: usize = 256;
+/// The bound on unread records.
+const MAX_RECORDS: usize = 1024;
 
 /// Something for the host's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
+    /// When the event happened.
+    pub unix_millis: u64,
     pub level: NoticeLevel,
     /// Whether the server says so, and not the client.
     pub notice: bool,
@@ -38,11 +40,16 @@ pub struct Counts {
     pub batches_unknown: u64,
     pub deliveries: u64,
     pub settlements: u64,
+    pub records_dropped: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct News {
     records: VecDeque<Record>,
+    /// The records evicted since the last `take`.
+    evicted: u64,
+    /// The time of the input that the engine is handling.
+    pub(crate) unix_millis: u64,
     pub(crate) counts: Counts,
 }
 
@@ -57,6 +64,7 @@ impl News {
 
     pub(crate) fn notice(&mut self, notice: ServerNotice) {
         self.add(Record {
+            unix_millis: self.unix_millis,
             level: notice.level,
             notice: true,
             message: notice.message,
@@ -67,6 +75,7 @@ impl News {
 
     fn note(&mut self, level: NoticeLevel, message: String) {
         self.add(Record {
+            unix_millis: self.unix_millis,
             level,
             notice: false,
             message,
@@ -76,8 +85,12 @@ impl News {
     }
 
     fn add(&mut self, mut record: Record) {
-        if self.records.len() >= KEPT {
-            self.records.pop_front();
+        if self.records.len() >= MAX_RECORDS {
+            // Notices go first, so that a flood of them cannot hide an outage.
+            let oldest_notice = self.records.iter().position(|record| record.notice);
+            self.records.remove(oldest_notice.unwrap_or(0));
+            add(&mut self.evicted, 1);
+            add(&mut self.counts.records_dropped, 1);
         }
         record.message = brief(record.message);
         self.records.push_back(record);
@@ -88,7 +101,14 @@ impl News {
     }
 
     pub(crate) fn take(&mut self) -> Vec<Record> {
-        std::mem::take(&mut self.records).into()
+        let mut records = std::mem::take(&mut self.records);
+        if let evicted @ 1.. = std::mem::take(&mut self.evicted) {
+            self.warn(format!(
+                "dropped {evicted} log records that were not read in time"
+            ));
+            records.append(&mut self.records);
+        }
+        records.into()
     }
 
     /// Counts what a call is given.
@@ -109,7 +129,9 @@ impl News {
         let counts = &mut self.counts;
         match &event.kind {
             EventKind::Rows(rows) => add(&mut counts.rows, rows.row_count()),
-            EventKind::Overflow { dropped } => {
+            EventKind::Overflow { dropped }
+            | EventKind::DeliveryLost { rows: dropped }
+            | EventKind::RowsSkipped { rows: dropped, .. } => {
                 counts.rows_dropped = counts.rows_dropped.saturating_add(*dropped);
             }
             _ => {}

@@ -4,12 +4,10 @@
 
 use std::sync::Arc;
 
-use nervix_batch::Batch;
 use nervix_client::{Cancel, Clock, Session, Subscription};
-use nervix_engine::{ClockEvent, DomainClock, Event};
+use nervix_engine::{ClockEvent, DomainClock, Event, EventKind};
 
-use crate::arguments::{export, freed, may_block, Name, Out};
-use crate::batch::refused;
+use crate::arguments::{export, freed, invalid, may_block, Name, Out};
 
 export! {
     fn nxx_session_subscription(
@@ -31,13 +29,13 @@ export! {
         event.is_some_and(|event| out.share(Arc::new(event)).is_ok())
     }
 
-    fn nxx_subscription_rows(subscription: &Subscription, enough: usize, out: Out<*mut Batch>) -> Outcome {
-        let rows = subscription.arrived_rows(enough);
-        if rows.is_empty() {
-            return out.share(None);
-        }
-        let batch = Batch::of_events(&rows.iter().collect::<Vec<_>>()).map_err(refused)?;
-        out.share(Arc::new(batch))
+    fn nxx_event_skip_rows(event: &Event, count: usize, out: Out<*mut Event>) -> Outcome {
+        let rest = match &event.kind {
+            EventKind::Rows(rows) => rows.skip(count),
+            _ => None,
+        };
+        let kind = EventKind::Rows(rest.ok_or_else(|| invalid("the event has no further rows"))?);
+        out.share(Arc::new(Event { kind, ..event.clone() }))
     }
 
     fn nxx_subscription_close(subscription: &Subscription) {

@@ -72,6 +72,7 @@ export! {
                 json!({ "class": words(error.class), "kind": words(error.node.kind), "node": error.node.name })
             });
             json!({
+                "unix_millis": record.unix_millis,
                 "level": level, "notice": record.notice, "message": record.message,
                 "kind": record.kind.map(words), "error": error,
             })
@@ -104,6 +105,7 @@ export! {
                 "batches_unknown": counts.batches_unknown,
                 "deliveries": counts.deliveries,
                 "settlements": counts.settlements,
+                "records_dropped": counts.records_dropped,
             },
         })))
     }

@@ -447,6 +447,30 @@ impl CheckedRows {
             .saturating_add(self.frame().len())
     }
 
+    /// Returns the rows after the first `count`, or `None` if there are none. Shares the frame.
+    pub fn skip(&self, count: usize) -> Option<Self> {
+        let rows = self
+            .inner
+            .rows
+            .checked_sub(count)
+            .filter(|rows| *rows > 0)?;
+        let mut cells = RawCells::default();
+        for column in 0..self.inner.schema.fields.len() {
+            cells.extend(self.cells(Part::Rows, column)?.raw().skip(count));
+        }
+        let inner = Inner {
+            subscription: self.inner.subscription.clone(),
+            frame: self.inner.frame.clone(),
+            schema: Arc::clone(&self.inner.schema),
+            rows,
+            cells,
+            key: self.inner.key.clone(),
+        };
+        Some(Self {
+            inner: Arc::new(inner),
+        })
+    }
+
     pub fn has_key(&self) -> bool {
         self.inner.key.is_some()
     }

@@ -414,6 +414,13 @@ impl Engine {
         text: &str,
     ) {
         let told = match asked {
+            // The endpoint died with the connection, so opening it again is safe.
+            Asked::Open(call, _) if kind == ErrorKind::Transport => {
+                if let Some(open) = self.endpoints.opens.get_mut(&call) {
+                    open.flight = None;
+                }
+                None
+            }
             Asked::Open(call, _) => {
                 let error = Error::new(kind, format!("nothing was opened: {text}"));
                 self.endpoints.opens.remove(&call).map(|_| (call, error))

@@ -3,8 +3,6 @@
 //! Owns the calls that wait for what subscriptions and clocks report. A subscription or a clock with a reader of its own is read
 //! by nobody else.
 
-use nervix_wire::CheckedRows;
-
 use super::Engine;
 use crate::api::{CallId, ClockId, Done, Error, ErrorKind, Event, Next, Now, SubscriptionId};
 use crate::projection::DomainClock;
@@ -79,33 +77,6 @@ impl Engine {
         self.news.count_event(&event);
         self.drive(now);
         Some(event)
-    }
-
-    /// Takes the rows of a subscription that have arrived, event after event. Ends when there are `enough`, and before an event that does
-    /// not join the first.
-    pub fn arrived_rows(
-        &mut self,
-        now: Now,
-        subscription: SubscriptionId,
-        enough: usize,
-        joins: impl Fn(&CheckedRows, &CheckedRows) -> bool,
-    ) -> Vec<CheckedRows> {
-        let mut taken: Vec<CheckedRows> = Vec::new();
-        let mut count = 0_usize;
-        while let Some(rows) = self.subs.next_rows(subscription) {
-            if count >= enough || taken.first().is_some_and(|first| !joins(first, rows)) {
-                break;
-            }
-            count = count.saturating_add(rows.row_count());
-            taken.push(rows.clone());
-            if let Next::Event(event) = self.subs.take(Some(subscription)) {
-                self.news.count_event(&event);
-            }
-        }
-        if !taken.is_empty() {
-            self.drive(now);
-        }
-        taken
     }
 
     /// Ends a subscription here at once, and on the server as soon as no transaction forbids it.

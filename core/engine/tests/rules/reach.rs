@@ -776,11 +776,13 @@ fn what_happens_to_the_connection_is_kept_for_a_log_of_limited_length() {
     assert!(said[2].0.starts_with("lost the connection to http://"));
     assert!(said[3].0.starts_with("connected again, to http://"));
     assert_eq!((said.len(), bench.engine.has_records()), (4, false));
-    for number in 0..300 {
+    for number in 0..1068 {
         bench.frame(conn, notice(&number.to_string()));
     }
     let records = bench.engine.records();
-    assert_eq!((records.len(), &*records[0].message), (256, "44"));
+    assert_eq!((records.len(), &*records[0].message), (1025, "44"));
+    assert!(!records[1024].notice, "the last record reports the loss");
+    assert_eq!(bench.engine.counts().records_dropped, 44);
     let counts = bench.engine.counts();
     assert_eq!((counts.connections, counts.connections_lost), (2, 1));
 }

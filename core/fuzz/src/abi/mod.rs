@@ -400,12 +400,12 @@ impl<'n> Play<'n> {
             self.step("nx_event_column_fixed", &at(2));
             self.step("nx_event_column_states", &at(3));
             self.step("nxx_event_batch", &[]);
+            self.step("nxx_event_skip_rows", &[("count", Wish::Number(0))]);
             self.step("nxx_subscription_next", &[]);
             self.step("nx_producer_submit", &[]);
             // Functions that never wait only find what has arrived.
             std::thread::sleep(Duration::from_millis(20));
             self.step("nxx_subscription_arrived", &[]);
-            self.step("nxx_subscription_rows", &[]);
         }
         if part(6) {
             let input = ("input", Wish::Text(b"SHOW "));

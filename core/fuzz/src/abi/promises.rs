@@ -30,7 +30,6 @@ const MAY_BE_NULL: [&str; 7] = [
     "nx_session_domain_clock",
     "nx_producer_release",
     "nxx_subscription_next",
-    "nxx_subscription_rows",
     "nxx_clock_next",
 ];
 

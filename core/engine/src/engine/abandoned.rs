@@ -1,0 +1,62 @@
+//! Cleanup of subscriptions and clocks whose caller stopped waiting while they were being opened.
+
+use super::Engine;
+use crate::api::{CallId, ExecutionId, Now};
+use crate::execution::Execution;
+use crate::statement::{route, Route};
+
+/// The call id of a cleanup command, whose result has no recipient.
+pub(super) const CLEANUP: CallId = CallId(u64::MAX - 1);
+
+impl Engine {
+    pub(super) fn undo_abandoned_opens(&mut self, now: Now) {
+        for id in self.abandoned_opens.clone() {
+            if self.try_undo_open(now, id) {
+                self.abandoned_opens.remove(&id);
+                self.forget_if_released(id);
+            }
+        }
+    }
+
+    /// Returns false if it is too early.
+    fn try_undo_open(&mut self, now: Now, id: ExecutionId) -> bool {
+        let Some(open) = self.executions.get_mut(&id) else {
+            return true;
+        };
+        if open.flight.is_some() {
+            return false;
+        }
+        // Running it again must open anew instead of replaying this outcome.
+        open.reported = true;
+        if route(&open.query, false) != Route::AttachClock {
+            if let Some(subscription) = self.subs.opened_by(&open.query) {
+                self.subs.close(subscription);
+            }
+            return true;
+        }
+        let (domain, reference) = (open.domain.clone(), open.reference.clone());
+        let has_successor = self.executions.iter().any(|(other_id, other)| {
+            !self.abandoned_opens.contains(other_id)
+                && other.domain == domain
+                && route(&other.query, false) == Route::AttachClock
+        });
+        if has_successor
+            || !domain
+                .as_ref()
+                .is_some_and(|name| self.clocks.is_unowned(name))
+        {
+            return true;
+        }
+        // The detach must go out at once, or the clock could get a new owner while it is queued.
+        let exchange = self.current.and_then(|conn| self.exchanges.get(&conn));
+        let is_idle = self.runs.is_empty() && self.transaction.is_none();
+        if !is_idle || !exchange.is_some_and(|exchange| exchange.has_room()) {
+            return false;
+        }
+        let detach = self.add(Execution::new("DETACH DOMAIN CLOCK;", domain, reference));
+        self.runs.push_back(self.run(now, CLEANUP, detach));
+        self.clock_detaching(detach, true);
+        self.release(detach);
+        true
+    }
+}
