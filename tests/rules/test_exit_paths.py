@@ -109,6 +109,7 @@ async def test_exit_path(api: Any, node: LoopbackNode, kind: str, exit_by: str) 
         elif kind == "read":
             async for delivery in consumer:
                 assert delivery.rows() == rows(1)
+                await delivery.ack(timeout=PATIENCE)
                 break
 
         with suppress(ZeroDivisionError, nervix_ffi.BatchFailed):

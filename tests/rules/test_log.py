@@ -16,7 +16,7 @@ from ..support import PATIENCE, connect, publish, reopened
 def test_a_lost_connection_and_its_return_are_logged(
     node: LoopbackNode, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level(logging.DEBUG, "nervix_ffi")
+    caplog.set_level(logging.INFO, "nervix_ffi")
     with connect(node) as session, session.subscribe("readings") as readings:
         node.control("cut")
         assert isinstance(readings.next(timeout=PATIENCE), nervix_ffi.Gap)

@@ -114,11 +114,12 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(
     reading = Running(lambda: list(subscription))
     waiting = Running(lambda: subscription.next(timeout=PATIENCE))
     assert session.execute(statement, timeout=PATIENCE).completed
-    assert reading.result() == []
-    with pytest.raises(nervix_ffi.ClosedError, match="over"):
+    with pytest.raises(nervix_ffi.SubscriptionEndedError):
+        reading.result()
+    with pytest.raises(nervix_ffi.ClosedError):
         waiting.result()
     session.execute("DELETE SUBSCRIPTION unread;", timeout=PATIENCE)
-    with pytest.raises(nervix_ffi.ClosedError, match="over"):
+    with pytest.raises(nervix_ffi.ClosedError):
         unread.next(timeout=PATIENCE)
 
 

@@ -18,6 +18,14 @@ impl Engine {
         }
     }
 
+    /// Returns whether an abandoned open of the same name has yet to be undone.
+    pub(super) fn is_abandoning(&self, route: &Route) -> bool {
+        self.abandoned_opens
+            .iter()
+            .filter_map(|id| self.executions.get(id))
+            .any(|open| open.route.as_ref() == Some(route))
+    }
+
     /// Returns false if it is too early.
     fn try_undo_open(&mut self, now: Now, id: ExecutionId) -> bool {
         let Some(open) = self.executions.get_mut(&id) else {
