@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import threading
 from collections import deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._library import lib
+from nervix_ffi._model_reader import model_reader
 from nervix_ffi._native import NULL, Out, check
 from nervix_ffi.batch import Batch
 from nervix_ffi.enums import EventKind
 from nervix_ffi.events import SchemaCache, join_events
+from nervix_ffi.schema import Schema
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -32,6 +35,10 @@ class EventQueue:
         self._decoded: list[CData] = []
         self._rows: deque[dict[str, Any]] = deque()
         self._datetimes = False
+        self._model: Any = None
+        self._to_model: Callable[[dict[str, Any]], Any] | None = None
+        #: The schema of the rows that ``decode`` saw last.
+        self.schema: Schema | None = None
         self._read_ahead = 1
 
     def clear(self) -> None:
@@ -67,12 +74,16 @@ class EventQueue:
             self._undo_decoding()
             return self._events.popleft() if self._events or (fetch and self._fetch()) else None
 
-    def pop_row(self, datetimes: bool) -> dict[str, Any] | None:
-        """Return the next row if ``decode`` has prepared it."""
+    def pop_row(self, model: Any, datetimes: bool) -> Any:
+        """Return the next row if ``decode`` has prepared it, or else None."""
         with self._lock:
-            return self._rows.popleft() if self._rows and datetimes == self._datetimes else None
+            if not self._rows or model is not self._model or datetimes != self._datetimes:
+                return None
+            row, to_model = self._rows.popleft(), self._to_model
+        # One row at a time, so that a value which the model refuses does not block the others.
+        return row if to_model is None else to_model(row)
 
-    def decode(self, datetimes: bool) -> bool:
+    def decode(self, model: Any, datetimes: bool) -> bool:
         """Decode the row events at the front, and return whether there were any."""
         with self._lock:
             self._undo_decoding()
@@ -87,12 +98,13 @@ class EventQueue:
             if not events:
                 return False
             batch, joined = join_events(events)
-            schema = self._schemas.read(lib.nx_batch_schema, batch)
+            schema = self.schema = self._schemas.read(lib.nx_batch_schema, batch)
+            to_model = None if model is None else model_reader(model, schema.fields, True)
             rows = deque(Batch(schema, batch).rows(datetimes=datetimes))
             later = deque(list(self._events)[joined:])
             # No call separates these assignments, so a signal handler cannot run between them.
             self._decoded, self._rows, self._events = events[:joined], rows, later
-            self._datetimes = datetimes
+            self._datetimes, self._model, self._to_model = datetimes, model, to_model
             self._read_ahead = min(2 * self._read_ahead, MAX_DECODED_ROWS)
             return True
 

@@ -7,12 +7,14 @@ import weakref
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 from nervix_ffi._concurrency import to_thread
 from nervix_ffi._event_queue import EventQueue
 from nervix_ffi._handle import Handle
 from nervix_ffi._library import lib
+from nervix_ffi._model_reader import model_reader
+from nervix_ffi._models import Model
 from nervix_ffi._native import Out, check, encode
 from nervix_ffi._stream import CallIterator, Source, Stream, of_session
 from nervix_ffi._text import printable_name
@@ -96,20 +98,31 @@ class Subscription(Stream[Event]):
         self._queue.clear()
         self._source.missed.clear()
 
-    def rows(self, *, datetimes: bool = False) -> Iterator[dict[str, Any]]:
+    @overload
+    def rows(self, *, datetimes: bool = False) -> Iterator[dict[str, Any]]: ...
+
+    @overload
+    def rows(self, model: type[Model]) -> Iterator[Model]: ...
+
+    def rows(self, model: Any = None, *, datetimes: bool = False) -> Iterator[Any]:
         """Iterate over the rows. Gaps are only logged.
 
         Args:
-            datetimes: Return timestamps as datetimes, truncated to microseconds, instead of as
-                integer nanoseconds.
+            model: A dataclass, NamedTuple, TypedDict or pydantic model class (guide: "Typed rows").
+            datetimes: In dicts, return timestamps as datetimes, truncated to microseconds, instead
+                of as integer nanoseconds.
 
         Returns:
-            An iterator of one dict per row. It stays usable after an interrupted wait.
+            An iterator of one dict or model per row. It stays usable after an interrupted wait.
 
         Raises:
+            TypeMismatchError: The model does not match the schema. No row is consumed.
+            DataError: The model's own validation refuses a row. Only that row is consumed.
             SubscriptionEndedError: The server ended the subscription.
         """
-        return CallIterator(partial(self._next_row, datetimes))
+        if model is not None:
+            model_reader(model, (self._queue.schema or self.schema).fields, True)
+        return CallIterator(partial(self._next_row, model, datetimes and model is None))
 
     def to_arrow(
         self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
@@ -170,9 +183,9 @@ class Subscription(Stream[Event]):
         result: polars.DataFrame = self._collect(polars.DataFrame, rows, timeout, cancel)
         return result
 
-    def _next_row(self, datetimes: bool) -> dict[str, Any] | None:
-        while (row := self._queue.pop_row(datetimes)) is None:
-            if self._can_fetch() and self._queue.decode(datetimes):
+    def _next_row(self, model: Any, datetimes: bool) -> Any:
+        while (row := self._queue.pop_row(model, datetimes)) is None:
+            if self._can_fetch() and self._queue.decode(model, datetimes):
                 continue
             if (event := self._next(Limit(None, None))) is None:
                 self._raise_if_ended()

@@ -26,6 +26,7 @@ from nervix_ffi.schema import batch_schema
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.values import Redacted
 
+from ..both_apis import both_apis
 from ..files.support import read
 
 
@@ -108,7 +109,8 @@ def test_validation_errors_hide_the_value(hint: Any) -> None:
 
 
 @pytest.mark.rule("R-4")
-def test_subscriptions_yield_models() -> None:
+@both_apis
+async def test_subscriptions_yield_models(api: Any) -> None:
     class Payment(pydantic.BaseModel):
         at: datetime
         card: str | Redacted
@@ -116,10 +118,15 @@ def test_subscriptions_yield_models() -> None:
     graph = f"""CREATE UNPACED DOMAIN d; USE d; {Schema(Payment).create_statement("payment")}
         CREATE RELAY payments SCHEMA payment UNBRANCHED; START;"""
     expected = Payment(at=datetime.fromtimestamp(0, timezone.utc), card=REDACTED)
-    with LoopbackNode(load=graph) as node, node.connect() as session:
-        payments = session.subscribe("payments")
-        node.publish("payments", [{"at": 0, "card": "1"}])
-        assert payments.next(timeout=30).rows(Payment) == [expected]
+    with LoopbackNode(load=graph) as node:
+        async with api.connect(node.uri, domain="d") as session:
+            payments = await session.subscribe("payments")
+            with pytest.raises(TypeMismatchError, match="card"):
+                payments.rows(make_dataclass("Plain", [("card", str | None)]))
+            node.publish("payments", [{"at": 0, "card": "1"}] * 3)
+            assert await anext(payments.rows(Payment)) == expected
+            assert await anext(payments.rows()) == {"at": 0, "card": REDACTED}
+            assert (await payments.next(timeout=30)).rows(Payment) == [expected]
 
 
 def test_schemas_of_tables() -> None:
