@@ -2,6 +2,7 @@
 `uvicorn web:app --app-dir examples --timeout-graceful-shutdown 1`"""
 
 import json
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
@@ -11,7 +12,7 @@ from nervix_ffi import aio
 
 
 @asynccontextmanager
-async def lifespan(app):
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with aio.connect(domain="shop") as app.state.session:
         yield
 
@@ -20,8 +21,9 @@ app = FastAPI(lifespan=lifespan)
 
 
 @app.get("/sales")
-async def sales(item: str = "lamp"):
-    async def events():  # Ends, with its subscription, when the visitor leaves.
+async def sales(item: str = "lamp") -> StreamingResponse:
+    # Ends, with its subscription, when the visitor leaves.
+    async def events() -> AsyncIterator[str]:
         async with app.state.session.subscribe(
             "sales", where="item = $1", values=[item]
         ) as subscription:

@@ -120,7 +120,8 @@ def bound(query: str, values: Sequence[object] | None) -> str:
     parameters = {f"${number}": value for number, value in enumerate(values, 1)}
     tokens = tokenize(query, comments=False)
     words = ["", *(token.text.upper() for token in tokens), ""]
-    parts, end, in_braces = [], 0, False
+    parts: list[str] = []
+    end, in_braces = 0, False
     for before, token, after in zip(words, tokens, words[2:]):
         if token.text in ("{", "}"):
             in_braces = token.text == "{"

@@ -20,7 +20,7 @@ def both_apis(test: Callable[..., Any]) -> Callable[..., None]:
     lines, first = inspect.getsourcelines(test)
     decorators, body = "".join(lines).split("async ", 1)
     padding = "\n" * (first - 1 + decorators.count("\n"))  # Keeps the line numbers.
-    source, scope = padding + re.sub(r"\b(async|await) ", "", body), {}
+    source, scope = padding + re.sub(r"\b(async |await |a(?=next\())", "", body), {}
     exec(compile(source, inspect.getfile(test), "exec"), test.__globals__, scope)
 
     @pytest.mark.parametrize("api", [nervix_ffi, aio], ids=["blocking", "asyncio"])

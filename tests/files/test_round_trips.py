@@ -208,7 +208,8 @@ def test_redacted_columns_are_not_written_as_nulls(tmp_path: Path, file_format: 
 
 
 def package_files(package: str, pattern: str) -> list[Path]:
-    files = sorted(Path(find_spec(package).origin).parent.rglob(pattern))  # type: ignore[union-attr, arg-type]
+    spec: Any = find_spec(package)
+    files = sorted(Path(spec.origin).parent.rglob(pattern))
     assert files
     return files
 
