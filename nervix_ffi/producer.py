@@ -170,7 +170,7 @@ class Producer(Endpoint):
         self,
         *,
         linger: float = 0.005,
-        batch_rows: int = 2000,
+        batch_rows: int = 10_000,
         buffer_batches: int = 8,
         ordered: bool = False,
         cast: bool = False,
