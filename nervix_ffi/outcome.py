@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, TypeAlias
 from nervix_ffi._html import show_outcome
 from nervix_ffi._lexer import redact
 from nervix_ffi._library import extension, lib
-from nervix_ffi._native import Out, check, results
+from nervix_ffi._native import Out, check, read_text, results
 from nervix_ffi._partial import partial_result, reported
 from nervix_ffi._text import ELLIPSIS, cut, one_line, printable, printable_text
 from nervix_ffi.archives import Backup, Restore, Upload, read_backup, read_restore, read_upload
 from nervix_ffi.arrow import Exported, Table
+from nervix_ffi.domain import Domain
 from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure, read
 from nervix_ffi.errors import (
     CommandFailed,
@@ -182,6 +183,8 @@ class Outcome:
     backup: Backup | None = None
     restore: Restore | None = None
     state: State | None = None
+    #: Set for LIST DOMAINS.
+    domains: tuple[Domain, ...] = ()
     #: The line of its script that the command begins in.
     line: int = 1
 
@@ -359,6 +362,7 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         upload_failure=_read_upload_failure(outcome),
         backup=read_backup(outcome),
         restore=read_restore(outcome),
+        domains=_read_domains(outcome),
         state=_state(outcome),
         line=line,
     )
@@ -367,6 +371,13 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
 def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
     found = results(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
     return None if found is None else read(UploadFailure, found[0])
+
+
+def _read_domains(outcome: CData) -> tuple[Domain, ...]:
+    out = Out("nxx_text", lib.nxx_text_free)
+    if not lib.nxx_outcome_domains(outcome, out.place):
+        return ()
+    return tuple(Domain(**domain) for domain in json.loads(read_text(out)))
 
 
 def _state(outcome: CData) -> State | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from nervix_ffi._log import Notice, log_of
 from nervix_ffi._native import NULL, Out, check, encode, optional, read_text, require
 from nervix_ffi._settings import Settings, read_settings
 from nervix_ffi._show_create import find_client_schema, find_fields
+from nervix_ffi._snapshot import Snapshot, keywords_for, parse_kind
 from nervix_ffi._statements import (
     bound,
     naming_file,
@@ -43,7 +43,7 @@ from nervix_ffi.arrow import import_pyarrow
 from nervix_ffi.cancel import SHORTEST_WAIT, Cancel, Limit
 from nervix_ffi.clock_events import ClockEvent, read_clock_event
 from nervix_ffi.completion import Suggestions, read_suggestions
-from nervix_ffi.domain import Domain, read_domains
+from nervix_ffi.domain import Domain
 from nervix_ffi.enums import CompletionStatus, OpenRefusal
 from nervix_ffi.errors import (
     ClosedError,
@@ -64,8 +64,8 @@ if TYPE_CHECKING:
 
 NOTICE_POLL_INTERVAL_S = 0.02
 
-#: How often ``state`` starts over because the state changed between two pages.
-MAX_STATE_RESTARTS = 10
+#: How often a paged read starts over because its source changed.
+MAX_RESTARTS = 10
 
 #: The credit of a producer or a consumer: how many batches may be under way, and how many bytes of Arrow IPC they may have.
 DEFAULT_BATCHES = 16
@@ -133,7 +133,10 @@ async def connect(
         if not settings.variables:
             raise
         source = ", ".join(settings.variables)
-        raise type(error)(f"{error} (from the environment: {source})") from error
+        explained = type(error)(f"{error} (from the environment: {source})")
+        if isinstance(error, ConnectError) and isinstance(explained, ConnectError):
+            explained.unauthenticated = error.unauthenticated
+        raise explained from error
 
 
 async def _connect(settings: Settings, limit: Limit) -> Session:
@@ -472,10 +475,20 @@ class Session:
     async def domains(
         self, *, timeout: float | None = None, cancel: Cancel | None = None
     ) -> list[Domain]:
-        """The domains of the cluster."""
-        return read_domains(
-            (await self.execute("LIST DOMAINS;", timeout=timeout, cancel=cancel)).message
-        )
+        """List the domains of the cluster.
+
+        Args:
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            Each domain with its status and pace.
+
+        Raises:
+            UnsupportedError: The official library is loaded, which reports only text.
+        """
+        require("nxx_outcome_domains", "domains()")
+        return list((await self.execute("LIST DOMAINS;", timeout=timeout, cancel=cancel)).domains)
 
     async def names(
         self,
@@ -485,54 +498,66 @@ class Session:
         timeout: float | None = None,
         cancel: Cancel | None = None,
     ) -> list[str]:
-        """The names of the relays in a domain, or of its parts of another kind: "ingestor", "emitter", "schema" and so on.
+        """List a domain's committed models of one kind, using a short-lived second connection.
 
         >>> await session.names("ingestor")
         ['till']
+
+        Args:
+            kind: "relay", "schema", "window processor", "resource" or any other kind.
+            domain: Defaults to the session's.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The sorted names.
+
+        Raises:
+            InvalidArgumentError: The kind is unknown, or no domain is selected.
+            RejectedError: The domain does not exist.
         """
-        limit = Limit(timeout, cancel)
-        if domain not in (
-            None,
-            self.domain,
-        ):  # The server completes names of the selected domain only.
-            async with await self._another(limit, domain) as other:
-                return await other.names(kind, timeout=limit.remaining(), cancel=cancel)
-        # No statement lists them, so the completions of SHOW CREATE are asked.
-        ask = partial(self.suggest, page_size=100, cancel=cancel)
-        singular = re.sub(r"(?<=ch)es$|s$", "", kind.lower())
-        found: list[str] = []
-        continuation = None
-        while True:
-            page = await ask(
-                f"SHOW CREATE {singular.upper()} ",
-                continuation=continuation,
-                timeout=limit.remaining(),
+        kind, limit = parse_kind(kind), Limit(timeout, cancel)
+        if extension("nxx_session_snapshot") or kind == "resource":
+            entities = (await self._snapshot(domain, limit)).entities
+            return sorted(name for name, its_kind in entities if its_kind == kind)
+        # The official library has no snapshots, but it can complete SHOW CREATE.
+        async with await self._another(limit, self._domain_of(domain)) as other:
+            for keyword in keywords_for(kind):
+                if names := await other._complete_all(f"SHOW CREATE {keyword} ", limit):
+                    return names
+        return []
+
+    async def _snapshot(self, domain: str | None, limit: Limit) -> Snapshot:
+        """Fetch a snapshot on a separate session, because no request stops further ones."""
+        require("nxx_session_snapshot", "listing a domain's contents")
+        name, out = (
+            encode(self._domain_of(domain), "the domain"),
+            Out("nxx_text", lib.nxx_text_free),
+        )
+        # The configured servers may be down while this session has moved to another node.
+        servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
+        self._handle.pointer  # noqa: B018 - Raises ClosedError.
+        async with await _connect(replace(self._settings, servers=servers), limit) as other:
+            await wait(
+                other._handle, lib.nxx_session_snapshot, limit, name, len(name), TOKEN, out.place
             )
-            if (
-                page.status == CompletionStatus.STALE_CONTEXT and continuation is not None
-            ):  # The names changed meanwhile.
-                found, continuation = [], None
+        return Snapshot.from_json(read_text(out))
+
+    async def _complete_all(self, text: str, limit: Limit) -> list[str]:
+        """Collect all pages of completions, starting over after a stale page."""
+        values: list[str] = []
+        continuation, restarts = None, 0
+        suggest = partial(self.suggest, text, page_size=100, cancel=limit.cancel)
+        while True:
+            page = await suggest(continuation=continuation, timeout=limit.remaining())
+            if page.status == CompletionStatus.STALE_CONTEXT and restarts < MAX_RESTARTS:
+                values, continuation, restarts = [], None, restarts + 1
                 continue
             if page.status != CompletionStatus.READY:
-                # If the domain is missing, or none is selected, this raises the server's words.
-                await self.execute("DESCRIBE DOMAIN;", timeout=limit.remaining(), cancel=cancel)
-                raise RejectedError(
-                    f"the server could not look up the names ({page.status}): call names() again"
-                )
-            found += (item.value for item in page.items)
-            continuation = page.continuation
-            if continuation is None:
-                break
-        if not found:
-            kinds = [
-                item.value.lower()
-                for item in (await ask("SHOW CREATE ", timeout=limit.remaining())).items
-            ]
-            if singular.partition(" ")[0] not in kinds:
-                raise InvalidArgumentError(
-                    f"there is no kind {kind!r}: name one of {', '.join(kinds)}"
-                )
-        return found
+                raise RejectedError(f"cannot list the names in {self.domain}: {page.status}")
+            values += (item.value for item in page.items)
+            if (continuation := page.continuation) is None:
+                return values
 
     def _domain_of(self, domain: str | None) -> str:
         """The domain that was named, or the selected one."""
@@ -813,7 +838,7 @@ class Session:
                     cancel=limit.cancel,
                 )
             except CommandFailed:
-                if not after or changes == MAX_STATE_RESTARTS:
+                if not after or changes == MAX_RESTARTS:
                     raise
                 # The state changed, so the pages before do not belong to this one.
                 parts, after, changes = [], "", changes + 1

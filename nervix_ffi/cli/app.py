@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 import click
 
 from nervix_ffi import errors
+from nervix_ffi._library import extension
 from nervix_ffi._settings import DEFAULT_USER, read_settings
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.session import Session, connect
@@ -240,7 +241,8 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
             return opened({**given, "user": DEFAULT_USER}, needs_domain=needs_domain)
         raise
     # An empty --domain selects none, to resume a command that was sent without one.
-    if session.domain is None and (needs_domain or given.get("domain") != ""):
+    wants_domain = session.domain is None and (needs_domain or given.get("domain") != "")
+    if wants_domain and extension("nxx_outcome_domains"):
         names = [domain.name for domain in session.domains()]
         if len(names) == 1:
             session.use(names[0])

@@ -14,7 +14,7 @@ import nervix_ffi
 from nervix_ffi import ConnectError, Error, Session
 from nervix_ffi.cli.app import FAILED, UNREACHABLE, as_json, connects, opened
 from nervix_ffi.cli.output import out, print_json
-from nervix_ffi.errors import ReferenceExpired
+from nervix_ffi.errors import CommandFailed, ReferenceExpired, RejectedError
 
 #: What was looked at, whether it is as it should be, and what there is to say.
 Finding = tuple[str, bool, str]
@@ -79,9 +79,10 @@ def _clock(session: Session) -> Finding:
         with session.transaction() as nothing:
             nothing.revert()
     except Error as failure:
-        if isinstance(failure, ReferenceExpired) or "execution_reference" in str(failure):
-            advice = "The server refuses the time of this machine. Set it: timedatectl set-ntp true"
-            return "clock", False, f"{advice}. The server says: {failure}"
+        # No typed reply identifies a fast clock, so every refusal gets the advice.
+        if isinstance(failure, (ReferenceExpired, RejectedError, CommandFailed)):
+            advice = "Check this machine's clock (timedatectl set-ntp true)"
+            return "clock", False, f"{advice}. The server refused an empty transaction: {failure}"
         return "clock", False, f"A transaction that changes nothing failed: {failure}"
     return "clock", True, "The server takes the time of this machine"
 

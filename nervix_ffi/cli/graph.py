@@ -1,67 +1,111 @@
-"""``nervix graph``: the graph of a domain as a picture."""
+"""``nervix graph``: a domain's dataflow graph as a tree, Mermaid, DOT or JSON."""
 
 from __future__ import annotations
 
-import io
-from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import click
-from rich.console import Console
 from rich.text import Text
 from rich.tree import Tree
 
+from nervix_ffi._snapshot import Edge, Node, Snapshot
+from nervix_ffi._text import printable
+from nervix_ffi.cancel import Limit
 from nervix_ffi.cli.app import as_json, connects, opened
-from nervix_ffi.cli.catalog import Node, read_graph
-from nervix_ffi.cli.output import out, print_json
+from nervix_ffi.cli.output import out, print_json, say
 
 _COLOURS = {"relay": "cyan", "ingestor": "green", "emitter": "magenta"}
+_SUFFIXES = {".mmd": "mermaid", ".mermaid": "mermaid", ".dot": "dot", ".gv": "dot"}
 
 
-def tree_of(domain: str, nodes: list[Node]) -> Tree:
-    """The graph, from where rows come in to where they go out. What several parts lead to is drawn below the first of them."""
-    relays = {node.name: node for node in nodes if node.kind == "relay"}
-    after = {
-        node: [other for other in nodes if node.name in other.reads]
-        if node.kind == "relay"
-        else [relays[to] for to in node.writes]
-        for node in nodes
-    }
-    reached = {other for others in after.values() for other in others}
+def render_tree(snapshot: Snapshot) -> Tree:
+    """Draw the graph from its sources. A node with several inputs is expanded once."""
+    nodes, edges = _read_graph(snapshot)
+    by_id = {node.id: node for node in nodes}
+    targets = {edge.target for edge in edges}
     drawn: set[Node] = set()
 
-    def draw(branch: Tree, node: Node) -> None:
-        label = Text.assemble(
-            (node.name, _COLOURS.get(node.kind, "yellow")), (f"  {node.kind}", "dim")
-        )
-        if node in drawn:
-            branch.add(label.append(", see above", "dim"))
-            return
-        drawn.add(node)
-        below = branch.add(label)
-        for other in after[node]:
-            draw(below, other)
+    def draw(parent: Tree, node: Node, link: str = "data") -> None:
+        detail = node.kind if link == "data" else f"{node.kind} ({link})"
+        label = Text(printable(node.name), _COLOURS.get(node.kind, "yellow"))
+        label.append(f"  {printable(detail)}{', see above' if node in drawn else ''}", "dim")
+        branch = parent.add(label)
+        if node not in drawn:
+            drawn.add(node)
+            for edge in edges:
+                if edge.source == node.id:
+                    draw(branch, by_id[edge.target], edge.kind)
 
-    tree = Tree(Text(domain, style="bold"))
-    for node in sorted(nodes, key=lambda node: node in reached):
+    tree = Tree(Text(snapshot.domain, style="bold"))
+    for node in sorted(nodes, key=lambda node: (node.id in targets, node.kind == "relay")):
         if node not in drawn:
             draw(tree, node)
     return tree
 
 
+def render_mermaid(snapshot: Snapshot) -> str:
+    """Return a Mermaid flowchart. Nodes are numbered, because a name may be a Mermaid keyword."""
+
+    def quote(text: str) -> str:
+        escaped = "".join(c if c.isalnum() or c in " _()" else f"#{ord(c)};" for c in text)
+        return f'"{escaped}"'
+
+    nodes, edges = _read_graph(snapshot)
+    ids = {node.id: f"n{number}" for number, node in enumerate(nodes)}
+    lines = ["flowchart LR"]
+    lines += (f"  {ids[node.id]}[{quote(f'{node.name} ({node.kind})')}]" for node in nodes)
+    for edge in edges:
+        arrow = "-->" if edge.kind == "data" else f"-.->|{quote(edge.kind)}|"
+        lines.append(f"  {ids[edge.source]} {arrow} {ids[edge.target]}")
+    return "\n".join(lines)
+
+
+def render_dot(snapshot: Snapshot) -> str:
+    """Return a Graphviz digraph."""
+
+    def quote(text: str) -> str:
+        escaped = printable(text).replace("\\", "\\\\").replace('"', '\\"')
+        return f'"{escaped}"'
+
+    nodes, edges = _read_graph(snapshot)
+    lines = [f"digraph {quote(snapshot.domain)} {{", "  rankdir=LR;"]
+    lines += (
+        f"  {quote(node.id)} [label={quote(f'{node.name} ({node.kind})')}];" for node in nodes
+    )
+    for edge in edges:
+        style = "" if edge.kind == "data" else f" [style=dashed, label={quote(edge.kind)}]"
+        lines.append(f"  {quote(edge.source)} -> {quote(edge.target)}{style};")
+    return "\n".join([*lines, "}"])
+
+
+def _read_graph(snapshot: Snapshot) -> tuple[list[Node], list[Edge]]:
+    nodes, edges = snapshot.read_graph()
+    if not nodes and any(kind == "relay" for _, kind in snapshot.entities):
+        say("The domain has relays, but the server reported no graph. Is it running?", "yellow")
+    return nodes, edges
+
+
 @click.command()
-@click.option("-o", "--output", metavar="FILE.svg", help="Write a picture.")
+@click.option(
+    "--format", "syntax", type=click.Choice(["mermaid", "dot"]), help="Export instead of drawing."
+)
+@click.option("-o", "--output", metavar="FILE", help="Export to a .mmd or .dot file.")
 @as_json
 @connects
-def graph(given: dict[str, Any], output: str | None, json: bool) -> None:
-    """Draw the graph of a domain: where rows come in, what they pass, and where they go out."""
+def graph(given: dict[str, Any], syntax: str | None, output: str | None, json: bool) -> None:
+    """Draw the dataflow graph of a domain, or export it as Mermaid or DOT."""
+    if json and (syntax or output):
+        raise click.UsageError("--json cannot be combined with --format or --output.")
+    if output and not (syntax := syntax or _SUFFIXES.get(Path(output).suffix.lower())):
+        raise click.UsageError("Name a .mmd or .dot file, or pass --format.")
     with opened(given) as session:
-        nodes, domain = read_graph(session), str(session.domain)
+        snapshot = session._snapshot(None, Limit(None, None))
     if json:
-        print_json([asdict(node) for node in nodes])
-    elif output is None:
-        out.print(tree_of(domain, nodes))
+        nodes, edges = _read_graph(snapshot)
+        print_json({"nodes": [n._asdict() for n in nodes], "edges": [e._asdict() for e in edges]})
+    elif syntax is None:
+        out.print(render_tree(snapshot))
     else:
-        drawing = Console(record=True, file=io.StringIO(), width=80)
-        drawing.print(tree_of(domain, nodes))
-        drawing.save_svg(output, title=domain)
+        with click.open_file(output or "-", "w", encoding="utf-8") as file:
+            click.echo((render_dot if syntax == "dot" else render_mermaid)(snapshot), file)

@@ -7,6 +7,7 @@ import logging
 import re
 import sys
 from collections.abc import Iterable, Sequence
+from textwrap import dedent
 from typing import Any
 
 from rich.console import Console
@@ -27,8 +28,9 @@ err = (
     else Console(highlight=False, soft_wrap=True, stderr=True)
 )
 
-_PAIR = re.compile(r"([\w .-]+): (.*)")
-_FACTS = re.compile(r"(\S+)((?: \w+=\S*)+)")
+# These read the server's listings, which have no typed form.
+_PAIR = re.compile(r"(\w[\w .-]*):(\s.*|)", re.DOTALL)
+_KEY = re.compile(r" (\w+)=")
 
 
 def say(message: str, style: str = "") -> None:
@@ -65,34 +67,28 @@ def show_log() -> None:
 
 
 def listed(message: str) -> list[dict[str, str]]:
-    """The rows of a message that lists something. Empty when it is a sentence or a statement."""
-    lines = message.splitlines()
-    facts = [_FACTS.fullmatch(line) for line in lines]
-    if lines and all(facts):
-        return [
-            {"name": fact[1], **dict(pair.split("=", 1) for pair in fact[2].split())}
-            for fact in facts
-            if fact
-        ]
-    pairs = [_PAIR.fullmatch(line) for line in lines]
-    if len(lines) > 1 and all(pairs):
-        return [{"name": pair[1], "value": pair[2]} for pair in pairs if pair]
+    """Return the rows of a SHOW listing or a DESCRIBE reply, or [] for any other message."""
+    lines = [_KEY.split(line) for line in message.splitlines()]
+    if lines and all(len(parts) > 1 and " " not in parts[0] for parts in lines):
+        return [{"name": parts[0], **dict(zip(parts[1::2], parts[2::2]))} for parts in lines]
+    # Indented lines and list items belong to the value above them.
+    pairs = [_PAIR.fullmatch(entry) for entry in re.split(r"\n(?=\w)", message)]
+    if len(pairs) > 1 and all(pairs):
+        return [{"name": pair[1], "value": dedent(pair[2]).strip()} for pair in pairs if pair]
     return []
 
 
 def show_outcome(outcome: Outcome) -> None:
-    """Prints what a server answered: as a table in a terminal, and as it is elsewhere."""
-    rows = listed(redact(outcome.message)) if out.is_terminal else []
-    if rows:
-        out.print(
-            table_of(
-                list(rows[0]),
-                [list(row.values()) for row in rows],
-                header=list(rows[0]) != ["name", "value"],
-            )
-        )
-    else:
-        out.print(text_of(redact(outcome.message)))
+    """Print a redacted reply. In a terminal, a listing that fits becomes a table."""
+    message = redact(outcome.message)
+    if out.is_terminal and (rows := listed(message)):
+        names = list(dict.fromkeys(name for row in rows for name in row))
+        cells = [[row.get(name, "") for name in names] for row in rows]
+        table = table_of(names, cells, header=names != ["name", "value"])
+        if out.measure(table, options=out.options.update_width(10_000)).maximum <= out.width:
+            out.print(table)
+            return
+    out.print(text_of(message))
 
 
 def table_of(names: Sequence[str], rows: Iterable[Sequence[Any]], *, header: bool = True) -> Table:

@@ -20,10 +20,11 @@ from prompt_toolkit.patch_stdout import patch_stdout
 from rich.text import Text
 
 from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
-from nervix_ffi._lexer import redact, tokenize
+from nervix_ffi._lexer import identifier, redact, tokenize
+from nervix_ffi._snapshot import keywords_for
+from nervix_ffi.cancel import Limit
 from nervix_ffi.cli.app import UNKNOWN, opened, status_of
-from nervix_ffi.cli.catalog import contents, read_graph
-from nervix_ffi.cli.graph import tree_of
+from nervix_ffi.cli.graph import render_tree
 from nervix_ffi.cli.output import out, say, show_outcome, table_of
 from nervix_ffi.cli.watch import Screen, follow
 from nervix_ffi.enums import TransactionState
@@ -79,7 +80,8 @@ class _Completer(Completer):
         text = document.text_before_cursor
         with suppress(Error):
             if text.startswith("\\d "):
-                names = (name for name, _ in contents(self._session) if name.startswith(text[3:]))
+                entities = self._session._snapshot(None, Limit(2, None)).entities
+                names = sorted({name for name, _ in entities if name.startswith(text[3:].lower())})
                 yield from (Completion(name, start_position=3 - len(text)) for name in names)
                 return
             text = _AS[text[:3]] + text[3:] if text[:3] in _AS else unfinished(text)
@@ -217,17 +219,26 @@ class Shell:
             say(f"There is no domain {name!r}. Domains: {', '.join(names) or 'none'}.", "red")
 
     def _describe(self, name: str) -> None:
-        found = contents(self._session)
+        name, found = name.lower(), self._session._snapshot(None, Limit(None, None)).entities
         if not name:
             out.print(table_of(["name", "kind"], found))
         elif name not in dict(found):
             say(f"The domain has no {name}. \\d lists what it has.", "red")
         for kind in [kind for one, kind in found if one == name]:
-            for statement in ("DESCRIBE", "SHOW CREATE"):
-                show_outcome(self._session.execute(f"{statement} {kind} {name};"))
+            # Many kinds support only one of the two statements.
+            outcomes = [
+                self._session.execute(f"{verb} {keyword} {identifier(name, kind)};", check=False)
+                for verb in ("DESCRIBE", "SHOW CREATE")
+                for keyword in keywords_for(kind)
+            ]
+            completed = [outcome for outcome in outcomes if outcome.completed]
+            if not completed:
+                raise CommandFailed(outcomes[-1])
+            for outcome in completed:
+                show_outcome(outcome)
 
     def _draw(self, _: str) -> None:
-        out.print(tree_of(str(self._session.domain), read_graph(self._session)))
+        out.print(render_tree(self._session._snapshot(None, Limit(None, None))))
 
     def _watch(self, what: str) -> None:
         relay, _, condition = what.partition(" ")

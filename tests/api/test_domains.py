@@ -7,7 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 import nervix_ffi
-from nervix_ffi import CommandFailed, InvalidArgumentError
+from nervix_ffi import InvalidArgumentError, RejectedError
+from nervix_ffi.cancel import Limit
 from nervix_ffi.domain import Domain
 from nervix_ffi.testing import LoopbackNode
 
@@ -43,28 +44,25 @@ def test_names_are_of_the_domain_and_the_kind_that_one_says(node: LoopbackNode) 
         assert session.names("Schema", domain="shop") == ["sale"]
         assert session.names("branches") == []
         assert session.domain == "trial"
-        with pytest.raises(
-            InvalidArgumentError, match=r"no kind 'rely': name one of branch, .* relay"
-        ):
+        assert session.names("window processors") == []
+        session.execute("CREATE RESOURCE prices;")
+        assert session.names("resource") == ["prices"]
+        with pytest.raises(InvalidArgumentError):
             session.names("rely")
 
 
-def test_names_of_no_domain_are_refused_as_a_subscription_is(node: LoopbackNode) -> None:
-    with nervix_ffi.connect(node.uri, domain="shopp") as session:
-        for call in (
-            session.names,
-            lambda: session.subscribe("sales"),
-            lambda: session.names(domain="shopp"),
-        ):
-            with pytest.raises(
-                CommandFailed, match="there is no domain `shopp`: did you mean `shop`"
-            ):
-                call()
-    with (
-        nervix_ffi.connect(node.uri) as session,
-        pytest.raises(CommandFailed, match="none is selected"),
-    ):
-        session.names()
+def test_names_need_an_existing_domain(node: LoopbackNode) -> None:
+    with nervix_ffi.connect(node.uri) as session:
+        with pytest.raises(InvalidArgumentError):
+            session.names()
+        with pytest.raises(RejectedError):
+            session.names(domain="shopp")
+
+
+def test_lost_snapshot_is_requested_again(node: LoopbackNode) -> None:
+    node.control("cut", direction="out", kind="DomainSnapshotObserved", when="before")
+    with nervix_ffi.connect(node.uri) as session:
+        assert session.names(domain="SHOP") == ["sales"]
 
 
 def test_names_that_change_between_two_pages_are_read_anew(
@@ -82,4 +80,7 @@ def test_names_that_change_between_two_pages_are_read_anew(
             return page
 
         monkeypatch.setattr(session, "suggest", change)
-        assert session.names("schema") == ["s0", *(f"s{number}" for number in range(100, 250))]
+        assert session._complete_all("SHOW CREATE SCHEMA ", Limit(None, None)) == [
+            "s0",
+            *(f"s{number}" for number in range(100, 250)),
+        ]

@@ -68,7 +68,7 @@ for call in (session.open_producer, session.open_consumer):
     for credit in ({"credit_batches": 0}, {"credit_bytes": 0}):
         raises(InvalidArgumentError, lambda: call("x", FIELDS, **credit))
     raises(DeadlineError, lambda: call("x", FIELDS, timeout=0))
-    raises(InvalidArgumentError, lambda: call("x", "id U99"), "no type")
+    raises(InvalidArgumentError, lambda: call("x", "id U99"), "U99")
     raises(InvalidArgumentError, lambda: call("x", "id " + "VEC<" * 40 + "U8" + ">" * 40))
 raises(InvalidArgumentError, lambda: session.open_consumer("x", FIELDS, settle="always"), "auto")
 del failure

@@ -77,8 +77,8 @@ def test_a_message_names_the_variable_that_a_setting_came_from(
         nervix_ffi.connect()
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"its port must be a number.*47391$"):
         nervix_ffi.connect("node-2:x")
-    environment.setenv("NERVIX_PASSWORD", "secret")
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"username.*NERVIX_PASSWORD"):
+    environment.setenv("NERVIX_USERNAME", "ada")
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"password.*NERVIX_USERNAME"):
         nervix_ffi.connect("node-1")
 
 

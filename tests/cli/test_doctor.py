@@ -45,7 +45,7 @@ def test_a_clock_that_the_server_refuses(nervix: Nervix, tmp_path: Path) -> None
     for wrong in ("3600", "-3600"):
         done = nervix("doctor", LD_PRELOAD=str(library), WRONG_BY=wrong)
         assert done.returncode == 1
-        assert "The server refuses the time of this machine. Set it" in done.stdout
+        assert "set-ntp" in done.stdout
 
 
 def test_a_server_that_is_not_there_and_a_domain_that_is_not(
@@ -83,12 +83,15 @@ def test_an_unknown_certificate_and_a_wrong_password_that_stays_secret(
 
 
 @pytest.mark.unix
-def test_a_terminal_asks_for_the_password_and_does_not_show_it(
+@pytest.mark.parametrize(("user", "options"), [("ada", ["-u", "ada"]), ("default", [])])
+def test_password_prompt(
+    user: str,
+    options: list[str],
     terminal: Callable[..., Terminal],
 ) -> None:
-    with LoopbackNode(load=GRAPH, user="ada", password="sesame") as safe:
-        screen = terminal("graph", "-s", safe.uri, "-u", "ada")
-        screen.expect("Password of ada:")
+    with LoopbackNode(load=GRAPH, user=user, password="sesame") as safe:
+        screen = terminal("graph", "-s", safe.uri, *options)
+        screen.expect(f"Password of {user}:")
         screen.enter("sesame")
         assert "sesame" not in screen.expect("entries")
         assert screen.status() == 0

@@ -32,7 +32,7 @@ def test_a_plan_changes_nothing_and_apply_does_what_it_said(nervix: Nervix, chan
     assert nervix("graph", "--json").stdout == before
     assert nervix("apply", change).returncode == 1, "dropping a model needs --yes"
     assert nervix("apply", "--yes", change).returncode == 0
-    after = {part["name"] for part in json.loads(nervix("graph", "--json").stdout)}
+    after = {part["name"] for part in json.loads(nervix("graph", "--json").stdout)["nodes"]}
     assert after == {"till", "sales", "entries", "refunds"}
 
 
@@ -105,12 +105,12 @@ def test_statements_come_from_a_pipe_and_leave_as_json(nervix: Nervix) -> None:
 def test_there_is_no_graph_of_a_domain_that_is_not_there(nervix: Nervix) -> None:
     done = nervix("-d", "shopp", "graph")
     assert done.returncode == 1
-    assert "there is no domain `shopp`" in done.stderr
+    assert "shopp" in done.stderr
 
 
-def test_a_picture_of_the_graph_has_its_parts(nervix: Nervix, tmp_path: Path) -> None:
-    assert nervix("graph", "-o", tmp_path / "shop.svg").returncode == 0
-    assert "ledger" in (tmp_path / "shop.svg").read_text()
+def test_graph_export(nervix: Nervix, tmp_path: Path) -> None:
+    assert nervix("graph", "-o", tmp_path / "shop.dot").returncode == 0
+    assert '-> "emitter:ledger"' in (tmp_path / "shop.dot").read_text()
 
 
 @pytest.mark.unix

@@ -140,6 +140,7 @@ pub(crate) fn outcome(disposition: Disposition, message: impl Into<String>) -> O
         restore: None,
         uploaded: None,
         upload_failure: None,
+        domains: None,
         transaction: None,
         inspection: None,
         admission: None,

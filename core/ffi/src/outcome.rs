@@ -241,6 +241,7 @@ export! {
             || outcome.transaction.is_some()
             || outcome.inspection.is_some()
             || outcome.admission.is_some()
+            || outcome.domains.is_some()
             || outcome.uploaded.is_some()
             || outcome.upload_failure.is_some()
             || outcome.backup.is_some()

@@ -2,12 +2,13 @@
 //!
 //! Owns the JSON of statements, of log records and of a session's numbers.
 
-use nervix_client::Session;
+use nervix_client::{Cancel, Session};
 use nervix_engine::Connection;
-use nervix_wire::types::NoticeLevel;
+use nervix_wire::types::{DomainEntity, DomainPace, NoticeLevel};
 use serde_json::{json, Value};
 
-use crate::arguments::{export, freed, Out, Text};
+use crate::arguments::{export, freed, Name, Out, Text};
+use crate::outcome::OutcomeObject;
 
 /// Text of the library that the host holds.
 #[derive(Debug)]
@@ -55,6 +56,41 @@ export! {
             .into_iter()
             .map(|one| json!({ "start": one.start, "end": one.end, "kind": one.kind }));
         out.give(TextObject::json(&Value::Array(statements.collect())))
+    }
+
+    fn nxx_session_snapshot(
+        session: &Session,
+        (domain, domain_len): Name,
+        cancel: Option<Cancel>,
+        out: Out<*mut TextObject>,
+    ) -> Outcome {
+        let snapshot = session.snapshot(domain.canonical(), cancel.as_ref())?;
+        let entities = snapshot.entities.iter().map(|entry| match &entry.entity {
+            DomainEntity::ModelEntity(model) => json!([model.node.name, words(model.node.kind)]),
+            DomainEntity::ResourceEntity(resource) => json!([resource.name, "resource"]),
+        });
+        out.give(TextObject::json(&json!({
+            "domain": snapshot.domain,
+            "entities": entities.collect::<Vec<_>>(),
+            "graph_json": snapshot.graph_json,
+        })))
+    }
+
+    fn nxx_outcome_domains(outcome: &OutcomeObject, out: Out<*mut TextObject>) -> bool {
+        let Some(domains) = &outcome.outcome.domains else {
+            return false;
+        };
+        let domains = domains.iter().map(|info| {
+            let (period, skew) = match &info.pace {
+                DomainPace::UnpacedDomain => (None, None),
+                DomainPace::PacedDomain(pace) => (Some(pace.period_nanos), Some(pace.skew_nanos)),
+            };
+            json!({
+                "name": info.domain, "status": words(info.status),
+                "start_version": info.start_version, "period": period, "skew": skew,
+            })
+        });
+        out.give(TextObject::json(&Value::Array(domains.collect()))).is_ok()
     }
 
     fn nxx_session_records(session: &Session, out: Out<*mut TextObject>) -> bool {

@@ -595,6 +595,10 @@ impl Cluster {
         self.state.lock().world.has_domain(domain)
     }
 
+    pub fn snapshot(&self, domain: &str) -> Option<nervix_wire::types::DomainSnapshotObserved> {
+        self.state.lock().world.snapshot(domain)
+    }
+
     pub fn no_domain(&self, domain: &str) -> String {
         self.state.lock().world.no_domain(domain)
     }

@@ -9,10 +9,9 @@ use nervix_wire::types::{
     CommandDisposition, DomainClockAttachDisposition, DomainClockAttachOutcome,
     DomainClockAttachRefusal, DomainClockAttachRefused, DomainClockDetachDisposition,
     DomainClockDetachOutcome, DomainList, DomainNotFound, DomainSelected, DomainSelection,
-    DomainSelectionOutcome, DomainSnapshotObserved, Reply, ReplyBody, RequestCancelled,
-    RequestRejected, RequestRejection, ServerBody, SubscribeDisposition, SubscribeOutcome,
-    SubscriptionRefusal, SubscriptionRefused, TransactionOperation, UnsubscribeDisposition,
-    UnsubscribeOutcome,
+    DomainSelectionOutcome, Reply, ReplyBody, RequestCancelled, RequestRejected, RequestRejection,
+    ServerBody, SubscribeDisposition, SubscribeOutcome, SubscriptionRefusal, SubscriptionRefused,
+    TransactionOperation, UnsubscribeDisposition, UnsubscribeOutcome,
 };
 use nervix_wire::{Dialect, Frame, Violation};
 use tokio::sync::{mpsc, Notify};
@@ -752,12 +751,8 @@ fn select(cluster: &Cluster, domain: String) -> Result<Answer, RequestRejected> 
         ));
     }
     let mut after = Vec::new();
-    let selection = if cluster.has_domain(&domain) {
-        after.push(ServerBody::DomainSnapshotObserved(DomainSnapshotObserved {
-            domain: domain.clone(),
-            graph_json: "{}".to_owned(),
-            entities: Vec::new(),
-        }));
+    let selection = if let Some(snapshot) = cluster.snapshot(&domain) {
+        after.push(ServerBody::DomainSnapshotObserved(snapshot));
         after.push(ServerBody::ClusterObserved(cluster.observed()));
         DomainSelection::DomainSelected(DomainSelected { domain })
     } else {

@@ -163,10 +163,8 @@ impl Engine {
                 }
             }
             ServerBody::ServerNotice(notice) => self.news.notice(notice),
-            // These answer requests that this client does not send.
-            ServerBody::DomainsObserved(_)
-            | ServerBody::DomainSnapshotObserved(_)
-            | ServerBody::ClusterObserved(_) => {}
+            ServerBody::DomainSnapshotObserved(snapshot) => self.on_snapshot(&snapshot),
+            ServerBody::DomainsObserved(_) | ServerBody::ClusterObserved(_) => {}
         }
         Ok(())
     }

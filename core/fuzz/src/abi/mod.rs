@@ -489,6 +489,9 @@ impl<'n> Play<'n> {
                 self.step("nx_delivery_branch_fingerprint", &[]);
             }
             7 => {
+                self.step("nxx_session_snapshot", &[("domain", Wish::Text(b"d"))]);
+                self.command("d", "LIST DOMAINS");
+                self.step("nxx_outcome_domains", &[]);
                 self.command("d", "CREATE SUBSCRIPTION u TO q");
                 self.command("d", "DROP RELAY q");
                 for _ in 0..2 {

@@ -31,6 +31,7 @@ mod ledger;
 mod program;
 mod relay;
 mod resources;
+mod snapshot;
 mod staging;
 mod state;
 mod suggest;

@@ -29,7 +29,7 @@ pub enum Act {
     Apart,
 }
 
-fn model_kind(kind: Kind) -> Option<ModelKind> {
+pub(super) fn model_kind(kind: Kind) -> Option<ModelKind> {
     Some(match kind {
         Kind::Schema => ModelKind::Schema,
         Kind::Branch => ModelKind::Branch,

@@ -1,0 +1,47 @@
+//! Domain snapshots. One follows the reply to a SelectDomainRequest as an unsolicited frame.
+
+use nervix_wire::types::{ClientRequest, DomainSelection, DomainSnapshotObserved};
+
+use super::Engine;
+use crate::api::{CallId, Done, Error, ErrorKind, Now};
+
+/// Asking again covers a connection that is lost between the reply and the snapshot.
+const RESELECT_AFTER_NS: u64 = 1_000_000_000;
+
+impl Engine {
+    pub(super) fn on_domain_selected(
+        &mut self,
+        now: Now,
+        call: CallId,
+        selection: DomainSelection,
+    ) {
+        let Some(pending) = self.suggests.get_mut(&call) else {
+            return;
+        };
+        pending.flight = None;
+        pending.due = now.mono.saturating_add(RESELECT_AFTER_NS);
+        let hint = "the server sent no snapshot; it omits one that is larger than a frame";
+        pending.cause = Some((ErrorKind::Deadline, hint.to_owned()));
+        if let DomainSelection::DomainNotFound(missing) = selection {
+            self.suggests.remove(&call);
+            let message = format!("domain '{}' does not exist", missing.domain);
+            self.finish(call, Err(Error::new(ErrorKind::Rejected, message)));
+        }
+    }
+
+    pub(super) fn on_snapshot(&mut self, snapshot: &DomainSnapshotObserved) {
+        let waiting = self.suggests.iter().filter(|(_, pending)| {
+            matches!(&pending.request, ClientRequest::SelectDomainRequest(request)
+                if request.domain == snapshot.domain)
+        });
+        for call in waiting.map(|(call, _)| *call).collect::<Vec<_>>() {
+            self.suggests.remove(&call);
+            self.finish(call, Ok(Done::Snapshot(snapshot.clone())));
+        }
+    }
+
+    pub(super) fn awaits_snapshot(&self, call: CallId) -> bool {
+        let request = self.suggests.get(&call).map(|pending| &pending.request);
+        matches!(request, Some(ClientRequest::SelectDomainRequest(_)))
+    }
+}
