@@ -55,7 +55,7 @@ class Diagnostic:
         """
         if self.span is None:
             return ""
-        data = redact(query).encode()
+        data = query.encode("utf-8", "surrogatepass")
         start, end = self.span
         line_start = data.rfind(b"\n", 0, start) + 1
         line = data[line_start:].partition(b"\n")[0]
