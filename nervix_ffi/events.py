@@ -35,7 +35,8 @@ class Event(RowContainer, Table):
     >>> def lamps(event: nervix_ffi.Event) -> int:
     ...     return sum(row["item"] == "lamp" for row in event.rows())
 
-    ``subscription`` is the name of the subscription. ``generation`` changes when it is opened again.
+    ``subscription`` is the name of the subscription. ``generation`` is the server's number for
+    it, counted per connection. It can repeat after a reconnect, so only a Gap signals lost rows.
     """
 
     subscription: str

@@ -60,7 +60,7 @@ def _print_hint(execution: Execution, domain: str | None) -> None:
         return  # Its transaction is never committed, so it has no effect.
     secrets = "" if query == execution.query else ", with the secrets filled in"
     say(
-        f"To get the outcome without running the command twice, run this on the same server{secrets}:"
+        f"To recover the outcome safely, run this on the same server{secrets}:"
     )
     command = ["nervix", "--domain", domain or "", "--reference", token, "-c", query]
     # Not through rich, which rewrites whitespace: a repetition needs the exact text.

@@ -232,7 +232,7 @@ def gaps_are_told(host: Host) -> None:
 
 
 def rows_are_continuous(host: Host, processed: list[int]) -> None:
-    """Between two gaps no row is missing, none comes twice, and a gap begins another generation (S-3, S-5, S-7, N-1)."""
+    """No row is repeated, and none is missing between two gaps (S-3, S-5, S-7, N-1)."""
     for name, order in (("news", host.story.published), ("watched", processed)):
         place = {number: at for at, number in enumerate(order)}
         seen = host.story.rows[name]
@@ -246,24 +246,11 @@ def rows_are_continuous(host: Host, processed: list[int]) -> None:
                 assert place[after[1]] == place[before[1]] + 1, (
                     f"{name}: {after} follows {before} without a gap"
                 )
-        generations = [generation for generation, _ in read]
-        assert generations == sorted(generations)
-        for at, one in enumerate(seen):
-            if one is None:
-                earlier, later = generations_around(seen, at)
-                assert not earlier & later, f"{name}: the generation did not change with the gap"
         if not host.story.made and None not in seen:
             assert [number for _, number in read] == order
     for one, other in pairwise(host.story.ticks):
         if one is not None and other is not None:
             assert other > one
-
-
-def generations_around(seen: list[tuple[int, int] | None], gap: int) -> tuple[set[int], set[int]]:
-    """The generations of the rows before and behind a gap."""
-    before = {one[0] for one in seen[:gap] if one is not None}
-    after = {one[0] for one in seen[gap:] if one is not None}
-    return before, after
 
 
 def order_of_restoration(host: Host) -> None:

@@ -482,7 +482,7 @@ class Rows(Waiter):
         self.place.publish(2)
         event = self.subscription.next(timeout=PATIENCE)
         assert row_ids(event) == self.place.ids(2)
-        assert event.generation != gap.generation
+        assert event.generation == gap.generation
 
     def refused(self) -> None:
         assert is_gap(self.call.result(), EventKind.INTERRUPTED)

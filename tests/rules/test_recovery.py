@@ -80,7 +80,7 @@ def test_a_hundred_sessions_cut_at_once_all_come_back_with_their_subscriptions(
         assert is_gap(next_event(one), EventKind.INTERRUPTED)
         event = next_event(one)
         assert row_ids(event) == [1]
-        assert event.generation != one.generation
+        assert event.generation == one.generation
     for session in sessions:
         session.close()
 
@@ -433,7 +433,7 @@ def test_everything_comes_back_in_its_order(node: LoopbackNode, when: str) -> No
         publish(node, 5)
         event = next_event(first)
         assert isinstance(event, Rows)
-        assert event.generation != first.generation
+        assert event.generation == first.generation
 
     ordered = [
         (name, body)

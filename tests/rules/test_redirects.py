@@ -208,7 +208,7 @@ def test_a_redirect_moves_subscriptions_and_reports_the_gap(cluster: LoopbackNod
         publish(cluster, 2)
         event = next_event(kept)
         assert isinstance(event, nervix_ffi.Rows)
-        assert event.generation != kept.generation
+        assert event.generation == kept.generation
         assert event.column("id").to_list() == [2]
 
 

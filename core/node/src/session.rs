@@ -107,6 +107,7 @@ impl Flights {
 #[derive(Debug, Default)]
 struct Names {
     held: HashMap<String, (SubscriptionId, u64)>,
+    last_generation: u64,
 }
 
 #[derive(Debug)]
@@ -149,8 +150,9 @@ impl Session {
         if names.held.get(name).is_some_and(|(id, _)| live(*id)) {
             return None;
         }
-        // Never used twice by the cluster, so a subscription that is opened again is told apart from the one that was lost.
-        let generation = id.0;
+        // Each session counts from 1, so a restored subscription often gets its old number again.
+        names.last_generation = names.last_generation.saturating_add(1);
+        let generation = names.last_generation;
         names.held.insert(name.to_owned(), (id, generation));
         Some(generation)
     }

@@ -130,9 +130,9 @@ async fn a_name_is_held_once_and_free_after_its_deletion() {
     ));
     assert!(failed(&session.ask(unsubscribe("x")).await));
     let third = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
-    // Each opening is a generation of its own, whichever session opens it.
+    // Each session counts from 1, and a refused opening takes no number.
     let generations = [first, second, third].map(|opened| opened.subscription.generation);
-    assert!(generations.is_sorted_by(|earlier, later| earlier < later));
+    assert_eq!(generations, [1, 1, 2]);
     drop(other);
     node.wait(json!({"subscriptions": {"exactly": 1}})).await;
 }

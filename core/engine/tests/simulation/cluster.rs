@@ -123,6 +123,7 @@ pub struct Cluster {
     pub sessions: BTreeMap<ConnId, Session>,
     pub streams: Vec<Stream>,
     pub by_generation: HashMap<(String, u64), usize>,
+    /// Unique across sessions, unlike on a server: the host identifies streams by generation.
     next_generation: u64,
     pub clocks: BTreeMap<String, Clock>,
     pub transactions: BTreeMap<String, Transaction>,
