@@ -59,9 +59,7 @@ def _print_hint(execution: Execution, domain: str | None) -> None:
     elif position is not None or split(execution.query)[0].kind == "BEGIN":
         return  # Its transaction is never committed, so it has no effect.
     secrets = "" if query == execution.query else ", with the secrets filled in"
-    say(
-        f"To recover the outcome safely, run this on the same server{secrets}:"
-    )
+    say(f"To recover the outcome safely, run this on the same server{secrets}:")
     command = ["nervix", "--domain", domain or "", "--reference", token, "-c", query]
     # Not through rich, which rewrites whitespace: a repetition needs the exact text.
     click.echo(f"  {shlex.join(command)}", err=True)

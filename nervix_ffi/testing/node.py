@@ -135,6 +135,8 @@ class LoopbackNode:
             graph = None if load is None else IsolatedGraph(load, loopback=True, start=start)
         except (OSError, ValueError) as error:
             raise LoopbackError(f"cannot load the graph: {error}") from error
+        if graph is not None:
+            command.append("--hold")  # A reconnecting client must not see a half-loaded graph.
         with tempfile.TemporaryFile() as errors:
             # A new session keeps the terminal's Ctrl-C from reaching the node.
             process = subprocess.Popen(
@@ -161,13 +163,23 @@ class LoopbackNode:
         self._domain = None if graph is None else graph.domain
         if graph is not None:
             try:
-                for stage in graph.stages:
-                    for statement in stage.statements:
-                        self._load(graph, statement, stage.domain)
+                self._load_graph(graph)
                 graph.warn()
             except BaseException:
                 self._finish()
                 raise
+
+    def _load_graph(self, graph: IsolatedGraph) -> None:
+        uploads = []
+        for stage in graph.stages:
+            for statement in stage.statements:
+                if statement.kind == "UPLOAD RESOURCE":
+                    uploads.append((statement, stage.domain))
+                else:
+                    self._load(graph, statement, stage.domain)
+        self.control("serve")
+        for statement, domain in uploads:  # These need a session, and no model here uses them.
+            self._load(graph, statement, domain)
 
     def _load(self, graph: IsolatedGraph, statement: Statement, domain: str | None) -> None:
         head = Outline(statement.text).head

@@ -20,6 +20,7 @@ pub struct Options {
     pub retry_validity_nanos: i64,
     pub transaction_idle_nanos: i64,
     pub frozen_time: bool,
+    pub hold: bool,
     pub exit_with_parent: bool,
 }
 
@@ -50,6 +51,7 @@ An embedded stand-in for a Nervix cluster, for development and tests. It is not 
   --retry-validity 15m    how long a command's outcome can be recovered under its execution reference
   --transaction-idle 15m  how long a transaction stays open when nothing renews it
   --frozen-time           the node's clock stands still until the control endpoint moves it
+  --hold                  keep connections waiting until the control endpoint gets POST /serve
   --exit-with-parent      end with the process that started the node, or when standard input reaches its end
   --help                  print this
 ";
@@ -72,6 +74,7 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
         retry_validity_nanos: 15 * 60 * 1_000_000_000,
         transaction_idle_nanos: 15 * 60 * 1_000_000_000,
         frozen_time: false,
+        hold: false,
         exit_with_parent: false,
     };
     let mut user = DEFAULT_USER.to_owned();
@@ -125,6 +128,7 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
                     .map_err(|error| format!("--transaction-idle: {error}"))?;
             }
             "--frozen-time" => options.frozen_time = true,
+            "--hold" => options.hold = true,
             "--exit-with-parent" => options.exit_with_parent = true,
             "--help" | "-h" => return Ok(Parsed::Help),
             other => {

@@ -45,6 +45,8 @@ const DEFAULT_WAIT_MILLIS: u64 = 10_000;
 const LONGEST_WAIT_MILLIS: u64 = 600_000;
 
 pub struct Control {
+    /// Listeners that are bound but not served yet.
+    pub held: parking_lot::Mutex<Vec<crate::server::Bound>>,
     pub cluster: Arc<Cluster>,
     pub server: Arc<Server>,
 }
@@ -223,6 +225,7 @@ impl Control {
         match path {
             "counts" => self.counts(fields),
             "silence" => self.silence(fields),
+            "serve" => silently(|| self.serve_held()),
             "execute" => self.execute(fields),
             "cut" => self.cut(fields),
             "call" => self.call(fields),
@@ -454,6 +457,12 @@ impl Control {
             self.listen(node, listening).await?;
         }
         Ok(json!({}))
+    }
+
+    pub fn serve_held(&self) {
+        for bound in self.held.lock().drain(..) {
+            self.server.serve(bound);
+        }
     }
 
     fn silence(&self, fields: &mut Fields) -> Read<'_> {

@@ -157,9 +157,6 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
         load::load(&cluster, path).await?;
     }
     let server = Server::new(cluster.clone(), tls);
-    for bound in bound {
-        server.serve(bound);
-    }
     let listener = tokio::net::TcpListener::bind(SocketAddr::new(options.listen.ip(), 0))
         .await
         .map_err(|error| format!("the control endpoint cannot listen: {error}"))?;
@@ -169,7 +166,11 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     let control = Arc::new(Control {
         cluster: cluster.clone(),
         server,
+        held: bound.into(),
     });
+    if !options.hold {
+        control.serve_held();
+    }
     tokio::spawn(control::serve(control, listener));
     tokio::spawn(cluster.clone().drive());
     Ok((cluster, control_address))
