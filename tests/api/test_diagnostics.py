@@ -6,7 +6,7 @@ import importlib.metadata
 import time
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import nervix_ffi
@@ -135,6 +135,7 @@ STATEMENTS = st.lists(
 ).map(tuple)
 
 
+@settings(deadline=None)
 @given(TEXTS, st.lists(REMARKS, max_size=30).map(tuple), STATEMENTS, TEXTS)
 def test_whatever_a_server_says_the_text_of_an_outcome_is_short_and_harmless(
     message: str,

@@ -79,7 +79,7 @@ def test_a_password_in_a_statement_is_shown_nowhere(nervix: Nervix, tmp_path: Pa
         ["-c", script.read_text()],
     ):
         done = nervix(*arguments)
-        assert "PASSWORD ********" in done.stdout + done.stderr
+        assert "PASSWORD '******'" in done.stdout + done.stderr
         assert "sesame" not in done.stdout + done.stderr
 
 

@@ -82,7 +82,7 @@ def test_rows_are_watched_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> N
     node.publish(
         "sales", [{"item": "lamp", "cents": 4200, "card": "1234"}, {"item": "bulb", "cents": 150}]
     )
-    shown = shell.expect("lamp", "4200", "null", "withheld")
+    shown = shell.expect("lamp", "4200", "null", "redacted")
     assert "bulb" not in shown
     shell.type(CTRL_C)
     shell.enter("LIST DOMAINS;")
@@ -115,7 +115,7 @@ def test_the_history_is_for_its_owner_and_without_passwords(
     shell.enter("LIST DOMAINS;")
     shell.expect("running, unpaced")
     shell.enter("CREATE USER ada PASSWORD 'sesame';")
-    shell.expect("stand-in")
+    shell.expect("loopback node")
     history = tmp_path / ".nervix_history"
     assert "LIST DOMAINS" in history.read_text()
     assert "sesame" not in history.read_text()

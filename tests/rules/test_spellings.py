@@ -50,7 +50,7 @@ def test_a_selected_domain_is_that_of_whatever_comes_next(
     assert session.domain == annex
     assert session.execute(LATER, timeout=PATIENCE).completed
     assert domain_of(node, "SCHEMA later") == [annex]
-    session.use(f"{DOMAIN};")
+    session.use(DOMAIN.upper())
     assert session.domain == DOMAIN
 
 
