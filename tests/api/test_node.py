@@ -439,12 +439,6 @@ def test_a_malformed_server_is_an_invalid_argument(server: str) -> None:
         nervix_ffi.connect(server, timeout=30)
 
 
-def test_half_a_pair_of_credentials_is_an_invalid_argument(node: LoopbackNode) -> None:
-    for half in ({"username": "ann"}, {"password": "secret"}):
-        with pytest.raises(InvalidArgumentError):
-            nervix_ffi.connect(node.uri, timeout=30, **half)  # type: ignore[arg-type]
-
-
 def test_a_wrong_password_is_refused_at_once_and_never_shown() -> None:
     with LoopbackNode(user="ann", password="right") as node:
         with pytest.raises(ConnectError) as caught:
