@@ -499,6 +499,13 @@ _bundled_schema = lru_cache(maxsize=64)(batch_schema)
 
 
 def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: CData) -> Any:
+    # nx_producer_submit_ipc would leave these two checks to the server.
+    expected = Out("nx_schema", official.nx_schema_free)
+    actual = Out("nx_schema", bundled.nx_schema_free)
+    check(official.nx_producer_schema(producer, expected.place))
+    check(bundled.nx_batch_schema(batch, actual.place))
+    if read_schema(actual.pointer, bundled).fields != read_schema(expected.pointer).fields:
+        raise InvalidArgumentError("the batch has another schema; build it with producer.batch()")
     grant = results(official.nx_producer_grant, producer, out="uint32_t uint64_t uint32_t uint64_t")
     rows, max_rows = bundled.nx_batch_row_count(batch), grant[2]
     if rows > max_rows:

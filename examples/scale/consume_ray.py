@@ -2,15 +2,15 @@
 
 import os
 from contextlib import suppress
+from typing import Any
 
 import ray
 
 import nervix_ffi
 
 
-@ray.remote
 class Worker:
-    def run(self, server):
+    def run(self, server: str) -> int:
         rows = 0
         with (
             nervix_ffi.connect(server, domain="shop") as session,
@@ -24,5 +24,5 @@ class Worker:
 
 
 server = os.environ["NERVIX_SERVER"]
-workers = [Worker.remote() for _ in range(2)]
+workers: list[Any] = [ray.remote(Worker).remote() for _ in range(2)]
 print(sum(ray.get([worker.run.remote(server) for worker in workers])))

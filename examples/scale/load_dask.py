@@ -3,13 +3,13 @@
 import os
 import sys
 
-import dask.dataframe
+import dask.dataframe  # pyright: ignore
+import pandas
 
 import nervix_ffi
 
 
-@dask.delayed
-def load(partition, server):
+def load(partition: pandas.DataFrame, server: str) -> nervix_ffi.LoadResult:
     with (
         nervix_ffi.connect(server, domain="shop") as session,
         session.open_producer("till", credit_bytes=2 << 20) as till,
@@ -24,4 +24,5 @@ def load(partition, server):
 sales = dask.dataframe.read_parquet(sys.argv[1], dtype_backend="pyarrow")
 # map_partitions without meta= would also call load on two invented rows.
 server = os.environ["NERVIX_SERVER"]
-print(sum(dask.compute(*(load(part, server) for part in sales.to_delayed()))))
+tasks = [dask.delayed(load)(part, server) for part in sales.to_delayed()]
+print(sum(dask.compute(*tasks)))

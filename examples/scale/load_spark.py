@@ -2,16 +2,17 @@
 
 import os
 import sys
+from collections.abc import Iterable
 
-import pyarrow
-from pyspark.sql import SparkSession
+from pyarrow import RecordBatch, record_batch
+from pyspark.sql import SparkSession  # pyright: ignore
 
 import nervix_ffi
 
 SERVER = os.environ["NERVIX_SERVER"]
 
 
-def load(batches):
+def load(batches: Iterable[RecordBatch]) -> Iterable[RecordBatch]:
     with (
         nervix_ffi.connect(SERVER, domain="shop") as session,
         session.open_producer("till", credit_bytes=2 << 20) as till,
@@ -19,7 +20,7 @@ def load(batches):
         result = till.load(batches)
     if not result.completed:
         raise RuntimeError(str(result))
-    yield pyarrow.record_batch({"rows": [result.rows]})
+    yield record_batch({"rows": [result.rows]})
 
 
 sales = SparkSession.builder.getOrCreate().read.parquet(sys.argv[1])

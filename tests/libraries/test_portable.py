@@ -220,10 +220,14 @@ def test_producer_past_credit_from_threads(session: Any) -> None:
         assert all(submission.result().completed for submission in submissions)
 
 
-def test_oversized_batch(nervix: Any, session: Any) -> None:
-    with session.open_producer("till") as till, pytest.raises(nervix.InvalidArgumentError):
+def test_invalid_batch_is_not_sent(nervix: Any, session: Any) -> None:
+    with session.open_producer("till") as till:
         count = till.grant.max_batch_rows + 1
-        till.submit(pyarrow.table({"item": [""] * count, "cents": [0] * count}))
+        too_long = pyarrow.table({"item": [""] * count, "cents": [0] * count})
+        other_schema = nervix.Batch.from_data(nervix.Schema("n I64"), [{"n": 1}])
+        for batch in (too_long, other_schema):
+            with pytest.raises(nervix.InvalidArgumentError):
+                till.submit(batch)
 
 
 def test_load_and_consume(session: Any) -> None:
