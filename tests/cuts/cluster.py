@@ -52,7 +52,7 @@ class Cluster:
             self.node.control("clear")
             self.node.control("leader", leader=next(iter(self.node.nodes)))
         self.node.control("execute", domain=host.domain, statement="STOP;")
-        self.node.control("execute", statement=f"DROP DOMAIN {host.domain};")
+        self.node.control("remove_domain", domain=host.domain)
         return host
 
     def _measure(self, host: Host) -> list[int]:

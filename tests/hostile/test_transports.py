@@ -276,7 +276,8 @@ class Place:
         for session in (self.session, *self._others):
             session.close()
         self.proxy.settled()
-        execute(self.node, "STOP;", f"DROP DOMAIN {self.domain};", domain=self.domain)
+        execute(self.node, "STOP;", domain=self.domain)
+        self.node.control("remove_domain", domain=self.domain)
 
     def over(self) -> None:
         """Nothing is left, nothing was sent that must not be, and nobody half-closed (X-7)."""

@@ -234,7 +234,8 @@ def test_an_attach_whose_session_is_lost_is_sent_again(
 def test_the_end_of_a_domain_is_the_end_of_its_clock(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
-    execute(node, "STOP;", "DROP DOMAIN lab;")
+    execute(node, "STOP;")
+    node.control("remove_domain", domain="lab")
     events = list(clock)
     assert events[-1] == ClockEnded(DOMAIN, ClockEndReason.DOMAIN_REMOVED)
     assert session.domain_clock() is None
@@ -402,7 +403,8 @@ def test_a_domain_that_is_gone_ends_the_clock(
 ) -> None:
     event_of(clock, ClockTick)
     lose(node)
-    execute(node, "STOP;", "DROP DOMAIN lab;")
+    execute(node, "STOP;")
+    node.control("remove_domain", domain="lab")
     node.control("accept", mode="accept")
     assert [type(event) for event in clock] == [ClockGap, ClockEnded]
     assert session.domain_clock() is None

@@ -548,6 +548,19 @@ impl Cluster {
         }
         let now = Now(state.clock.now());
         let result = state.world.execute(now, &status, domain, query);
+        self.announce(state, now, result)
+    }
+
+    /// Removes a domain, for tests.
+    pub fn remove_domain(self: &Arc<Self>, domain: &str) -> StatementResult {
+        self.change(|state| {
+            let result = state.world.remove_domain(domain);
+            self.announce(state, Now(state.clock.now()), result)
+        })
+    }
+
+    /// Tells sessions what a change means for them.
+    fn announce(&self, state: &mut State, now: Now, result: StatementResult) -> StatementResult {
         for (id, reason, message) in &result.ended {
             if let Some(route) = state.routes.remove(id) {
                 route
@@ -643,6 +656,7 @@ impl Cluster {
         let held = state.transactions.held(session.id);
         let staged = held.and_then(|held| transactions::staged(&state, held, false).ok());
         Ok(staged.as_ref().unwrap_or(&state.world).suggest(
+            session.outbox.dialect.form,
             request.domain.as_deref(),
             &request.input,
             cursor,

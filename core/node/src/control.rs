@@ -227,6 +227,7 @@ impl Control {
             "silence" => self.silence(fields),
             "serve" => silently(|| self.serve_held()),
             "execute" => self.execute(fields),
+            "remove_domain" => self.remove_domain(fields),
             "cut" => self.cut(fields),
             "call" => self.call(fields),
             "end" => self.end(fields),
@@ -343,6 +344,17 @@ impl Control {
                         Err(Problem::Bad(message))
                     }
                 }
+            }
+        })
+    }
+
+    fn remove_domain(&self, fields: &mut Fields) -> Read<'_> {
+        let domain = fields.needed_text("domain")?;
+        deed(move || {
+            let result = self.cluster.remove_domain(&domain);
+            match result.disposition {
+                Disposition::Completed { .. } => Ok(json!({})),
+                Disposition::Failed => Err(Problem::Bad(result.message)),
             }
         })
     }

@@ -24,7 +24,7 @@ pub fn language(text: &str) {
         if end > 200 {
             break;
         }
-        expected_at_end(text.get(..end).unwrap_or_default());
+        expected_at_end(text.get(..end).unwrap_or_default(), nervix_wire::Form::Nxel);
     }
     statements::split(text);
     World::served_by_any_node(text);

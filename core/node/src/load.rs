@@ -35,8 +35,10 @@ pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
                 match result.disposition {
                     Disposition::Completed { .. } => Ok(()),
                     Disposition::Failed => {
-                        let span = result.diagnostics.first().and_then(|first| first.span);
-                        Err((span.map_or(0, |span| span.start as usize), result.message))
+                        let first = result.diagnostics.into_iter().next();
+                        let span = first.as_ref().and_then(|first| first.span);
+                        let message = first.map_or(result.message, |first| first.message);
+                        Err((span.map_or(0, |span| span.start as usize), message))
                     }
                 }
             }

@@ -613,7 +613,10 @@ async fn a_restore_that_breaks_a_rule_changes_nothing() {
     assert_eq!(refused.disposition, CommandDisposition::RequestFailed);
     assert!(refused.message.contains("no backup of nervix-loopback"));
     let (status, _) = node
-        .try_post("execute", json!({"statement": "DESCRIBE DOMAIN e;"}))
+        .try_post(
+            "execute",
+            json!({"domain": "e", "statement": "DESCRIBE DOMAIN;"}),
+        )
         .await;
     assert_eq!(status, 400);
 }

@@ -298,7 +298,8 @@ async fn an_attachment_ends_with_its_domain() {
     let mut session = Session::begun(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     node.execute(Some("conformance"), &["STOP;"]).await;
-    node.execute(None, &["DROP DOMAIN conformance;"]).await;
+    node.post("remove_domain", json!({"domain": "conformance"}))
+        .await;
     loop {
         match news(&mut session).await {
             News::Ended(reason) => {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::failure::Failure;
 use crate::lang::ast::{Branch, Field, Kind, Model, Name, Relay, Schema};
-use crate::spelling::hint;
 
 /// The models of a domain, by kind and name.
 #[derive(Debug, Clone, Default)]
@@ -111,15 +110,11 @@ impl Catalog {
 
     /// What is said of a model that does not exist.
     pub fn missing(&self, kind: Kind, name: &str) -> String {
-        let what = kind.word();
-        let mut hint = hint(name, "the domain has", self.names(kind));
-        if hint.is_empty() {
-            hint = format!(
-                ": the domain has none yet, and CREATE {} makes one",
-                kind.keyword()
-            );
-        }
-        format!("there is no {what} `{name}`{hint}")
+        format!(
+            "{} '{name}' does not exist in domain '{}'",
+            kind.word(),
+            self.domain
+        )
     }
 
     /// The relays whose rows look different after a change of this schema.

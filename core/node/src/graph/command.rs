@@ -15,7 +15,6 @@ use super::{
 use crate::lang::ast::{Kind, Model, Name, Pace, RelayChange, SchemaChange, StartAt, Statement};
 use crate::lang::lex::{tokenize, TokenKind};
 use crate::lang::parse::parse_as;
-use crate::lang::print::print_domain;
 
 /// What a completed statement leaves.
 struct Done {
@@ -82,7 +81,11 @@ pub fn execute(
     domain: Option<&str>,
     query: &str,
 ) -> StatementResult {
-    match run(world, now, cluster, domain, query) {
+    finish(run(world, now, cluster, domain, query))
+}
+
+fn finish(result: Result<Done, Failure>) -> StatementResult {
+    match result {
         Ok(done) => StatementResult {
             disposition: match done.refused {
                 true => Disposition::Failed,
@@ -163,29 +166,6 @@ fn run(
             name,
             pace,
         } => create_domain(world, if_not_exists, &name, pace),
-        Statement::Drop {
-            kind: Kind::Domain,
-            name,
-        } => drop_domain(world, &name),
-        Statement::DescribeDomain { name } => {
-            let domain = match &name {
-                Some(name) => find_domain(world, name)?,
-                None => selected_domain(world, selected)?,
-            };
-            Ok(Done::says(describe::domain(domain, now)))
-        }
-        Statement::ShowCreate {
-            kind: Kind::Domain,
-            name,
-        }
-        | Statement::Describe {
-            kind: Kind::Domain,
-            name,
-        } => {
-            let domain = find_domain(world, &name)?;
-            let text = print_domain(&domain.name, domain.pace);
-            Ok(Done::says(format!("CREATE {text};")))
-        }
         statement => {
             let domain = selected_domain(world, selected)?;
             let clock = domain.observation();
@@ -205,20 +185,12 @@ fn run(
     }
 }
 
-fn find_domain<'a>(world: &'a mut World, name: &Name) -> Result<&'a mut Domain, Failure> {
-    let missing = world.no_domain(&name.text);
-    let domain = world.domains.get_mut(&name.text);
-    domain.ok_or_else(|| Failure::name(missing, name))
-}
-
 fn selected_domain<'a>(
     world: &'a mut World,
     selected: Option<&str>,
 ) -> Result<&'a mut Domain, Failure> {
     let Some(name) = selected else {
-        return Err(Failure::new(
-            "this statement needs a domain, and none is selected: USE one first",
-        ));
+        return Err(Failure::new("no active domain selected"));
     };
     let missing = world.no_domain(name);
     let domain = world.domains.get_mut(name);
@@ -245,35 +217,34 @@ fn create_domain(
         .domains
         .insert(name.text.clone(), Domain::new(name.text.clone(), pace));
     Ok(Done::domains_changed(format!(
-        "created the domain `{}`",
+        "created domain '{}'",
         name.text
     )))
 }
 
-fn drop_domain(world: &mut World, name: &Name) -> Result<Done, Failure> {
-    find_domain(world, name)?;
-    let ended = world.domains.remove(&name.text).map(|mut domain| {
-        for effect in domain.stop(ProducerEndReason::EndpointRemoved, "the domain was dropped") {
-            world.endpoints.push(effect);
+impl World {
+    /// Removes a domain, for tests. Nervix has no statement for this.
+    pub fn remove_domain(&mut self, name: &str) -> StatementResult {
+        let Some(mut domain) = self.domains.remove(name) else {
+            return finish(Err(Failure::new(self.no_domain(name))));
+        };
+        let why = "the domain was removed";
+        for effect in domain.stop(ProducerEndReason::EndpointRemoved, why) {
+            self.endpoints.push(effect);
         }
-        world.endpoints.push(Effect::Clock {
-            domain: name.text.clone(),
+        self.endpoints.push(Effect::Clock {
+            domain: domain.name,
             clock: None,
         });
-        domain
-            .readers
-            .into_values()
-            .flatten()
-            .map(|reader| reader.id)
-            .collect()
-    });
-    Ok(
-        Done::domains_changed(format!("dropped the domain `{}`", name.text)).ending(
-            ended.unwrap_or_default(),
+        let readers = domain.readers.into_values().flatten();
+        let ended = readers.map(|reader| reader.id).collect();
+        let done = Done::domains_changed(format!("removed domain '{name}'"));
+        finish(Ok(done.ending(
+            ended,
             SubscriptionEndReason::RelayRemoved,
-            "the domain was dropped",
-        ),
-    )
+            why,
+        )))
+    }
 }
 
 /// Statements about one domain.
@@ -312,15 +283,15 @@ fn in_domain(
             }
             effects.extend(domain.stop(ProducerEndReason::DomainStopped, "the domain was stopped"));
             Ok(Done::domains_changed(format!(
-                "stopped the domain `{}`",
+                "stopped domain '{}'",
                 domain.name
             )))
         }
         Statement::ShowCreate { kind, name } => {
             let model = domain.catalog.find(kind, &name)?;
             Ok(Done::says(match cluster.form {
-                Form::Nxsm => format!("CREATE {model};"),
-                Form::Nxel => format!("CREATE {model:#};"),
+                Form::Nxsm => format!("CREATE {model:2};"),
+                Form::Nxel => format!("CREATE {model:#2};"),
             }))
         }
         Statement::ShowState(show) => {
@@ -331,7 +302,9 @@ fn in_domain(
                 ..Done::says(shown.message)
             })
         }
-        Statement::ShowIngestors => Ok(Done::says(describe::ingestors(domain, cluster))),
+        Statement::DescribeDomain => Ok(Done::says(describe::domain(domain, now))),
+        Statement::ShowIngestors => Ok(Done::says(describe::list(domain, Kind::Ingestor, cluster))),
+        Statement::ShowEmitters => Ok(Done::says(describe::list(domain, Kind::Emitter, cluster))),
         Statement::Describe { kind, name } => {
             let model = domain.catalog.find(kind, &name)?;
             Ok(Done {
@@ -352,9 +325,8 @@ fn create_model(domain: &mut Domain, if_not_exists: bool, model: Model) -> Resul
     domain.catalog.create(model)?;
     domain.sync()?;
     Ok(Done::says(format!(
-        "created the {} `{}`",
-        kind.word(),
-        name.text
+        "stored model '{name}' in domain '{}'",
+        domain.name
     )))
 }
 
@@ -403,7 +375,7 @@ fn alter_relay(domain: &mut Domain, name: &Name, changes: &[RelayChange]) -> Res
         domain.end_changed(&relays, None, "the relay was altered");
     }
     domain.sync()?;
-    let done = Done::says(format!("altered the relay `{}`", name.text));
+    let done = Done::says(format!("altered relay '{}'", name.text));
     // A subscription reads rows against its schema: another capacity concerns none.
     Ok(if rows_change {
         done.ending(
@@ -430,7 +402,7 @@ fn alter_schema(
         .flat_map(|relay| domain.end_readers(relay))
         .collect();
     Ok(
-        Done::says(format!("altered the schema `{}`", name.text)).ending(
+        Done::says(format!("altered schema '{}'", name.text)).ending(
             ended,
             SubscriptionEndReason::RelayChanged,
             "the schema of the relay was altered",
@@ -464,7 +436,7 @@ fn start(
     }
     domain.start(now, at.unwrap_or(StartAt::Now), rate.unwrap_or(1.0))?;
     Ok(Done::domains_changed(format!(
-        "started the domain `{}`, generation {}",
+        "started domain '{}', generation {}",
         domain.name, domain.start_version
     )))
 }

@@ -8,7 +8,8 @@ use super::domain::Domain;
 use super::emit::EmitterState;
 use super::ledger::SourceCounts;
 use super::{ClusterStatus, Now};
-use crate::lang::ast::{Field, Ingestor, Kind, Model, Pace};
+use crate::lang::ast::{Emitter, Field, Ingestor, Kind, Model, Pace};
+use crate::lang::print::Listed;
 use crate::lang::units;
 use crate::lang::units::print_duration;
 
@@ -82,8 +83,10 @@ pub fn domain(domain: &Domain, now: Now) -> String {
 pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String {
     let mut lines = Lines::default();
     lines.add(model.kind().word(), &model.name().text);
+    lines.add("kind", model.kind().keyword());
     match model {
-        Model::Schema(schema) => lines.fields(&schema.fields),
+        // The grammar has no DESCRIBE SCHEMA.
+        Model::Schema(_) => (),
         Model::Branch(branch) => {
             lines.add("schema", &branch.schema);
             lines.add("ttl", print_duration(branch.ttl_nanos));
@@ -92,39 +95,30 @@ pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String 
             }
         }
         Model::Relay(relay) => {
-            lines.add("schema", &relay.schema);
-            match &relay.branch {
-                Some(branch) => lines.add("branched by", branch),
-                None => lines.add("branched by", "nothing"),
-            }
-            if let Some(capacity) = relay.capacity {
-                lines.add("capacity", capacity);
-            }
-            let readers = domain.readers.get(&relay.name.text).map_or(0, Vec::len);
-            lines.add("subscriptions", readers);
-            if let Some(schema) = domain.catalog.schema(&relay.schema.text) {
-                lines.fields(&schema.fields);
-            }
-        }
-        Model::Ingestor(ingestor) => {
-            for (key, value) in ingestor_facts(domain, ingestor, cluster) {
-                lines.add(key, value);
-            }
-        }
-        Model::Emitter(emitter) => {
-            lines.add("sink", "CLIENT");
-            lines.add("schema", &emitter.schema);
             lines.add("owner", owner(cluster));
-            lines.add("status", status(domain));
-            let flow = domain.flow.as_ref();
-            let name = &emitter.name.text;
-            let consumers = flow.map_or(0, |flow| flow.consumers_of(name));
-            let retained = flow
-                .and_then(|flow| flow.emitter(name))
-                .map_or(0, EmitterState::retained);
-            lines.add("consumers", consumers);
-            lines.add("retained batches", retained);
+            lines.add("replicas", "none");
+            lines.add("schema", &relay.schema);
+            let view = domain.catalog.relay_view(&relay.name.text);
+            if let Some((branch, fields)) = view.and_then(|view| view.branch) {
+                let names: Vec<_> = fields.iter().map(|field| &field.name).collect();
+                lines.add("branched by", &branch.name);
+                lines.add("branch fields", Listed(&names));
+            } else {
+                lines.add("branched by", "UNBRANCHED");
+                lines.add("branch fields", "none");
+            }
+            lines.add("capacity", relay.capacity());
+            lines.add(
+                "materialized state",
+                if relay.materialized {
+                    "LAST BY TIMESTAMP"
+                } else {
+                    "none"
+                },
+            );
         }
+        Model::Ingestor(ingestor) => describe_ingestor(&mut lines, domain, ingestor, cluster),
+        Model::Emitter(emitter) => describe_emitter(&mut lines, domain, emitter, cluster),
         Model::Resource(name) => match domain.versions(&name.text).last() {
             Some(latest) => {
                 lines.add("latest version", latest.number);
@@ -146,11 +140,125 @@ pub fn owner(cluster: &ClusterStatus) -> &str {
         .map_or("none", |node| node.name.as_str())
 }
 
+/// Prints a clause without its first keyword.
+fn value(clause: impl Display) -> String {
+    let clause = clause.to_string();
+    clause.split_once(' ').unwrap_or_default().1.to_owned()
+}
+
+fn presence(present: bool) -> &'static str {
+    if present {
+        "present"
+    } else {
+        "none"
+    }
+}
+
+fn describe_ingestor(
+    lines: &mut Lines,
+    domain: &Domain,
+    ingestor: &Ingestor,
+    cluster: &ClusterStatus,
+) {
+    let relays: Vec<_> = ingestor.routes.iter().map(|route| &route.relay).collect();
+    lines.add(
+        "from",
+        format!("CLIENT PRODUCER SCHEMA {}", ingestor.schema),
+    );
+    lines.add("options", "none");
+    lines.add("mode", value(ingestor.mode));
+    lines.add("quiesce", "SUSPEND");
+    lines.add("streams", Listed(&relays));
+    for (key, fact) in ingestor_facts(domain, ingestor, cluster) {
+        lines.add(key, fact);
+        // SHOW INGESTORS lacks the keys in between.
+        match key {
+            "owner" => lines.add(
+                "timestamp",
+                ingestor.timestamp.as_ref().map_or("none".to_owned(), value),
+            ),
+            "status" => lines.add("ready", domain.running()),
+            "producers" => lines.add("forwarded producers", 0),
+            _ => (),
+        }
+    }
+    lines.add("outputs", relays.len());
+    for (index, route) in ingestor.routes.iter().enumerate() {
+        let output = format!(
+            "into={} construction={} branch={} flush={}",
+            route.relay,
+            presence(route.inherit.is_some() || !route.set.is_empty()),
+            route
+                .branching
+                .as_ref()
+                .map_or("UNBRANCHED", |by| &by.branch.text),
+            value(route.flush)
+        );
+        lines.add(&format!("output {index}"), output);
+    }
+}
+
+fn describe_emitter(
+    lines: &mut Lines,
+    domain: &Domain,
+    emitter: &Emitter,
+    cluster: &ClusterStatus,
+) {
+    let (rows, size) = (emitter.max_messages, units::print_size(emitter.max_bytes));
+    lines.add("to", format!("CLIENT CONSUMER SCHEMA {}", emitter.schema));
+    lines.add("options", "none");
+    lines.add("mode", value(emitter.mode));
+    lines.add("quiesce", "none");
+    lines.add("envelope", "none");
+    lines.add("batch", format!("MAX MESSAGES {rows} MAX SIZE {size}"));
+    lines.add("flush", value(emitter.flush));
+    lines.add(
+        "errors",
+        format!("{} {}", emitter.message_error, emitter.general_error),
+    );
+    lines.add("from", Listed(&emitter.relays));
+    lines.add("codec", "none");
+    lines.add("body", "none");
+    lines.add(
+        "filter-map",
+        presence(emitter.filter.is_some() || !emitter.set.is_empty()),
+    );
+    lines.add("headers", "none");
+    for (key, fact) in emitter_facts(domain, emitter, cluster) {
+        lines.add(key, fact);
+        match key {
+            "owner" => lines.add("replicas", "none"),
+            "consumers" => lines.add("forwarded consumers", 0),
+            _ => (),
+        }
+    }
+}
+
+fn emitter_facts(
+    domain: &Domain,
+    emitter: &Emitter,
+    cluster: &ClusterStatus,
+) -> [(&'static str, String); 4] {
+    let name = &emitter.name.text;
+    let flow = domain.flow.as_ref();
+    let consumers = flow.map_or(0, |flow| flow.consumers_of(name));
+    let retained = flow
+        .and_then(|flow| flow.emitter(name))
+        .map_or(0, EmitterState::retained);
+    let status = if domain.running() { "OK" } else { "WAITING" };
+    [
+        ("owner", owner(cluster).to_owned()),
+        ("status", status.to_owned()),
+        ("consumers", consumers.to_string()),
+        ("retained batches", retained.to_string()),
+    ]
+}
+
 fn ingestor_facts(
     domain: &Domain,
     ingestor: &Ingestor,
     cluster: &ClusterStatus,
-) -> [(&'static str, String); 9] {
+) -> [(&'static str, String); 8] {
     let name = &ingestor.name.text;
     let flow = domain.flow.as_ref();
     let open = flow
@@ -159,7 +267,6 @@ fn ingestor_facts(
     let producers = flow.map_or(0, |flow| flow.ledger.producers_of(name).len());
     let counts = flow.map_or_else(SourceCounts::default, |flow| flow.ledger.counts(name));
     [
-        ("source", "CLIENT".to_owned()),
         ("schema", ingestor.schema.to_string()),
         ("owner", owner(cluster).to_owned()),
         ("status", status(domain).to_owned()),
@@ -177,22 +284,32 @@ fn ingestor_facts(
     ]
 }
 
-/// One ingestor a line.
-pub fn ingestors(domain: &Domain, cluster: &ClusterStatus) -> String {
+/// Returns the text of SHOW INGESTORS or SHOW EMITTERS: a line for each.
+pub fn list(domain: &Domain, kind: Kind, cluster: &ClusterStatus) -> String {
+    let pair = |(key, value): (&str, String)| format!("{}={value}", key.replace(' ', "_"));
     let lines: Vec<String> = domain
         .catalog
         .iter()
+        .filter(|model| model.kind() == kind)
         .filter_map(|model| match model {
             Model::Ingestor(ingestor) => {
                 let facts = ingestor_facts(domain, ingestor, cluster)
-                    .map(|(key, value)| format!("{}={value}", key.replace(' ', "_")));
-                Some(format!("{} {}", ingestor.name, facts.join(" ")))
+                    .map(pair)
+                    .join(" ");
+                Some(format!("{} from=CLIENT PRODUCER {facts}", ingestor.name))
+            }
+            Model::Emitter(emitter) => {
+                let facts = emitter_facts(domain, emitter, cluster).map(pair).join(" ");
+                Some(format!(
+                    "{} to=CLIENT CONSUMER schema={} {facts}",
+                    emitter.name, emitter.schema
+                ))
             }
             _ => None,
         })
         .collect();
     if lines.is_empty() {
-        "no ingestors".to_string()
+        format!("no {}s", kind.word())
     } else {
         lines.join("\n")
     }

@@ -42,7 +42,16 @@ impl Failure {
 
 impl From<SyntaxError> for Failure {
     fn from(error: SyntaxError) -> Self {
-        Self::at(error.message, error.span)
+        let message = match error.lexical {
+            // Valid Plexus outside the node's subset is not a syntax error.
+            _ if error.message.contains("loopback node") => error.message.clone(),
+            true => "lex error".to_owned(),
+            false => "parse error".to_owned(),
+        };
+        Self {
+            message,
+            ..Self::at(error.message, error.span)
+        }
     }
 }
 

@@ -174,7 +174,7 @@ impl Flow {
                 Model::Relay(relay) => {
                     if let Some(state) = self.relays.get_mut(name) {
                         state.materialized = relay.materialized;
-                        state.capacity = RelayState::capacity(relay.capacity);
+                        state.capacity = RelayState::capacity(relay);
                     } else {
                         let state = RelayState::new(relay);
                         self.relays.insert(name.clone(), state);

@@ -330,13 +330,14 @@ impl World {
     /// Completions at a byte offset of `input`; `page_size` 1 to 100.
     pub fn suggest(
         &self,
+        form: Form,
         domain: Option<&str>,
         input: &str,
         cursor: usize,
         page_size: usize,
         continuation: Option<&str>,
     ) -> SuggestOutcome {
-        suggest::suggest(self, domain, input, cursor, page_size, continuation)
+        suggest::suggest(self, form, domain, input, cursor, page_size, continuation)
     }
 }
 

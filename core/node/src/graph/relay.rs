@@ -15,9 +15,6 @@ use super::ledger::{push_origin, select_origins, Ledger, Origin};
 use super::program::{self, Failures, Program, Reads, RowFailure};
 use crate::lang::ast::{Field, Relay};
 
-/// Batches in a relay whose declaration names no CAPACITY.
-const DEFAULT_CAPACITY: usize = 16;
-
 /// Past so much data waiting to enter a relay, no more is admitted that could go there.
 pub const MAX_WAITING_BYTES: usize = 32 << 20;
 
@@ -74,7 +71,7 @@ pub struct RelayState {
 impl RelayState {
     pub fn new(relay: &Relay) -> Self {
         Self {
-            capacity: Self::capacity(relay.capacity),
+            capacity: Self::capacity(relay),
             materialized: relay.materialized,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
@@ -85,10 +82,8 @@ impl RelayState {
         }
     }
 
-    pub fn capacity(declared: Option<u64>) -> usize {
-        declared.map_or(DEFAULT_CAPACITY, |capacity| {
-            usize::try_from(capacity).unwrap_or(usize::MAX)
-        })
+    pub fn capacity(relay: &Relay) -> usize {
+        usize::try_from(relay.capacity()).unwrap_or(usize::MAX)
     }
 
     pub fn push(&mut self, batch: RelayBatch) {

@@ -68,7 +68,8 @@ impl Act {
             | Statement::ShowClusterStatus
             | Statement::ShowIngestors
             | Statement::ShowState(_)
-            | Statement::DescribeDomain { .. }
+            | Statement::DescribeDomain
+            | Statement::ShowEmitters
             | Statement::Describe { .. } => return Self::Read,
             Statement::CreateModel { model, .. } => {
                 let name = &model.name().text;
@@ -163,7 +164,7 @@ mod tests {
         assert_eq!(of("SHOW INGESTORS;"), Act::Read);
         assert_eq!(of("DESCRIBE RELAY r;"), Act::Read);
         assert_eq!(of("CREATE UNPACED DOMAIN e;"), Act::Apart);
-        assert_eq!(of("DROP DOMAIN d;"), Act::Apart);
+
         assert_eq!(of("nonsense"), Act::Apart);
         for operation in [
             "CREATE SCHEMA s (n U8);",

@@ -19,16 +19,14 @@ pub const STATEMENTS: &[&str] = &[
     "UNCORDON",
     "REBIND RESOURCE",
     "SET LABELS",
-    "SHOW EMITTERS",
     "SHOW LABELS",
     "SHOW NODES",
     "SHOW PLACEMENTS",
     "SHOW UDFS",
 ];
 
-/// Kinds of models, sources, sinks and clauses, looked up at a word that does not fit. Names may be any of them.
-pub const PARTS: &[&str] = &[
-    // Models, and what else has a name.
+/// Kinds of models. Completion offers them, as a server does.
+pub const MODELS: &[&str] = &[
     "CLIENT",
     "CODEC",
     "CORRELATOR",
@@ -38,19 +36,23 @@ pub const PARTS: &[&str] = &[
     "HASH MAP",
     "INFERENCER",
     "JUNCTION",
-    "LOOKUP",
     "PLACEMENT",
     "REINGESTOR",
     "REORDERER",
     "SIGNALING PROTOCOL",
     "UDF",
-    "USER",
     "VHOST",
     "WASM PROCESSOR",
     "WINDOW PROCESSOR",
     "WIRE AVRO SCHEMA",
     "WIRE CBOR SCHEMA",
     "WIRE JSON SCHEMA",
+];
+
+/// Other words, looked up with `MODELS` at a word that does not fit. Names may be any of them.
+pub const PARTS: &[&str] = &[
+    "LOOKUP",
+    "USER",
     // Sources and sinks.
     "HTTP",
     "ICEBERG",

@@ -261,17 +261,14 @@ pub enum Kind {
     Resource,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 7] = [
-        Kind::Domain,
-        Kind::Schema,
-        Kind::Branch,
-        Kind::Relay,
-        Kind::Ingestor,
-        Kind::Emitter,
-        Kind::Resource,
-    ];
+impl Relay {
+    /// The number of batches that the relay holds.
+    pub fn capacity(&self) -> u64 {
+        self.capacity.unwrap_or(1)
+    }
+}
 
+impl Kind {
     pub fn keyword(self) -> &'static str {
         match self {
             Kind::Domain => "DOMAIN",
@@ -461,12 +458,11 @@ pub enum Statement {
     },
     ShowClusterStatus,
     ShowIngestors,
+    ShowEmitters,
     ShowState(ShowState),
     ShowTransactions,
     /// A domain may be left out, for the selected one.
-    DescribeDomain {
-        name: Option<Name>,
-    },
+    DescribeDomain,
     Describe {
         kind: Kind,
         name: Name,

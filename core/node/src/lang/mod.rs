@@ -37,6 +37,8 @@ impl Span {
 pub struct SyntaxError {
     pub message: String,
     pub span: Span,
+    /// Whether the text could not even be split into tokens.
+    pub lexical: bool,
 }
 
 impl SyntaxError {
@@ -44,6 +46,7 @@ impl SyntaxError {
         Self {
             message: message.into(),
             span,
+            lexical: false,
         }
     }
 }

@@ -15,7 +15,6 @@ use super::ast::{
 };
 use super::lex::{tokenize, Symbol, Token, TokenKind};
 use super::{absent, units, Span, SyntaxError};
-use crate::spelling::closest;
 
 const MAX_NAME_BYTES: usize = 128;
 
@@ -107,10 +106,11 @@ pub fn parse_script(text: &str) -> Parsed<Vec<Located>> {
 
 /// What may come at the end of an unfinished text whose last word is complete. Empty where the text before is wrong, and
 /// inside of a text that is not closed yet.
-pub fn expected_at_end(text: &str) -> Vec<Expected> {
+pub fn expected_at_end(text: &str, form: Form) -> Vec<Expected> {
     let Ok(mut parser) = Parser::new(text) else {
         return Vec::new();
     };
+    parser.form = Some(form);
     // Whatever it came to: a text that ends too early is what completion is for.
     let _ = parser.script();
     if parser.expected_at == parser.tokens.len() {
@@ -135,7 +135,10 @@ impl<'a> Parser<'a> {
     fn new(text: &'a str) -> Parsed<Self> {
         Ok(Self {
             text,
-            tokens: tokenize(text)?,
+            tokens: tokenize(text).map_err(|error| SyntaxError {
+                lexical: true,
+                ..error
+            })?,
             at: 0,
             expected: Vec::new(),
             expected_at: 0,
@@ -224,6 +227,7 @@ impl<'a> Parser<'a> {
 
     /// The error at the next token: it is not one of what was looked for here.
     fn unexpected<T>(&self) -> Parsed<T> {
+        self.refuse_absent(absent::MODELS)?;
         self.refuse_absent(absent::PARTS)?;
         let rest = self.text.get(self.start()..).unwrap_or_default();
         if rest.starts_with("--") || rest.starts_with("/*") {
@@ -233,35 +237,25 @@ impl<'a> Parser<'a> {
         let wanted = if self.expected_at == self.at {
             let type_alone = self.expected.contains(&Expected::FieldType);
             let expected = self.expected.iter();
-            let mut words: Vec<String> = expected
+            let words: Vec<String> = expected
                 .filter(|expected| !type_alone || **expected == Expected::FieldType)
                 .map(|expected| expected.describe())
                 .collect();
-            let last = words.pop().unwrap_or_default();
-            if words.is_empty() {
-                last
-            } else {
-                format!("{} or {last}", words.join(", "))
-            }
+            words.join(" | ")
         } else {
             "something else".to_string()
         };
         match self.token() {
             Some(token) if token.kind != TokenKind::Symbol(Symbol::Semicolon) => {
                 let found: String = self.source(token.span).chars().take(40).collect();
-                let keywords = self.expected.iter().filter_map(|expected| match expected {
-                    Expected::Keyword(word) => Some(*word),
-                    _ => None,
-                });
-                let word = self.word_at(self.at).unwrap_or_default();
-                let message = match closest(word, keywords) {
-                    Some(meant) => format!("found `{found}`: did you mean {meant}?"),
-                    None => format!("expected {wanted}, found `{found}`"),
-                };
+                let message = format!("expected {wanted}, found {found}");
                 Err(SyntaxError::new(message, token.span))
             }
-            _ => Err(SyntaxError::new(
-                format!("expected {wanted} here"),
+            end => Err(SyntaxError::new(
+                format!(
+                    "expected {wanted}, found {}",
+                    end.map_or("end of input", |_| ";")
+                ),
                 Span::point(self.previous_end()),
             )),
         }
@@ -599,8 +593,17 @@ impl<'a> Parser<'a> {
         if self.take_parametrizer()? {
             return Ok(Kind::Branch);
         }
-        let mut kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Branch);
-        match kinds.find(|kind| self.take_keyword(kind.keyword())) {
+        for kind in absent::MODELS {
+            self.note(Expected::Keyword(kind));
+        }
+        self.kind_among([Kind::Schema, Kind::Relay, Kind::Ingestor, Kind::Emitter])
+    }
+
+    fn kind_among(&mut self, kinds: [Kind; 4]) -> Parsed<Kind> {
+        match kinds
+            .into_iter()
+            .find(|kind| self.take_keyword(kind.keyword()))
+        {
             Some(kind) => Ok(kind),
             None => self.unexpected(),
         }
@@ -1271,6 +1274,8 @@ impl<'a> Parser<'a> {
             Ok(Statement::ShowState(self.show_state()?))
         } else if self.take_keyword("INGESTORS") {
             Ok(Statement::ShowIngestors)
+        } else if self.take_keyword("EMITTERS") {
+            Ok(Statement::ShowEmitters)
         } else if self.take_keyword("TRANSACTIONS") {
             Ok(Statement::ShowTransactions)
         } else {
@@ -1343,15 +1348,14 @@ impl<'a> Parser<'a> {
             };
             return Ok(Statement::DescribeTransaction { id, operation });
         }
-        let kind = self.kind()?;
-        if kind == Kind::Domain {
-            self.note(Expected::Existing(Kind::Domain));
-            let name = match self.word_at(self.at) {
-                Some(_) => Some(self.existing(Kind::Domain)?),
-                None => None,
-            };
-            return Ok(Statement::DescribeDomain { name });
+        if self.take_keyword("DOMAIN") {
+            return Ok(Statement::DescribeDomain);
         }
+        let kind = if self.take_parametrizer()? {
+            Kind::Branch
+        } else {
+            self.kind_among([Kind::Relay, Kind::Ingestor, Kind::Emitter, Kind::Resource])?
+        };
         Ok(Statement::Describe {
             kind,
             name: self.existing(kind)?,

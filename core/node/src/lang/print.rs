@@ -1,5 +1,6 @@
 //! Statements to canonical Plexus: one line, keywords in capitals, defaults left out. Read again it is the same statement.
 //! `{:#}` prints a model in the words of newer servers.
+//! A width, as in `{:2}`, selects the layout of SHOW CREATE: a clause per line, with that indent.
 
 use std::fmt::{Display, Formatter, Result, Write};
 
@@ -11,6 +12,14 @@ use super::ast::{
 };
 use super::lex::{quote, quote_field};
 use super::units::{print_duration, print_float, print_size, print_timestamp};
+
+/// Returns what separates two clauses at this depth.
+fn gap(f: &Formatter<'_>, depth: usize) -> String {
+    match f.width() {
+        Some(indent) => format!("\n{}", " ".repeat(indent * depth)),
+        None => " ".to_owned(),
+    }
+}
 
 /// Items with `, ` between.
 pub struct Listed<'a, T>(pub &'a [T]);
@@ -66,7 +75,16 @@ impl Display for Field {
 
 impl Display for Schema {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        write!(f, "SCHEMA {} ({})", self.name, Listed(&self.fields))
+        if f.width().is_none() {
+            return write!(f, "SCHEMA {} ({})", self.name, Listed(&self.fields));
+        }
+        let line = gap(f, 1);
+        let fields: Vec<_> = self
+            .fields
+            .iter()
+            .map(|field| format!("{line}{field}"))
+            .collect();
+        write!(f, "SCHEMA {} ({}\n)", self.name, fields.join(","))
     }
 }
 
@@ -108,8 +126,8 @@ impl Display for Relay {
             Some(branch) => write!(f, "BRANCHED BY {branch}")?,
             None => f.write_str("UNBRANCHED")?,
         }
-        if let Some(capacity) = self.capacity {
-            write!(f, " CAPACITY {capacity}")?;
+        if self.capacity.is_some() || f.width().is_some() {
+            write!(f, " CAPACITY {}", self.capacity())?;
         }
         if self.materialized {
             f.write_str(" WITH MATERIALIZED STATE LAST BY TIMESTAMP")?;
@@ -232,27 +250,27 @@ impl Display for GeneralError {
     }
 }
 
-fn print_set(f: &mut Formatter<'_>, set: &[Assignment]) -> Result {
+fn print_set(f: &mut Formatter<'_>, line: &str, set: &[Assignment]) -> Result {
     if set.is_empty() {
         return Ok(());
     }
-    write!(f, " SET {}", Listed(set))
+    write!(f, "{line}SET {}", Listed(set))
 }
 
-fn print_where(f: &mut Formatter<'_>, filter: Option<&Expr>) -> Result {
+fn print_where(f: &mut Formatter<'_>, line: &str, filter: Option<&Expr>) -> Result {
     match filter {
-        Some(filter) => write!(f, " WHERE {filter}"),
+        Some(filter) => write!(f, "{line}WHERE {filter}"),
         None => Ok(()),
     }
 }
 
 impl Display for Ingestor {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let new = f.alternate();
-        if new {
-            write!(f, "CLIENT PRODUCER INGESTOR {} FROM", self.name)?;
+        let line = gap(f, 1);
+        if f.alternate() {
+            write!(f, "CLIENT PRODUCER INGESTOR {}{line}FROM", self.name)?;
         } else {
-            write!(f, "INGESTOR {} FROM CLIENT", self.name)?;
+            write!(f, "INGESTOR {}{line}FROM CLIENT", self.name)?;
         }
         write!(
             f,
@@ -260,57 +278,66 @@ impl Display for Ingestor {
             self.schema, self.mode
         )?;
         if let Some(timestamp) = &self.timestamp {
-            write!(f, " {timestamp}")?;
+            write!(f, "{line}{timestamp}")?;
         }
         for route in &self.routes {
-            write!(f, " {route}")?;
+            f.write_str(&line)?;
+            route.fmt(f)?;
         }
-        write!(f, " {}", self.general_error)
+        write!(f, "{line}{}", self.general_error)
     }
 }
 
 impl Display for Route {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let line = gap(f, 2);
         write!(f, "TO {}", self.relay)?;
         if let Some(inherit) = &self.inherit {
-            write!(f, " {inherit}")?;
+            write!(f, "{line}{inherit}")?;
         }
-        print_set(f, &self.set)?;
-        print_where(f, self.filter.as_ref())?;
+        print_set(f, &line, &self.set)?;
+        print_where(f, &line, self.filter.as_ref())?;
         match &self.branching {
             Some(branching) => {
-                write!(f, " BRANCHED BY {}", branching.branch)?;
-                print_set(f, &branching.set)?;
+                write!(f, "{line}BRANCHED BY {}", branching.branch)?;
+                print_set(f, " ", &branching.set)?;
             }
-            None => f.write_str(" UNBRANCHED")?,
+            None => write!(f, "{line}UNBRANCHED")?,
         }
-        write!(f, " {} {}", self.flush, self.message_error)
+        write!(f, "{line}{}{line}{}", self.flush, self.message_error)
     }
 }
 
 impl Display for Emitter {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let (name, relays) = (&self.name, Listed(&self.relays));
-        match (f.alternate(), self.attached) {
-            (false, true) => write!(f, "ATTACHED EMITTER {name} FROM {relays} TO CLIENT")?,
-            (false, false) => write!(f, "DETACHED EMITTER {name} FROM {relays} TO CLIENT")?,
-            (true, true) => write!(f, "CLIENT CONSUMER EMITTER {name} FROM {relays} TO")?,
-            (true, false) => {
-                write!(
-                    f,
-                    "CLIENT CONSUMER EMITTER {name} FROM {relays} DETACHED TO"
-                )?;
+        let line = gap(f, 1);
+        let attachment = if self.attached {
+            "ATTACHED"
+        } else {
+            "DETACHED"
+        };
+        if f.alternate() {
+            write!(f, "CLIENT CONSUMER EMITTER {name}{line}FROM {relays}")?;
+            if !self.attached || f.width().is_some() {
+                write!(f, "{line}{attachment}")?;
             }
+            write!(f, "{line}TO")?;
+        } else {
+            write!(
+                f,
+                "{attachment} EMITTER {name}{line}FROM {relays}{line}TO CLIENT"
+            )?;
         }
-        write!(f, " SCHEMA {} {}", self.schema, self.mode)?;
+        write!(f, " SCHEMA {}{}{}", self.schema, gap(f, 2), self.mode)?;
         if let Some(inherit) = &self.inherit {
-            write!(f, " {inherit}")?;
+            write!(f, "{line}{inherit}")?;
         }
-        print_set(f, &self.set)?;
-        print_where(f, self.filter.as_ref())?;
+        print_set(f, &line, &self.set)?;
+        print_where(f, &line, self.filter.as_ref())?;
         write!(
             f,
-            " BATCH MAX MESSAGES {} MAX SIZE {} {} {} {}",
+            "{line}BATCH MAX MESSAGES {} MAX SIZE {}{line}{}{line}{}{line}{}",
             self.max_messages,
             print_size(self.max_bytes),
             self.flush,
@@ -390,7 +417,7 @@ impl Display for Subscription {
         if let Some(rate) = self.sample_rate {
             write!(f, " BATCH SAMPLE RATE {}", print_float(rate))?;
         }
-        print_where(f, self.filter.as_ref())
+        print_where(f, " ", self.filter.as_ref())
     }
 }
 
@@ -449,8 +476,8 @@ impl Display for Statement {
             Statement::ShowState(show) => write!(f, "SHOW {show}"),
             Statement::ShowIngestors => f.write_str("SHOW INGESTORS"),
             Statement::ShowTransactions => f.write_str("SHOW TRANSACTIONS"),
-            Statement::DescribeDomain { name: None } => f.write_str("DESCRIBE DOMAIN"),
-            Statement::DescribeDomain { name: Some(name) } => write!(f, "DESCRIBE DOMAIN {name}"),
+            Statement::DescribeDomain => f.write_str("DESCRIBE DOMAIN"),
+            Statement::ShowEmitters => f.write_str("SHOW EMITTERS"),
             Statement::Describe { kind, name } => write!(f, "DESCRIBE {} {name}", kind.keyword()),
             Statement::DescribeTransaction { id, operation } => {
                 f.write_str("DESCRIBE TRANSACTION")?;

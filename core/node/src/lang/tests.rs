@@ -473,7 +473,7 @@ fn quantities_print_in_their_largest_exact_unit() {
 
 #[test]
 fn completion_knows_what_may_come() {
-    let after_create = expected_at_end("CREATE ");
+    let after_create = expected_at_end("CREATE ", nervix_wire::Form::Nxel);
     for keyword in ["SCHEMA", "RELAY", "SUBSCRIPTION", "PACED", "IF"] {
         assert!(
             after_create.contains(&Expected::Keyword(keyword)),
@@ -481,10 +481,10 @@ fn completion_knows_what_may_come() {
         );
     }
     assert_eq!(
-        expected_at_end("STOP; USE "),
+        expected_at_end("STOP; USE ", nervix_wire::Form::Nxel),
         [Expected::Existing(super::ast::Kind::Domain)]
     );
-    let after_relay = expected_at_end("CREATE SUBSCRIPTION n TO r ");
+    let after_relay = expected_at_end("CREATE SUBSCRIPTION n TO r ", nervix_wire::Form::Nxel);
     for keyword in ["BLOCKING", "DROPPING", "BATCH", "WHERE"] {
         assert!(
             after_relay.contains(&Expected::Keyword(keyword)),
@@ -492,8 +492,11 @@ fn completion_knows_what_may_come() {
         );
     }
     assert!(after_relay.contains(&Expected::End));
-    assert_eq!(expected_at_end("UPLOAD RESOURCE x VERSION 'half"), []);
-    assert_eq!(expected_at_end("NONSENSE "), []);
+    assert_eq!(
+        expected_at_end("UPLOAD RESOURCE x VERSION 'half", nervix_wire::Form::Nxel),
+        []
+    );
+    assert_eq!(expected_at_end("NONSENSE ", nervix_wire::Form::Nxel), []);
 }
 
 // ---- whatever is printed reads as what it was

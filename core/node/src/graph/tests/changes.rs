@@ -36,7 +36,6 @@ fn busy() -> Run {
 fn what_ends_an_endpoint_ends_its_producers_after_their_outcomes_and_its_consumers() {
     for (statement, reason) in [
         ("STOP", ProducerEndReason::DomainStopped),
-        ("DROP DOMAIN d", ProducerEndReason::EndpointRemoved),
         (
             "ALTER SCHEMA s ADD FIELD more U8 OPTIONAL",
             ProducerEndReason::EndpointChanged,
@@ -315,4 +314,19 @@ fn a_paced_simulation_runs_through() {
             ["3", "0"]
         );
     }
+}
+
+#[test]
+fn removing_a_domain_ends_its_endpoints() {
+    let mut run = busy();
+    run.remove_domain();
+    assert_eq!(
+        said(&mut run),
+        [
+            "UnknownInterrupted",
+            "EndpointRemoved",
+            "ReadEnded",
+            "ConsumerEnded"
+        ]
+    );
 }

@@ -182,7 +182,7 @@ fn a_clock_is_stopped_before_the_first_start_and_new_with_each() {
     run.execute("START");
     assert_eq!(run.world.clock("d").unwrap().generation, 2);
     states(&mut run);
-    run.execute("DROP DOMAIN d");
+    run.remove_domain();
     assert_eq!(states(&mut run), [None]);
 
     let mut unpaced = Run::stopped("CREATE UNPACED DOMAIN d", &[]);

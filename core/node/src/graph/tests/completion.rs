@@ -14,7 +14,14 @@ fn graph() -> World {
 /// `input` with the cursor at `|`.
 fn suggest(world: &World, domain: Option<&str>, input: &str) -> SuggestOutcome {
     let cursor = input.find('|').unwrap();
-    world.suggest(domain, &input.replace('|', ""), cursor, 100, None)
+    world.suggest(
+        nervix_wire::Form::Nxel,
+        domain,
+        &input.replace('|', ""),
+        cursor,
+        100,
+        None,
+    )
 }
 
 fn values(outcome: &SuggestOutcome) -> Vec<&str> {
@@ -69,7 +76,7 @@ fn an_edit_replaces_the_word_at_the_cursor_in_bytes() {
     let world = graph();
     let input = "UPLOAD RESOURCE x VERSION 'é世'; DROP RELAY readXYZ;";
     let cursor = input.find("XYZ").unwrap();
-    let outcome = world.suggest(Some("d"), input, cursor, 10, None);
+    let outcome = world.suggest(nervix_wire::Form::Nxel, Some("d"), input, cursor, 10, None);
     let edit = &outcome.suggestions[0].edit;
     let mut edited = input.to_string();
     edited.replace_range(edit.start as usize..edit.end as usize, &edit.replacement);
@@ -79,7 +86,7 @@ fn an_edit_replaces_the_word_at_the_cursor_in_bytes() {
     );
     // Inside of a character, and past the end, nothing can be edited.
     for cursor in [input.find('é').unwrap() + 1, input.len() + 1] {
-        let outcome = world.suggest(Some("d"), input, cursor, 10, None);
+        let outcome = world.suggest(nervix_wire::Form::Nxel, Some("d"), input, cursor, 10, None);
         assert_eq!(outcome.status, SuggestionStatus::LookupFailed);
     }
 }
@@ -97,7 +104,14 @@ fn pages_follow_each_other_and_notice_a_changed_text() {
     let mut paged = Vec::new();
     let mut continuation: Option<String> = None;
     loop {
-        let page = world.suggest(Some("d"), "", 0, 5, continuation.as_deref());
+        let page = world.suggest(
+            nervix_wire::Form::Nxel,
+            Some("d"),
+            "",
+            0,
+            5,
+            continuation.as_deref(),
+        );
         assert!(page.suggestions.len() <= 5);
         paged.extend(values(&page).iter().map(|value| (*value).to_string()));
         continuation = page.continuation;
@@ -106,17 +120,45 @@ fn pages_follow_each_other_and_notice_a_changed_text() {
         }
     }
     assert_eq!(paged, all);
-    let page = world.suggest(Some("d"), "DROP RELAY ", 11, 1, None);
+    let page = world.suggest(
+        nervix_wire::Form::Nxel,
+        Some("d"),
+        "DROP RELAY ",
+        11,
+        1,
+        None,
+    );
     let next = page.continuation.unwrap();
     for stale in [&next, &"nonsense".to_string()] {
-        let outcome = world.suggest(Some("d"), "DROP RELAY r", 12, 1, Some(stale));
+        let outcome = world.suggest(
+            nervix_wire::Form::Nxel,
+            Some("d"),
+            "DROP RELAY r",
+            12,
+            1,
+            Some(stale),
+        );
         assert_eq!(outcome.status, SuggestionStatus::StaleContext);
     }
     assert_eq!(
-        values(&world.suggest(Some("d"), "DROP RELAY ", 11, 1, Some(&next))),
+        values(&world.suggest(
+            nervix_wire::Form::Nxel,
+            Some("d"),
+            "DROP RELAY ",
+            11,
+            1,
+            Some(&next)
+        )),
         ["rejections"]
     );
     done(&mut world, "DROP RELAY readings");
-    let outcome = world.suggest(Some("d"), "DROP RELAY ", 11, 1, Some(&next));
+    let outcome = world.suggest(
+        nervix_wire::Form::Nxel,
+        Some("d"),
+        "DROP RELAY ",
+        11,
+        1,
+        Some(&next),
+    );
     assert_eq!(outcome.status, SuggestionStatus::StaleContext);
 }

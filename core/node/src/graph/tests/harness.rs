@@ -88,6 +88,11 @@ impl Run {
         result.message
     }
 
+    pub fn remove_domain(&mut self) {
+        self.world.remove_domain("d");
+        self.seen.extend(self.world.take_effects());
+    }
+
     /// Lets time pass, stopping wherever something is due.
     pub fn pass(&mut self, nanos: i64) {
         let end = Now(self.now.0 + nanos);

@@ -72,8 +72,8 @@ fn show_create_answers_with_a_statement_that_makes_the_same() {
     let mut world = World::new();
     load(&mut world, &file(SCENARIOS, "io.plexus"));
     let mut again = World::new();
+    done(&mut again, "CREATE DOMAIN conformance");
     for (kind, name) in [
-        ("DOMAIN", "conformance"),
         ("SCHEMA", "typed_in_row"),
         ("SCHEMA", "typed_out_row"),
         ("SCHEMA", "tenant_key"),
@@ -100,25 +100,17 @@ fn show_create_answers_with_a_statement_that_makes_the_same() {
 }
 
 #[test]
-fn a_name_that_does_not_exist_is_answered_with_the_one_that_was_meant() {
+fn failures_have_the_messages_of_a_server() {
     let mut world = world(&[SCHEMA, "CREATE RELAY sales SCHEMA s UNBRANCHED"]);
     for (query, message) in [
         (
             "DROP RELAY slaes",
-            "there is no relay `slaes`: did you mean `sales`?",
+            "relay 'slaes' does not exist in domain 'd'",
         ),
-        (
-            "DROP RELAY x",
-            "there is no relay `x`: the domain has sales",
-        ),
-        (
-            "DROP PARAMETRIZER x",
-            "there is no branch `x`: the domain has none yet, and CREATE BRANCH makes one",
-        ),
-        (
-            "DROP DOMAIN dd",
-            "there is no domain `dd`: did you mean `d`?",
-        ),
+        ("DROP DOMAIN d", "parse error"),
+        ("SHOW CREATE DOMAIN d", "parse error"),
+        ("SHOW CREATE RESOURCE r", "parse error"),
+        ("START AT 'x", "lex error"),
         (
             "ALTER SCHEMA s DROP FIELD kk",
             "the schema `s` has no field `kk`: did you mean `k`?",
@@ -157,7 +149,7 @@ fn domains_are_listed_with_their_pace_status_and_generation() {
             skew_nanos: 10_000_000
         })
     );
-    assert!(run(&mut world, "DROP DOMAIN p").domains_changed);
+    assert!(world.remove_domain("p").domains_changed);
     assert!(world.has_domain("d"));
     assert!(!world.has_domain("p"));
 }
@@ -168,7 +160,7 @@ fn describing_a_domain_says_what_its_clock_is() {
     load(&mut world, &file(SCENARIOS, "clock.plexus"));
     let later = Now(NOW.0 + 500_000_000);
     let text = world
-        .execute(later, &cluster(), None, "DESCRIBE DOMAIN conformance")
+        .execute(later, &cluster(), Some("conformance"), "DESCRIBE DOMAIN")
         .message;
     for line in [
         "status: running",
@@ -279,7 +271,6 @@ fn what_does_not_fit_is_refused_where_it_stands() {
         ("SHOW CREATE RELAY nothing".to_string(), "nothing"),
         ("DESCRIBE EMITTER nothing".to_string(), "nothing"),
         ("DESCRIBE DOMAIN nothing".to_string(), "nothing"),
-        ("DROP DOMAIN nothing".to_string(), "nothing"),
         ("ALTER SCHEMA s DROP FIELD nothing".to_string(), "nothing"),
         (ingestor("nothing INHERIT ALL UNBRANCHED"), "nothing"),
         (ingestor("flat INHERIT a, nothing UNBRANCHED"), "nothing"),
@@ -387,7 +378,6 @@ fn subscriptions_end_with_their_relay_and_with_its_rows() {
     ];
     for (query, ends) in [
         ("DROP RELAY r", Some(SubscriptionEndReason::RelayRemoved)),
-        ("DROP DOMAIN d", Some(SubscriptionEndReason::RelayRemoved)),
         (
             "ALTER RELAY r SET SCHEMA t",
             Some(SubscriptionEndReason::RelayChanged),
