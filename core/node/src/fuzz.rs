@@ -140,6 +140,11 @@ impl Node {
         }
     }
 
+    /// Removes a domain, if it exists.
+    pub fn remove_domain(&self, domain: &str) {
+        self.cluster.remove_domain(domain);
+    }
+
     /// Where it serves.
     pub fn uri(&self) -> &str {
         &self.uri

@@ -485,7 +485,14 @@ async fn a_node_that_waits_for_its_file_ends_when_told() {
     input.write_all(&[b' '; 1 << 20]).unwrap();
     terminate(&child);
     let line = Value::Null;
-    assert!(Node { child, line }.ended().await.success());
+    assert!(Node {
+        child,
+        line,
+        nxel: false
+    }
+    .ended()
+    .await
+    .success());
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ pub const STATEMENTS: &[&str] = &[
     "START",
     "STOP",
     "DROP RELAY r",
-    "DROP DOMAIN p",
+    "SHOW EMITTERS",
     "DESCRIBE TRANSACTION",
     "SHOW TRANSACTIONS",
     "SHOW NONSENSE",

@@ -520,7 +520,7 @@ impl<'n> Play<'n> {
             }
             10 => {
                 self.command("p", "STOP");
-                self.command("p", "DROP DOMAIN p");
+                self.node.remove_domain("p");
                 for _ in 0..3 {
                     self.step("nxx_clock_next", &[]);
                     self.step("nx_clock_event_end_reason", &[]);

@@ -42,7 +42,7 @@ pub struct Node {
     pub child: Child,
     pub line: Value,
     /// Whether the control endpoint expects the `nxel` statement heads.
-    nxel: bool,
+    pub nxel: bool,
 }
 
 impl Node {
