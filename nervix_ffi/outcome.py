@@ -153,7 +153,7 @@ class Outcome:
 
     >>> outcome = session.execute("SHOW CREATE RELAY sales;")
     >>> print(outcome.disposition, outcome.message)
-    COMPLETED CREATE RELAY sales SCHEMA sale UNBRANCHED;
+    COMPLETED CREATE RELAY sales SCHEMA sale UNBRANCHED CAPACITY 1;
 
     ``print(outcome)`` shows the message, and marks in the command what is wrong with it. ``reference`` is the command's reference.
     ``origin`` says whether this run executed the command or recovered what an earlier one did. It is None when no server was asked.

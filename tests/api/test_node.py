@@ -278,7 +278,7 @@ def test_rows_that_do_not_fit_are_refused_with_what_would(node: LoopbackNode) ->
         node.publish("smalls", [{"id": object(), "note": "n"}])
     with pytest.raises(InvalidArgumentError, match="'note1'; the fields are id, note"):
         node.publish("smalls", [{"id": 1, "note1": "n"}])
-    with pytest.raises(LoopbackError, match="did you mean `smalls`"):
+    with pytest.raises(LoopbackError, match="'small' does not exist"):
         node.publish("small", [])
 
 

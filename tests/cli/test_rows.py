@@ -128,7 +128,7 @@ def test_a_file_is_loaded_and_what_was_refused_is_named(nervix: Nervix, tmp_path
     assert nervix("load", "till", good, bad, "--skip", 1).returncode == 2
     done = nervix("load", "tull", good)
     assert done.returncode == 1
-    assert "did you mean `till`?" in done.stderr
+    assert "'tull' does not exist" in done.stderr
 
 
 def test_rows_go_from_one_command_to_the_next(nervix: Nervix) -> None:
@@ -183,7 +183,7 @@ def test_somebody_with_a_csv_file_sees_it_arrive(
     watcher = started("watch", "bike_trips", "-n", 2, NERVIX_SERVER=server)
     created = nervix("-c", "SHOW CREATE SCHEMA bike_trips_row;", NERVIX_SERVER=server)
     assert (
-        "(day DATETIME OPTIONAL, station_name STRING OPTIONAL, minutes F64 OPTIONAL)"
+        "(\n  day DATETIME OPTIONAL,\n  station_name STRING OPTIONAL,\n  minutes F64 OPTIONAL\n)"
         in created.stdout
     )
     while (

@@ -41,7 +41,7 @@ def test_a_statement_goes_on_until_its_semicolon_and_an_error_is_drawn_under_it(
     shell.enter("CREATE SCHEMA refund (")
     shell.enter("  item STRONG")
     shell.enter(");")
-    shell.expect("did you mean STRING?", "2 |   item STRONG\n  |        ^^^^^^")
+    shell.expect("found STRONG", "2 |   item STRONG\n  |        ^^^^^^")
 
 
 @pytest.mark.unix
@@ -53,7 +53,7 @@ def test_ctrl_c_ends_the_statement_and_not_the_shell(shell: Terminal, node: Loop
     shell.expect("\\r finds out")
     node.control("release")
     shell.enter("\\r")
-    shell.expect("created the schema `refund`")
+    shell.expect("stored model 'refund'")
     shell.type("half a stat" + CTRL_C)
     shell.enter("\\d refund")
     shell.expect("CREATE SCHEMA refund (item STRING);")

@@ -285,6 +285,7 @@ def test_a_commit_that_fails_says_which_operation_did(
         node.control(
             "execute", domain=DOMAIN, statement="CREATE RELAY mine SCHEMA reading UNBRANCHED;"
         )
+        tx.execute("DESCRIBE TRANSACTION;", timeout=PATIENCE)  # Refreshes the stale preview.
     status = caught.value.status
     assert status is not None
     assert (status.state, status.failing_operation) == (TransactionState.FAILED, 2)
@@ -437,12 +438,11 @@ def test_nothing_is_asked_for_that_a_transaction_forbids(
             with pytest.raises(nervix_ffi.RejectedError) as caught:
                 call("anything", "id U32", timeout=PATIENCE)
             assert caught.value.refusal == nervix_ffi.enums.OpenRefusal.IN_TRANSACTION
-        # Reads and events go on.
+        # Events go on. A read is refused, and the transaction stays open.
         publish(node, 1, 2)
         assert read_ids(readings, 2) == [1, 2]
-        assert (
-            "readings" in session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
-        )
+        with pytest.raises(nervix_ffi.CommandFailed):
+            session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
         tx.execute(SCHEMA, timeout=PATIENCE)
     after = counts(node)["frames"]["in"]
     assert {

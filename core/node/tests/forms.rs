@@ -50,7 +50,7 @@ async fn a_session_keeps_the_limits_that_it_began_with() {
     assert_eq!(after.dialect.limits.frame, 1024);
     // A reply, and rows, that do not fit one frame of the smaller limit.
     let fields: Vec<_> = (0..200).map(|n| format!("field_{n} U8")).collect();
-    let schema = format!("CREATE SCHEMA long ({});", fields.join(", "));
+    let schema = format!("CREATE SCHEMA long (\n  {}\n);", fields.join(",\n  "));
     node.execute(Some("d"), &[&schema]).await;
     let shown = command(Some("d"), "SHOW CREATE SCHEMA long;");
     let id = after

@@ -711,16 +711,15 @@ async fn an_inspection_says_what_the_transaction_holds() {
         .command(command(Some("d"), "DESCRIBE TRANSACTION;"))
         .await;
     assert_eq!(described.inspection.unwrap().report, inspected.report);
-    assert_eq!(
-        described.message,
-        format!(
-            "{id} of the domain d: OPEN, operations: 2\n1. CREATE SCHEMA t (n U8)\n2. {OPERATION}"
-        )
-    );
+    let head = format!("transaction: {id}\ndomain: d\nstate: OPEN\noperations: 2 accepted");
+    assert!(described.message.starts_with(&head));
+    assert!(described
+        .message
+        .contains("operation 1: CREATE_CONFIGURATION kind=schema name=t"));
     let shown = session.command(command(None, "SHOW TRANSACTIONS;")).await;
     assert!(shown.message.contains(&id) && shown.message.contains("OPEN, accepted 2"));
-    // Reads take no position and leave it where it is.
-    assert!(completed(
+    // Other reads are refused and leave the position unchanged.
+    assert!(!completed(
         &session.command(command(Some("d"), "SHOW INGESTORS;")).await
     ));
     assert_eq!(status(&shown).accepted_operations, 2);

@@ -83,7 +83,9 @@ pub fn domain(domain: &Domain, now: Now) -> String {
 pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String {
     let mut lines = Lines::default();
     lines.add(model.kind().word(), &model.name().text);
-    lines.add("kind", model.kind().keyword());
+    if matches!(model.kind(), Kind::Relay | Kind::Ingestor | Kind::Emitter) {
+        lines.add("kind", model.kind().keyword());
+    }
     match model {
         // The grammar has no DESCRIBE SCHEMA.
         Model::Schema(_) => (),

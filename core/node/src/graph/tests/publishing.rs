@@ -159,7 +159,7 @@ fn a_value_that_is_not_of_its_type_is_refused_by_row_and_field() {
     assert!(world
         .publish_json(NOW, "d", "nothing", &row)
         .unwrap_err()
-        .contains("`nothing`"));
+        .contains("'nothing'"));
     assert!(world
         .publish_json(NOW, "nothing", "r", &row)
         .unwrap_err()

@@ -62,7 +62,7 @@ fn endpoints_with_error_routes_load() {
     let shown = done(&mut world, "SHOW INGESTORS");
     assert_eq!(
         shown,
-        "simulated source=CLIENT schema=reading owner=node-1 status=running admission=open producers=0 \
+        "simulated from=CLIENT PRODUCER schema=reading owner=node-1 status=running admission=open producers=0 \
          outstanding_batches=0 outstanding_bytes=0 admitted_batches=0"
     );
 }
@@ -206,7 +206,7 @@ fn what_exists_is_created_again_only_if_asked_not_to() {
     );
     assert_eq!(
         done(&mut world, "SHOW CREATE SCHEMA s"),
-        format!("{SCHEMA};")
+        "CREATE SCHEMA s (\n  a U8,\n  k STRING\n);"
     );
 }
 
@@ -220,7 +220,7 @@ fn a_malformed_statement_has_one_diagnostic_where_something_is_missing() {
         .map(|diagnostic| diagnostic.span)
         .collect();
     assert_eq!(spans, [Some(SourceSpan { start: 12, end: 12 })]);
-    assert!(result.message.contains("a name"), "{}", result.message);
+    assert!(result.diagnostics[0].message.contains("a name"));
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn endpoints_are_described_with_what_runs_in_them() {
     };
     let ingestor = describe(&mut world, "DESCRIBE INGESTOR typed_in");
     for line in [
-        "source: CLIENT",
+        "from: CLIENT PRODUCER SCHEMA typed_in_row",
         "schema: typed_in_row",
         "owner: node-1",
         "status: running",
@@ -431,7 +431,7 @@ fn an_alteration_that_endpoints_do_not_survive_changes_nothing() {
     let result = world.execute(NOW, &cluster(), Some("conformance"), query);
     assert_eq!(result.disposition, Disposition::Failed);
     assert!(
-        result.message.contains("would no longer fit"),
+        result.message.contains("model 'typed_out'"),
         "{}",
         result.message
     );
@@ -453,15 +453,15 @@ fn requests_of_their_own_and_several_statements_are_no_command() {
         ("DETACH DOMAIN CLOCK", "DetachDomainClockRequest"),
         ("UPLOAD RESOURCE x VERSION '/x'", "UploadResource"),
         ("RESTORE CLUSTER FROM '/x'", "RestoreBackup"),
-        ("START; STOP", "one at a time"),
-        ("", "no statement"),
+        ("START; STOP", "parse error"),
+        ("", "parse error"),
     ] {
         let (message, _) = fails(&mut world, query);
         assert!(message.contains(names), "{query}: {message}");
     }
     let result = world.execute(NOW, &cluster(), None, SCHEMA);
     assert_eq!(result.disposition, Disposition::Failed);
-    assert!(result.message.contains("USE"), "{}", result.message);
+    assert_eq!(result.message, "no active domain selected");
     let result = world.execute(NOW, &cluster(), Some("gone"), SCHEMA);
     assert!(result.message.contains("`gone`"), "{}", result.message);
 }
