@@ -5,6 +5,8 @@ import sys
 
 import dask.dataframe  # pyright: ignore
 import pandas
+from dask.base import compute  # pyright: ignore
+from dask.delayed import delayed  # pyright: ignore
 
 import nervix_ffi
 
@@ -24,5 +26,5 @@ def load(partition: pandas.DataFrame, server: str) -> nervix_ffi.LoadResult:
 sales = dask.dataframe.read_parquet(sys.argv[1], dtype_backend="pyarrow")
 # map_partitions without meta= would also call load on two invented rows.
 server = os.environ["NERVIX_SERVER"]
-tasks = [dask.delayed(load)(part, server) for part in sales.to_delayed()]
-print(sum(dask.compute(*tasks)))
+tasks = [delayed(load)(part, server) for part in sales.to_delayed()]
+print(sum(compute(*tasks)))

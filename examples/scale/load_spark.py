@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterator
 
 from pyarrow import RecordBatch, record_batch
 from pyspark.sql import SparkSession  # pyright: ignore
@@ -12,7 +12,7 @@ import nervix_ffi
 SERVER = os.environ["NERVIX_SERVER"]
 
 
-def load(batches: Iterable[RecordBatch]) -> Iterable[RecordBatch]:
+def load(batches: Iterator[RecordBatch]) -> Iterator[RecordBatch]:
     with (
         nervix_ffi.connect(SERVER, domain="shop") as session,
         session.open_producer("till", credit_bytes=2 << 20) as till,
