@@ -178,7 +178,7 @@ class Host:
             lambda: self.append(
                 "CREATE RELAY made_rows SCHEMA made UNBRANCHED; CREATE RELAY more_rows SCHEMA made UNBRANCHED;"
             ),
-            lambda: self.command("SHOW CREATE SCHEMA outside;"),
+            lambda: self.command("DESCRIBE TRANSACTION;"),
             self.peek,
             self.publish,
             self.tick,

@@ -118,6 +118,9 @@ pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String 
                     "none"
                 },
             );
+            // Not a server's key: it lets a test wait for a subscriber in another process.
+            let readers = domain.readers.get(&relay.name.text).map_or(0, Vec::len);
+            lines.add("subscriptions", readers);
         }
         Model::Ingestor(ingestor) => describe_ingestor(&mut lines, domain, ingestor, cluster),
         Model::Emitter(emitter) => describe_emitter(&mut lines, domain, emitter, cluster),
