@@ -72,6 +72,8 @@ class Limit:
         self.cancel = cancel
         self.deadline = _deadline(timeout, least)
         if cancel is not None:
+            if not isinstance(cancel, Cancel):
+                raise TypeError(f"cancel must be a nervix_ffi.Cancel, not {type(cancel).__name__}")
             self.deadline = min(self.deadline, cancel._deadline)
 
     @property

@@ -150,6 +150,12 @@ class ClosedError(Error):
     A command that was waited for may have happened. Another session can find out: see ``Session.prepare``.
     """
 
+    def __str__(self) -> str:
+        if self.reference is None:
+            return super().__str__()
+        recovery = f"in another session, run prepare(query, reference={self.reference!r})"
+        return f"{super().__str__()}. The command may have happened; {recovery}"
+
 
 class SubscriptionEndedError(ClosedError):
     """The server ended a subscription because its relay was dropped or changed. Subscribe again.

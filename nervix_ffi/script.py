@@ -407,8 +407,14 @@ class Plan:
         if self._own is not None and not self._own.closed:
             try:
                 if self._transaction is not None and not self._transaction.finished:
-                    with suppress(Error):
-                        self._transaction.revert(timeout=REVERT_TIMEOUT)
+                    limit = Limit(REVERT_TIMEOUT, None)
+                    if self._transaction.status is None:  # Recover an interrupted BEGIN.
+                        self._transaction.begin(timeout=limit.remaining())
+                    self._transaction.revert(timeout=limit.remaining())
+            except CommandFailed:
+                pass  # It never began, or has already ended.
+            except Error as error:
+                logger.warning("the plan's transaction may stay open until it expires: %s", error)
             finally:
                 self._own.close()
 

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from hypothesis import settings
 import nervix_ffi
 from nervix_ffi.testing import DemoShop, LoopbackNode
 
+from .both_apis import AsyncioDriver
 from .libraries.imitation import GENERATIONS, build_imitations
 from .plexus import translate_graphs
 from .support import GRAPH, QUIET, SEARCH, connect, node_with
@@ -70,6 +72,25 @@ def pytest_runtest_setup(item: pytest.Function) -> None:
 
 
 node = node_with(GRAPH)
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Choose the APIs for the tests that use ``each_api``."""
+    marks = metafunc.definition.iter_markers("usefixtures")
+    if any("each_api" in mark.args for mark in marks):
+        blocking_only = metafunc.definition.get_closest_marker("blocking_only")
+        apis = ["blocking"] if blocking_only else ["blocking", "asyncio"]
+        metafunc.parametrize("each_api", apis, indirect=True)
+
+
+@pytest.fixture
+def each_api(request: pytest.FixtureRequest) -> Iterator[AsyncioDriver | None]:
+    """Run a blocking test as written, then on the asyncio API. It must precede ``session``."""
+    if request.param == "blocking":
+        yield None
+    else:
+        with pytest.MonkeyPatch.context() as patch, closing(AsyncioDriver(patch)) as driver:
+            yield driver
 
 
 @pytest.fixture

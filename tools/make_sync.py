@@ -31,9 +31,7 @@ MODULES = (
 CHANGES = (
     (r"@opens\n *", ""),
     (r"import opens, wait\b", "import wait"),
-    (r"import result_of, wait\b", "import wait"),
     (r" *await asyncio\.sleep\(0\).*\n", ""),
-    (r"\bawait result_of\((.*)\)\n", r"\1\n"),
     (r"nervix_ffi\.aio\b", "nervix_ffi"),
     (r"\bAwaitable\[([\w |]+)\]", r"\1"),
     (r" \| AsyncIterable\[\w+\]", ""),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import select
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import wraps
 from itertools import count
@@ -170,8 +170,3 @@ def opens(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[
         return Opening(function(*arguments, **options))
 
     return begin
-
-
-async def result_of(value: T | Awaitable[T]) -> T:
-    """Await a callback's return value if it is awaitable."""
-    return await value if isinstance(value, Awaitable) else value

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from nervix_ffi._handle import TOKEN, Handle
-from nervix_ffi._library import ffi, lib
+from nervix_ffi._library import ffi, lib, library
 from nervix_ffi._native import NULL, Out, check, encode, results
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._stream import Source, Stream, of_session
@@ -16,7 +16,7 @@ from nervix_ffi.aio._wait import wait
 from nervix_ffi.cancel import Cancel, Limit
 from nervix_ffi.clock_events import PACING, TICK, ClockEvent, ClockTick, Pacing, read_clock_event
 from nervix_ffi.enums import ClockState, read
-from nervix_ffi.errors import ClosedError, Error, InvalidArgumentError
+from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
 from nervix_ffi.values import from_datetime, to_datetime
 
 if TYPE_CHECKING:
@@ -221,8 +221,10 @@ class Clock(Stream[ClockEvent]):
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        if kind is None:  # Closing asks the server, which may be what failed.
+        if kind is None:
             await self.close()
+        else:  # Do not wait for the server, which may be what failed.
+            self._detach_later()
 
     def read(self) -> ClockReading:
         """Take a snapshot of the clock without waiting.
@@ -268,8 +270,24 @@ class Clock(Stream[ClockEvent]):
         Raises:
             CommandFailed: A transaction is open (Client manual, L-3).
         """
-        if not self._session.closed and read_clock(self._session._handle, self.domain) is not None:
-            await self._detach.run(timeout=timeout, cancel=cancel)
+        try:
+            if self._is_attached():
+                await self._detach.run(timeout=timeout, cancel=cancel)
+        except CommandFailed:
+            if self._is_attached():  # Otherwise a concurrent detach came first.
+                raise
+        except BaseException:
+            self._detach_later()
+            raise
+
+    def _is_attached(self) -> bool:
+        handle = self._session._handle
+        return not handle.closed and read_clock(handle, self.domain) is not None
+
+    def _detach_later(self) -> None:
+        """Detach in the background, unless another Clock follows the same domain."""
+        if library().bundled and self._is_attached():
+            lib.nxx_execution_abandon(self._detach._pointer)
 
     async def _wait(self, limit: Limit) -> ClockEvent | None:
         event = await self._events.next(

@@ -1,4 +1,4 @@
-"""One command, which can be run again without happening twice."""
+"""Executions: commands that are safe to run again."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from nervix_ffi._log import logger
 from nervix_ffi._native import Out, require, results
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.cancel import Cancel, Limit
-from nervix_ffi.errors import ClosedError
 from nervix_ffi.outcome import Fingerprint, Outcome, Progress, failure_of, read_outcome
 
 if TYPE_CHECKING:
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Execution:
-    """One command. Running it again finds out what it did, instead of doing it twice.
+    """A command that is applied at most once, however often it is run (Client manual, B-1).
 
     >>> execution = session.prepare("CREATE SCHEMA refund (item STRING, cents I64);")
     >>> first = await execution.run(timeout=10)
@@ -31,7 +30,7 @@ class Execution:
     >>> print(first.disposition, again.reference == first.reference)
     COMPLETED True
 
-    ``Session.prepare`` makes it, and ``error.execution`` is the command that an error interrupted.
+    Get one from ``Session.prepare``, or from ``error.execution`` after an interrupted call.
 
     Client-side statements (USE, LIST DOMAINS, subscriptions and clocks) take effect again once
     their outcome has been returned.
@@ -43,7 +42,7 @@ class Execution:
         #: Called with each outcome of the command.
         self._on_outcome: Callable[[Outcome], object] | None = None
         self.query = query
-        #: The line of its script that the command begins in.
+        #: The command's first line in its script.
         self.line = line
 
     def __repr__(self) -> str:
@@ -51,18 +50,18 @@ class Execution:
 
     @property
     def reference(self) -> str:
-        """How the cluster knows the command."""
+        """The identifier under which the cluster stores the command's outcome."""
         return str(results(lib.nx_execution_reference, self._pointer, out="text")[0])
 
     @property
     def position(self) -> int | None:
-        """How many operations its transaction had before it. None before it was sent, and outside of a transaction."""
+        """The number of earlier operations in its transaction. None if unsent or outside one."""
         found = results(lib.nxx_execution_position, self._pointer, out="uint64_t")
         return found[0] if found else None
 
     @property
     def fingerprint(self) -> Fingerprint | None:
-        """What a COMMIT was to find in its transaction. None for any other command."""
+        """The preview that a COMMIT expects, or None for any other command."""
         found = results(lib.nxx_execution_preview, self._pointer, out="text uint64_t bytes")
         return Fingerprint(*found) if found else None
 
@@ -74,14 +73,22 @@ class Execution:
         check: bool = True,
         progress: Progress | None = None,
     ) -> Outcome:
-        """Runs the command, or finds out what it did, and returns its outcome.
+        """Run the command, or recover its outcome if it has already run.
 
-        Raises CommandFailed when the server did not complete the command. With ``check=False`` it returns that outcome, too.
+        Args:
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return a refusal instead of raising CommandFailed.
+            progress: A plain function that UPLOAD, BACKUP and RESTORE call with the bytes
+                transferred and their total.
 
-        Raises UncertainError, DeadlineError (after ``timeout`` seconds) or CancelledError when the command may have happened. Run it
-        again to find out. This holds for Ctrl-C, too: the KeyboardInterrupt has an ``execution``.
+        Returns:
+            The outcome.
 
-        UPLOAD, BACKUP and RESTORE call ``progress(done, total)`` with the bytes that were moved.
+        Raises:
+            CommandFailed: The server did not complete the command.
+            UncertainError: The command may have run. Recover its outcome with
+                ``error.execution.run()``, as after DeadlineError, CancelledError or Ctrl-C.
         """
         report = None
         if progress is not None:
@@ -113,13 +120,9 @@ class Execution:
                 raise failure_of(outcome)
             return outcome
         except BaseException as failure:
-            # Even KeyboardInterrupt says which command may have happened.
-            reference = self.reference
-            vars(failure).update(execution=self, reference=reference)
-            if isinstance(failure, ClosedError):
-                failure.args = (
-                    f"{failure}; in another session, run prepare(query, reference={reference!r})",
-                )
+            # Ctrl-C and task cancellation must keep their types, yet the command needs recovery.
+            BaseException.__setattr__(failure, "execution", self)
+            BaseException.__setattr__(failure, "reference", self.reference)
             raise
 
     def _report(self, progress: Progress) -> None:

@@ -19,6 +19,8 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import GIVES_UP, PATIENCE, Running, connect, counts, executed, full_disk, wait
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 RESTORED = "RESTORE DOMAIN lab AS copy FROM '{}';"
 
 
@@ -125,6 +127,7 @@ def test_an_archive_that_is_not_given_leaves_the_earlier_file(
 
 
 @pytest.mark.rule("A-5", "A-6")
+@pytest.mark.blocking_only
 def test_a_download_goes_on_after_each_loss_and_a_failed_reading(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
 ) -> None:
@@ -135,6 +138,7 @@ def test_a_download_goes_on_after_each_loss_and_a_failed_reading(
     assert calls(node, "DownloadBackup") == 10
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("A-6", "A-7", "D-4")
 def test_a_download_that_stalls_is_begun_again(node: LoopbackNode, target: Path) -> None:
     with connect(node, request_timeout=0.5, retry_timeout=GIVES_UP) as session:
@@ -202,6 +206,7 @@ def test_a_full_disk_leaves_the_earlier_file_and_the_backup_can_be_fetched_later
 
 
 @pytest.mark.rule("U-2", "RP-5")
+@pytest.mark.blocking_only
 def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
     cluster: LoopbackNode, tmp_path: Path
 ) -> None:
@@ -235,6 +240,7 @@ def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
         assert [domain.resource_versions for domain in restored.restore.domains] == [1]
 
 
+@pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.rule("A-4", "A-6", "C-10", "N-9")
 def test_ctrl_c_ends_a_download_and_the_execution_fetches_it_later(
@@ -323,6 +329,7 @@ def test_each_refusal_of_a_restore_is_told_and_nothing_is_sent_again(
 
 
 @pytest.mark.rule("RP-3", "RP-4", "RP-5", "B-10")
+@pytest.mark.blocking_only
 def test_a_restore_is_sent_again_until_its_outcome_is_known(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path
 ) -> None:
@@ -352,6 +359,7 @@ def test_a_restore_follows_a_leader_that_moves_meanwhile(
 
 
 @pytest.mark.rule("RP-2")
+@pytest.mark.blocking_only
 def test_an_archive_that_changes_while_it_is_sent_is_not_restored(
     node: LoopbackNode, session: nervix_ffi.Session, tmp_path: Path
 ) -> None:
@@ -384,6 +392,7 @@ def test_a_file_that_is_no_archive_is_refused(session: nervix_ffi.Session, tmp_p
         restore(session, tmp_path / "text")
 
 
+@pytest.mark.blocking_only
 def test_the_example_of_archives_runs(root: Path) -> None:
     done = subprocess.run(
         [sys.executable, root / "examples" / "archives.py"],

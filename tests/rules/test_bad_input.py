@@ -15,6 +15,8 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import DOMAIN, PATIENCE, connect, next_event
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 
 @pytest.fixture
 def usable(session: nervix_ffi.Session) -> Iterator[nervix_ffi.Session]:
@@ -162,6 +164,7 @@ def test_a_nul_in_a_name(usable: nervix_ffi.Session, text: str) -> None:
 
 
 @pytest.mark.parametrize("text", [" ", ";", "// nothing", "x" * 100_000, "'unended"])
+@pytest.mark.blocking_only
 def test_text_that_is_no_statement(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises((nervix_ffi.CommandFailed, nervix_ffi.InvalidArgumentError)):
         usable.execute(text, timeout=PATIENCE)

@@ -36,6 +36,8 @@ from ..support import (
     wait,
 )
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 SECOND = 1_000_000_000
 PERIOD = SECOND // 10
 SKEW = SECOND // 100
@@ -553,6 +555,7 @@ def free() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
         yield node, session.attach_clock(timeout=PATIENCE)
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("K-4", "B-11")
 @settings(
     max_examples=250,

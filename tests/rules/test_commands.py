@@ -14,6 +14,8 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import GIVES_UP, PATIENCE, SILENCE, Running, connect, counts, executed, sent, wait
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 CREATE = "CREATE SCHEMA made (id U32);"
 
 
@@ -40,6 +42,7 @@ def test_every_command_has_a_reference_of_its_own_made_of_the_present_time(
         assert before - 0.002 <= (made.int >> 80) / 1000 <= after
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("E-3", "E-8", "B-1")
 def test_a_command_whose_reply_never_came_is_recovered(node: LoopbackNode) -> None:
     node.control("drop_reply")
@@ -87,6 +90,7 @@ def test_sessions_cut_again_and_again_are_opened_again_until_the_outcome_is_know
     assert counts(node)["sessions"]["opened"] == 6
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("E-3", "D-4", "B-1", "N-4")
 def test_an_uncertain_command_names_its_reference_and_runs_again(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
@@ -236,6 +240,7 @@ def test_an_unknown_outcome_is_asked_for_again_under_the_same_reference(
     assert outcome.message != "effects were applied"
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("E-6", "N-4")
 def test_an_outcome_that_stays_unknown_is_uncertain_and_never_a_failure(node: LoopbackNode) -> None:
     node.control("disposition", disposition="OutcomeUnknown", count=1000)
@@ -280,6 +285,7 @@ def test_a_final_disposition_is_reported_as_it_is_and_not_repeated(
     assert outcome.completed
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("E-4")
 def test_a_reference_that_expired_says_nothing_of_the_command(node: LoopbackNode) -> None:
     node.control("drop_reply")

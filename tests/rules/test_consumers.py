@@ -28,6 +28,8 @@ from ..endpoints import (
 )
 from ..support import DOMAIN, PATIENCE, Running, connect, counts, node_with, sent, wait
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 KIB = 1 << 10
 MIB = 1 << 20
 SECOND = 1_000_000_000

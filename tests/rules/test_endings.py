@@ -13,7 +13,7 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import PATIENCE, SILENCE, connect, counts, expect_line, finish, python, wait
 
-pytestmark = pytest.mark.rule("X-7")
+pytestmark = [pytest.mark.rule("X-7"), pytest.mark.usefixtures("each_api")]
 
 
 def ended(node: LoopbackNode, sessions: int = 1, how: str = "reset") -> None:
@@ -62,6 +62,7 @@ CONNECT = """
 """
 
 
+@pytest.mark.blocking_only
 def test_the_end_of_the_interpreter(node: LoopbackNode) -> None:
     process = python(CONNECT, node.uri)
     expect_line(process, "OPEN")
@@ -70,6 +71,7 @@ def test_the_end_of_the_interpreter(node: LoopbackNode) -> None:
     ended(node)
 
 
+@pytest.mark.blocking_only
 def test_exit_without_ceremony(node: LoopbackNode) -> None:
     process = python(CONNECT + "    import os\n    os._exit(0)\n", node.uri)
     expect_line(process, "OPEN")
@@ -77,6 +79,7 @@ def test_exit_without_ceremony(node: LoopbackNode) -> None:
     ended(node, how="lost")
 
 
+@pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSEGV])
 def test_a_signal_that_ends_the_process(node: LoopbackNode, number: signal.Signals) -> None:
@@ -95,6 +98,7 @@ def test_a_violation(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     ended(node)
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("D-4")
 def test_a_request_that_outlived_its_timeout(node: LoopbackNode) -> None:
     with connect(node, request_timeout=SILENCE) as session:

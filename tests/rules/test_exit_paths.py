@@ -1,159 +1,275 @@
-"""Every kind of waiting call, left in every way, leaks nothing and loses no batch."""
+"""Every kind of waiting call, crossed with every way to leave it.
+
+The node holds the request or its reply, so the call is certain to be waiting when it is left.
+"""
 
 from __future__ import annotations
 
+import _thread
 import asyncio
-import logging
 import signal
-from collections.abc import Callable
+import socket
+import sys
+import threading
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from operator import methodcaller
 
 import pytest
 
 import nervix_ffi
-from nervix_ffi import aio
-from nervix_ffi.testing import LoopbackNode
+from nervix_ffi._handle import Call
+from nervix_ffi.errors import InterruptedReadError
 
-from ..both_apis import both_apis
-from ..endpoints import FIELDS, GRAPH, rows
-from ..support import DOMAIN, PATIENCE, Running, executed, node_with, wait
+from ..endpoints import FIELDS, GRAPH, consumer, ids, producer, resends, rows
+from ..support import DOMAIN, PATIENCE, Running, connect, executed, node_with, wait
+
+CREATE = "CREATE SCHEMA extra (id U64);"
+SUBMIT = "SubmitBatchRequest"
+NOTHING_OPEN = dict.fromkeys(["subscriptions", "clocks", "producers", "consumers"], 0)
 
 node = node_with(GRAPH)
 
-#: The request whose reply each call waits for.
-REQUESTS = {
-    "subscribe": "SubscribeRequest",
-    "attach_clock": "AttachDomainClockRequest",
-    "open_producer": "OpenIngestorRequest",
-    "open_consumer": "OpenEmitterRequest",
-    "begin": "CommandRequest",
-    "execute": "CommandRequest",
-    "submit": "SubmitBatchRequest",
-    "read": "ReadEmitterBatchRequest",
-    "settle": "SettleEmitterBatchRequest",
-    "close_producer": "CloseIngestorRequest",
-    "close_consumer": "CloseEmitterRequest",
+
+class InjectedError(Exception):
+    """An exception from outside the call, such as one that a signal handler raises."""
+
+
+ERRORS = {
+    "timeout": nervix_ffi.DeadlineError,
+    "token": nervix_ffi.CancelledError,
+    "task cancellation": asyncio.CancelledError,
+    "exception": InjectedError,
+    "lost connection": nervix_ffi.Error,
 }
-OPENS = ("subscribe", "attach_clock", "open_producer", "open_consumer")
 
-#: "interrupt" is task cancellation with asyncio, and Ctrl-C otherwise. With "exception", the
-#: call's error also propagates through the blocks of the producer and the consumer.
-EXITS = ["timeout", "token", "interrupt", "exception", "lost_connection"]
-ERRORS = (nervix_ffi.Error, KeyboardInterrupt, asyncio.CancelledError)
-
-
-def interrupter(api: Any) -> Callable[[], object]:
-    if api is aio:
-        return partial(
-            asyncio.get_running_loop().call_soon_threadsafe, asyncio.current_task().cancel
-        )
-    return partial(signal.raise_signal, signal.SIGINT)
+pytestmark = pytest.mark.parametrize(
+    ("each_api", "way"),
+    [("asyncio", way) for way in ERRORS]
+    + [("blocking", way) for way in ERRORS if way != "task cancellation"],
+    indirect=["each_api"],
+)
 
 
-@pytest.mark.parametrize("exit_by", EXITS)
-@pytest.mark.parametrize("kind", REQUESTS)
-@both_apis
-async def test_exit_path(api: Any, node: LoopbackNode, kind: str, exit_by: str) -> None:
-    token = nervix_ffi.Cancel()
-    limits = {"timeout": 0.05} if exit_by == "timeout" else {"cancel": token}
-    disturbances = {"interrupt": interrupter(api), "lost_connection": partial(node.control, "cut")}
+@pytest.fixture
+def session(each_api, node):
+    """A session that must be usable after the test, and must hold nothing on the node."""
+    with connect(node) as opened:
+        yield opened
+        opened.execute("DESCRIBE DOMAIN;", timeout=PATIENCE)  # A transaction would refuse it.
+        counts = wait(node, sessions={"exactly": 1}, outstanding_batches=0, **NOTHING_OPEN)
+        assert counts["violations"] == {}
+        assert [one for one in node.transactions() if one["state"].lower() == "open"] == []
+        assert resends(node) == 0
 
-    def disturb() -> None:
-        if exit_by != "timeout":
-            wait(node, held=1)
-            disturbances.get(exit_by, token.trigger)()
 
-    async def begin(**limits: Any) -> None:
-        async with session.transaction(**limits) as transaction:
-            await transaction.revert()
+@pytest.fixture
+def leave(each_api, way, node, session, monkeypatch):
+    """Make a call and leave it. Return its exception, or its result if it recovered."""
+    token, waiting = nervix_ffi.Cancel(), threading.Event()
+    results, interrupters = [], []
+    for module in ("_tracker", "producer", "aio.producer"):
+        monkeypatch.setattr(sys.modules[f"nervix_ffi.{module}"], "EXIT_FLUSH_TIMEOUT_S", 0)
 
-    async with api.connect(node.uri, domain=DOMAIN) as session:
-        producer = await session.open_producer("quick", FIELDS)
-        consumer = await session.open_consumer("out", FIELDS)
-        command = session.prepare("CREATE SCHEMA once (id U32);")
-        node.publish("watched", rows(1))
-        delivery = await consumer.next(timeout=PATIENCE) if kind == "settle" else None
-        call = {
-            "subscribe": partial(session.subscribe, "quiet", name="mine"),
-            "attach_clock": session.attach_clock,
-            "open_producer": partial(session.open_producer, "quick", FIELDS),
-            "open_consumer": partial(session.open_consumer, "out", FIELDS),
-            "begin": begin,
-            "execute": command.run,
-            "submit": partial(producer.send, rows(2)),
-            "read": consumer.next,
-            "settle": delivery and delivery.ack,
-            "close_producer": producer.close,
-            "close_consumer": consumer.close,
-        }[kind]
-        node.control("delay", kind=REQUESTS[kind], when="after")
-        result = error = None
+    def interrupt_task():
+        task = next(iter(each_api.tasks), None)
+        if task is None or task._fut_waiter is None or task._fut_waiter.done():
+            each_api.loop.call_soon(interrupt_task)
+        elif way == "exception":
+            task._fut_waiter.set_exception(InjectedError())
+        else:
+            task.cancel()
+
+    def notice_waiting(call, is_over=Call.is_over):
         try:
-            Running(disturb)
-            result = await call(**limits)
-        except ERRORS as raised:
-            error = raised  # Its traceback stays alive, so cleanup cannot rely on finalizers.
-        assert error is not None or exit_by == "lost_connection"
-        in_flight = set(producer.pending()) | {getattr(error, "submission", None)} - {None}
+            return is_over(call)
+        finally:
+            waiting.set()
+
+    def interrupt(ready):
+        ready()
+        assert way == "lost connection" or waiting.wait(PATIENCE)
+        if way == "token":
+            token.trigger()
+        elif way == "lost connection":
+            node.control("cut")
+            node.control("clear")
+        elif each_api is None:
+            _thread.interrupt_main()
+        else:
+            each_api.loop.call_soon_threadsafe(interrupt_task)
+
+    def run(call, ready=None, **counts):
+        ready = ready or partial(wait, node, **(counts or {"held": 1}))
+        options = {"timeout": 0.05 if way == "timeout" else PATIENCE, "cancel": token}
+        monkeypatch.setattr(Call, "is_over", notice_waiting)
+        try:
+            if way != "timeout":
+                interrupters.append(Running(partial(interrupt, ready)))
+            results.append(call(**options))
+            assert way == "lost connection"
+        except ERRORS[way] as error:
+            results.append(error)  # Cleanup must not depend on dropping the traceback.
+        while interrupters:
+            interrupters.pop().result()
         node.control("clear")
-        node.control("release")
+        return results[-1]
 
-        if kind in OPENS and exit_by == "lost_connection":
-            assert error is None, "an open whose reply was lost is retried"
-            await result.close()
-        elif kind == "execute":
-            await command.run(timeout=PATIENCE)
-            assert executed(node, command.reference) == 1
-        elif kind == "read":
-            async for delivery in consumer:
-                assert delivery.rows() == rows(1)
-                await delivery.ack(timeout=PATIENCE)
-                break
+    def raise_injected(*_):
+        raise InjectedError
 
-        with suppress(ZeroDivisionError, nervix_ffi.BatchFailed):
-            async with producer, consumer:
-                if exit_by == "exception":
-                    raise ZeroDivisionError
-        outcomes = [await batch.result(timeout=PATIENCE, check=False) for batch in in_flight]
-        assert len(outcomes) == len(node.batches())
-        await session.domains()
-        wait(node, subscriptions=0, clocks=0, producers=0, consumers=0)
-        assert all(entry["state"].lower() != "open" for entry in node.transactions())
-        if kind in OPENS:
-            await (await call(timeout=PATIENCE)).close()
+    previous = signal.signal(signal.SIGINT, raise_injected)
+    yield run
+    signal.signal(signal.SIGINT, previous)
 
 
-@pytest.mark.parametrize("kind", ["subscribe", "attach_clock"])
-@both_apis
-async def test_immediate_retry_keeps_its_resource(api: Any, node: LoopbackNode, kind: str) -> None:
-    async with api.connect(node.uri, domain=DOMAIN) as session:
-        call = (
-            partial(session.subscribe, "quiet", name="mine")
-            if kind == "subscribe"
-            else session.attach_clock
-        )
-        for millis in (0, 1, 2, 5, 50):
-            node.control("delay", kind=REQUESTS[kind], millis=millis + 1)
-            with suppress(nervix_ffi.DeadlineError):
-                await (await call(timeout=0.002)).close()
-            async with call(timeout=PATIENCE):
-                await session.domains()
-                assert node.counts()["subscriptions"] + node.counts()["clocks"] == 1
+def begin(session, **options):
+    return session.transaction(**options).__enter__()
 
 
-@both_apis
-async def test_debug_log_shows_commands_and_batches(
-    api: Any, node: LoopbackNode, caplog: pytest.LogCaptureFixture
-) -> None:
-    caplog.set_level(logging.DEBUG, "nervix_ffi")
-    async with (
-        api.connect(node.uri, domain=DOMAIN) as session,
-        session.open_producer("quick", FIELDS) as producer,
-    ):
-        outcome = await session.execute("CREATE USER ada WITH PASSWORD $1;", ["xyzzy"], check=False)
-        await producer.send(rows(1))
-    assert outcome.reference in caplog.text
-    assert "quick" in caplog.text
-    assert "xyzzy" not in caplog.text
+def opener(method, *arguments, **fixed):
+    return lambda session, **options: methodcaller(method, *arguments, **fixed, **options)(session)
+
+
+#: How to open each resource, and the requests that open and close it.
+RESOURCES = {
+    "subscription": (opener("subscribe", "quiet", name="taken"), "Subscribe", None),
+    "clock": (opener("attach_clock"), "AttachDomainClock", "DetachDomainClock"),
+    "producer": (opener("open_producer", "quick", FIELDS), "OpenIngestor", "CloseIngestor"),
+    "consumer": (opener("open_consumer", "out", FIELDS), "OpenEmitter", "CloseEmitter"),
+    "transaction": (begin, "Command", None),
+}
+
+
+def test_connect(node, leave, way):
+    """The first address accepts the connection and never responds."""
+    peers = []
+
+    def accept():
+        peers.append(listener.accept()[0])
+        if way == "lost connection":
+            peers.pop().close()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        silent = f"127.0.0.1:{listener.getsockname()[1]}"
+        servers = [silent, node.uri] if way == "lost connection" else [silent]
+        result = leave(partial(connect, node, servers), ready=accept)
+    if way == "lost connection":
+        result.close()
+    for peer in peers:
+        with peer, suppress(ConnectionResetError):
+            peer.settimeout(PATIENCE)
+            while peer.recv(4096):  # The client must hang up.
+                pass
+
+
+@pytest.mark.parametrize("nth", [1, 2], ids=["begin", "append"])
+def test_plan(node, session, leave, way, nth, monkeypatch):
+    """A plan's own connection closes with it, so the node has to respond during the cleanup."""
+    close = nervix_ffi.Plan.close
+
+    def release_and_close(plan):
+        node.control("clear")
+        return close(plan)
+
+    monkeypatch.setattr(nervix_ffi.Plan, "close", release_and_close)
+    monkeypatch.setattr(sys.modules[nervix_ffi.Plan.__module__], "REVERT_TIMEOUT", PATIENCE)
+    node.control("delay", nth=nth)
+    result = leave(partial(session.plan, CREATE))
+    if way == "lost connection":
+        result.close()
+
+
+@pytest.mark.parametrize("resource", RESOURCES)
+def test_open(node, session, leave, way, resource):
+    open_resource, request, _ = RESOURCES[resource]
+    node.control("delay", kind=f"{request}Request")
+    result = leave(partial(open_resource, session))
+    if way == "lost connection":
+        result.__exit__(InjectedError, None, None)  # The open was retried.
+    session.execute("DESCRIBE DOMAIN;", timeout=PATIENCE)
+    wait(node, sessions={"exactly": 1}, **NOTHING_OPEN)
+    open_resource(session, timeout=PATIENCE).__exit__(InjectedError, None, None)
+
+
+def test_execute(node, session, leave, way):
+    node.control("delay")
+    result = leave(partial(session.execute, CREATE))
+    outcome = result if way == "lost connection" else result.execution.run(timeout=PATIENCE)
+    assert outcome.completed
+    assert executed(node, outcome.reference) == 1
+
+
+def test_submit_without_credit(node, session, leave, way):
+    node.control("delay", kind=SUBMIT)
+    with producer(session, credit_batches=1) as sender:
+        first = sender.submit(rows(1))
+        second = leave(partial(sender.submit, rows(2)))
+        lost = way == "lost connection"
+        assert first.result(timeout=PATIENCE, check=False).completed != lost
+        if lost:
+            assert second.result(timeout=PATIENCE).completed
+    assert len(node.batches()) == 1 + lost
+
+
+@pytest.mark.parametrize("call", ["result", "flush", "close"])
+def test_wait_for_outcome(node, session, leave, way, call, caplog):
+    node.control("delay", kind=SUBMIT)
+    sender = producer(session)
+    submission = sender.submit(rows(1))
+    wait(node, held=1)
+    error = leave(submission.result if call == "result" else getattr(sender, call), sessions=1)
+    if way == "lost connection":
+        assert isinstance(error, nervix_ffi.errors.OutcomeUnknown)
+    elif call == "close":
+        assert any(getattr(record, "unknown", 0) == 1 for record in caplog.records)
+        return
+    else:
+        assert submission.result(timeout=PATIENCE).completed
+    sender.close(timeout=PATIENCE)
+
+
+def test_read_event(node, session, leave, way):
+    with session.subscribe("quiet") as subscription:
+        result = leave(subscription.next, subscriptions=1)
+        if way == "lost connection":
+            assert isinstance(result, nervix_ffi.Gap)
+            wait(node, frames={"out": {"SubscribeOutcome": 2}})
+        node.publish("quiet", rows(1), domain=DOMAIN)
+        assert subscription.next(timeout=PATIENCE).rows() == rows(1)
+
+
+def test_read_delivery(node, session, leave, way):
+    node.control("delay", kind="ReadEmitterBatchRequest")
+    with consumer(session) as receiver:
+        node.publish("watched", rows(1), domain=DOMAIN)
+        error = leave(receiver.next)
+        assert isinstance(error, InterruptedReadError) == (way == "lost connection")
+        with receiver.next(timeout=PATIENCE) as delivery:
+            assert ids(delivery) == [1]
+
+
+@pytest.mark.parametrize("decision", ["ack", "retry"])
+def test_settle(node, session, leave, way, decision):
+    node.control("delay", kind="SettleEmitterBatchRequest")
+    with consumer(session) as receiver:
+        node.publish("watched", rows(1), domain=DOMAIN)
+        delivery = receiver.next(timeout=PATIENCE)
+        error = leave(getattr(delivery, decision))
+        assert delivery.settlement is None
+        if way == "lost connection":
+            assert isinstance(error, nervix_ffi.UncertainError)
+        else:
+            getattr(delivery, decision)(timeout=PATIENCE, check=False)
+    settled = [entry for entry in node.journal()["entries"] if entry["what"] == "settled"]
+    assert {entry["decision"].lower() for entry in settled} == {decision}
+
+
+@pytest.mark.parametrize("resource", [name for name, row in RESOURCES.items() if row[2]])
+def test_close(node, session, leave, resource):
+    open_resource, _, request = RESOURCES[resource]
+    opened = open_resource(session, timeout=PATIENCE)
+    node.control("delay", kind=f"{request}Request", when="before")
+    leave(opened.close)
+    opened.close(timeout=PATIENCE)
+    wait(node, **NOTHING_OPEN)

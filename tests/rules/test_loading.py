@@ -19,6 +19,8 @@ from nervix_ffi.testing import LoopbackNode
 from ..endpoints import BOTH, answer, producer, resends, rows
 from ..support import PATIENCE, connect, counts, node_with
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 ROWS = rows(*range(40_000))
 TABLE = pa.Table.from_pylist(ROWS)
 
@@ -114,6 +116,7 @@ def test_validate_sends_nothing(node: LoopbackNode) -> None:
 
 
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
+@pytest.mark.blocking_only
 def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(
     node: LoopbackNode, tmp_path: Path, kind: str
 ) -> None:

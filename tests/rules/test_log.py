@@ -12,6 +12,8 @@ from nervix_ffi.testing import LoopbackNode
 from ..endpoints import BOTH, consumer, producer, rows
 from ..support import PATIENCE, connect, publish, reopened
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 
 def test_a_lost_connection_and_its_return_are_logged(
     node: LoopbackNode, caplog: pytest.LogCaptureFixture
@@ -34,6 +36,7 @@ def test_a_lost_connection_and_its_return_are_logged(
     assert again[1] == f"opened the subscription {readings.name} again"
 
 
+@pytest.mark.blocking_only
 def test_why_a_server_is_not_reached_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     with LoopbackNode(nodes=3) as node, nervix_ffi.connect(node.uris) as session:
         node.stop()

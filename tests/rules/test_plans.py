@@ -15,6 +15,8 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import DOMAIN
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 SCHEMA = "CREATE IF NOT EXISTS SCHEMA visit (domain STRING);\n"
 RELAY = "CREATE IF NOT EXISTS RELAY visits SCHEMA visit UNBRANCHED;\n"
 BROKEN = "CREATE RELAY pages SCHEMA paeg UNBRANCHED;\n"
@@ -34,6 +36,7 @@ def upload(tmp_path: Path) -> str:
     return f"CREATE IF NOT EXISTS RESOURCE files; UPLOAD RESOURCE files VERSION '{tmp_path}';"
 
 
+@pytest.mark.blocking_only
 def test_every_file_layout_applies_twice(session: Session, upload: str) -> None:
     models = (
         RELAY + SCHEMA,

@@ -41,6 +41,8 @@ from ..endpoints import (
 )
 from ..support import DOMAIN, PATIENCE, Running, connect, counts, node_with, sent, wait
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 MIB = 1 << 20
 
 node = node_with(GRAPH)

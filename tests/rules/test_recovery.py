@@ -38,7 +38,7 @@ from ..support import (
 from ..wire import reader
 from ..wire.tap import Tap, grpc_messages, http2_frames
 
-pytestmark = pytest.mark.usefixtures("generated")
+pytestmark = [pytest.mark.usefixtures("generated"), pytest.mark.usefixtures("each_api")]
 
 CREATE = "CREATE SCHEMA made (id U32);"
 
@@ -57,6 +57,7 @@ def take(taking: nervix_ffi.Consumer) -> list[Any]:
 
 
 @pytest.mark.rule("D-5", "S-7", "B-7")
+@pytest.mark.blocking_only
 def test_a_hundred_sessions_cut_at_once_all_come_back_with_their_subscriptions(
     node: LoopbackNode,
 ) -> None:
@@ -95,6 +96,7 @@ def least(attempts: int) -> float:
 
 @pytest.mark.rule("D-2", "D-4", "D-6", "S-7", "B-7")
 @pytest.mark.parametrize("waits", ["events", "command", "delivery"])
+@pytest.mark.blocking_only
 def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(
     node: LoopbackNode, waits: str
 ) -> None:
@@ -136,6 +138,7 @@ def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(
 
 
 @pytest.mark.rule("D-2", "D-6", "S-7")
+@pytest.mark.blocking_only
 def test_a_node_that_ends_every_session_it_begins_is_asked_at_a_bounded_rate(
     node: LoopbackNode,
 ) -> None:
@@ -216,6 +219,7 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
 # ---- silence
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("T-8", "EC-2", "S-9")
 @pytest.mark.parametrize(
     ("form", "alive"),
@@ -301,6 +305,7 @@ def producing(session: nervix_ffi.Session) -> Callable[[], None]:
     return gap
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("T-8", "D-6", "S-7", "K-5", "EC-5", "P-8")
 @pytest.mark.parametrize("thing", [subscribed, following, consuming, producing])
 @pytest.mark.parametrize(
@@ -335,6 +340,7 @@ def test_answered_pings_keep_the_connection(node: LoopbackNode) -> None:
             assert len(tap.connections) == 1
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("T-8", "D-6", "E-3", "P-8", "EC-6", "X-6", "N-7")
 def test_whatever_is_in_flight_on_such_a_connection_is_told_or_goes_on(node: LoopbackNode) -> None:
     with Tap(node.uri) as tap, connect(node, tap.uri, request_timeout=SILENCE) as session:
@@ -355,6 +361,7 @@ def test_whatever_is_in_flight_on_such_a_connection_is_told_or_goes_on(node: Loo
         assert (resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("P-5", "P-7", "T-8", "B-14")
 def test_a_batch_that_is_never_answered_is_the_hosts_to_wait_for(node: LoopbackNode) -> None:
     node.control("drop_reply", kind="SubmitBatchRequest")

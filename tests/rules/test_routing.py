@@ -12,6 +12,8 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import PATIENCE, connect, counts
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 
 def requests(node: LoopbackNode) -> dict[str, Any]:
     """Every request the node saw, by kind."""

@@ -12,6 +12,8 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import DOMAIN, PATIENCE
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 SCHEMA = "CREATE SCHEMA visit (page STRING);\n"
 RELAY = "CREATE RELAY visits SCHEMA visit UNBRANCHED;\n"
 

@@ -23,6 +23,8 @@ from ..support import (
     wait,
 )
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 PRICES = """
 CREATE UNPACED DOMAIN lab;
 USE lab;

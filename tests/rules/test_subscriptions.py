@@ -31,6 +31,8 @@ from ..support import (
     wait,
 )
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 # ---- opening and deleting
 
 
@@ -379,6 +381,7 @@ def flood(node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("C-7", "S-8", "B-7")
+@pytest.mark.blocking_only
 def test_a_subscription_that_is_not_read_overflows_alone(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
@@ -473,6 +476,7 @@ CLIENT = """
 """
 
 
+@pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.rule("S-9")
 def test_a_blocking_subscription_whose_client_stands_still_holds_its_relay_back(

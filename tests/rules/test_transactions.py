@@ -36,6 +36,8 @@ from ..support import (
     wait,
 )
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 SCHEMA = "CREATE SCHEMA made (id U32);"
 RELAY = "CREATE RELAY made_rows SCHEMA made UNBRANCHED;"
 
@@ -386,6 +388,7 @@ def test_a_transaction_that_is_not_attached_is_attached_again(
     assert forbidden(node) == {}
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("how", ["close", "collect", "exit"])
 def test_no_way_of_leaving_a_session_reverts_what_it_holds(node: LoopbackNode, how: str) -> None:
@@ -491,6 +494,7 @@ def test_a_subscription_that_is_refused_again_waits_for_the_end_of_the_transacti
     assert forbidden(node) == {}
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3", "D-4", "N-4")
 def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
@@ -515,6 +519,7 @@ def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode
     assert list(applied(node).values()) == [1]
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3")
 @pytest.mark.parametrize("again", ["block", "commit", "execution"])
 def test_an_uncertain_commit_that_is_caught_is_asked_about_and_not_made_again(
@@ -556,6 +561,7 @@ def test_a_block_that_gave_up_on_an_append_reverts(
     assert session.execute(SCHEMA, timeout=PATIENCE).completed
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("X-3", "X-4", "E-3")
 def test_a_reviewed_commit_does_not_take_in_an_append_that_nobody_asked_about(
     node: LoopbackNode,
@@ -623,6 +629,7 @@ def test_a_commit_that_is_under_way_is_waited_for(
     assert applied(node) == {append.reference: 1}
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("X-3", "X-2", "E-3", "N-4")
 def test_an_uncertain_append_is_recovered_at_its_position(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
@@ -706,6 +713,7 @@ def test_a_cut_around_an_attach_costs_nothing(
     check_script(node, run_script(session))
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("X-3", "E-3", "D-4")
 @pytest.mark.parametrize("nth", range(1, len(STEPS) + 3))
 def test_a_lost_reply_of_a_transaction_costs_nothing(node: LoopbackNode, nth: int) -> None:
@@ -793,6 +801,7 @@ def disturb(node: LoopbackNode, dice: random.Random) -> None:
 
 @pytest.mark.rule("X-2", "X-3", "X-5", "X-6", "D-1", "D-5", "L-3", "E-2", "E-3")
 @pytest.mark.parametrize("seed", seeds(sample=6, search=200))
+@pytest.mark.blocking_only
 def test_faults_at_random_leave_every_transaction_whole(cluster: LoopbackNode, seed: int) -> None:
     dice = random.Random(seed)
     expected: dict[str, int] = {}

@@ -15,6 +15,8 @@ from ..support import DOMAIN, PATIENCE, Running, connect, executed, wait
 from .test_transactions import SCHEMA, applied, exists, forbidden, transactions
 from .test_unfinished_transactions import LATER, leave_unreverted
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 Session = nervix_ffi.Session
 
 
@@ -43,6 +45,7 @@ def annex(node: LoopbackNode) -> str:
 
 @pytest.mark.rule("X-6", "X-8")
 @pytest.mark.parametrize("end", ["expire", "take_over"])
+@pytest.mark.blocking_only
 def test_a_block_whose_transaction_ended_by_itself_leaves_nothing_in_the_way(
     node: LoopbackNode, session: Session, end: str
 ) -> None:
@@ -144,6 +147,7 @@ def test_a_begin_whose_answer_was_lost_is_asked_about(node: LoopbackNode, sessio
 
 
 @pytest.mark.rule("L-1", "X-1")
+@pytest.mark.blocking_only
 def test_what_is_prepared_after_a_block_that_could_not_revert_is_of_the_domain_selected_before(
     node: LoopbackNode, session: Session, annex: str
 ) -> None:

@@ -36,7 +36,7 @@ from ..support import (
 )
 from ..wire.writer import encoded, server_frame
 
-pytestmark = pytest.mark.usefixtures("generated")
+pytestmark = [pytest.mark.usefixtures("generated"), pytest.mark.usefixtures("each_api")]
 
 CREATE = "CREATE SCHEMA made (id U32);"
 
@@ -193,6 +193,7 @@ def everything_works_again(node: LoopbackNode) -> None:
     node.control("clear")
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("B-1", "C-9", "C-10", "D-4", "D-6", "E-3", "E-6", "F-8", "N-3", "N-4")
 @pytest.mark.parametrize(
     ("way", "kind", "times", "words"), WAYS, ids=[way[0].__name__ for way in WAYS]
@@ -217,6 +218,7 @@ def test_a_command_of_unknown_outcome_is_told_straight_and_recovered(
         assert executed(node, execution.reference) == 1
 
 
+@pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.rule("B-1", "C-10", "E-3", "N-3")
 def test_ctrl_c_says_nothing_of_the_command(node: LoopbackNode) -> None:
@@ -276,6 +278,7 @@ def test_an_answer_that_was_lost_is_asked_for_and_nobody_notices(node: LoopbackN
     assert executed(node, outcome.reference) == 1
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("C-10", "D-4")
 def test_a_command_that_was_never_sent_is_called_that(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:

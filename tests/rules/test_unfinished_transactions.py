@@ -14,6 +14,8 @@ from nervix_ffi.testing import LoopbackNode
 from ..support import DOMAIN, GIVES_UP, PATIENCE, connect, counts, sent
 from .test_transactions import RELAY, SCHEMA, applied, exists, forbidden, transactions
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 #: What comes after the block.
 LATER = "CREATE SCHEMA later (id U32);"
 
@@ -32,6 +34,7 @@ def leave_unreverted(
 
 
 @pytest.mark.rule("X-3", "N-2", "N-4")
+@pytest.mark.blocking_only
 def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
@@ -58,6 +61,7 @@ def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(
 
 
 @pytest.mark.rule("X-1", "L-1")
+@pytest.mark.blocking_only
 def test_what_follows_such_a_block_is_of_the_domain_selected_before(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
@@ -69,6 +73,7 @@ def test_what_follows_such_a_block_is_of_the_domain_selected_before(
     assert exists(node, "SCHEMA later")
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3", "N-4")
 @pytest.mark.parametrize("arrived", [True, False])
 @pytest.mark.parametrize("again", ["command", "execution"])
@@ -123,6 +128,7 @@ def test_what_follows_a_begin_of_unknown_outcome_is_no_part_of_it(
 
 
 @pytest.mark.rule("X-3")
+@pytest.mark.blocking_only
 def test_eight_threads_wait_for_the_end_that_one_of_them_brings_about(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
@@ -159,6 +165,7 @@ def test_a_commit_that_was_never_sent_leaves_the_block_to_revert(
     assert exists(node, "SCHEMA later")
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("E-4", "X-5")
 def test_a_commit_whose_record_expired_is_not_made_again(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:

@@ -15,6 +15,8 @@ from nervix_ffi.testing import LoopbackNode
 
 from ..support import GIVES_UP, PATIENCE, Running, connect, counts, full_disk, wait
 
+pytestmark = pytest.mark.usefixtures("each_api")
+
 CHUNK = 64 * 1024
 
 
@@ -118,6 +120,7 @@ def test_an_upload_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, 
         assert call.result().upload == nervix_ffi.archives.Upload(version=1)
 
 
+@pytest.mark.blocking_only
 @pytest.mark.rule("U-5", "D-4")
 def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
     node: LoopbackNode, tree: Path
@@ -134,6 +137,7 @@ def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
         )
 
 
+@pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.rule("U-1", "C-10")
 def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, tree: Path) -> None:

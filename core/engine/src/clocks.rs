@@ -78,11 +78,11 @@ pub(crate) struct Clocks {
 }
 
 impl Clocks {
-    /// Returns whether the clock is attached without any handle.
-    pub(crate) fn is_unowned(&self, domain: &str) -> bool {
+    /// Returns whether the clock is attached and has at most this many handles.
+    pub(crate) fn has_at_most(&self, domain: &str, readers: usize) -> bool {
         self.clocks
             .get(domain)
-            .is_some_and(|clock| clock.readers == 0)
+            .is_some_and(|clock| clock.readers <= readers)
     }
 
     pub(crate) fn any(&self) -> bool {

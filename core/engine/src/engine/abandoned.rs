@@ -1,4 +1,4 @@
-//! Cleanup of subscriptions and clocks whose caller stopped waiting while they were being opened.
+//! Cleanup of subscriptions and clocks whose caller stopped waiting for an open or a close.
 
 use super::Engine;
 use crate::api::{CallId, ExecutionId, Now};
@@ -26,6 +26,19 @@ impl Engine {
             .any(|open| open.route.as_ref() == Some(route))
     }
 
+    /// Drops the postponed detaches of a clock that is getting a new reader.
+    pub(super) fn cancel_abandoned_detaches(&mut self, domain: &str) {
+        for id in self.abandoned_opens.clone() {
+            if self.executions.get(&id).is_some_and(|execution| {
+                execution.domain.as_deref() == Some(domain)
+                    && route(&execution.query, false) == Route::DetachClock
+            }) {
+                self.abandoned_opens.remove(&id);
+                self.forget_if_released(id);
+            }
+        }
+    }
+
     /// Returns false if it is too early.
     fn try_undo_open(&mut self, now: Now, id: ExecutionId) -> bool {
         let Some(open) = self.executions.get_mut(&id) else {
@@ -36,7 +49,8 @@ impl Engine {
         }
         // Running it again must open anew instead of replaying this outcome.
         open.reported = true;
-        if route(&open.query, false) != Route::AttachClock {
+        let is_detach = route(&open.query, false) == Route::DetachClock;
+        if !is_detach && route(&open.query, false) != Route::AttachClock {
             if let Some(subscription) = self.subs.opened_by(&open.query) {
                 self.subs.close(subscription);
             }
@@ -48,10 +62,11 @@ impl Engine {
                 && other.domain == domain
                 && route(&other.query, false) == Route::AttachClock
         });
+        let own_readers = usize::from(is_detach);
         if has_successor
             || !domain
                 .as_ref()
-                .is_some_and(|name| self.clocks.is_unowned(name))
+                .is_some_and(|name| self.clocks.has_at_most(name, own_readers))
         {
             return true;
         }

@@ -87,6 +87,7 @@ impl Engine {
 
     /// The clock that the session follows for a domain has one more reader of its own. None when it follows none.
     pub fn hold_clock(&mut self, domain: &str) -> Option<ClockId> {
+        self.cancel_abandoned_detaches(domain);
         self.clocks.hold(domain)
     }
 

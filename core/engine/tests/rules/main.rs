@@ -10,6 +10,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod abandoned;
 mod archives;
 mod bench;
 mod clocks;
