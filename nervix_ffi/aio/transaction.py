@@ -36,7 +36,7 @@ class Transaction:
 
     Every command on the session joins the transaction, from any task. Reads such as SHOW and
     DESCRIBE are refused, as are USE, START, STOP and opening subscriptions, clocks, producers or
-    consumers. A transaction survives a reconnect, and expires after 15 idle minutes by default.
+    consumers. A reconnect does not end a transaction; by default, 15 idle minutes do.
     """
 
     def __init__(

@@ -136,7 +136,7 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(
         "id U32, note STRING OPTIONAL",
         "note STRING OPTIONAL, id U64",
         "id U64 SENSITIVE, note STRING OPTIONAL",
-        "id U64, Note STRING OPTIONAL",
+        "id U64, memo STRING OPTIONAL",
         "id U64, note STRING OPTIONAL, more BOOL",
         "id U64, note VEC<STRING> OPTIONAL",
     ):

@@ -189,7 +189,8 @@ def test_a_deletion_while_the_reopening_is_refused_sends_nothing(
     assert is_gap(next_event(kept), EventKind.INTERRUPTED)
     assert is_gap(next_event(kept), EventKind.RESTORATION_FAILED)
     assert session.execute("DELETE SUBSCRIPTION kept;", timeout=PATIENCE).completed
-    assert list(kept) == []
+    with pytest.raises(nervix_ffi.SubscriptionEndedError):
+        next(iter(kept))
     assert sent(node, "UnsubscribeRequest") == 0
     node.control("clear")
     # The name is free, and what was deleted does not come back.
@@ -208,7 +209,8 @@ def test_a_deletion_whose_session_ends_before_its_answer_is_complete(
     kept = session.subscribe("readings", name="kept")
     node.control("cut", direction="in", when="before", kind="UnsubscribeRequest", how="abort")
     assert session.execute("DELETE SUBSCRIPTION kept;", timeout=PATIENCE).completed
-    assert list(kept) == []
+    with pytest.raises(nervix_ffi.SubscriptionEndedError):
+        next(iter(kept))
     assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
     wait(node, subscriptions={"exactly": 0}, sessions={"exactly": 1})
     session.subscribe("readings", name="kept").close()
@@ -291,7 +293,8 @@ def test_an_ended_generation_is_over(
     last = next_event(ended)
     assert isinstance(last, nervix_ffi.Ended)
     assert (last.reason, last.generation) == (reason, ended.generation)
-    assert list(ended) == []
+    with pytest.raises(nervix_ffi.SubscriptionEndedError):
+        next(iter(ended))
     with pytest.raises(nervix_ffi.ClosedError):
         ended.next(timeout=PATIENCE)
     # A later session opens the other one again, and not this one.

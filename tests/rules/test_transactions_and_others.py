@@ -101,7 +101,7 @@ def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
             cancel.trigger()
         elif how == "behind another":
             node.control("delay", kind="CommandRequest", when="before", count=1)
-            other = Running(lambda: session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE))
+            other = Running(lambda: session.execute("DESCRIBE TRANSACTION;", timeout=PATIENCE))
             wait(node, held=1)
         try:
             tx.execute(SCHEMA, timeout=0 if how == "timeout" else 0.2, cancel=cancel)
@@ -238,6 +238,7 @@ def test_transactions_of_several_threads_are_each_told_their_own(
                                 domain=DOMAIN,
                                 statement=f"CREATE SCHEMA {name} (id U32);",
                             )
+                            tx.preview(timeout=PATIENCE)  # Refreshes the stale preview.
                 except nervix_ffi.TransactionError as failure:
                     told.append((failure.status.id if failure.status else None, tx.status.id))
                     failed += 1
