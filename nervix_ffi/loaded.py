@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import TYPE_CHECKING, BinaryIO, Literal, Protocol, TypeAlias
 
 from nervix_ffi._models import RowLike
@@ -116,7 +116,7 @@ class LoadResult:
     @property
     def ranges(self) -> list[RowRange]:
         """All rows in source order. Adjacent processed batches form one range."""
-        return _merge([*self._ranges, *map(self._to_range, self._tickets)])
+        return _merge([*self._ranges, *chain(*map(self._to_ranges, self._tickets))])
 
     @property
     def rows(self) -> int:
@@ -190,17 +190,27 @@ class LoadResult:
     def _select(self, status: str) -> list[RowRange]:
         return [rows for rows in self.ranges if rows._status == status]
 
-    def _to_range(self, ticket: Ticket) -> RowRange:
-        rows = self._tickets[ticket]
-        return RowRange(rows.start, len(rows), ticket.outcome)
+    def _to_ranges(self, ticket: Ticket) -> list[RowRange]:
+        """Return a batch's rows. A refused resend leaves failed and unknown rows as they were."""
+        rows, outcome = self._tickets[ticket], ticket.outcome
+        ranges, offset = [], rows.start
+        if outcome and outcome.result == SubmissionResult.NOT_ADMITTED:
+            for earlier in self._resending:
+                first, stop = max(earlier.first, offset), min(earlier.stop, rows.stop)
+                if first < stop and earlier._status != "not_admitted":
+                    ranges.append(RowRange(offset, first - offset, outcome))
+                    ranges.append(RowRange(first, stop - first, earlier.outcome))
+                    offset = stop
+        ranges.append(RowRange(offset, rows.stop - offset, outcome))
+        return [part for part in ranges if part.count]
 
     def _fold(self) -> bool:
         """Replace finished tickets by ranges to bound memory. Return whether there were any."""
-        done = {ticket: self._to_range(ticket) for ticket in self._tickets if ticket.outcome}
+        done = {ticket: self._to_ranges(ticket) for ticket in self._tickets if ticket.outcome}
         if done:
             # One assignment, so that Ctrl-C cannot leave a batch in both or in neither.
             self._ranges, self._tickets = (
-                _merge([*self._ranges, *done.values()]),
+                _merge([*self._ranges, *chain(*done.values())]),
                 {ticket: rows for ticket, rows in self._tickets.items() if ticket not in done},
             )
         return bool(done)

@@ -142,6 +142,9 @@ async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, err
             second = await producer.load(rows(*range(10)), resume=first, ordered=True)
             assert (second.rows, second.failed, second.unknown) == (6, first.failed, first.unknown)
             resend = ["failed", "unknown"]
+            answer(node, SUBMIT, "Draining")
+            refused = await producer.load(rows(*range(10)), resume=second, resend=resend)
+            assert refused == second
             third = await producer.load(TABLES, resume=second, resend=resend, ordered=True)
             assert (third.rows, third.completed) == (10, True)
             received = await quiet.to_arrow(8, timeout=PATIENCE)
