@@ -19,8 +19,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nervix_ffi.paced_simulation import _records
-from nervix_ffi.paced_simulation.__main__ import GRAPH
-from nervix_ffi.paced_simulation._simulation import INGESTOR_KEYS, format_description
+from nervix_ffi.paced_simulation.__main__ import GRAPH, build_parser, choose_files
+from nervix_ffi.paced_simulation._simulation import INGESTOR_KEYS, SetupError, format_description
 from nervix_ffi.testing import LoopbackNode
 
 DOMAIN = "paced_simulation"
@@ -547,6 +547,27 @@ def test_replay_with_arrival_timestamps_never_expires(tmp_path: Path, node: Loop
     driver = Driver(tmp_path, "--replay", "--timestamps", "now", "--ticks", "0", node=node)
     assert driver.finish() == (0, "")
     assert set(applied(tmp_path)) == {"g1-t0-s1-0", "g1-t1-s0-0", "g1-t1-s1-0"}
+
+
+@pytest.mark.parametrize("options", ["--node --replay", "--ledger a --effects ./a"])
+def test_unsafe_choice_of_files_is_refused(options: str) -> None:
+    with pytest.raises(SetupError):
+        choose_files(build_parser().parse_args(options.split()))
+
+
+def test_refused_file_is_not_truncated(tmp_path: Path) -> None:
+    (path := tmp_path / "notes").write_bytes(b"first\nlast")
+    with pytest.raises(ValueError, match="invalid JSON"):
+        _records.Ledger(path)
+    assert path.read_bytes() == b"first\nlast"
+
+
+def test_report_omits_the_password_of_a_url(tmp_path: Path) -> None:
+    with LoopbackNode(load=GRAPH, password="sesame") as node:
+        url = node.uri.replace("http://", "nervix://default:sesame@")
+        driver = Driver(tmp_path, "--ticks", "0", "--server", url, node=node)
+        assert driver.finish() == (0, "")
+        assert driver.lines[0] == f"CONNECTED server={node.uri} domain={DOMAIN}"
 
 
 def test_runs_on_new_nodes_share_no_files(tmp_path: Path) -> None:

@@ -138,6 +138,9 @@ def choose_files(options: argparse.Namespace) -> None:
     other run, and its effects would be dropped as duplicates. Such a run gets files of its own.
     """
     folder = Path()
+    if options.node and options.replay and None in (options.ledger, options.effects):
+        # The default ledger is a real server's, and would record readings that it never got.
+        raise SetupError("--replay with --node needs explicit --ledger and --effects")
     if options.node and not options.replay:
         for path in (options.ledger, options.effects):
             if path is not None and path.exists() and path.stat().st_size:
@@ -150,6 +153,8 @@ def choose_files(options: argparse.Namespace) -> None:
                     break
     options.ledger = options.ledger or folder / LEDGER
     options.effects = options.effects or folder / EFFECTS
+    if options.ledger.resolve() == options.effects.resolve():
+        raise SetupError("--ledger and --effects must be different files")
 
 
 def main() -> int:

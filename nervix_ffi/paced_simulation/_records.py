@@ -77,18 +77,17 @@ class JsonLinesFile:
     def __init__(self, path: Path) -> None:
         self._lock = threading.RLock()
         path.parent.mkdir(parents=True, exist_ok=True)
-        self._file = path.open("a+b")
-        self._file.seek(0)
-        data = self._file.read()
+        data = path.read_bytes() if path.exists() else b""
         complete_length = data.rfind(b"\n") + 1
-        if complete_length < len(data):
-            self._file.truncate(complete_length)
         try:
             self._records: list[dict[str, Any]] = [
                 json.loads(line) for line in data[:complete_length].splitlines()
             ]
         except ValueError as error:
             raise ValueError(f"{path} contains invalid JSON: {error}") from error
+        self._file = path.open("ab")
+        if complete_length < len(data):
+            self._file.truncate(complete_length)
 
     def _append(self, records: Iterable[dict[str, Any]]) -> None:
         """Append records and sync them to disk."""

@@ -163,7 +163,8 @@ class Simulation:
                 password=options.password,
             ) as self.session,
         ):
-            report(f"CONNECTED server={options.server} domain={options.domain}")
+            server = self.session.server if "@" in options.server else options.server  # No secrets.
+            report(f"CONNECTED server={server} domain={options.domain}")
             self.clock = self.session.attach_clock()
             clock = self._await_first_clock()
             consumers = self._start_consumers()
