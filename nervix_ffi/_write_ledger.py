@@ -102,7 +102,11 @@ class Ledger:
             missing = max(0, task.result.unknown - sum(astuple(result)))
             task.finished, task.result = True, result + WriteResult(unknown=missing)
 
-    def close(self, write: str) -> tuple[WriteResult, Error | None]:
-        """End a write, and return its total and its first error. Later claims raise KeyError."""
+    def close(self, write: str) -> tuple[WriteResult, Error | None, bool]:
+        """End a write, and return its total, its first error and whether every task finished.
+
+        Later claims raise KeyError.
+        """
         state = self._writes.pop(write)
-        return sum((task.result for task in state.tasks.values()), WriteResult()), state.error
+        total = sum((task.result for task in state.tasks.values()), WriteResult())
+        return total, state.error, all(task.finished for task in state.tasks.values())

@@ -17,7 +17,7 @@ import pyarrow
 import pyarrow.fs
 import pyarrow.parquet
 import ray
-from ray.data import Datasink
+from ray.data import DataContext, Datasink
 from ray.data.block import BlockAccessor
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
@@ -26,7 +26,7 @@ from nervix_ffi._files.options import ReadOptions, to_core_options
 from nervix_ffi._write_ledger import Attempt, Ledger, WriteResult
 from nervix_ffi.cancel import Limit
 from nervix_ffi.enums import OpenRefusal
-from nervix_ffi.errors import Error, RejectedError
+from nervix_ffi.errors import Error, InvalidArgumentError, RejectedError
 from nervix_ffi.loaded import LoadResult, Resend
 from nervix_ffi.producer import Producer
 from nervix_ffi.schema import Schema, SchemaLike
@@ -125,6 +125,8 @@ class NervixDatasink(Datasink[None]):
     def on_write_start(self, schema: pyarrow.Schema | None = None) -> None:
         """Check the credentials, the ingestor and the columns. Ray calls this on the driver."""
         self.result, self._ledger = WriteResult(), None
+        if DataContext.get_current().max_errored_blocks:
+            raise InvalidArgumentError("set max_errored_blocks to 0, or Ray drops rows unreported")
         with connect(**self._connect_options) as session:
             self._settings = session._settings
         with self._open_producer(0, self._fields) as producer:
@@ -163,8 +165,8 @@ class NervixDatasink(Datasink[None]):
                 table, result = BlockAccessor.for_block(block).to_arrow(), LoadResult()
                 position += len(table)
                 # A retry may read its rows in another order, so all of them are in doubt.
-                in_doubt = state == "lost" and not self._idempotent
-                if len(table) and not in_doubt:
+                in_doubt = state == "lost"
+                if len(table) and (self._idempotent or not in_doubt):
                     try:
                         # Connect before claiming rows, so that a death meanwhile is harmless.
                         if producer is None and claim(0):
@@ -189,8 +191,9 @@ class NervixDatasink(Datasink[None]):
     def _conclude(self, ray_error: Exception | None) -> None:
         ledger, self._ledger = self._ledger, None
         if ledger is not None:
-            self.result, error = ray.get(ledger.close.remote(self._write_id))
-            if error or ray_error or self.result != WriteResult(self.result.processed):
+            self.result, error, finished = ray.get(ledger.close.remote(self._write_id))
+            complete = finished and self.result == WriteResult(self.result.processed)
+            if error or ray_error or not complete:
                 raise WriteIncomplete(self.result) from error or ray_error
 
     @contextmanager
@@ -237,7 +240,10 @@ class NervixDatasink(Datasink[None]):
             for status in _STATUSES
         }
         unread = table[max((rows.stop for rows in result.ranges), default=0) :]
-        slices["unknown" if in_doubt else "not_admitted"].append(unread)
+        slices["not_admitted"].append(unread)
+        if in_doubt:  # An earlier attempt may have sent what this one could not.
+            slices["unknown"] += slices["not_admitted"]
+            slices["not_admitted"] = []
         counts = {status: sum(map(len, slices[status])) for status in _STATUSES}
         for status in _STATUSES:
             if counts[status] and self._unprocessed is not None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pickle
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import nervix_ffi
 from nervix_ffi._write_ledger import Attempt, Ledger, WriteResult
 
-from .support import PASSWORD, Shop, make_dataset, read_saved
+from .support import PASSWORD, Shop, make_dataset, make_sales, read_saved
 
 
 @pytest.mark.rule("P-5")
@@ -40,7 +41,36 @@ def test_superseded_attempt_cannot_send_or_report() -> None:
     ledger.finish(second, WriteResult(5))
     ledger.finish(third, WriteResult(unknown=3))
     assert ledger.begin(first) == "finished"
-    assert ledger.close("write") == (WriteResult(unknown=5), None)
+    assert ledger.close("write") == (WriteResult(unknown=5), None, True)
+
+
+@pytest.mark.filterwarnings("ignore")  # Ray's own.
+@pytest.mark.parametrize("retried", [True, False])
+def test_rows_of_a_dead_task_stay_in_doubt(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch, retried: bool
+) -> None:
+    from nervix_ffi.ray import NervixDatasink, WriteIncomplete
+
+    ledger, actor = Ledger(), Mock()
+    for name in ("open", "begin", "claim", "stop", "finish", "close"):
+        getattr(actor, name).remote = getattr(ledger, name)
+    monkeypatch.setattr("nervix_ffi.ray.ray", Mock(get=lambda value: value))
+    monkeypatch.setattr("nervix_ffi.ray._start_ledger", lambda *_: actor)
+    sink = NervixDatasink("till", server=shop.url, idempotent=True)
+    sink.on_write_start()
+    dead = Attempt(sink._write_id, 0, "dead")
+    ledger.begin(dead)
+    if retried:
+        ledger.claim(dead, 3)
+        shop.node.control("execute", domain="shop", statement="STOP;")
+        sink.write([make_sales([1, 2, 3])], Mock(task_idx=0))
+    with pytest.raises(WriteIncomplete):
+        sink.on_write_complete(None)
+    assert sink.result == WriteResult(unknown=3 if retried else 0)
+
+    monkeypatch.setattr("nervix_ffi.ray.DataContext.get_current", Mock)  # Allows errored blocks.
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="max_errored_blocks"):
+        sink.on_write_start()
 
 
 def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:
