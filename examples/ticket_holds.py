@@ -96,6 +96,7 @@ def main() -> None:
                 with suppress(WriteRejected):
                     hold.wait(timeout=30)
             office.journal.close()
+            office.holds.close()
         print("held in the end:", *sorted(seat.name for seat in office.seats.iterdir()))
 
 

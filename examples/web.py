@@ -1,5 +1,4 @@
-"""Sends sales to web pages, for their EventSource. `pip install fastapi uvicorn`, then, so that Ctrl-C does not wait for open pages:
-`uvicorn web:app --app-dir examples --timeout-graceful-shutdown 1`"""
+"""Stream sales to browsers: uvicorn web:app --timeout-graceful-shutdown 1"""
 
 import json
 from collections.abc import AsyncIterator
@@ -22,12 +21,10 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/sales")
 async def sales(item: str = "lamp") -> StreamingResponse:
-    # Ends, with its subscription, when the visitor leaves.
-    async def events() -> AsyncIterator[str]:
-        async with app.state.session.subscribe(
-            "sales", where="item = $1", values=[item]
-        ) as subscription:
-            async for row in subscription.rows():
+    async def events() -> AsyncIterator[str]:  # Ends when the visitor leaves.
+        subscribe = app.state.session.subscribe
+        async with subscribe("sales", where="item = $1", values=[item]) as feed:
+            async for row in feed.rows():
                 yield f"data: {json.dumps(row)}\n\n"
 
     return StreamingResponse(events(), media_type="text/event-stream")

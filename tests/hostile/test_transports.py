@@ -678,12 +678,10 @@ class Opening(Waiter):
         assert submission.result(timeout=PATIENCE).completed
 
     def lost(self) -> None:
-        with pytest.raises(nervix_ffi.TransportError):
-            self.call.result()
-        self.used(self.place.producer(self.session))
+        self.used(self.call.result())  # The open is retried.
 
     def refused(self) -> None:
-        with pytest.raises(nervix_ffi.TransportError):
+        with pytest.raises((nervix_ffi.ConnectError, nervix_ffi.ClosedError)):
             self.call.result()
         with pytest.raises(nervix_ffi.ClosedError):
             self.place.producer(self.session)

@@ -52,6 +52,7 @@ class Tree:
     def run(self, *command: str, **environment: str) -> subprocess.CompletedProcess[str]:
         """Runs a command in the tree. PATH has the programs of this tree before the system's."""
         variables = {**os.environ, "PATH": f"{self.programs}:/usr/bin:/bin", **environment}
+        variables["CFLAGS"] = "-O0"  # Optimising the extension would take most of the time.
         variables.pop("CARGO", None)
         return subprocess.run(
             command,

@@ -237,6 +237,6 @@ def test_a_revert_behind_a_refused_statement_reverts_nothing(
     with session.transaction(timeout=PATIENCE) as tx:
         append = tx.execute(SCHEMA, timeout=PATIENCE)
         with pytest.raises(nervix_ffi.CommandFailed):
-            tx.execute("CREATE RELAY nothing SCHEMA nowhere UNBRANCHED; REVERT;", timeout=PATIENCE)
+            tx.execute(f"{SCHEMA} REVERT;", timeout=PATIENCE)
         assert not tx.finished
     assert applied(node) == {append.reference: 1}

@@ -63,7 +63,8 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(
     subscription = session.subscribe("readings", name="s")
     reading = Running(lambda: list(subscription))
     assert session.execute(spelled(way, "DELETE SUBSCRIPTION s", inner), timeout=PATIENCE).completed
-    assert reading.result() == []
+    with pytest.raises(nervix_ffi.SubscriptionEndedError):
+        reading.result()
 
 
 @pytest.mark.rule("K-1", "B-11")

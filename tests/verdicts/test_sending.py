@@ -67,7 +67,7 @@ def test_interrupt_at_any_call_leaves_no_write_behind(
     def interrupt(frame: FrameType, event: str, _: object) -> None:
         nonlocal remaining
         module = frame.f_globals["__name__"]
-        if event in ("call", "c_return") and module.endswith(("_journal", ".verdicts")):
+        if event in ("call", "c_return") and ("_journal" in module or "ffi.verdicts" in module):
             remaining -= 1
             if remaining == 0:
                 raise KeyboardInterrupt
