@@ -15,7 +15,7 @@ import click
 from rich.live import Live
 from rich.text import Text
 
-from nervix_ffi import DeadlineError, Ended, Event, Gap, Rows, Subscription
+from nervix_ffi import DeadlineError, Ended, Event, Gap, Rows, Schema, Subscription
 from nervix_ffi._convert import format_rows
 from nervix_ffi._files.options import FORMATS
 from nervix_ffi._files.paths import detect_format
@@ -220,8 +220,18 @@ def watch(
 
         with _StopSignals() as stop, subscribe() as rows:
             stop.forceable = path is None or (Path(path).exists() and not Path(path).is_file())
+            _warn_about_redaction(rows.schema)
             with Writer(path, file_format, rows.schema, redacted=True) as writer:
                 missing = follow(rows, writer, count, show_count=path is not None, stop=stop)
     if missing is not None:
         lacks = f"lacks at least {count_of(missing, 'row')}" if missing else "may lack rows"
         fail(f"The output {lacks}. To receive every row, use nervix take on an emitter.", FAILED)
+
+
+def _warn_about_redaction(schema: Schema) -> None:
+    if names := ", ".join(field.name for field in schema.fields if field.sensitive):
+        message = (
+            f"Warning: SENSITIVE fields are not recorded, so a load cannot restore them: {names}. "
+            "To keep their values, use nervix take on an emitter."
+        )
+        err.print(Text(printable(message), style="yellow"), soft_wrap=True)

@@ -35,7 +35,10 @@ def sell(
     node.wait(subscriptions=1)
     node.publish("sales", rows)
     output, errors = watcher.communicate(timeout=60)
-    assert (watcher.returncode, errors) == (0, "")
+    assert watcher.returncode == 0
+    (warning,) = errors.splitlines()
+    assert "SENSITIVE" in warning
+    assert "card" in warning
     return output
 
 
