@@ -152,10 +152,12 @@ def _parse_hint(annotation: Any) -> Hint:
     origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if origin is Annotated:
         hint = _parse_hint(arguments[0])
-        text = " ".join(one for one in arguments[1:] if isinstance(one, str) and one.isupper())
+        notes = [one for one in arguments[1:] if isinstance(one, str)]
+        text = " ".join(note for note in notes if note.isupper())
+        marked = any("SENSITIVE" in note or note.lower() == "sensitive" for note in notes)
         return hint._replace(
             spelling=text.replace("SENSITIVE", "").strip() or hint.spelling,
-            sensitive=hint.sensitive or "SENSITIVE" in text,
+            sensitive=hint.sensitive or marked,
         )
     if _qualifier(annotation) in ("Required", "NotRequired", "ReadOnly", "Final"):
         return _parse_hint(arguments[0])
@@ -169,7 +171,7 @@ def _parse_hint(annotation: Any) -> Hint:
         return hint._replace(
             nullable=hint.nullable or types.NoneType in members,
             redactable=hint.redactable or Redacted in members,
-            sensitive=hint.sensitive or Redacted in members,
+            sensitive=Redacted in members or any(_parse_hint(one).sensitive for one in others),
         )
     if origin in (list, Sequence) or (origin is tuple and arguments[1:] == (...,)):
         element = _parse_hint(arguments[0] if arguments else Any)

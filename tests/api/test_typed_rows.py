@@ -211,3 +211,17 @@ def test_conversions_keep_reference_counts() -> None:
     copies = [{"s": "x" * len(VALUES)}]
     counts = [(sys.getrefcount(one[0]), sys.getrefcount(one[0]["s"])) for one in (rows, copies)]
     assert (sys.getrefcount(text), counts[0]) == (before, counts[1])
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        Annotated[str, "SENSITIVE"],
+        Annotated[str, "sensitive"],
+        Annotated[str, "string SENSITIVE"],
+        Annotated[pydantic.SecretStr | str, "STRING"],
+    ],
+)
+def test_derived_schema_keeps_sensitive_marks(annotation: Any) -> None:
+    (pin,) = Schema(make_dataclass("Card", [("pin", annotation)])).fields
+    assert pin.sensitive
