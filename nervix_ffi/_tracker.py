@@ -284,6 +284,8 @@ class SubmissionTracker:
         self.collect()
         if self._credit or (self._report and not self._report.logged):
             self.log_unfinished("was discarded with unfinished batches")
+        if not threading.main_thread().is_alive():
+            return  # At exit, waking a daemon thread that still waits would only print an error.
         with self._lock:
             while self._credit:
                 self._credit.popitem()[0].handle.close()

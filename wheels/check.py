@@ -44,7 +44,10 @@ PROGRAMS = [
 PORTABLE_TESTS = ["tests/test_platform.py", "tests/files", "tests/rules", "tests/verdicts"]
 
 #: The part of the ``test`` extra that the portable tests need.
-TEST_PACKAGES = "duckdb flatbuffers hypothesis pandas polars pytest pytest-timeout trustme"
+TEST_PACKAGES = (
+    "duckdb flatbuffers hypothesis pandas polars pydantic pytest pytest-timeout trustme "
+    "vega-datasets"
+)
 
 
 def inspect(wheel: Path, target: Target, folder: Path) -> None:

@@ -168,7 +168,7 @@ def main() -> int:
         with contextlib.ExitStack() as stack:
             if options.node:
                 node = stack.enter_context(LoopbackNode(load=GRAPH, form="nxel"))
-                options.server, options.username, options.password = node.uri, None, None
+                options.server, options.username, options.password = node.uri, "default", "unused"
             return Simulation(options).run()
     except KeyboardInterrupt:
         print("error: interrupted", file=sys.stderr)
