@@ -128,19 +128,26 @@ def _find_constructor(model: Any) -> Callable[[dict[str, Any]], Any]:
         return lambda values: _validate(model, values)
     fields = dataclasses.fields(model) if hasattr(model, "__dataclass_fields__") else ()
     late = [field.name for field in fields if not field.init]
+    validated = "__pydantic_validator__" in vars(model)  # A pydantic dataclass.
 
     def construct(values: dict[str, Any]) -> Any:
-        instance = model(**{name: value for name, value in values.items() if name not in late})
+        arguments = {name: value for name, value in values.items() if name not in late}
+        instance = _validate(model, arguments) if validated else model(**arguments)
         for name in late:
             object.__setattr__(instance, name, values[name])
         return instance
 
-    return construct if late else lambda values: model(**values)
+    return construct if late or validated else lambda values: model(**values)
 
 
 def _validate(model: Any, values: dict[str, Any]) -> Any:
     try:
-        return model.model_validate(values, by_alias=False, by_name=True)
+        if is_pydantic(model):
+            return model.model_validate(values, by_alias=False, by_name=True)
+        # What a pydantic dataclass does in __init__, except that aliases are ignored.
+        return model.__pydantic_validator__.validate_python(
+            values, self_instance=model.__new__(model), by_alias=False, by_name=True
+        )
     except ValueError as error:
         # pydantic's message shows the input, which may be sensitive.
         first = error.errors()[0]  # type: ignore[attr-defined]

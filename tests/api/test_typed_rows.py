@@ -225,3 +225,17 @@ def test_conversions_keep_reference_counts() -> None:
 def test_derived_schema_keeps_sensitive_marks(annotation: Any) -> None:
     (pin,) = Schema(make_dataclass("Card", [("pin", annotation)])).fields
     assert pin.sensitive
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_pydantic_dataclass_ignores_aliases_and_hides_refused_values(strict: bool) -> None:
+    @pydantic.dataclasses.dataclass(frozen=strict, config=pydantic.ConfigDict(strict=strict))
+    class Card:
+        pin: str = pydantic.Field("", alias="code", max_length=4)
+
+    schema, secret = Schema("pin STRING SENSITIVE"), "hunter2"
+    assert Batch.from_data(schema, [{"pin": "1234"}]).rows(Card)[0].pin == "1234"
+    with pytest.raises(DataError) as caught:
+        Batch.from_data(schema, [{"pin": secret}]).rows(Card)
+    assert caught.value.column == "pin"
+    assert secret not in "".join(traceback.format_exception(caught.value))
