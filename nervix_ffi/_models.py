@@ -83,7 +83,7 @@ def _attribute_names(model: Any) -> tuple[str, ...] | None:
     if dataclasses.is_dataclass(model):
         return tuple(field.name for field in dataclasses.fields(model))
     if is_pydantic(model):
-        return tuple(model.model_fields)
+        return (*model.model_fields, *model.model_computed_fields)
     return getattr(model, "_fields", None) if issubclass(model, tuple) else None
 
 
@@ -130,6 +130,16 @@ def model_hints(model: Any) -> dict[str, Hint]:
             f"cannot resolve the annotations of {model.__name__}: {error}"
         ) from None
     return {name: _parse_hint(annotations.get(name, Any)) for name in names or annotations}
+
+
+def computed_hints(model: Any) -> dict[str, Hint]:
+    """Return a pydantic model's computed fields, which are sent but never read."""
+    hints = {}
+    for name, info in getattr(model, "model_computed_fields", {}).items():
+        getter = getattr(info.wrapped_property, "fget", None) or info.wrapped_property.func
+        annotations = get_type_hints(getter, include_extras=True)
+        hints[name] = _parse_hint(annotations.get("return", info.return_type))
+    return hints
 
 
 def omissible_keys(model: Any) -> set[str]:

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from nervix_ffi._files.draft import field_name
-from nervix_ffi._models import Hint, model_hints, omissible_keys
+from nervix_ffi._models import Hint, computed_hints, model_hints, omissible_keys
 from nervix_ffi._pandas import frame_schema, is_frame
 from nervix_ffi.arrow import ArrowSchemaExporter, import_pyarrow, is_arrow
 from nervix_ffi.errors import InvalidArgumentError
@@ -52,7 +52,7 @@ def _table_schema(source: Any) -> Schema:
 
 def _model_fields(model: type) -> tuple[Field, ...]:
     fields = []
-    hints, omissible = model_hints(model), omissible_keys(model)
+    hints, omissible = (model_hints(model) | computed_hints(model)), omissible_keys(model)
     for name, hint in hints.items():
         try:
             (field,) = Schema(f"value {_spell(hint)}").fields

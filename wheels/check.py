@@ -172,7 +172,10 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
         shutil.copytree(ROOT / name, folder / name)
     for name in ("build_ffi.py", "pyproject.toml"):
         shutil.copy(ROOT / name, folder)
-    for program in [*PROGRAMS, ["-m", "pytest", "-q", "--tb=short", *PORTABLE_TESTS]]:
+    for program in [
+        *PROGRAMS,
+        ["-m", "pytest", "-q", "--tb=short", "--basetemp=tmp", *PORTABLE_TESTS],
+    ]:
         run("wine", home / "python.exe", *program, cwd=folder, **wine)
 
 
