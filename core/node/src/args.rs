@@ -3,7 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use nervix_wire::Form;
+
+use crate::lang::units::parse_duration;
 
 /// Everything the command line decides.
 #[derive(Debug, Clone)]
@@ -33,112 +37,109 @@ pub struct Account {
 
 pub const DEFAULT_USER: &str = "default";
 
-pub const USAGE: &str = "\
-usage: nervix-loopback [options]
-
-An embedded stand-in for a Nervix cluster, for development and tests. It is not a Nervix server.
-
-  --listen ADDR:PORT      where the first node listens (default 127.0.0.1:47391; port 0 picks a free one)
-  --nodes 1|3             session endpoints over one shared state, the first of them leading (default 1)
-  --form nxsm|nxel        the form of the protocol to serve: that of newer servers, nxel (default), or of older ones, nxsm.
-                          Several nodes can have one each: --form nxsm,nxel,nxel
-  --user NAME             the user of the next --password (default `default`)
-  --password TEXT         require Basic credentials; repeat --user and --password for more accounts.
-                          Without it every call is accepted
-  --tls-cert FILE.pem     serve sessions over TLS with this certificate chain, and with the key of
-  --tls-key FILE.pem      the second file; all session addresses are https then
-  --load FILE.plexus        run the file's statements one by one before serving; USE is honoured
-  --retry-validity 15m    how long a command's outcome can be recovered under its execution reference
-  --transaction-idle 15m  how long a transaction stays open when nothing renews it
-  --frozen-time           the node's clock stands still until the control endpoint moves it
-  --hold                  keep connections waiting until the control endpoint gets POST /serve
-  --exit-with-parent      end with the process that started the node, or when standard input reaches its end
-  --help                  print this
-";
+fn command() -> Command {
+    let flag = |name, help| {
+        Arg::new(name)
+            .long(name)
+            .help(help)
+            .action(ArgAction::SetTrue)
+    };
+    let option = |name, value, help| {
+        Arg::new(name)
+            .long(name)
+            .value_name(value)
+            .help(help)
+            .allow_hyphen_values(true)
+    };
+    Command::new("nervix-loopback")
+        .about("A simulated Nervix cluster for development and tests. Not a Nervix server.")
+        .no_binary_name(true)
+        .args_override_self(true)
+        .args([
+            option(
+                "listen",
+                "ADDR:PORT",
+                "First node's address; port 0 picks a free one",
+            )
+            .default_value("127.0.0.1:47391")
+            .value_parser(listen),
+            option("nodes", "COUNT", "Number of nodes; the first leads")
+                .default_value("1")
+                .value_parser(["1", "3"]),
+            option(
+                "form",
+                "FORM,...",
+                "Protocol of all nodes or of each: nxel, or the older nxsm",
+            )
+            .default_value("nxel")
+            .value_delimiter(',')
+            .value_parser(form),
+            option(
+                "user",
+                "NAME",
+                "User of the next --password [default: default]",
+            )
+            .action(ArgAction::Append),
+            option(
+                "password",
+                "TEXT",
+                "Require credentials; repeat for more accounts",
+            )
+            .action(ArgAction::Append),
+            option("tls-cert", "FILE", "Serve TLS with this PEM chain"),
+            option("tls-key", "FILE", "PEM key for --tls-cert"),
+            option("load", "FILE", "Run these statements before serving"),
+            option(
+                "retry-validity",
+                "DURATION",
+                "How long a command's outcome can be recovered",
+            )
+            .default_value("15m")
+            .value_parser(duration_nanos),
+            option(
+                "transaction-idle",
+                "DURATION",
+                "How long an idle transaction stays open",
+            )
+            .default_value("15m")
+            .value_parser(duration_nanos),
+            flag("frozen-time", "Only the control endpoint moves the clock"),
+            flag("hold", "Keep connections waiting until POST /serve"),
+            flag(
+                "exit-with-parent",
+                "Exit with the parent process or at the end of standard input",
+            ),
+        ])
+}
 
 /// What the command line asks for.
 #[derive(Debug)]
 pub enum Parsed {
     Run(Options),
-    Help,
+    Help(String),
 }
 
-/// Reads the arguments after the program's name; an error is one sentence for the person who wrote them.
+/// Parses the arguments after the program's name.
 pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, String> {
-    let mut options = Options {
-        listen: SocketAddr::from(([127, 0, 0, 1], 47391)),
-        nodes: Vec::new(),
-        accounts: Vec::new(),
-        tls: None,
-        load: None,
-        retry_validity_nanos: 15 * 60 * 1_000_000_000,
-        transaction_idle_nanos: 15 * 60 * 1_000_000_000,
-        frozen_time: false,
-        hold: false,
-        exit_with_parent: false,
-    };
-    let mut user = DEFAULT_USER.to_owned();
-    let (mut certificate, mut key) = (None, None);
-    let (mut nodes, mut forms) = (1, vec![Form::Nxel]);
-    let mut arguments = arguments.into_iter();
-    while let Some(argument) = arguments.next() {
-        let mut value = || {
-            arguments
-                .next()
-                .ok_or_else(|| format!("{argument} needs a value"))
-        };
-        match argument.as_str() {
-            "--listen" => options.listen = listen(&value()?)?,
-            "--nodes" => {
-                nodes = match value()?.as_str() {
-                    "1" => 1,
-                    "3" => 3,
-                    other => return Err(format!("--nodes is 1 or 3, not `{other}`")),
-                }
-            }
-            "--form" => {
-                let names = value()?;
-                forms = names.split(',').map(form).collect::<Result<_, _>>()?;
-            }
-            "--user" => user = value()?,
-            "--password" => {
-                if user.contains(':') {
-                    return Err(
-                        "--user must not contain a colon, which Basic credentials use as separator"
-                            .to_owned(),
-                    );
-                }
-                let password = value()?;
-                options.accounts.push(Account {
-                    user: user.clone(),
-                    password: blake3::hash(password.as_bytes()),
-                });
-            }
-            "--tls-cert" => certificate = Some(PathBuf::from(value()?)),
-            "--tls-key" => key = Some(PathBuf::from(value()?)),
-            "--load" => options.load = Some(PathBuf::from(value()?)),
-            "--retry-validity" => {
-                let text = value()?;
-                options.retry_validity_nanos =
-                    duration_nanos(&text).map_err(|error| format!("--retry-validity: {error}"))?;
-            }
-            "--transaction-idle" => {
-                let text = value()?;
-                options.transaction_idle_nanos = duration_nanos(&text)
-                    .map_err(|error| format!("--transaction-idle: {error}"))?;
-            }
-            "--frozen-time" => options.frozen_time = true,
-            "--hold" => options.hold = true,
-            "--exit-with-parent" => options.exit_with_parent = true,
-            "--help" | "-h" => return Ok(Parsed::Help),
-            other => {
-                return Err(format!(
-                    "unknown option `{other}`; --help lists the options"
-                ))
-            }
+    let matches = match command().try_get_matches_from(arguments) {
+        Ok(matches) => matches,
+        Err(help) if help.kind() == ErrorKind::DisplayHelp => {
+            return Ok(Parsed::Help(help.to_string()))
         }
-    }
-    options.nodes = match forms.as_slice() {
+        Err(error) => return Err(error.to_string().trim_end().to_owned()),
+    };
+    let path = |name| matches.get_one::<String>(name).map(PathBuf::from);
+    let nodes = if value::<String>(&matches, "nodes")? == "3" {
+        3
+    } else {
+        1
+    };
+    let forms: Vec<Form> = matches
+        .get_many("form")
+        .unwrap_or_default()
+        .copied()
+        .collect();
+    let nodes = match forms.as_slice() {
         [form] => vec![*form; nodes],
         each if each.len() == nodes => forms,
         each => {
@@ -148,12 +149,49 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
             ))
         }
     };
-    options.tls = match (certificate, key) {
+    let tls = match (path("tls-cert"), path("tls-key")) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
         _ => return Err("--tls-cert and --tls-key come together".to_owned()),
     };
-    Ok(Parsed::Run(options))
+    Ok(Parsed::Run(Options {
+        listen: value(&matches, "listen")?,
+        nodes,
+        accounts: accounts(&matches)?,
+        tls,
+        load: path("load"),
+        retry_validity_nanos: value(&matches, "retry-validity")?,
+        transaction_idle_nanos: value(&matches, "transaction-idle")?,
+        frozen_time: matches.get_flag("frozen-time"),
+        hold: matches.get_flag("hold"),
+        exit_with_parent: matches.get_flag("exit-with-parent"),
+    }))
+}
+
+fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> Result<T, String> {
+    let value = matches.get_one(name).cloned();
+    value.ok_or_else(|| format!("--{name} needs a value"))
+}
+
+/// Pairs each password with the last user named before it.
+fn accounts(matches: &ArgMatches) -> Result<Vec<Account>, String> {
+    let indexed = |name| {
+        let values = matches.get_many::<String>(name).unwrap_or_default();
+        matches.indices_of(name).unwrap_or_default().zip(values)
+    };
+    indexed("password")
+        .map(|(index, password)| {
+            let named = indexed("user").take_while(|(at, _)| *at < index).last();
+            let user = named.map_or(DEFAULT_USER, |(_, user)| user.as_str());
+            if user.contains(':') {
+                return Err("--user must not contain a colon".to_owned());
+            }
+            Ok(Account {
+                user: user.to_owned(),
+                password: blake3::hash(password.as_bytes()),
+            })
+        })
+        .collect()
 }
 
 /// The form that goes by this name.
@@ -185,17 +223,8 @@ pub fn duration_nanos(text: &str) -> Result<i64, String> {
     };
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at_checked(digits).ok_or_else(complaint)?;
-    let scale: i64 = match unit {
-        "ns" => 1,
-        "us" => 1_000,
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        "m" => 60 * 1_000_000_000,
-        "h" => 3_600 * 1_000_000_000,
-        _ => return Err(complaint()),
-    };
-    let number: i64 = number.parse().map_err(|_| complaint())?;
-    number.checked_mul(scale).ok_or_else(complaint)
+    let nanos = parse_duration(number, unit).ok_or_else(complaint)?;
+    i64::try_from(nanos).map_err(|_| complaint())
 }
 
 #[cfg(test)]
@@ -206,7 +235,7 @@ mod tests {
     fn run(arguments: &[&str]) -> Result<Options, String> {
         match parse(arguments.iter().map(|&argument| argument.to_owned()))? {
             Parsed::Run(options) => Ok(options),
-            Parsed::Help => panic!("not a request for help"),
+            Parsed::Help(_) => panic!("not a request for help"),
         }
     }
 

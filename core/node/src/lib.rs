@@ -63,8 +63,8 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 pub fn main() -> ExitCode {
     let options = match args::parse(std::env::args().skip(1)) {
         Ok(Parsed::Run(options)) => options,
-        Ok(Parsed::Help) => {
-            print!("{}", args::USAGE);
+        Ok(Parsed::Help(help)) => {
+            print!("{help}");
             return ExitCode::SUCCESS;
         }
         Err(message) => {
