@@ -23,6 +23,8 @@ use nervix_wire::types::{
     TransactionPreviewIdentity, TransactionTakenOver, UnknownOutcomeCause,
 };
 use nervix_wire::Dialect;
+use serde::de::DeserializeOwned;
+use serde::Deserialize;
 use serde_json::{json, Map, Value};
 use tokio::net::TcpListener;
 
@@ -117,6 +119,75 @@ fn silently<'a>(does: impl FnOnce() + Send + 'a) -> Read<'a> {
         does();
         Ok(json!({}))
     })
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PublishBody {
+    domain: String,
+    relay: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FloodBody {
+    domain: String,
+    relay: String,
+    times: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExecuteBody {
+    statement: String,
+    domain: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RemoveDomainBody {
+    domain: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExpireBody {
+    reference: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CountsBody {
+    references: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TransactionBody {
+    id: Option<String>,
+    action: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClockBody {
+    frozen: Option<bool>,
+    advance: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SilenceBody {
+    silent: Option<bool>,
+    node: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NodeBody {
+    node: String,
+    state: String,
+    form: Option<String>,
 }
 
 impl Control {
@@ -247,7 +318,7 @@ impl Control {
             "inject" => self.inject(fields),
             "flood_frames" => self.flood_frames(fields),
             "flood_end" => {
-                let session = fields.needed_number("session")?;
+                let session = fields.required("session")?;
                 deed(move || match self.cluster.flood(session, None)? {
                     Some(sent) => Ok(sent_counts(&sent)),
                     None => Err(Problem::Bad(format!("session {session} is not flooded"))),
@@ -256,7 +327,7 @@ impl Control {
             "corrupt" => self.corrupt(fields),
             "wrong_reference" => {
                 let reference = fields
-                    .text("reference")?
+                    .optional::<String>("reference")?
                     .unwrap_or_else(|| "another-reference".to_owned());
                 let rule = self.rule(fields, None, reference)?;
                 silently(move || self.cluster.faults.arm_wrong_reference(rule))
@@ -266,8 +337,7 @@ impl Control {
             "disposition" => self.disposition(fields),
             "expire" => self.expire(fields),
             "transaction" => {
-                let id = fields.text("id")?;
-                let action = fields.needed_text("action")?;
+                let TransactionBody { id, action } = fields.parse()?;
                 deed(move || {
                     let id = self.cluster.with_transaction(id, &action)?;
                     Ok(json!({ "id": id }))
@@ -275,7 +345,7 @@ impl Control {
             }
             "auth" => self.auth(fields),
             "holder" => {
-                let node = self.node_named(&fields.needed_text("node")?)?;
+                let node = self.node_named(&fields.required::<String>("node")?)?;
                 deed(move || Ok(json!({ "archives": self.cluster.move_backups(node) })))
             }
             "limits" => self.limits(fields),
@@ -298,9 +368,9 @@ impl Control {
     // ---- rows and statements
 
     async fn publish(&self, mut fields: Fields) -> Done {
-        let (domain, relay) = (fields.needed_text("domain")?, fields.needed_text("relay")?);
-        let rows = fields.needed("rows")?;
-        fields.end()?;
+        let rows = fields.needed("rows");
+        let PublishBody { domain, relay } = fields.parse()?;
+        let rows = rows?;
         let rows = self
             .cluster
             .publish(&domain, &relay, Rows::Json(&rows))
@@ -309,10 +379,13 @@ impl Control {
     }
 
     async fn flood(&self, mut fields: Fields) -> Done {
-        let (domain, relay) = (fields.needed_text("domain")?, fields.needed_text("relay")?);
-        let rows = fields.needed("rows")?;
-        let times = fields.needed_number("times")?;
-        fields.end()?;
+        let rows = fields.needed("rows");
+        let FloodBody {
+            domain,
+            relay,
+            times,
+        } = fields.parse()?;
+        let rows = rows?;
         let mut published = 0_u64;
         for _ in 0..times {
             let rows = self
@@ -325,8 +398,7 @@ impl Control {
     }
 
     fn execute(&self, fields: &mut Fields) -> Read<'_> {
-        let statement = fields.needed_text("statement")?;
-        let domain = fields.text("domain")?;
+        let ExecuteBody { statement, domain } = fields.parse()?;
         deed(move || {
             let result = self.cluster.run_statement(domain.as_deref(), &statement);
             match result.disposition {
@@ -349,7 +421,7 @@ impl Control {
     }
 
     fn remove_domain(&self, fields: &mut Fields) -> Read<'_> {
-        let domain = fields.needed_text("domain")?;
+        let RemoveDomainBody { domain } = fields.parse()?;
         deed(move || {
             let result = self.cluster.remove_domain(&domain);
             match result.disposition {
@@ -385,11 +457,11 @@ impl Control {
     }
 
     fn end(&self, fields: &mut Fields) -> Read<'_> {
-        let reason = match fields.needed_text("reason")?.as_str() {
+        let reason = match fields.required::<String>("reason")?.as_str() {
             "ServerShuttingDown" => SessionEndReason::ServerShuttingDown,
             "ProtocolViolated" => SessionEndReason::ProtocolViolated(ProtocolViolated {
                 message: fields
-                    .text("message")?
+                    .optional::<String>("message")?
                     .unwrap_or_else(|| "the client broke the protocol".to_owned()),
             }),
             "LeaderRedirect" => SessionEndReason::LeaderRedirect(self.redirect(fields)?),
@@ -401,7 +473,7 @@ impl Control {
         };
         let scope = self.scope(fields, None)?;
         let finish = Finish::Status {
-            code: status_code(fields.small_number("code")?.unwrap_or(0))?,
+            code: status_code(fields.optional("code")?.unwrap_or(0))?,
             message: String::new(),
         };
         deed(move || {
@@ -413,12 +485,9 @@ impl Control {
     // ---- nodes
 
     async fn node(&self, mut fields: Fields) -> Done {
-        let name = fields.needed_text("node")?;
-        let node = self.node_named(&name)?;
-        let state = fields.needed_text("state")?;
-        let form = fields.text("form")?;
+        let NodeBody { node, state, form } = fields.parse()?;
+        let node = self.node_named(&node)?;
         let form = form.as_deref().map(args::form).transpose()?;
-        fields.end()?;
         if form.is_some() && state != "running" {
             return Err(Problem::Bad(
                 "a node takes a `form` when it starts".to_owned(),
@@ -447,7 +516,7 @@ impl Control {
     }
 
     async fn accept(&self, mut fields: Fields) -> Done {
-        let listening = match fields.needed_text("mode")?.as_str() {
+        let listening = match fields.required::<String>("mode")?.as_str() {
             "accept" => Listening::Serve,
             "refuse" => Listening::Refuse,
             "stall" => Listening::Stall,
@@ -457,7 +526,7 @@ impl Control {
                 )))
             }
         };
-        let nodes = match fields.text("node")? {
+        let nodes = match fields.optional::<String>("node")? {
             Some(name) => {
                 let node = self.node_named(&name)?;
                 node..node + 1
@@ -478,11 +547,9 @@ impl Control {
     }
 
     fn silence(&self, fields: &mut Fields) -> Read<'_> {
-        let silent = fields.flag("silent")?.unwrap_or(true);
-        let node = match fields.text("node")? {
-            Some(name) => Some(self.node_named(&name)?),
-            None => None,
-        };
+        let SilenceBody { silent, node } = fields.parse()?;
+        let silent = silent.unwrap_or(true);
+        let node = node.map(|name| self.node_named(&name)).transpose()?;
         deed(move || Ok(json!({ "connections": self.server.silence(node, silent) })))
     }
 
@@ -519,7 +586,7 @@ impl Control {
     fn delay(&self, fields: &mut Fields) -> Read<'_> {
         let effect = Delay {
             when: when(fields, "when")?.unwrap_or(When::After),
-            millis: fields.number("millis")?,
+            millis: fields.optional::<u64>("millis")?,
         };
         let kind = self.request_kind(fields)?;
         let rule = self.rule(fields, Some(kind), effect)?;
@@ -527,26 +594,14 @@ impl Control {
     }
 
     fn reject(&self, fields: &mut Fields) -> Read<'_> {
-        let name = fields.needed_text("reason")?;
-        let rejection = match name.as_str() {
-            "InvalidRequest" => RequestRejection::InvalidRequest,
-            "UnsupportedRequest" => RequestRejection::UnsupportedRequest,
-            "UnsupportedValue" => RequestRejection::UnsupportedValue,
-            "DuplicateRequestId" => RequestRejection::DuplicateRequestId,
-            "ReplyTooLarge" => RequestRejection::ReplyTooLarge,
-            "TooManyRequestsInFlight" => RequestRejection::TooManyRequestsInFlight,
-            "ServerBusy" => RequestRejection::ServerBusy,
-            other => {
-                return Err(Problem::Bad(format!(
-                    "`{other}` is no reason to reject a request"
-                )))
-            }
-        };
+        let name = fields.required::<String>("reason")?;
+        let rejection = calls::member(RequestRejection::ALL, &name)
+            .ok_or_else(|| format!("`{name}` is no reason to reject a request"))?;
         let effect = Rejection {
             rejection,
-            field: fields.text("field")?,
+            field: fields.optional::<String>("field")?,
             message: fields
-                .text("message")?
+                .optional::<String>("message")?
                 .unwrap_or_else(|| format!("rejected as {name} by the control endpoint")),
         };
         let kind = self.request_kind(fields)?;
@@ -555,11 +610,11 @@ impl Control {
     }
 
     fn disposition(&self, fields: &mut Fields) -> Read<'_> {
-        let name = fields.needed_text("disposition")?;
+        let name = fields.required::<String>("disposition")?;
         let effect = Answer {
             disposition: self.command_disposition(&name, fields)?,
-            message: fields.text("message")?.unwrap_or(name),
-            execute: fields.flag("execute")?.unwrap_or(false),
+            message: fields.optional::<String>("message")?.unwrap_or(name),
+            execute: fields.optional("execute")?.unwrap_or(false),
         };
         let rule = self.rule(fields, None, effect)?;
         silently(move || self.cluster.faults.arm_answer(rule))
@@ -572,20 +627,20 @@ impl Control {
     ) -> Result<CommandDisposition, Problem> {
         Ok(match name {
             "CommandCompleted" => CommandDisposition::CommandCompleted(CommandCompleted {
-                already_existed: fields.flag("already_existed")?.unwrap_or(false),
+                already_existed: fields.optional("already_existed")?.unwrap_or(false),
             }),
             "RequestFailed" => CommandDisposition::RequestFailed,
             "LeaderRedirect" => CommandDisposition::LeaderRedirect(self.redirect(fields)?),
             "TransactionDetached" => CommandDisposition::TransactionDetached(TransactionDetached {
-                transaction_id: fields.needed_text("transaction_id")?,
+                transaction_id: fields.required::<String>("transaction_id")?,
             }),
             "TransactionTakenOver" => {
                 CommandDisposition::TransactionTakenOver(TransactionTakenOver {
-                    transaction_id: fields.needed_text("transaction_id")?,
+                    transaction_id: fields.required::<String>("transaction_id")?,
                 })
             }
             "OutcomeUnknown" => CommandDisposition::OutcomeUnknown(OutcomeUnknown {
-                cause: match fields.text("cause")?.as_deref() {
+                cause: match fields.optional::<String>("cause")?.as_deref() {
                     None | Some("LeadershipLost") => UnknownOutcomeCause::LeadershipLost,
                     Some("StillApplying") => UnknownOutcomeCause::StillApplying,
                     Some("NotYetAuthoritative") => UnknownOutcomeCause::NotYetAuthoritative,
@@ -598,7 +653,7 @@ impl Control {
             }),
             "ExecutionReferenceConflict" => {
                 CommandDisposition::ExecutionReferenceConflict(ExecutionReferenceConflict {
-                    conflict: match fields.text("conflict")?.as_deref() {
+                    conflict: match fields.optional::<String>("conflict")?.as_deref() {
                         None | Some("Content") => ExecutionReferenceConflictKind::Content,
                         Some("Domain") => ExecutionReferenceConflictKind::Domain,
                         Some("Owner") => ExecutionReferenceConflictKind::Owner,
@@ -611,7 +666,7 @@ impl Control {
             }
             "ExecutionReferenceExpired" => CommandDisposition::ExecutionReferenceExpired,
             "PreviewStale" => {
-                let transaction_id = fields.needed_text("transaction_id")?;
+                let transaction_id = fields.required::<String>("transaction_id")?;
                 let preview = |position: u64, byte: u8| TransactionPreviewIdentity {
                     transaction_id: transaction_id.clone(),
                     position,
@@ -632,8 +687,8 @@ impl Control {
 
     /// Where a redirect points: the node named by `leader`, or an address in `grpc_uri`, or nowhere.
     fn redirect(&self, fields: &mut Fields) -> Result<LeaderRedirect, Problem> {
-        let leader = fields.text("leader")?;
-        let address = fields.text("grpc_uri")?;
+        let leader = fields.optional::<String>("leader")?;
+        let address = fields.optional::<String>("grpc_uri")?;
         let Some(name) = leader else {
             return Ok(LeaderRedirect { leader: None });
         };
@@ -662,7 +717,7 @@ impl Control {
     }
 
     fn expire(&self, fields: &mut Fields) -> Read<'_> {
-        let reference = fields.text("reference")?;
+        let ExpireBody { reference } = fields.parse()?;
         deed(move || match reference {
             Some(reference) if self.cluster.expire(&reference) => Ok(json!({ "expired": 1 })),
             Some(reference) => Err(Problem::Bad(format!(
@@ -673,7 +728,7 @@ impl Control {
     }
 
     fn auth(&self, fields: &mut Fields) -> Read<'_> {
-        let effect = match fields.needed_text("answer")?.as_str() {
+        let effect = match fields.required::<String>("answer")?.as_str() {
             "unauthenticated" => CallFailure::Unauthenticated,
             "unavailable" => CallFailure::Unavailable,
             other => {
@@ -690,10 +745,13 @@ impl Control {
 
     fn parts(&self, fields: &mut Fields) -> Read<'_> {
         let effect =
-            match (fields.number("bytes")?, fields.text("bad")?) {
+            match (
+                fields.optional::<u64>("bytes")?,
+                fields.optional::<String>("bad")?,
+            ) {
                 (Some(bytes), None) if bytes > 0 => Split::Parts {
                     bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
-                    notices: fields.flag("notices")?.unwrap_or(false),
+                    notices: fields.optional("notices")?.unwrap_or(false),
                 },
                 (None, Some(name)) => Split::Bad(BadParts::parse(&name).ok_or_else(|| {
                     format!("`bad` is one of {}, not `{name}`", names(BadParts::ALL))
@@ -703,7 +761,7 @@ impl Control {
                         .to_owned(),
                 )),
             };
-        let kind = match fields.text("kind")? {
+        let kind = match fields.optional::<String>("kind")? {
             None => Some("Reply".to_owned()),
             Some(kind) if kinds::matches(Some("Reply"), &kind) || kind == "Reply" => Some(kind),
             Some(kind) => return Err(Problem::Bad(format!("`{kind}` is no reply"))),
@@ -713,7 +771,7 @@ impl Control {
     }
 
     fn corrupt(&self, fields: &mut Fields) -> Read<'_> {
-        let name = fields.needed_text("what")?;
+        let name = fields.required::<String>("what")?;
         let effect = match name.as_str() {
             "compressed" => Spoil::Compressed,
             name => Spoil::Corrupt(Corruption::parse(name).ok_or_else(|| {
@@ -723,7 +781,7 @@ impl Control {
                 )
             })?),
         };
-        let kind = match fields.text("kind")? {
+        let kind = match fields.optional::<String>("kind")? {
             Some(kind) if !kinds::is_server_frame(&kind) => {
                 return Err(Problem::Bad(format!("`{kind}` is no server frame")))
             }
@@ -735,7 +793,7 @@ impl Control {
 
     fn inject(&self, fields: &mut Fields) -> Read<'_> {
         let bytes = base64::engine::general_purpose::STANDARD
-            .decode(fields.needed_text("frame")?)
+            .decode(fields.required::<String>("frame")?)
             .map_err(|error| format!("`frame` is not base64: {error}"))?;
         let scope = self.scope(fields, None)?;
         let frame = OutFrame {
@@ -747,7 +805,7 @@ impl Control {
     }
 
     fn flood_frames(&self, fields: &mut Fields) -> Read<'_> {
-        let session = fields.needed_number("session")?;
+        let session = fields.required("session")?;
         let Value::Array(encoded) = fields.needed("frames")? else {
             return Err(Problem::Bad(
                 "`frames` is a list of frames in base64".to_owned(),
@@ -764,12 +822,15 @@ impl Control {
                 opens: None,
             });
         }
-        let tick = match (fields.text("tick")?, fields.number("generation")?) {
+        let tick = match (
+            fields.optional::<String>("tick")?,
+            fields.optional::<u64>("generation")?,
+        ) {
             (None, None) => None,
             (Some(domain), Some(generation)) => Some(DomainClockTicked {
                 domain,
                 generation,
-                tick_id: fields.number("after")?.unwrap_or(0),
+                tick_id: fields.optional::<u64>("after")?.unwrap_or(0),
                 logical_boundary_unix_nanos: 0,
                 authority_utc_unix_nanos: 0,
                 serving_logical_unix_nanos: 0,
@@ -788,7 +849,7 @@ impl Control {
         if frames.is_empty() && tick.is_none() {
             return Err(Problem::Bad("a flood needs a frame or a `tick`".to_owned()));
         }
-        let flood = Flood::new(frames, tick, fields.number("rounds")?);
+        let flood = Flood::new(frames, tick, fields.optional::<u64>("rounds")?);
         deed(move || {
             let before = self.cluster.flood(session, Some(flood))?;
             Ok(before.map_or_else(|| json!({}), |sent| sent_counts(&sent)))
@@ -798,11 +859,8 @@ impl Control {
     // ---- time
 
     fn clock(&self, fields: &mut Fields) -> Read<'_> {
-        let frozen = fields.flag("frozen")?;
-        let advance = match fields.text("advance")? {
-            Some(text) => duration_nanos(&text)?,
-            None => 0,
-        };
+        let ClockBody { frozen, advance } = fields.parse()?;
+        let advance = advance.as_deref().map_or(Ok(0), duration_nanos)?;
         deed(move || {
             let (now, frozen) = self.cluster.with_clock(|clock| {
                 match frozen {
@@ -817,7 +875,7 @@ impl Control {
     }
 
     fn counts(&self, fields: &mut Fields) -> Read<'_> {
-        let references = references(fields)?;
+        let CountsBody { references } = fields.parse()?;
         deed(move || {
             let counts = &self.cluster.counts;
             Ok(counts.report(references.as_deref()))
@@ -825,8 +883,10 @@ impl Control {
     }
 
     async fn wait(&self, mut fields: Fields) -> Done {
-        let millis = fields.number("timeout_ms")?.unwrap_or(DEFAULT_WAIT_MILLIS);
-        let references = references(&mut fields)?;
+        let millis = fields
+            .optional::<u64>("timeout_ms")?
+            .unwrap_or(DEFAULT_WAIT_MILLIS);
+        let references: Option<Vec<String>> = fields.optional("references")?;
         let conditions = Condition::parse_all(&fields.0)?;
         let bound = Duration::from_millis(millis.min(LONGEST_WAIT_MILLIS));
         let counts = &self.cluster.counts;
@@ -846,7 +906,7 @@ impl Control {
 
     fn request_kind(&self, fields: &mut Fields) -> Result<String, Problem> {
         let kind = fields
-            .text("kind")?
+            .optional::<String>("kind")?
             .unwrap_or_else(|| "CommandRequest".to_owned());
         match kind.as_str() {
             "CancelRequest" => Err(Problem::Bad(
@@ -860,12 +920,12 @@ impl Control {
     }
 
     fn scope(&self, fields: &mut Fields, kind: Option<String>) -> Result<Scope, Problem> {
-        let node = match fields.text("node")? {
+        let node = match fields.optional::<String>("node")? {
             Some(name) => Some(self.node_named(&name)?),
             None => None,
         };
         Ok(Scope {
-            session: fields.number("session")?,
+            session: fields.optional::<u64>("session")?,
             node,
             kind,
         })
@@ -877,8 +937,8 @@ impl Control {
         kind: Option<String>,
         effect: T,
     ) -> Result<Rule<T>, Problem> {
-        let nth = fields.number("nth")?.unwrap_or(1);
-        let count = fields.number("count")?.unwrap_or(1);
+        let nth = fields.optional::<u64>("nth")?.unwrap_or(1);
+        let count = fields.optional::<u64>("count")?.unwrap_or(1);
         if nth == 0 || count == 0 {
             return Err(Problem::Bad("`nth` and `count` begin at 1".to_owned()));
         }
@@ -892,15 +952,6 @@ impl Control {
 }
 
 /// How often each frame of a flood was sent, and its tick.
-/// The references that alone are to be told of; all of them when none are named.
-fn references(fields: &mut Fields) -> Result<Option<Vec<String>>, Problem> {
-    fields
-        .take("references")
-        .map(serde_json::from_value)
-        .transpose()
-        .map_err(|_| Problem::Bad("`references` is a list of texts".to_owned()))
-}
-
 fn sent_counts(sent: &[u64]) -> Value {
     match sent.split_last() {
         Some((ticks, frames)) => json!({ "sent": frames, "ticks": ticks }),
@@ -914,7 +965,7 @@ fn names<T>(all: &[(&str, T)]) -> String {
 }
 
 fn when(fields: &mut Fields, name: &str) -> Result<Option<When>, Problem> {
-    match fields.text(name)?.as_deref() {
+    match fields.optional::<String>(name)?.as_deref() {
         None => Ok(None),
         Some("before") => Ok(Some(When::Before)),
         Some("after") => Ok(Some(When::After)),
@@ -926,14 +977,14 @@ fn when(fields: &mut Fields, name: &str) -> Result<Option<When>, Problem> {
 
 /// How something is ended.
 fn finish(fields: &mut Fields) -> Result<Finish, Problem> {
-    Ok(match fields.text("how")?.as_deref() {
+    Ok(match fields.optional::<String>("how")?.as_deref() {
         None | Some("close") => Finish::Close { abort: false },
         Some("abort") => Finish::Close { abort: true },
-        Some("reset") => Finish::Reset(fields.small_number("code")?.unwrap_or(8)),
-        Some("goaway") => Finish::GoAway(fields.small_number("code")?.unwrap_or(0)),
+        Some("reset") => Finish::Reset(fields.optional("code")?.unwrap_or(8)),
+        Some("goaway") => Finish::GoAway(fields.optional("code")?.unwrap_or(0)),
         Some("status") => Finish::Status {
-            code: status_code(fields.small_number("code")?.unwrap_or(14))?,
-            message: fields.text("message")?.unwrap_or_default(),
+            code: status_code(fields.optional("code")?.unwrap_or(14))?,
+            message: fields.optional::<String>("message")?.unwrap_or_default(),
         },
         Some(other) => {
             return Err(Problem::Bad(format!(
@@ -945,7 +996,7 @@ fn finish(fields: &mut Fields) -> Result<Finish, Problem> {
 
 /// Which way the frame goes that something is to happen at.
 fn direction(fields: &mut Fields) -> Result<Option<Direction>, Problem> {
-    match fields.text("direction")?.as_deref() {
+    match fields.optional::<String>("direction")?.as_deref() {
         None => Ok(None),
         Some("in") => Ok(Some(Direction::In)),
         Some("out") => Ok(Some(Direction::Out)),
@@ -957,7 +1008,7 @@ fn direction(fields: &mut Fields) -> Result<Option<Direction>, Problem> {
 
 /// Of which kind that frame is.
 fn frame_kind(fields: &mut Fields, direction: Direction) -> Result<Option<String>, Problem> {
-    match (fields.text("kind")?, direction) {
+    match (fields.optional::<String>("kind")?, direction) {
         (None, _) => Ok(None),
         (Some(kind), Direction::In) if kinds::is_request(&kind) => Ok(Some(kind)),
         (Some(kind), Direction::Out) if kinds::is_server_frame(&kind) => Ok(Some(kind)),
@@ -982,25 +1033,10 @@ fn status_code(code: u32) -> Result<u16, Problem> {
 
 /// A parameter of a URL's query, percent-decoded.
 fn parameter(query: &str, name: &str) -> Result<String, Problem> {
-    let value = query
-        .split('&')
-        .find_map(|pair| pair.split_once('=').filter(|(key, _)| *key == name))
-        .map(|(_, value)| value)
+    let (_, value) = form_urlencoded::parse(query.as_bytes())
+        .find(|(key, _)| key == name)
         .ok_or_else(|| format!("the query needs `{name}`"))?;
-    let mut bytes = Vec::with_capacity(value.len());
-    let mut rest = value.bytes();
-    while let Some(byte) = rest.next() {
-        if byte == b'%' {
-            let digits = [rest.next().unwrap_or(0), rest.next().unwrap_or(0)];
-            let decoded = std::str::from_utf8(&digits)
-                .ok()
-                .and_then(|digits| u8::from_str_radix(digits, 16).ok());
-            bytes.push(decoded.ok_or_else(|| format!("`{name}` is not percent-encoded text"))?);
-        } else {
-            bytes.push(if byte == b'+' { b' ' } else { byte });
-        }
-    }
-    String::from_utf8(bytes).map_err(|_| Problem::Bad(format!("`{name}` is not UTF-8")))
+    Ok(value.into_owned())
 }
 
 /// The fields of a body, each taken once, so that what remains at the end was not meant to be there.
@@ -1011,53 +1047,27 @@ impl Fields {
         self.0.shift_remove(name)
     }
 
+    /// Takes a field unchanged: deserializing it again would turn `-0` into `0`.
     fn needed(&mut self, name: &str) -> Result<Value, Problem> {
         self.take(name)
             .ok_or_else(|| Problem::Bad(format!("the body needs `{name}`")))
     }
 
-    fn text(&mut self, name: &str) -> Result<Option<String>, Problem> {
-        match self.take(name) {
-            None | Some(Value::Null) => Ok(None),
-            Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(Problem::Bad(format!("`{name}` is text"))),
-        }
+    /// Deserializes all remaining fields, for actions whose body has a fixed shape.
+    fn parse<T: DeserializeOwned>(&mut self) -> Result<T, Problem> {
+        let body = Value::Object(std::mem::take(&mut self.0));
+        serde_path_to_error::deserialize(body).map_err(|error| Problem::Bad(error.to_string()))
     }
 
-    fn needed_text(&mut self, name: &str) -> Result<String, Problem> {
-        self.text(name)?
+    /// Deserializes one field, for actions where one field decides which others are allowed.
+    fn optional<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+        serde_json::from_value(self.take(name).unwrap_or_default())
+            .map_err(|error| Problem::Bad(format!("`{name}`: {error}")))
+    }
+
+    fn required<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Problem> {
+        self.optional(name)?
             .ok_or_else(|| Problem::Bad(format!("the body needs `{name}`")))
-    }
-
-    fn number(&mut self, name: &str) -> Result<Option<u64>, Problem> {
-        match self.take(name) {
-            None | Some(Value::Null) => Ok(None),
-            Some(value) => value
-                .as_u64()
-                .map(Some)
-                .ok_or_else(|| Problem::Bad(format!("`{name}` is a number that is not negative"))),
-        }
-    }
-
-    fn small_number(&mut self, name: &str) -> Result<Option<u32>, Problem> {
-        self.number(name)?
-            .map(|number| {
-                u32::try_from(number).map_err(|_| Problem::Bad(format!("`{name}` is below 2^32")))
-            })
-            .transpose()
-    }
-
-    fn needed_number(&mut self, name: &str) -> Result<u64, Problem> {
-        self.number(name)?
-            .ok_or_else(|| Problem::Bad(format!("the body needs `{name}`")))
-    }
-
-    fn flag(&mut self, name: &str) -> Result<Option<bool>, Problem> {
-        match self.take(name) {
-            None | Some(Value::Null) => Ok(None),
-            Some(Value::Bool(flag)) => Ok(Some(flag)),
-            Some(_) => Err(Problem::Bad(format!("`{name}` is true or false"))),
-        }
     }
 
     fn end(&self) -> Result<(), Problem> {
@@ -1080,8 +1090,9 @@ mod tests {
         let read = |query: &str| parameter(query, "relay").ok();
         assert_eq!(read("domain=d&relay=a%20b+c"), Some("a b c".to_owned()));
         assert_eq!(read("domain=d"), None);
-        assert_eq!(read("relay=%zz"), None);
-        assert_eq!(read("relay=%ff"), None);
+        // Malformed escapes cannot decode to a valid name.
+        assert_eq!(read("relay=%zz").unwrap(), "%zz");
+        assert_eq!(read("relay=%ff").unwrap(), "\u{fffd}");
     }
 
     #[test]
@@ -1110,7 +1121,7 @@ mod tests {
             unreachable!()
         };
         let mut fields = Fields(body);
-        assert!(matches!(fields.text("message"), Ok(Some(_))));
+        assert!(matches!(fields.optional::<String>("message"), Ok(Some(_))));
         assert!(matches!(fields.end(), Err(Problem::Bad(message)) if message.contains("extra")));
     }
 }

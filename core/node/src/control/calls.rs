@@ -15,15 +15,18 @@ pub(super) fn member<Member: Copy + std::fmt::Debug>(all: &[Member], name: &str)
 
 impl Control {
     pub(super) fn call(&self, fields: &mut Fields) -> Read<'_> {
-        let kind = fields.needed_text("kind")?;
+        let kind = fields.required::<String>("kind")?;
         if !calls::KINDS.contains(&kind.as_str()) {
             let message = format!("`kind` is one of {}, not `{kind}`", calls::KINDS.join(", "));
             return Err(Problem::Bad(message));
         }
-        let moment = match (fields.number("frames")?, fields.number("bytes")?) {
+        let moment = match (
+            fields.optional::<u64>("frames")?,
+            fields.optional::<u64>("bytes")?,
+        ) {
             (Some(frames), None) => Moment::Frames(frames),
             (None, Some(bytes)) => Moment::Bytes(bytes),
-            (None, None) if fields.flag("execute")?.unwrap_or(false) => {
+            (None, None) if fields.optional("execute")?.unwrap_or(false) => {
                 Moment::Execution(When::After)
             }
             (None, None) => Moment::Execution(When::Before),
@@ -33,9 +36,9 @@ impl Control {
                 ))
             }
         };
-        let effect = if let Some(name) = fields.text("with")? {
+        let effect = if let Some(name) = fields.optional::<String>("with")? {
             CallEffect::Answer(self.call_answer(&kind, &name, fields)?)
-        } else if let Some(name) = fields.text("change")? {
+        } else if let Some(name) = fields.optional::<String>("change")? {
             let known = match kind.as_str() {
                 calls::DOWNLOAD => CallChange::OF_DOWNLOADS,
                 _ => CallChange::OF_REPLIES,
@@ -43,9 +46,9 @@ impl Control {
             let change = member(known, &name)
                 .ok_or_else(|| format!("`change` is one of {known:?}, not `{name}`"))?;
             CallEffect::Change(change)
-        } else if let Some(step) = fields.number("failed_step")? {
+        } else if let Some(step) = fields.optional::<u64>("failed_step")? {
             CallEffect::Change(CallChange::FailedStep(step))
-        } else if fields.flag("hold")?.unwrap_or(false) {
+        } else if fields.optional("hold")?.unwrap_or(false) {
             CallEffect::Hold
         } else {
             CallEffect::Finish(finish(fields)?)
@@ -79,7 +82,7 @@ impl Control {
             return Ok(CallAnswer::Holder(holder));
         }
         let answer = if kind == calls::UPLOAD {
-            let version = fields.number("version")?;
+            let version = fields.optional::<u64>("version")?;
             member(UploadFailure::ALL, name).map(|failure| CallAnswer::Upload(failure, version))
         } else {
             member(BackupDownloadFailure::ALL, name).map(CallAnswer::Download)

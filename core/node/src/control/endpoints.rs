@@ -5,7 +5,8 @@ use nervix_wire::types::{
     DomainClockObserved, DomainClockObservedState, DomainClockTicked, PacedDomainClock,
     ProducerAdmission, ProducerAdmissionChanged, ProducerEnded, ReplyBody, ServerBody,
 };
-use serde_json::{json, Value};
+use serde::Deserialize;
+use serde_json::json;
 
 use super::{deed, silently, Control, Fields, Problem, Read};
 use crate::answers::{self, pick};
@@ -15,12 +16,23 @@ use crate::faults::Forced;
 /// The pace of a clock made up for a frame, where a body says nothing else.
 const PERIOD_NANOS: u64 = 100_000_000;
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SuspendBody {
+    domain: String,
+    ingestor: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClockInstalledBody {
+    domain: String,
+    installed: bool,
+}
+
 impl Control {
     pub(super) fn suspend(&self, fields: &mut Fields, suspended: bool) -> Read<'_> {
-        let (domain, ingestor) = (
-            fields.needed_text("domain")?,
-            fields.needed_text("ingestor")?,
-        );
+        let SuspendBody { domain, ingestor } = fields.parse()?;
         deed(move || {
             if !self.cluster.suspend_ingestor(&domain, &ingestor, suspended) {
                 return Err(Problem::Bad(format!(
@@ -33,10 +45,10 @@ impl Control {
 
     pub(super) fn end_producer(&self, fields: &mut Fields) -> Read<'_> {
         let name = fields
-            .text("reason")?
+            .optional::<String>("reason")?
             .unwrap_or_else(|| "OwnerLost".to_owned());
         let reason = pick(&name, answers::END_REASONS)?;
-        let producer = fields.number("producer")?;
+        let producer = fields.optional::<u64>("producer")?;
         let scope = self.scope(fields, None)?;
         deed(move || {
             let ended = self.cluster.end_producers(&scope, producer, reason);
@@ -45,7 +57,7 @@ impl Control {
     }
 
     pub(super) fn end_consumer(&self, fields: &mut Fields) -> Read<'_> {
-        let consumer = fields.number("consumer")?;
+        let consumer = fields.optional::<u64>("consumer")?;
         let scope = self.scope(fields, None)?;
         deed(move || {
             let ended = self.cluster.end_consumers(&scope, consumer);
@@ -55,13 +67,16 @@ impl Control {
 
     /// Arms an answer for requests in a scope, or for those that reach one endpoint.
     pub(super) fn answer_with(&self, fields: &mut Fields) -> Read<'_> {
-        let kind = fields.needed_text("kind")?;
-        let name = fields.needed_text("with")?;
+        let kind = fields.required::<String>("kind")?;
+        let name = fields.required::<String>("with")?;
         let message = fields
-            .text("message")?
+            .optional::<String>("message")?
             .unwrap_or_else(|| format!("answered {name} by the control endpoint"));
-        let domain = fields.text("domain")?;
-        let endpoint = match (fields.text("ingestor")?, fields.text("emitter")?) {
+        let domain = fields.optional::<String>("domain")?;
+        let endpoint = match (
+            fields.optional::<String>("ingestor")?,
+            fields.optional::<String>("emitter")?,
+        ) {
             (None, None) => None,
             (Some(endpoint), None) | (None, Some(endpoint)) => Some(endpoint),
             (Some(_), Some(_)) => {
@@ -72,12 +87,12 @@ impl Control {
         };
         let body = answers::answer(&kind, &name, domain.clone(), message)?;
         let Some(endpoint) = endpoint else {
-            let execute = fields.flag("execute")?.unwrap_or(false);
+            let execute = fields.optional("execute")?.unwrap_or(false);
             let rule = self.rule(fields, Some(kind), Forced { body, execute })?;
             return silently(move || self.cluster.faults.arm_forced(rule));
         };
         let domain = domain.ok_or_else(|| "the endpoint's `domain` is needed".to_owned())?;
-        let count = fields.number("count")?.unwrap_or(1);
+        let count = fields.optional::<u64>("count")?.unwrap_or(1);
         let forced = match body {
             ReplyBody::OpenIngestorOutcome(_) => {
                 ForcedAt::OpenIngestor(pick(&name, answers::PRODUCER_REFUSALS)?)
@@ -103,8 +118,8 @@ impl Control {
     }
 
     pub(super) fn describe_otherwise(&self, fields: &mut Fields) -> Read<'_> {
-        let change = pick(&fields.needed_text("change")?, answers::CHANGES)?;
-        let kind = match fields.needed_text("kind")?.as_str() {
+        let change = pick(&fields.required::<String>("change")?, answers::CHANGES)?;
+        let kind = match fields.required::<String>("kind")?.as_str() {
             kind @ ("OpenIngestorRequest" | "OpenEmitterRequest") => kind.to_owned(),
             other => {
                 return Err(Problem::Bad(format!(
@@ -117,10 +132,7 @@ impl Control {
     }
 
     pub(super) fn clock_installed(&self, fields: &mut Fields) -> Read<'_> {
-        let domain = fields.needed_text("domain")?;
-        let installed = fields
-            .flag("installed")?
-            .ok_or_else(|| "the body needs `installed`".to_owned())?;
+        let ClockInstalledBody { domain, installed } = fields.parse()?;
         deed(move || {
             if !self.cluster.set_clock_installed(&domain, installed) {
                 return Err(Problem::Bad(format!("there is no domain `{domain}`")));
@@ -131,7 +143,7 @@ impl Control {
 
     /// Sends a frame about a clock, whether it is true or not.
     pub(super) fn clock_frame(&self, fields: &mut Fields) -> Read<'_> {
-        let domain = fields.needed_text("domain")?;
+        let domain = fields.required::<String>("domain")?;
         let installed = self.cluster.clock_of(&domain);
         let (installed_generation, paced) = match installed {
             Some(DomainClockObservation {
@@ -141,10 +153,12 @@ impl Control {
             Some(clock) => (clock.generation, None),
             None => (0, None),
         };
-        let generation = fields.number("generation")?.unwrap_or(installed_generation);
-        let body = match fields.needed_text("what")?.as_str() {
+        let generation = fields
+            .optional::<u64>("generation")?
+            .unwrap_or(installed_generation);
+        let body = match fields.required::<String>("what")?.as_str() {
             "tick" => {
-                let tick_id = fields.number("tick_id")?.unwrap_or(1);
+                let tick_id = fields.optional::<u64>("tick_id")?.unwrap_or(1);
                 let origin = paced
                     .as_ref()
                     .map_or(0, |paced| paced.logical_origin_unix_nanos);
@@ -153,33 +167,33 @@ impl Control {
                     .saturating_mul(i128::from(period))
                     .saturating_add(i128::from(origin));
                 let boundary = i64::try_from(elapsed).unwrap_or(i64::MAX);
-                let boundary = fields.instant("logical_boundary")?.unwrap_or(boundary);
+                let boundary = fields.optional("logical_boundary")?.unwrap_or(boundary);
                 ServerBody::DomainClockTicked(DomainClockTicked {
                     domain: domain.clone(),
                     generation,
                     tick_id,
                     logical_boundary_unix_nanos: boundary,
                     authority_utc_unix_nanos: fields
-                        .instant("authority_utc")?
+                        .optional("authority_utc")?
                         .unwrap_or_else(|| self.cluster.with_clock(|_| {}).0),
                     serving_logical_unix_nanos: fields
-                        .instant("serving_logical")?
+                        .optional("serving_logical")?
                         .unwrap_or(boundary),
                 })
             }
             "state" => {
-                let state = match fields.needed_text("state")?.as_str() {
+                let state = match fields.required::<String>("state")?.as_str() {
                     "stopped" => DomainClockObservedState::StoppedDomainClock,
                     "uninstalled" => DomainClockObservedState::UninstalledDomainClock,
                     "unpaced" => DomainClockObservedState::UnpacedDomainClock,
                     "paced" => DomainClockObservedState::PacedDomainClock(PacedDomainClock {
-                        period_nanos: fields.number("period")?.unwrap_or(PERIOD_NANOS),
-                        skew_nanos: fields.number("skew")?.unwrap_or(0),
-                        logical_origin_unix_nanos: fields.instant("origin")?.unwrap_or(0),
+                        period_nanos: fields.optional::<u64>("period")?.unwrap_or(PERIOD_NANOS),
+                        skew_nanos: fields.optional::<u64>("skew")?.unwrap_or(0),
+                        logical_origin_unix_nanos: fields.optional("origin")?.unwrap_or(0),
                         utc_anchor_unix_nanos: fields
-                            .instant("anchor")?
+                            .optional("anchor")?
                             .unwrap_or_else(|| self.cluster.with_clock(|_| {}).0),
-                        time_rate: fields.float("rate")?.unwrap_or(1.0),
+                        time_rate: fields.optional("rate")?.unwrap_or(1.0),
                     }),
                     other => {
                         return Err(Problem::Bad(format!(
@@ -207,19 +221,19 @@ impl Control {
 
     /// Sends a frame about a producer, whether there is one or not.
     pub(super) fn producer_frame(&self, fields: &mut Fields) -> Read<'_> {
-        let producer = fields.needed_number("producer")?;
+        let producer = fields.required("producer")?;
         let admission = |admission| {
             ServerBody::ProducerAdmissionChanged(ProducerAdmissionChanged {
                 producer,
                 admission,
             })
         };
-        let body = match fields.needed_text("what")?.as_str() {
+        let body = match fields.required::<String>("what")?.as_str() {
             "open" => admission(ProducerAdmission::Open),
             "suspended" => admission(ProducerAdmission::Suspended),
             "ended" => {
                 let name = fields
-                    .text("reason")?
+                    .optional::<String>("reason")?
                     .unwrap_or_else(|| "OwnerLost".to_owned());
                 ServerBody::ProducerEnded(ProducerEnded {
                     producer,
@@ -240,26 +254,5 @@ impl Control {
         // What a client must refuse is encoded too, as far as the encoder goes.
         let scope = self.scope(fields, None)?;
         deed(move || Ok(json!({ "sessions": self.cluster.say(&scope, &body) })))
-    }
-}
-
-impl Fields {
-    fn instant(&mut self, name: &str) -> Result<Option<i64>, Problem> {
-        match self.take(name) {
-            None | Some(Value::Null) => Ok(None),
-            Some(value) => value.as_i64().map(Some).ok_or_else(|| {
-                Problem::Bad(format!("`{name}` is in nanoseconds since the Unix epoch"))
-            }),
-        }
-    }
-
-    fn float(&mut self, name: &str) -> Result<Option<f64>, Problem> {
-        match self.take(name) {
-            None | Some(Value::Null) => Ok(None),
-            Some(value) => value
-                .as_f64()
-                .map(Some)
-                .ok_or_else(|| Problem::Bad(format!("`{name}` is a number"))),
-        }
     }
 }

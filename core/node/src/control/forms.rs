@@ -16,7 +16,7 @@ use crate::server::EXCHANGE;
 impl Control {
     /// Changes the limits that a node has for calls that begin from now on.
     pub(super) fn limits(&self, fields: &mut Fields) -> Read<'_> {
-        let node = self.node_named(&fields.needed_text("node")?)?;
+        let node = self.node_named(&fields.required::<String>("node")?)?;
         let mut dialect = self.cluster.dialect(node);
         if dialect.form == Form::Nxsm {
             let message = "a node that serves nxsm has fixed limits".to_owned();
@@ -30,7 +30,7 @@ impl Control {
             ("entries", &mut limits.entries),
             ("string", &mut limits.string),
         ] {
-            if let Some(number) = fields.number(name)? {
+            if let Some(number) = fields.optional::<u64>(name)? {
                 *limit = usize::try_from(number).unwrap_or(usize::MAX);
             }
         }
@@ -46,11 +46,13 @@ impl Control {
 
     /// Damages what the next calls begin with.
     pub(super) fn opening(&self, fields: &mut Fields) -> Read<'_> {
-        let name = fields.needed_text("limits")?;
+        let name = fields.required::<String>("limits")?;
         let damage = Damage::ALL.iter().find(|(known, _)| *known == name);
         let (_, damage) = damage
             .ok_or_else(|| format!("`limits` is one of {}, not `{name}`", names(Damage::ALL)))?;
-        let kind = fields.text("kind")?.unwrap_or_else(|| EXCHANGE.to_owned());
+        let kind = fields
+            .optional::<String>("kind")?
+            .unwrap_or_else(|| EXCHANGE.to_owned());
         if kind != EXCHANGE && !calls::KINDS.contains(&kind.as_str()) {
             return Err(Problem::Bad(format!("`{kind}` is no call")));
         }
@@ -59,7 +61,7 @@ impl Control {
     }
 
     pub(super) fn refuse_subscribe(&self, fields: &mut Fields) -> Read<'_> {
-        let refusal = match fields.text("refusal")? {
+        let refusal = match fields.optional::<String>("refusal")? {
             None => SubscriptionRefusal::Unavailable,
             Some(name) => member(SubscriptionRefusal::ALL, &name).ok_or_else(|| {
                 let all = SubscriptionRefusal::ALL;
@@ -67,33 +69,33 @@ impl Control {
             })?,
         };
         let message = fields
-            .text("message")?
+            .optional::<String>("message")?
             .unwrap_or_else(|| "the subscription is refused for now".to_owned());
         let rule = self.rule(fields, None, (refusal, message))?;
         silently(move || self.cluster.faults.arm_refused_subscription(rule))
     }
 
     pub(super) fn notice(&self, fields: &mut Fields) -> Read<'_> {
-        let level = match fields.text("level")? {
+        let level = match fields.optional::<String>("level")? {
             None => NoticeLevel::Info,
             Some(name) => member(NoticeLevel::ALL, &name)
                 .ok_or_else(|| format!("`level` is Info, Warning or Error, not `{name}`"))?,
         };
-        let kind = match fields.text("kind")? {
+        let kind = match fields.optional::<String>("kind")? {
             None => NoticeKind::ControlPlane,
             Some(name) => member(NoticeKind::ALL, &name)
                 .ok_or_else(|| format!("`kind` is one of {:?}, not `{name}`", NoticeKind::ALL))?,
         };
-        let error = match fields.text("class")? {
+        let error = match fields.optional::<String>("class")? {
             None => None,
             Some(name) => {
                 let class = member(ErrorClass::ALL, &name).ok_or_else(|| {
                     format!("`class` is one of {:?}, not `{name}`", ErrorClass::ALL)
                 })?;
-                let of = fields.needed_text("model_kind")?;
+                let of = fields.required::<String>("model_kind")?;
                 let kind = member(ModelKind::ALL, &of)
                     .ok_or_else(|| format!("`{of}` is no kind of model"))?;
-                let name = fields.needed_text("model")?;
+                let name = fields.required::<String>("model")?;
                 Some(NoticeError {
                     class,
                     node: NodeRef { kind, name },
@@ -102,7 +104,7 @@ impl Control {
         };
         let notice = ServerBody::ServerNotice(ServerNotice {
             level,
-            message: fields.needed_text("message")?,
+            message: fields.required::<String>("message")?,
             kind: Some(kind),
             error,
         });
