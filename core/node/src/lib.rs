@@ -108,8 +108,10 @@ async fn serve(options: Options) -> Result<(), String> {
     });
     // A file to load may be a pipe that nobody writes to.
     let (cluster, control_address) = tokio::select! {
-        started = start(options) => started?,
+        // Poll `end` first, so that it records the parent before the node announces itself.
+        biased;
         () = &mut end => return Ok(()),
+        started = start(options) => started?,
     };
     announce(&cluster, control_address)?;
     end.await;
