@@ -194,9 +194,9 @@ def test_what_is_no_batch_is_refused_before_anything_is_sent(with_fake: Run) -> 
 for data, kind, words in (
     (b"stream", TypeError, "not bytes"), ("text", TypeError, "not str"),
     (7, TypeError, "not int"), ({"id": 1}, TypeError, "not dict"),
-    ([7], TypeError, "row 0"), ([{"id": 1, "secret": b""}, {"id": 2}], InvalidArgumentError, "column secret (BYTES), row 1"),
-    ([{"id": 1, "secret": b"", "nmae": "x"}], InvalidArgumentError, "row 0 has a value for 'nmae'"),
-    ([{"id": 2**32, "secret": b""}], InvalidArgumentError, "column id (U32), row 0"),
+    ([7], TypeError, "row 0"), ([{"id": 1, "secret": b""}, {"id": 2}], InvalidArgumentError, 'row 1, column "secret"'),
+    ([{"id": 1, "secret": b"", "nmae": "x"}], InvalidArgumentError, 'row 0, column "nmae"'),
+    ([{"id": 2**32, "secret": b""}], InvalidArgumentError, 'row 0, column "id"'),
 ):
     raises(kind, lambda: producer.submit(data), words)
 assert producer.pending() == [] and "batch" not in live() and "builder" not in live()

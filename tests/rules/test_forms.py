@@ -228,6 +228,7 @@ class Traffic:
     def __init__(self, session: nervix_ffi.Session) -> None:
         self.session = session
         self.over = threading.Event()
+        self.drained = threading.Event()
         self.commands = 0
         self.submissions: list[nervix_ffi.Submission] = []
         self.deliveries = self.ticks = self.gaps = 0
@@ -238,8 +239,6 @@ class Traffic:
             lambda: self.command("b"),
             lambda: self.produce("quick"),
             lambda: self.produce("held"),
-            self.consume,
-            self.consume,
             self.watch,
             self.follow,
         ]
@@ -272,10 +271,10 @@ class Traffic:
                 producer = opened(lambda: self.session.open_producer(name, timeout=PATIENCE))
 
     def consume(self) -> None:
-        while not self.over.is_set():
+        while not self.drained.is_set():
             try:
                 consumer = opened(lambda: self.session.open_consumer("out", timeout=PATIENCE))
-                while not self.over.is_set():
+                while not self.drained.is_set():
                     try:
                         with consumer.next(timeout=0.2):
                             self.deliveries += 1
@@ -308,6 +307,8 @@ def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything()
     ):
         traffic = Traffic(session)
         threads = traffic.start()
+        # Consumers stop last, because a batch of `held` has no outcome until it is acknowledged.
+        consumers = [Running(traffic.consume) for _ in range(2)]
         names = list(cluster.nodes)
         for name in names:
             before = traffic.commands
@@ -329,6 +330,9 @@ def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything()
         outcomes = [
             submission.result(timeout=PATIENCE, check=False) for submission in traffic.submissions
         ]
+        traffic.drained.set()
+        for thread in consumers:
+            thread.result()
         assert outcomes
         assert sum(outcome.completed for outcome in outcomes) > len(outcomes) / 2
         assert traffic.gaps >= 1
