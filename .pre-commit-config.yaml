@@ -20,7 +20,7 @@ repos:
         types_or: [python, pyi]
       - id: make-sync
         name: the blocking modules are made from aio/
-        entry: python tools/make_sync.py --check
+        entry: python tools/codegen/make_sync.py --check
         language: system
         pass_filenames: false
         files: ^nervix_ffi/.*\.py$

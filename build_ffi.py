@@ -1,7 +1,7 @@
 """Build the cffi extension ``nervix_ffi._ffi`` from the headers in ``include/``.
 
 The extension is not linked with the client library. It calls each function through a pointer,
-which ``nervix_ffi._library`` sets at import time.
+which ``nervix_ffi._native.library`` sets at import time.
 
     python build_ffi.py           compile the extension into the source tree
     python build_ffi.py --stub    print nervix_ffi/_ffi.pyi
@@ -25,7 +25,7 @@ from pycparser.c_generator import CGenerator
 
 ROOT = Path(__file__).resolve().parent
 HEADERS = (ROOT / "include" / "nervix_client.h", ROOT / "include" / "nervix_client_ext.h")
-GLUE_HEADER = ROOT / "nervix_ffi" / "_glue.h"
+GLUE_HEADER = ROOT / "nervix_ffi" / "_native" / "glue.h"
 MODULE = "nervix_ffi._ffi"
 
 #: The stable ABI to compile for. Free-threaded interpreters have none.
@@ -64,7 +64,7 @@ def _read_enums() -> dict[str, dict[str, int]]:
 
 def _source_text() -> str:
     """Return the C source that precedes the code that cffi generates."""
-    lines = ['#include "_glue.c"', '#include "_cells.c"']
+    lines = ['#include "glue.c"', '#include "cells.c"']
     lines += [f'#include "{header.name}"' for header in HEADERS]
     functions = read_functions(*HEADERS)
     for name, function in functions.items():

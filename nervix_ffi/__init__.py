@@ -9,19 +9,36 @@ The enumerations are in ``nervix_ffi.enums``, and every exception is in ``nervix
 
 import typing
 
-from nervix_ffi import _adapter  # noqa: F401 - routes the C functions before any module uses them
+# Routes the C functions before any other module uses them.
+from nervix_ffi._runtime import adapter as _adapter  # noqa: F401
+
+# isort: split
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.column import Column
+from nervix_ffi._data.schema import Field, Schema
+from nervix_ffi._data.values import REDACTED, Redacted, from_datetime, to_datetime
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
-from nervix_ffi._library import Library, library
-from nervix_ffi._plan_step import PlanStep
-from nervix_ffi._write_buffer import FailedRows, WriterStats
-from nervix_ffi._writer import Receipt, Writer
-from nervix_ffi.batch import Batch
-from nervix_ffi.cancel import Cancel
-from nervix_ffi.clock import Clock, ClockReading
-from nervix_ffi.clock_events import ClockChanged, ClockEnded, ClockGap, ClockTick, Pacing
-from nervix_ffi.column import Column
-from nervix_ffi.consumer import Consumer, Delivery
+from nervix_ffi._native.deadline import Cancel
+from nervix_ffi._native.library import Library, library
+from nervix_ffi._results.archives import Upload
+from nervix_ffi._results.clock_events import ClockChanged, ClockEnded, ClockGap, ClockTick, Pacing
+from nervix_ffi._results.contract import Grant, Policy
+from nervix_ffi._results.events import Ended, Event, Gap, Rows
+from nervix_ffi._results.load import LoadResult, RowRange
+from nervix_ffi._results.outcome import Fingerprint, ImpactReport, Outcome
+from nervix_ffi._results.plan_step import PlanStep
+from nervix_ffi._results.submission import SubmissionOutcome
+from nervix_ffi._runtime.write_buffer import FailedRows, WriterStats
+from nervix_ffi._sync.clock import Clock, ClockReading
+from nervix_ffi._sync.consumer import Consumer, Delivery
+from nervix_ffi._sync.execution import Execution
+from nervix_ffi._sync.producer import Producer, Submission
+from nervix_ffi._sync.script import Plan
+from nervix_ffi._sync.session import Session, connect
+from nervix_ffi._sync.subscription import Subscription
+from nervix_ffi._sync.transaction import Transaction
+from nervix_ffi._sync.writer import Receipt, Writer
 from nervix_ffi.errors import (
     BatchFailed,
     CancelledError,
@@ -42,17 +59,6 @@ from nervix_ffi.errors import (
     TransportError,
     UncertainError,
 )
-from nervix_ffi.events import Ended, Event, Gap, Rows
-from nervix_ffi.execution import Execution
-from nervix_ffi.loaded import LoadResult, RowRange
-from nervix_ffi.outcome import ImpactReport, Outcome
-from nervix_ffi.producer import Producer, Submission
-from nervix_ffi.schema import Field, Schema
-from nervix_ffi.script import Plan
-from nervix_ffi.session import Session, connect
-from nervix_ffi.subscription import Subscription
-from nervix_ffi.transaction import Transaction
-from nervix_ffi.values import REDACTED, Redacted, from_datetime, to_datetime
 
 __all__ = [
     "REDACTED",
@@ -80,7 +86,9 @@ __all__ = [
     "Execution",
     "FailedRows",
     "Field",
+    "Fingerprint",
     "Gap",
+    "Grant",
     "ImpactReport",
     "IncompletePlanError",
     "InterruptedReadError",
@@ -91,6 +99,7 @@ __all__ = [
     "Pacing",
     "Plan",
     "PlanStep",
+    "Policy",
     "Producer",
     "ReadOptions",
     "Receipt",
@@ -103,12 +112,14 @@ __all__ = [
     "Session",
     "SettlementFailed",
     "Submission",
+    "SubmissionOutcome",
     "Subscription",
     "SubscriptionEndedError",
     "Transaction",
     "TransactionError",
     "TransportError",
     "UncertainError",
+    "Upload",
     "Writer",
     "WriterStats",
     "connect",

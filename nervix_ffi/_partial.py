@@ -6,7 +6,7 @@ from dataclasses import fields
 from functools import cache
 from typing import Any, TypeVar
 
-from nervix_ffi._native import unsupported_error
+from nervix_ffi._native.marshal import unsupported_error
 
 T = TypeVar("T")
 

@@ -9,10 +9,10 @@ from nervix_ffi._text import describe_partial, printable_text
 from nervix_ffi.enums import EndReason, ErrorKind, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
-    from nervix_ffi._write_buffer import FailedRows
-    from nervix_ffi.loaded import LoadResult
-    from nervix_ffi.outcome import Outcome, TransactionStatus
-    from nervix_ffi.submission import SubmissionOutcome
+    from nervix_ffi._results.load import LoadResult
+    from nervix_ffi._results.outcome import Outcome, TransactionStatus
+    from nervix_ffi._results.submission import SubmissionOutcome
+    from nervix_ffi._runtime.write_buffer import FailedRows
 
 
 class Error(Exception):

@@ -24,7 +24,7 @@ PATIENCE = 30.0
 #: a busy machine too: a call may wait a second for the next attempt to connect.
 SILENCE, GIVES_UP = 1.5, 4.0
 
-#: The seed of a long search, as tools/search.py sets it. None in an ordinary run: then a test takes a short sample.
+#: The seed of a long search, as tools/stress.py sets it. None in an ordinary run: then a test takes a short sample.
 SEARCH = int(os.environ["NERVIX_SEARCH"]) if "NERVIX_SEARCH" in os.environ else None
 
 DOMAIN = "lab"
@@ -121,7 +121,7 @@ def executed(node: LoopbackNode, reference: str | None) -> int:
     return number
 
 
-def next_event(source: nervix_ffi.Subscription) -> nervix_ffi.events.Event:
+def next_event(source: nervix_ffi.Subscription) -> nervix_ffi.Event:
     """The next event of a subscription."""
     return source.next(timeout=PATIENCE)
 
@@ -131,7 +131,7 @@ def is_gap(event: object, kind: EventKind | ClockEventKind) -> bool:
     return isinstance(event, (nervix_ffi.Gap, nervix_ffi.ClockGap)) and event.kind is kind
 
 
-def row_ids(event: nervix_ffi.events.Event) -> list[Any]:
+def row_ids(event: nervix_ffi.Event) -> list[Any]:
     """The `id` of every row of a Rows event."""
     assert isinstance(event, nervix_ffi.Rows), event
     return event.column("id").to_list()
@@ -206,7 +206,7 @@ def finish(process: subprocess.Popen[str]) -> tuple[str, str]:
     return output, errors
 
 
-def flatten(events: Iterable[nervix_ffi.events.Event]) -> list[Any]:
+def flatten(events: Iterable[nervix_ffi.Event]) -> list[Any]:
     """The ids of the rows of several Rows events."""
     return [number for event in events for number in row_ids(event)]
 

@@ -10,7 +10,7 @@ import inspect
 import pytest
 
 import nervix_ffi
-from nervix_ffi.column import Column
+from nervix_ffi._data.column import Column
 from nervix_ffi.testing import LoopbackNode
 
 #: The classes whose use needs an example. Exceptions are shown where they are raised, and an enum is a list of words.

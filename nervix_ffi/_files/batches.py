@@ -8,19 +8,25 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from nervix_ffi._convert import CoreOptions, convert_arrow, convert_text, infer_columns, relocate
+from nervix_ffi._data.arrow import import_pyarrow
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.convert import (
+    CoreOptions,
+    convert_arrow,
+    convert_text,
+    infer_columns,
+    relocate,
+)
+from nervix_ffi._data.models import as_dict
+from nervix_ffi._data.pandas import unwrap_frame
+from nervix_ffi._data.rows import Row, convert_rows, snapshot
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._files.options import TEXT_FORMATS, ReadOptions, to_core_options
 from nervix_ffi._files.paths import InputFile, find_files, is_file
 from nervix_ffi._files.tables import is_table, read_table, read_table_file
 from nervix_ffi._files.text import TextReader
-from nervix_ffi._models import as_dict
-from nervix_ffi._pandas import unwrap_frame
-from nervix_ffi._rows import Row, convert_rows, snapshot
-from nervix_ffi.arrow import import_pyarrow
-from nervix_ffi.batch import Batch
-from nervix_ffi.contract import Grant
+from nervix_ffi._results.contract import Grant
 from nervix_ffi.errors import DataError
-from nervix_ffi.schema import Schema
 
 #: Larger batches are no faster, and a failed one takes more rows with it.
 BATCH_ROWS = 16_384

@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from nervix_ffi._convert import CoreOptions, Report, convert_arrow, infer_columns
+from nervix_ffi._data.arrow import import_pyarrow
+from nervix_ffi._data.convert import CoreOptions, Report, convert_arrow, infer_columns
+from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._files.options import TEXT_FORMATS, ReadOptions, to_core_options
 from nervix_ffi._files.paths import InputFile, find_files
 from nervix_ffi._files.tables import read_table_file
 from nervix_ffi._files.text import TextReader
-from nervix_ffi.arrow import import_pyarrow
 from nervix_ffi.errors import DataError
-from nervix_ffi.schema import Schema, batch_schema
 
 
 def field_name(name: str) -> str:

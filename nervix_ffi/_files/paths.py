@@ -20,8 +20,8 @@ from pathlib import PurePath, PurePosixPath
 from typing import Any
 from urllib.parse import unquote
 
+from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._files.options import FORMATS
-from nervix_ffi.arrow import import_pyarrow
 from nervix_ffi.errors import DataError, InvalidArgumentError
 
 COMPRESSIONS = {".gz": "gzip", ".zst": "zstd", ".zstd": "zstd"}

@@ -12,8 +12,8 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._files.paths import InputFile
-from nervix_ffi.arrow import import_pyarrow, is_arrow
 from nervix_ffi.errors import DataError
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from nervix_ffi._convert import CoreOptions, Report, infer_columns, relocate
+from nervix_ffi._data.convert import CoreOptions, Report, infer_columns, relocate
 from nervix_ffi._files.paths import InputFile
 from nervix_ffi.errors import DataError
 

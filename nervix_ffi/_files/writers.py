@@ -9,11 +9,11 @@ from typing import Any
 import pyarrow
 import pyarrow.parquet
 
-from nervix_ffi._convert import format_rows
+from nervix_ffi._data.arrow import Table
+from nervix_ffi._data.batch import arrow_schema
+from nervix_ffi._data.convert import format_rows
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._files.paths import COMPRESSIONS
-from nervix_ffi.arrow import Table
-from nervix_ffi.batch import arrow_schema
-from nervix_ffi.schema import Schema
 
 #: Small row groups are slow and large on disk, so rows are collected up to one of these limits.
 GROUP_ROWS = 50_000

@@ -7,15 +7,15 @@
 What is not here is in ``nervix_ffi``: events, outcomes and exceptions are the same. Cancelling a task ends its wait and loses nothing.
 """
 
+from nervix_ffi.aio._clock import Clock, ClockReading
+from nervix_ffi.aio._consumer import Consumer, Delivery
+from nervix_ffi.aio._execution import Execution
+from nervix_ffi.aio._producer import Producer, Submission
+from nervix_ffi.aio._script import Plan
+from nervix_ffi.aio._session import Session, connect
+from nervix_ffi.aio._subscription import Subscription
+from nervix_ffi.aio._transaction import Transaction
 from nervix_ffi.aio._writer import Receipt, Writer
-from nervix_ffi.aio.clock import Clock, ClockReading
-from nervix_ffi.aio.consumer import Consumer, Delivery
-from nervix_ffi.aio.execution import Execution
-from nervix_ffi.aio.producer import Producer, Submission
-from nervix_ffi.aio.script import Plan
-from nervix_ffi.aio.session import Session, connect
-from nervix_ffi.aio.subscription import Subscription
-from nervix_ffi.aio.transaction import Transaction
 
 __all__ = [
     "Clock",

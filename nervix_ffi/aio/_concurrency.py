@@ -1,6 +1,6 @@
 """Scheduling for the asyncio API: parsing and conversion run off the event loop.
 
-``nervix_ffi/_concurrency.py`` has the same names for the blocking API.
+``nervix_ffi/_runtime/concurrency.py`` has the same names for the blocking API.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-from nervix_ffi import _concurrency as blocking
-from nervix_ffi._models import as_dict
-from nervix_ffi._rows import snapshot
-from nervix_ffi.arrow import import_pyarrow, is_arrow
-from nervix_ffi.batch import Batch
-from nervix_ffi.cancel import POLL_INTERVAL_S, Limit
+from nervix_ffi._data.arrow import import_pyarrow, is_arrow
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.models import as_dict
+from nervix_ffi._data.rows import snapshot
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, Limit
+from nervix_ffi._runtime import concurrency as blocking
 
 __all__ = [
     "BatchReader",

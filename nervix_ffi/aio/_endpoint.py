@@ -5,15 +5,16 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
-from nervix_ffi._handle import TOKEN, Handle
-from nervix_ffi._library import lib
-from nervix_ffi._log import logger
-from nervix_ffi._native import Out, check, encode, results
+from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, Limit
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.log import logger
+from nervix_ffi._native.marshal import Out, check, encode, results
+from nervix_ffi._results.contract import Grant, Policy
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._concurrency import sleep
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.cancel import POLL_INTERVAL_S, Limit
-from nervix_ffi.contract import Grant, Policy
 from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason, read
 from nervix_ffi.errors import (
     ClosedError,
@@ -22,7 +23,6 @@ from nervix_ffi.errors import (
     ReopenRequiredError,
     TransportError,
 )
-from nervix_ffi.schema import Schema, SchemaLike, native_fields, own_schema
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData

@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
-from nervix_ffi._handle import TOKEN, Handle
-from nervix_ffi._native import NULL, Out, Release
+from nervix_ffi._native.deadline import SHORTEST_WAIT, Cancel, Limit
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.marshal import NULL, Out, Release
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.cancel import SHORTEST_WAIT, Cancel, Limit
 from nervix_ffi.errors import ClosedError
 
 if TYPE_CHECKING:

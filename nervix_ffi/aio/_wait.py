@@ -12,16 +12,16 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 from weakref import WeakKeyDictionary, ref
 
-from nervix_ffi._handle import Call, Handle
-from nervix_ffi._library import ffi, lib
-from nervix_ffi._native import Out, check, require
-from nervix_ffi._wait import SLICE_MS, milliseconds
+from nervix_ffi._native.handle import Call, Handle
+from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.marshal import Out, check, require
+from nervix_ffi._runtime.wait import SLICE_MS, milliseconds
 
 if TYPE_CHECKING:
     from types import TracebackType
 
     from nervix_ffi._ffi import CData
-    from nervix_ffi.cancel import Limit
+    from nervix_ffi._native.deadline import Limit
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -105,7 +105,7 @@ async def wait(
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
-    """Await a call: see ``nervix_ffi._wait.wait``. Cancelling the task cancels the call."""
+    """Await a call: see ``nervix_ffi._runtime.wait.wait``. Cancelling the task cancels the call."""
     loop = asyncio.get_running_loop()
     waker = _WAKERS.get(loop) or _WAKERS.setdefault(loop, _Waker(loop))
     key, token = waker.token(limit)

@@ -11,13 +11,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._log import logger
-from nervix_ffi._row_encoder import RowEncoder
+from nervix_ffi._data.row_encoder import RowEncoder
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, Cancel, Limit
+from nervix_ffi._native.log import logger
+from nervix_ffi._results.submission import SubmissionOutcome, failure_of
+from nervix_ffi._runtime.tracker import EXIT_FLUSH_TIMEOUT_S, exit_flush_timeout
+from nervix_ffi._runtime.write_buffer import Chunk, FailedRows, Waiters, WriteBuffer, WriterStats
 from nervix_ffi._text import printable_name
-from nervix_ffi._tracker import EXIT_FLUSH_TIMEOUT_S, exit_flush_timeout
-from nervix_ffi._write_buffer import Chunk, FailedRows, Waiters, WriteBuffer, WriterStats
 from nervix_ffi.aio._concurrency import Wakeup, Worker, call_back, check_callback
-from nervix_ffi.cancel import POLL_INTERVAL_S, Cancel, Limit
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.errors import (
     ClosedError,
@@ -27,11 +28,10 @@ from nervix_ffi.errors import (
     InvalidArgumentError,
     ReopenRequiredError,
 )
-from nervix_ffi.submission import SubmissionOutcome, failure_of
 
 if TYPE_CHECKING:
-    from nervix_ffi._models import RowLike
-    from nervix_ffi.aio.producer import Producer
+    from nervix_ffi._data.models import RowLike
+    from nervix_ffi.aio._producer import Producer
 
 #: A batch is full at this size. A larger row is sent alone.
 MAX_BATCH_BYTES = 1024 * 1024

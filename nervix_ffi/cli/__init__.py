@@ -18,7 +18,7 @@ def main() -> None:
         sys.exit("nervix needs more packages: pip install click prompt_toolkit pyarrow rich")
     if isinstance(sys.stdout, io.TextIOWrapper):  # A pipe may have a legacy code page.
         sys.stdout.reconfigure(errors="backslashreplace")
-    from nervix_ffi.cli.app import nervix
+    from nervix_ffi.cli._app import nervix
 
     use_utf8_pipes()
     # On Windows, click would expand $1 and * inside statements.

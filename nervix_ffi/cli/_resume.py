@@ -12,15 +12,15 @@ from contextlib import contextmanager
 
 import click
 
-from nervix_ffi._lexer import redact
-from nervix_ffi._library import library
-from nervix_ffi._statements import split
-from nervix_ffi.cli.app import is_uncertain
-from nervix_ffi.cli.output import say
+from nervix_ffi._native.library import library
+from nervix_ffi._plexus.lexer import redact
+from nervix_ffi._plexus.statements import split
+from nervix_ffi._results.outcome import Fingerprint
+from nervix_ffi._sync.execution import Execution
+from nervix_ffi._sync.session import Session
+from nervix_ffi.cli._app import is_uncertain
+from nervix_ffi.cli._output import say
 from nervix_ffi.errors import ReferenceExpired
-from nervix_ffi.execution import Execution
-from nervix_ffi.outcome import Fingerprint
-from nervix_ffi.session import Session
 
 
 def prepare(session: Session, query: str, token: str | None) -> Execution:

@@ -1,9 +1,9 @@
 """The loopback node: a test double for a Nervix server that runs on this machine."""
 
 from nervix_ffi.testing._graph import PartialGraphWarning
+from nervix_ffi.testing._node import LoopbackError, LoopbackNode
 from nervix_ffi.testing._server import ScratchDomain
 from nervix_ffi.testing._shop import SHOP_GRAPH, DemoShop
-from nervix_ffi.testing.node import LoopbackError, LoopbackNode
 
 __all__ = [
     "SHOP_GRAPH",

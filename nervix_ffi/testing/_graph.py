@@ -8,8 +8,8 @@ from dataclasses import replace
 from itertools import groupby, pairwise
 from pathlib import Path
 
-from nervix_ffi._outline import PROCESSORS, WIRE_SCHEMAS, Head, Outline, Stage, group_stages
-from nervix_ffi._statements import Statement, bound, is_script, read_script, split
+from nervix_ffi._plexus.outline import PROCESSORS, WIRE_SCHEMAS, Head, Outline, Stage, group_stages
+from nervix_ffi._plexus.statements import Statement, bound, is_script, read_script, split
 from nervix_ffi.errors import InvalidArgumentError
 
 #: The domain of a graph that names none.

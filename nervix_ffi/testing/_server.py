@@ -6,11 +6,11 @@ import os
 import uuid
 from typing import Any
 
-from nervix_ffi._log import logger
-from nervix_ffi._statements import naming_file, split
+from nervix_ffi._native.log import logger
+from nervix_ffi._plexus.statements import naming_file, split
+from nervix_ffi._sync.script import run_statements
+from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.errors import Error
-from nervix_ffi.script import run_statements
-from nervix_ffi.session import Session, connect
 from nervix_ffi.testing._graph import IsolatedGraph
 
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from nervix_ffi.errors import Error
-from nervix_ffi.testing.node import LoopbackError, LoopbackNode
+from nervix_ffi.testing._node import LoopbackError, LoopbackNode
 
 #: The graph file of the demo shop. Pass it to ``LoopbackNode(load=...)`` for a shop without sales.
 SHOP_GRAPH = Path(__file__).with_name("shop.plexus")

@@ -15,8 +15,8 @@ import nervix_ffi
 from nervix_ffi import *
 from nervix_ffi.enums import *
 from nervix_ffi.errors import *
-from nervix_ffi._endpoint import Grant, Policy
-from nervix_ffi.clock_events import Pacing
+from nervix_ffi._sync.endpoint import Grant, Policy
+from nervix_ffi._results.clock_events import Pacing
 
 fake = ctypes.CDLL(nervix_ffi.library().path)
 KINDS = (

@@ -13,7 +13,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import InvalidArgumentError, Producer
-from nervix_ffi.arrow import Table
+from nervix_ffi._data.arrow import Table
 from nervix_ffi.testing import LoopbackNode
 
 pytestmark = pytest.mark.rule("P-3", "B-13")

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 import nervix_ffi
 from nervix_ffi import Outcome
+from nervix_ffi._results.outcome import Diagnostic, StatementOutcome
+from nervix_ffi._sync.producer import SubmissionOutcome
 from nervix_ffi.enums import Disposition, SubmissionResult
-from nervix_ffi.outcome import Diagnostic, StatementOutcome
-from nervix_ffi.producer import SubmissionOutcome
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import InvalidArgumentError, RejectedError
-from nervix_ffi.cancel import Limit
-from nervix_ffi.domain import Domain
+from nervix_ffi._native.deadline import Limit
+from nervix_ffi._results.domain import Domain
 from nervix_ffi.testing import LoopbackNode
 
 GRAPH = """

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nervix_ffi._outline import Outline
+from nervix_ffi._plexus.outline import Outline
 from nervix_ffi.testing import LoopbackError, LoopbackNode, PartialGraphWarning, ScratchDomain
 from nervix_ffi.testing._graph import IsolatedGraph
 

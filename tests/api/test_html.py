@@ -40,7 +40,7 @@ def test_a_schema_is_shown_with_a_line_for_each_field() -> None:
 
 
 def test_what_is_no_value_looks_different() -> None:
-    from nervix_ffi._html import _table
+    from nervix_ffi._data.html import _table
 
     shown = _table(["secret"], [("REDACTED",), (nervix_ffi.REDACTED,), (None,)])
     assert (

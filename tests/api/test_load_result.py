@@ -8,10 +8,10 @@ from itertools import product
 import pytest
 
 from nervix_ffi import InvalidArgumentError, LoadResult, RowRange
-from nervix_ffi._attempts import AttemptCounter
+from nervix_ffi._results.load import plan_load
+from nervix_ffi._results.submission import SubmissionOutcome
+from nervix_ffi._runtime.attempts import AttemptCounter
 from nervix_ffi.enums import SubmissionResult
-from nervix_ffi.loaded import plan_load
-from nervix_ffi.submission import SubmissionOutcome
 
 OUTCOMES = {
     "processed": SubmissionOutcome(SubmissionResult.COMPLETED),

@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nervix_ffi import REDACTED, Batch, DataError, InvalidArgumentError, Schema
+from nervix_ffi._data.schema import Level
 from nervix_ffi.enums import Type
-from nervix_ffi.schema import Level
 
 from .test_schema import schemas
 

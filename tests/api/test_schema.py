@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nervix_ffi import InvalidArgumentError, Schema
+from nervix_ffi._data.schema import Field, Level
 from nervix_ffi.enums import Type
-from nervix_ffi.schema import Field, Level
 
 pytestmark = pytest.mark.rule("B-12")
 

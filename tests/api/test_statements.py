@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from nervix_ffi import InvalidArgumentError, Session, Transaction
-from nervix_ffi._statements import bound, read_script, split, subscribe_statement
+from nervix_ffi._plexus.statements import bound, read_script, split, subscribe_statement
 
 ABSENT: dict[str, Any] = {
     "where": None,

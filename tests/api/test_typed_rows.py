@@ -20,11 +20,11 @@ import pydantic
 import pytest
 
 from nervix_ffi import REDACTED, Batch, DataError, InvalidArgumentError, Schema
-from nervix_ffi._row_encoder import RowEncoder
+from nervix_ffi._data.row_encoder import RowEncoder
+from nervix_ffi._data.schema import batch_schema
+from nervix_ffi._data.values import Redacted
 from nervix_ffi.errors import TypeMismatchError
-from nervix_ffi.schema import batch_schema
 from nervix_ffi.testing import LoopbackNode
-from nervix_ffi.values import Redacted
 
 from ..both_apis import both_apis
 from ..files.support import read

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nervix_ffi import REDACTED, from_datetime, to_datetime
-from nervix_ffi.values import Redacted
+from nervix_ffi._data.values import Redacted
 
 
 @pytest.mark.rule("R-4")

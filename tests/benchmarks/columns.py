@@ -12,9 +12,9 @@ import pyarrow as pa
 
 import nervix_ffi
 from nervix_ffi import Rows
-from nervix_ffi._library import ffi
+from nervix_ffi._data.schema import Field
+from nervix_ffi._native.library import ffi
 from nervix_ffi.enums import Part, Type
-from nervix_ffi.schema import Field
 
 WIDTHS = {
     Type.U8: 1, Type.I8: 1, Type.BOOL: 1, Type.U16: 2, Type.I16: 2, Type.U32: 4, Type.I32: 4, Type.F32: 4,

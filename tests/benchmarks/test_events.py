@@ -20,7 +20,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import Rows
-from nervix_ffi.events import join
+from nervix_ffi._results.events import join
 from nervix_ffi.testing import LoopbackNode
 
 from ..probes import golden

@@ -156,7 +156,7 @@ def test_help_is_quick_and_names_every_command(
     done = run_python("""
 import sys
 from click.testing import CliRunner
-from nervix_ffi.cli.app import COMMANDS, nervix
+from nervix_ffi.cli._app import COMMANDS, nervix
 
 shown = CliRunner().invoke(nervix, ["--help"]).output
 assert all(f"  {name} " in shown for section in COMMANDS.values() for name in section)

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from nervix_ffi.cli.app import INTERRUPTED, UNKNOWN, nervix
+from nervix_ffi.cli._app import INTERRUPTED, UNKNOWN, nervix
 from nervix_ffi.testing import LoopbackNode
 
 
 @pytest.fixture(autouse=True)
 def keep_process_state(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr("nervix_ffi.cli.output.show_log", lambda: None)
+    monkeypatch.setattr("nervix_ffi.cli._output.show_log", lambda: None)
     handler = signal.getsignal(signal.SIGTERM)
     yield
     signal.signal(signal.SIGTERM, handler)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from nervix_ffi._snapshot import Snapshot
-from nervix_ffi.cli.graph import render_dot, render_mermaid
-from nervix_ffi.cli.output import listed
+from nervix_ffi._results.snapshot import Snapshot
+from nervix_ffi.cli._graph import render_dot, render_mermaid
+from nervix_ffi.cli._output import listed
 from nervix_ffi.errors import ProtocolError
 
 

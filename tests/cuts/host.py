@@ -113,7 +113,7 @@ class Story:
     rows: dict[str, list[tuple[int, int] | None]] = field(default_factory=dict)
     ticks: list[tuple[int, int] | None] = field(default_factory=list)
     attempts: list[Attempt] = field(default_factory=list)
-    submissions: dict[int, nervix_ffi.producer.SubmissionOutcome] = field(default_factory=dict)
+    submissions: dict[int, nervix_ffi.SubmissionOutcome] = field(default_factory=dict)
     #: Which ids were published into the relay `news`.
     published: list[int] = field(default_factory=list)
     transactions: list[str] = field(default_factory=list)

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from nervix_ffi import DataError, Schema
+from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._files.batches import iter_batches
 from nervix_ffi._files.draft import draft_schema
-from nervix_ffi.schema import batch_schema
 
 
 def read(

@@ -1,7 +1,7 @@
 """A connection that ends after any number of bytes, in either direction, by an end or a reset, in the clear or in TLS.
 
 First in its opening, and then in the scripted session of ``tests/cuts``, with everything open at once, which is held to the invariants
-that hold for it when it is cut at its frames. An ordinary run samples the counts; ``python tools/search.py bytes`` tries every
+that hold for it when it is cut at its frames. An ordinary run samples the counts; ``python tools/stress.py bytes`` tries every
 fiftieth, from the one that its seed names.
 """
 

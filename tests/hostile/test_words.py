@@ -9,9 +9,9 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import Outcome, UncertainError
+from nervix_ffi._sync.execution import failure_of
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import ReferenceExpired
-from nervix_ffi.execution import failure_of
 from nervix_ffi.testing import LoopbackNode
 
 from .. import endpoints

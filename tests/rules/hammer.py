@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Any
 
 import nervix_ffi
-from nervix_ffi.column import Column
+from nervix_ffi._data.column import Column
 
 logging.getLogger("nervix_ffi").addHandler(logging.NullHandler())
 

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 
 import nervix_ffi
-from nervix_ffi import _tracker
+from nervix_ffi._runtime import tracker as _tracker
 from nervix_ffi.enums import EndpointState, ReopenReason, Settlement
 from nervix_ffi.errors import ReopenRequiredError
 
@@ -28,7 +28,7 @@ node = node_with(GRAPH)
 
 def set_exit_flush(monkeypatch, producer, seconds):
     monkeypatch.setattr(sys.modules[type(producer).__module__], "EXIT_FLUSH_TIMEOUT_S", seconds)
-    monkeypatch.setattr("nervix_ffi._tracker.EXIT_FLUSH_TIMEOUT_S", seconds)
+    monkeypatch.setattr("nervix_ffi._runtime.tracker.EXIT_FLUSH_TIMEOUT_S", seconds)
 
 
 def eventually(condition):

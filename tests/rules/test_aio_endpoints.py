@@ -49,7 +49,7 @@ def test_blocking_sources_are_read_off_the_loop(node):
 
 
 def test_cancelled_load_of_a_stalled_source_resumes(node, monkeypatch):
-    monkeypatch.setattr("nervix_ffi.aio.producer.EXIT_FLUSH_TIMEOUT_S", PATIENCE)
+    monkeypatch.setattr("nervix_ffi.aio._producer.EXIT_FLUSH_TIMEOUT_S", PATIENCE)
 
     async def source(stall):
         table = pa.Table.from_pylist(rows(2, 3))

@@ -231,7 +231,7 @@ def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
         session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
         upload = session.prepare(f"UPLOAD RESOURCE prices VERSION '{path.parent / 'tree'}';")
         uploaded = disturbed("UploadResource", lambda: upload.run(timeout=PATIENCE))
-        assert uploaded.upload == nervix_ffi.archives.Upload(version=1)
+        assert uploaded.upload == nervix_ffi.Upload(version=1)
         for how in ("reset", "abort", "close"):
             cluster.control("call", kind="DownloadBackup", how=how, bytes=chance.randrange(size))
         backup(session, path)

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 import nervix_ffi
 from nervix_ffi import ClockChanged, ClockEnded, ClockGap, ClockTick
-from nervix_ffi.clock_events import ClockEvent, Pacing
+from nervix_ffi._results.clock_events import ClockEvent, Pacing
 from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, EventKind, SkipCause
 from nervix_ffi.testing import LoopbackNode
 

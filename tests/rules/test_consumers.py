@@ -84,10 +84,10 @@ def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Sessio
         1,
         EndpointState.ACTIVE,
     )
-    assert made.grant == nervix_ffi._endpoint.Grant(
+    assert made.grant == nervix_ffi.Grant(
         batches=7, bytes=3 * MIB, max_batch_rows=16, max_batch_bytes=64 * KIB
     )
-    assert made.policy == nervix_ffi._endpoint.Policy(
+    assert made.policy == nervix_ffi.Policy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 20 * SECOND, SECOND // 100, SECOND // 25
     )
     assert made.schema.names == ("id", "note")

@@ -2,7 +2,7 @@
 
 The script (``tests/cuts/host.py``) runs once to count its frames of each kind in each direction, ticks aside, and then once for each
 side of each frame. What holds after each run is in ``tests/cuts/invariants.py``. An ordinary run takes a sample of the places;
-``python tools/search.py cuts`` tries every variation of every place.
+``python tools/stress.py cuts`` tries every variation of every place.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from operator import methodcaller
 import pytest
 
 import nervix_ffi
-from nervix_ffi._handle import Call
+from nervix_ffi._native.handle import Call
 from nervix_ffi.errors import InterruptedReadError
 
 from ..endpoints import FIELDS, GRAPH, consumer, ids, producer, resends, rows

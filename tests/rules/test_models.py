@@ -24,6 +24,7 @@ from hypothesis.stateful import (
 )
 
 import nervix_ffi
+from nervix_ffi._sync.producer import SubmissionOutcome
 from nervix_ffi.enums import (
     EndpointState,
     ProcessingFailure,
@@ -32,7 +33,6 @@ from nervix_ffi.enums import (
     SubmissionResult,
     SubmissionUncertainty,
 )
-from nervix_ffi.producer import SubmissionOutcome
 from nervix_ffi.testing import LoopbackNode
 
 from ..endpoints import GRAPH, answer, consumer, describe, ids, ingestor, producer, rows

@@ -94,11 +94,11 @@ def lose(node: LoopbackNode, session: nervix_ffi.Session) -> None:
 def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     made = producer(session, credit_batches=7, credit_bytes=3 * MIB)
     assert (made.domain, made.name, made.generation) == (DOMAIN, "quick", 1)
-    assert made.grant == nervix_ffi._endpoint.Grant(
+    assert made.grant == nervix_ffi.Grant(
         batches=7, bytes=3 * MIB, max_batch_rows=65_536, max_batch_bytes=3 * MIB
     )
     second = 1_000_000_000
-    assert made.policy == nervix_ffi._endpoint.Policy(
+    assert made.policy == nervix_ffi.Policy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 60 * second, second // 100, second // 25
     )
     assert (made.state, made.admission) == (EndpointState.ACTIVE, Admission.OPEN)
@@ -265,7 +265,7 @@ def test_a_batch_completes_when_the_graph_is_through_with_it(
         assert not submission.done(), "delivered is not processed"
         delivery.ack(timeout=PATIENCE)
         outcome = submission.result(timeout=PATIENCE)
-    assert outcome == nervix_ffi.producer.SubmissionOutcome(SubmissionResult.COMPLETED)
+    assert outcome == nervix_ffi.SubmissionOutcome(SubmissionResult.COMPLETED)
     assert held.pending() == []
 
 

@@ -671,11 +671,11 @@ def test_a_command_of_another_session_is_recovered_under_its_reference(
         assert caught.value.outcome.disposition == Disposition.EXECUTION_REFERENCE_CONFLICT
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="UUIDv7"):
             other.prepare(SCHEMA, reference="mine")
-        preview = nervix_ffi.outcome.Fingerprint("t", 1, bytes(32))
+        preview = nervix_ffi.Fingerprint("t", 1, bytes(32))
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="COMMIT"):
             other.prepare(SCHEMA, fingerprint=preview)
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="32 bytes"):
-            other.prepare("COMMIT;", fingerprint=nervix_ffi.outcome.Fingerprint("t", 1, b"short"))
+            other.prepare("COMMIT;", fingerprint=nervix_ffi.Fingerprint("t", 1, b"short"))
     assert applied(node) == {append.reference: 1}
 
 

@@ -58,7 +58,7 @@ def test_an_upload_installs_a_version_and_reports_its_progress(
     assert outcome.upload.version == 1
     done, total = seen[-1]
     assert done == total > 800 * 256
-    assert upload(session, tree).upload == nervix_ffi.archives.Upload(version=2)
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=2)
 
 
 @pytest.mark.rule("U-4")
@@ -84,7 +84,7 @@ def test_an_upload_that_is_cut_after_any_frame_is_sent_again_whole(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, frames: int
 ) -> None:
     node.control("call", kind="UploadResource", how="reset", frames=frames)
-    assert upload(session, tree).upload == nervix_ffi.archives.Upload(version=1)
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
     assert uploads(node) == 2
 
 
@@ -94,7 +94,7 @@ def test_an_upload_whose_reply_was_lost_is_installed_once(
 ) -> None:
     node.control("call", kind="UploadResource", how="abort", execute=True)
     outcome = upload(session, tree)
-    assert outcome.upload == nervix_ffi.archives.Upload(version=1)
+    assert outcome.upload == nervix_ffi.Upload(version=1)
     assert outcome.origin is nervix_ffi.enums.Origin.RECOVERED
 
 
@@ -104,7 +104,7 @@ def test_the_reply_to_another_upload_is_no_answer(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, change: str
 ) -> None:
     node.control("call", kind="UploadResource", change=change)
-    assert upload(session, tree).upload == nervix_ffi.archives.Upload(version=1)
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
     assert uploads(node) == 2
 
 
@@ -117,7 +117,7 @@ def test_an_upload_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, 
         wait(cluster, held=1)
         cluster.control("leader", leader=list(cluster.nodes)[1])
         cluster.control("release")
-        assert call.result().upload == nervix_ffi.archives.Upload(version=1)
+        assert call.result().upload == nervix_ffi.Upload(version=1)
 
 
 @pytest.mark.blocking_only
@@ -132,9 +132,7 @@ def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
             upload(session, tree)
         node.control("clear")
         assert caught.value.execution is not None
-        assert caught.value.execution.run(timeout=PATIENCE).upload == nervix_ffi.archives.Upload(
-            version=1
-        )
+        assert caught.value.execution.run(timeout=PATIENCE).upload == nervix_ffi.Upload(version=1)
 
 
 @pytest.mark.blocking_only
@@ -152,7 +150,7 @@ def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, 
         upload(session, tree)
     sending.result()
     wait(node, held={"exactly": 0})
-    assert upload(session, tree).upload == nervix_ffi.archives.Upload(version=1)
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
 
 
 @pytest.mark.rule("L-3")

@@ -219,7 +219,7 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
         "ordered": ordered,
         "on_failure": failures.append,
     }
-    for module in ("nervix_ffi._writer", "nervix_ffi.aio._writer"):
+    for module in ("nervix_ffi._sync.writer", "nervix_ffi.aio._writer"):
         monkeypatch.setattr(f"{module}.IDLE_TIMEOUT_S", 0.001)  # Workers retire and restart.
 
     def numbers(first):

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 import nervix_ffi
-from nervix_ffi._write_ledger import Attempt, Ledger, WriteResult
+from nervix_ffi.ray._ledger import Attempt, Ledger, WriteResult
 
 from .support import PASSWORD, Shop, make_dataset, make_sales, read_saved
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pyarrow
 
-from nervix_ffi._handle import Handle
+from nervix_ffi._native.handle import Handle
 
 #: Bytes that memory may have grown by from the end of the warm-up to the end: pools of Python, pyarrow, the library and libc, which
 #: depend on how many threads were in which of them at once, and the soak's own records. Of an hour it is ten bytes a millisecond.

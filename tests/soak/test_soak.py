@@ -1,4 +1,4 @@
-"""Twenty seconds of the soak. An hour of it is ``python tools/search.py soak``."""
+"""Twenty seconds of the soak. An hour of it is ``python tools/stress.py soak``."""
 
 from __future__ import annotations
 

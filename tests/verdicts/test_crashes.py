@@ -23,7 +23,7 @@ PROGRAM = """
     import os, signal, sys
 
     import nervix_ffi
-    from nervix_ffi._journal import JournalFile
+    from nervix_ffi.verdicts._store import JournalFile
     from nervix_ffi.verdicts import *
 
     path, server, place = sys.argv[1:4]

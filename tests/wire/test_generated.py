@@ -11,6 +11,6 @@ import pytest
 
 @pytest.mark.rule("F-1", "CF-2")
 def test_the_generated_code_is_current(root: Path) -> None:
-    command = [sys.executable, str(root / "tools" / "wire_generate.py"), "--check"]
+    command = [sys.executable, str(root / "tools" / "codegen" / "wire_generate.py"), "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

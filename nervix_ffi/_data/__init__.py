@@ -1,0 +1,1 @@
+"""Schemas, values, batches and their conversions."""

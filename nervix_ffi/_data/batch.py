@@ -1,0 +1,142 @@
+"""Batches: rows for an ingestor, and rows from an emitter."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sized
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from nervix_ffi._data import arrow
+from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
+from nervix_ffi._data.column import Cells, Column, dicts, read_column
+from nervix_ffi._data.convert import convert_arrow
+from nervix_ffi._data.html import show_rows
+from nervix_ffi._data.model_reader import RowContainer, model_reader
+from nervix_ffi._data.models import RowLike
+from nervix_ffi._data.pandas import unwrap_frame
+from nervix_ffi._data.rows import NANOSECONDS, collect_rows, convert_rows
+from nervix_ffi._data.schema import Field, Schema, batch_schema
+from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.marshal import borrowed, check, require
+from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
+from nervix_ffi._text import printable_name
+from nervix_ffi.errors import InvalidArgumentError
+
+if TYPE_CHECKING:
+    import pyarrow
+
+    from nervix_ffi._ffi import CData
+
+
+class Batch(Table, RowContainer):
+    """Rows for an ingestor, or from an emitter. ``Producer.batch`` and ``Delivery.batch`` return it.
+
+    >>> producer = session.open_producer("till", "item STRING, cents I64")
+    >>> batch = producer.batch([{"item": "lamp", "cents": 4200}])
+    >>> batch.rows()
+    [{'item': 'lamp', 'cents': 4200}]
+    >>> batch.to_arrow().column_names
+    ['item', 'cents']
+
+    Libraries that read Arrow take a batch as it is: ``polars.DataFrame(batch)``. A batch never changes, and threads can share it.
+    """
+
+    def __init__(self, schema: Schema, pointer: CData) -> None:
+        self.schema = schema
+        self._pointer = pointer
+        self._count = int(lib.nx_batch_row_count(pointer))
+
+    def __reduce__(self) -> str:
+        refuse_pickling("batch", COPY_ROWS)
+
+    @staticmethod
+    def from_data(schema: Schema, data: BatchData, *, cast: bool = False) -> Batch:
+        """Build a batch without a producer.
+
+        Args:
+            schema: The fields of the batch.
+            data: An Arrow table, a DataFrame, or rows as dicts or models.
+            cast: Convert columns of other types, if no value changes.
+
+        Returns:
+            A batch that any producer with the same fields accepts.
+
+        Raises:
+            InvalidArgumentError: The data does not match ``schema``.
+        """
+        return batch_of(batch_schema(schema), data, cast)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __repr__(self) -> str:
+        return f"<Batch of {self._count} rows: {printable_name(', '.join(self.schema.names))}>"
+
+    def _repr_html_(self) -> str:
+        return show_rows(self)
+
+    @property
+    def ipc(self) -> memoryview:
+        """The batch as an Arrow IPC stream, read-only and not copied."""
+        pointer, length = ffi.new("const uint8_t **"), ffi.new("size_t *")
+        check(lib.nx_batch_ipc(self._pointer, pointer, length))
+        return borrowed(pointer[0], length[0], self._pointer)
+
+    def column(self, column: int | str) -> Column:
+        """One column, by position or by name. Raises InvalidArgumentError when there is none."""
+        index = self.schema.index(column)
+        return read_batch_column(self._pointer, index, self.schema.fields[index], self._count)
+
+    def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
+        if model is not None:
+            return list(map(model_reader(model, self.schema.fields, False), self.rows()))
+        columns = [
+            read_batch_column(self._pointer, index, field, self._count)
+            for index, field in enumerate(self.schema.fields)
+        ]
+        return dicts(columns, self._count, datetimes)
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
+        require("nxx_batch_", "reading a batch as Arrow")
+        return arrow.capsules(self._pointer)
+
+
+#: What becomes a batch: Arrow data of any library, or rows as dicts. All rows of a table are one batch.
+BatchData: TypeAlias = Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[RowLike]
+
+
+def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:
+    """Copies a column out of a batch of the library."""
+    functions = lib.nx_batch_states, lib.nx_batch_fixed, lib.nx_batch_varlen, lib.nx_batch_offsets
+    return read_column(
+        Cells(*(partial(function, batch) for function in functions)), index, field, rows
+    )
+
+
+def batch_of(schema: Schema, data: BatchData, cast: bool) -> Batch:
+    """Convert Arrow data or dicts to a batch with the schema of a producer or a consumer.
+
+    Raises:
+        DataError: A column or value does not fit.
+        TypeError: ``data`` is neither Arrow data nor rows.
+    """
+    if isinstance(data, Batch):
+        return data
+    source, options = unwrap_frame(data), {"cast": True} if cast else {}
+    if arrow.is_arrow(source):
+        pointer = convert_arrow(schema, source, options)
+    else:
+        units = NANOSECONDS if source is data else {}
+        pointer = convert_rows(schema, collect_rows(source), {**options, **units})
+    batch = Batch(schema, pointer)
+    if not batch and not isinstance(data, Sized):
+        raise InvalidArgumentError(
+            "the data yielded no rows, perhaps because it was read before; "
+            "pass an empty table or [] to send an empty batch"
+        )
+    return batch
+
+
+def arrow_schema(schema: Schema) -> pyarrow.Schema:
+    """The fields of a schema as pyarrow has them."""
+    return batch_of(batch_schema(schema), [], cast=False).to_arrow().schema

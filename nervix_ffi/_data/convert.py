@@ -1,0 +1,90 @@
+"""Calls into the core's conversion table. ``nervix_client_ext.h`` lists options and reports."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, stream_of
+from nervix_ffi._data.schema import Schema
+from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.marshal import NULL, Out, check, read_text, results
+from nervix_ffi.errors import DataError
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+CoreOptions: TypeAlias = Mapping[str, Any]
+Report: TypeAlias = dict[str, Any]
+
+
+def convert_arrow(
+    schema: Schema, data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions
+) -> CData:
+    """Return a native batch of all rows."""
+    batch, report = Out("nx_batch", lib.nx_batch_release), Out("nxx_text", lib.nxx_text_free)
+    stream, _owner = stream_of(data)
+    check(
+        lib.nxx_batch_from_stream(
+            schema._native, stream, *_encode(options), batch.place, report.place
+        )
+    )
+    if batch.pointer == NULL:
+        _read_report(report)
+    return batch.take()
+
+
+def convert_text(
+    schema: Schema, block: bytes | memoryview, options: CoreOptions
+) -> tuple[CData, Report]:
+    """Return a native batch of the complete rows in a block, and how much was consumed."""
+    batch, report = Out("nx_batch", lib.nx_batch_release), Out("nxx_text", lib.nxx_text_free)
+    # Released at once: CPython can crash collecting an exported memoryview in a traceback cycle.
+    with ffi.from_buffer("uint8_t[]", block) as data:
+        check(
+            lib.nxx_batch_from_text(
+                schema._native, data, len(block), *_encode(options), batch.place, report.place
+            )
+        )
+    consumed = _read_report(report)
+    return batch.take(), consumed
+
+
+def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
+    """Return the columns of the complete rows in a block, and how much was consumed."""
+    report = Out("nxx_text", lib.nxx_text_free)
+    with ffi.from_buffer("uint8_t[]", block) as data:
+        check(lib.nxx_infer_columns(data, len(block), *_encode(options), report.place))
+    return _read_report(report)
+
+
+def format_rows(data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions) -> bytes:
+    """Return rows as CSV without a header, or as JSON Lines."""
+    text = Out("nxx_text", lib.nxx_text_free)
+    stream, _owner = stream_of(data)
+    check(lib.nxx_text_from_stream(stream, *_encode(options), text.place))
+    return bytes(results(lib.nxx_text_read, text.take(), out="bytes")[0])
+
+
+def relocate(error: DataError, file: str | None, row: int, line: int | None = None) -> DataError:
+    """Restate an error in a part of a source, given the row and line at which that part starts."""
+    return DataError(
+        error.reason,
+        file=file,
+        row=None if error.row is None else row + error.row,
+        line=None if error.line is None or line is None else line + error.line,
+        column=error.column,
+    )
+
+
+def _encode(options: CoreOptions) -> tuple[bytes, int]:
+    data = json.dumps(options).encode() if options else b""
+    return data, len(data)
+
+
+def _read_report(out: Out) -> Report:
+    report: Report = json.loads(read_text(out))
+    if "error" in report:
+        raise DataError(**report["error"])
+    return report

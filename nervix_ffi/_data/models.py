@@ -1,0 +1,197 @@
+"""Row models: dataclasses, NamedTuples, TypedDicts and pydantic models (guide: "Typed rows")."""
+
+from __future__ import annotations
+
+import dataclasses
+import types
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from enum import Enum
+from functools import lru_cache
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Literal,
+    NamedTuple,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+from nervix_ffi._data.values import Redacted
+from nervix_ffi.errors import TypeMismatchError
+
+Model = TypeVar("Model")
+
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _NamedTuple(Protocol):
+    def _asdict(self) -> dict[str, Any]: ...
+
+
+class _PydanticModel(Protocol):
+    def model_dump(self) -> dict[str, Any]: ...
+
+
+#: A row to send: a dict or other mapping, a dataclass, a NamedTuple or a pydantic model.
+RowLike: TypeAlias = Mapping[str, object] | _Dataclass | _NamedTuple | _PydanticModel
+
+#: Classes of uuid and pydantic, by name so that neither is imported, and the types they stand for.
+_WRAPPERS = {"UUID": str, "SecretStr": str, "SecretBytes": bytes}
+_CONSTRAINED = {
+    "EmailStr": str,
+    "AwareDatetime": datetime,
+    "PastDatetime": datetime,
+    "FutureDatetime": datetime,
+}
+
+
+class Hint(NamedTuple):
+    """What an annotation allows.
+
+    Attributes:
+        kind: The type of the plain value, such as ``int`` or ``list``. ``object`` allows anything.
+        wrapper: The class that holds that value, such as an Enum or ``tuple``.
+        element: The hint for the elements of a list.
+        spelling: A field type given with ``Annotated``.
+    """
+
+    kind: Any
+    wrapper: Any = None
+    element: Hint | None = None
+    nullable: bool = False
+    redactable: bool = False
+    sensitive: bool = False
+    spelling: str = ""
+
+
+def is_pydantic(model: type) -> bool:
+    """Return whether a class is a pydantic model."""
+    return hasattr(model, "model_validate") and hasattr(model, "model_fields")
+
+
+@lru_cache(maxsize=256)
+def _attribute_names(model: Any) -> tuple[str, ...] | None:
+    if dataclasses.is_dataclass(model):
+        return tuple(field.name for field in dataclasses.fields(model))
+    if is_pydantic(model):
+        return (*model.model_fields, *model.model_computed_fields)
+    return getattr(model, "_fields", None) if issubclass(model, tuple) else None
+
+
+def as_dict(row: Any) -> dict[Any, Any] | None:
+    """Return a row as a plain dict that shares its values, or None if it is not a row."""
+    model: Any = type(row)
+    if model is dict:
+        return row  # type: ignore[no-any-return]
+    names = _attribute_names(model)
+    if names is None:
+        return dict(row) if isinstance(row, Mapping) else None
+    values = {name: getattr(row, name) for name in names}
+    if extra := getattr(row, "__pydantic_extra__", None):
+        values.update(extra)
+    return values
+
+
+def unwrap(value: Any) -> Any:
+    """Return the plain value of an Enum member, a UUID or a pydantic secret."""
+    if isinstance(value, Enum):
+        return value.value
+    if type(value).__name__ not in _WRAPPERS:
+        return value
+    return value.get_secret_value() if hasattr(value, "get_secret_value") else str(value)
+
+
+def model_hints(model: Any) -> dict[str, Hint]:
+    """Return the fields of a model in order."""
+    names = _attribute_names(model) if isinstance(model, type) else None
+    if names is None and not hasattr(model, "__required_keys__"):
+        found = getattr(model, "__name__", f"an instance of {type(model).__name__}")
+        raise TypeError(
+            f"expected a dataclass, NamedTuple, TypedDict or pydantic model class, not {found}"
+        )
+    if is_pydantic(model):
+        return {
+            name: _parse_hint(info.rebuild_annotation())
+            for name, info in model.model_fields.items()
+        }
+    try:
+        annotations = get_type_hints(model, include_extras=True)
+    except NameError as error:
+        raise TypeMismatchError(
+            f"cannot resolve the annotations of {model.__name__}: {error}"
+        ) from None
+    return {name: _parse_hint(annotations.get(name, Any)) for name in names or annotations}
+
+
+def computed_hints(model: Any) -> dict[str, Hint]:
+    """Return a pydantic model's computed fields, which are sent but never read."""
+    hints = {}
+    for name, info in getattr(model, "model_computed_fields", {}).items():
+        getter = getattr(info.wrapped_property, "fget", None) or info.wrapped_property.func
+        annotations = get_type_hints(getter, include_extras=True)
+        hints[name] = _parse_hint(annotations.get("return", info.return_type))
+    return hints
+
+
+def omissible_keys(model: Any) -> set[str]:
+    """Return the keys that rows of a TypedDict may lack."""
+    keys = set(getattr(model, "__optional_keys__", ()))
+    if hasattr(model, "__optional_keys__"):  # It overlooks qualifiers in postponed annotations.
+        for name, annotation in get_type_hints(model, include_extras=True).items():
+            if _qualifier(annotation) == "NotRequired":
+                keys.add(name)
+            elif _qualifier(annotation) == "Required":
+                keys.discard(name)
+    return keys
+
+
+def _qualifier(annotation: Any) -> str | None:
+    return getattr(get_origin(annotation), "_name", None)
+
+
+def _parse_hint(annotation: Any) -> Hint:
+    origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    if origin is Annotated:
+        hint = _parse_hint(arguments[0])
+        notes = [one for one in arguments[1:] if isinstance(one, str)]
+        text = " ".join(note for note in notes if note.isupper())
+        marked = any("SENSITIVE" in note or note.lower() == "sensitive" for note in notes)
+        return hint._replace(
+            spelling=text.replace("SENSITIVE", "").strip() or hint.spelling,
+            sensitive=hint.sensitive or marked,
+        )
+    if _qualifier(annotation) in ("Required", "NotRequired", "ReadOnly", "Final"):
+        return _parse_hint(arguments[0])
+    for target in ("__supertype__", "__value__"):  # NewType, and the type statement.
+        if hasattr(annotation, target):
+            return _parse_hint(getattr(annotation, target))
+    if origin in (Union, types.UnionType, Literal):
+        members = set(map(type, arguments)) if origin is Literal else arguments
+        others = [one for one in members if one not in (types.NoneType, Redacted)]
+        hint = _parse_hint(others[0]) if len(others) == 1 else Hint(annotation)
+        return hint._replace(
+            nullable=hint.nullable or types.NoneType in members,
+            redactable=hint.redactable or Redacted in members,
+            sensitive=Redacted in members or any(_parse_hint(one).sensitive for one in others),
+        )
+    if origin in (list, Sequence) or (origin is tuple and arguments[1:] == (...,)):
+        element = _parse_hint(arguments[0] if arguments else Any)
+        return Hint(list, tuple if origin is tuple else None, element)
+    if annotation in (Any, object):
+        return Hint(object, nullable=True, redactable=True)
+    if isinstance(origin, type) and issubclass(origin, Enum):
+        kinds = {type(member.value) for member in origin}
+        return Hint(kinds.pop(), origin) if len(kinds) == 1 else Hint(origin)
+    name = getattr(annotation, "__name__", "")
+    if name in _WRAPPERS:
+        return Hint(_WRAPPERS[name], annotation, sensitive=name.startswith("Secret"))
+    return Hint(_CONSTRAINED.get(name, annotation), redactable=annotation is Redacted)

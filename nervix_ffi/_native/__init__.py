@@ -1,0 +1,1 @@
+"""The C boundary: loading libraries, marshalling, handles and deadlines."""

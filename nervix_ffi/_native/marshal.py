@@ -1,0 +1,180 @@
+"""Marshalling between Python and the C interface: strings, out-parameters and errors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+from nervix_ffi._native.library import VARIABLE, extension, ffi, lib, library
+from nervix_ffi._text import one_line
+from nervix_ffi.enums import OpenRefusal, RestorationCause, read
+from nervix_ffi.errors import (
+    ERROR_CLASSES,
+    ConnectError,
+    Error,
+    InvalidArgumentError,
+    UnsupportedError,
+)
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData, Lib
+
+NULL: CData = ffi.NULL
+
+_NO_CREDIT = (OpenRefusal.SESSION_CAPACITY_EXHAUSTED, OpenRefusal.NODE_CAPACITY_EXHAUSTED)
+
+#: A function of the library that releases an object.
+Release = Callable[["CData"], object]
+
+
+def unsupported_error(feature: str) -> UnsupportedError:
+    """Return the error for a feature that the selected library lacks."""
+    return UnsupportedError(
+        f"{feature} is not supported by {library().path}; "
+        f"unset {VARIABLE} to use the bundled library"
+    )
+
+
+def require(prefix: str, feature: str) -> None:
+    """Raise UnsupportedError for ``feature`` unless the extensions with this prefix exist."""
+    if not extension(prefix):
+        raise unsupported_error(feature)
+
+
+def encode(text: str, what: str) -> bytes:
+    """Encode a string argument as UTF-8. ``what`` names it in errors."""
+    if not isinstance(text, str):
+        raise TypeError(f"{what} is text (str), not {type(text).__name__}")
+    try:
+        return text.encode("utf-8")
+    except UnicodeEncodeError as failure:
+        raise InvalidArgumentError(
+            f"{what} has a lone surrogate at index {failure.start}; pass well-formed text"
+        ) from None
+
+
+def optional(text: str | None, what: str) -> tuple[CData | bytes, int]:
+    """Return the pointer and length of an optional string."""
+    if text is None:
+        return NULL, 0
+    data = encode(text, what)
+    return data, len(data)
+
+
+#: Reads an out-parameter: from the places that were written, and the index of its own.
+_Reader = Callable[[list["CData"], int], object]
+
+_READERS: dict[str, _Reader] = {
+    "text": lambda places, at: read_bytes(places[at], places[at + 1]).decode("utf-8", "replace"),
+    "bytes": lambda places, at: read_bytes(places[at], places[at + 1]),
+}
+
+
+@cache
+def _places(out: str) -> tuple[list[str], list[tuple[_Reader, int]]]:
+    """The C types of out-parameters, and how to read them: see ``results``."""
+    types: list[str] = []
+    readers = []
+    for kind in out.split():
+        readers.append((_READERS.get(kind, _value), len(types)))
+        types += ["const uint8_t **", "size_t *"] if kind in _READERS else [f"{kind} *"]
+    return types, readers
+
+
+def _value(places: list[CData], at: int) -> object:
+    return places[at][0]
+
+
+def results(function: Callable[..., Any], *arguments: object, out: str) -> Any:
+    """Call a C function and return its out-parameters, or None if it returns false.
+
+    ``out`` lists their types. "text" and "bytes" each stand for a pointer and a length:
+
+        name, generation = results(lib.nx_event_subscription, event, out="text uint64_t")
+    """
+    types, readers = _places(out)
+    places = [ffi.new(c_type) for c_type in types]
+    answer = function(*arguments, *places)
+    if answer is False:
+        return None
+    if answer is not None and answer is not True:
+        check(answer)
+    return [reader(places, at) for reader, at in readers]
+
+
+def read_bytes(pointer: CData, length: CData) -> bytes:
+    """Copy the borrowed bytes that two out-parameters describe."""
+    size: int = length[0]
+    return ffi.buffer(pointer[0], size)[:] if size else b""
+
+
+def borrowed(pointer: CData, length: int, owner: CData) -> memoryview:
+    """Return a read-only view of memory in ``owner``, which the view keeps alive."""
+    if not length:
+        return memoryview(b"")
+    # The list keeps the owner alive until the view is gone.
+    return memoryview(ffi.buffer(ffi.gc(pointer, [owner].append), length)).toreadonly()
+
+
+class Out:
+    """An out-parameter for a new native object. It frees the object unless that is taken."""
+
+    __slots__ = ("_free", "place")
+
+    def __init__(self, c_type: str, free: Release) -> None:
+        self._free = free
+        self.place: CData = ffi.new(f"{c_type} **")
+
+    def __del__(self) -> None:
+        if hasattr(self, "place") and self.place[0] != NULL:  # Ctrl-C may have ended __init__.
+            self._free(self.place[0])
+
+    @property
+    def pointer(self) -> CData:
+        """The object. NULL when the library made none, and after ``take``."""
+        pointer: CData = self.place[0]
+        return pointer
+
+    def take(self) -> CData:
+        """Take the object, which is then freed with its last reference."""
+        # In this order, Ctrl-C can at worst leak the object, and never free it twice.
+        pointer, self.place[0] = self.place[0], NULL
+        return ffi.gc(pointer, self._free)
+
+
+def read_text(out: Out) -> str:
+    """Take and decode an nxx_text."""
+    (text,) = results(lib.nxx_text_read, out.take(), out="text")
+    return str(text)
+
+
+def read_restoration(
+    function: Callable[..., bool], event: CData
+) -> tuple[RestorationCause | int | None, str | None, float | None]:
+    """Return the cause, message and retry delay in seconds of a failed restoration, if known."""
+    found = results(function, event, out="nxx_restoration_cause text uint64_t")
+    if found is None:
+        return None, None, None
+    cause, message, delay_ns = found
+    return read(RestorationCause, cause), message, delay_ns / 1e9
+
+
+def check(error: CData) -> None:
+    """Raise the exception for ``error``, unless it is NULL."""
+    if error != NULL:
+        raise read_error(ffi.gc(error, lib.nx_error_free))
+
+
+def read_error(error: CData, lib: Lib = lib) -> Error:
+    """Convert a native error to an exception. ``lib`` is the library that created it."""
+    (message,) = results(lib.nx_error_message, error, out="text")
+    refusal = results(lib.nx_error_open_refusal, error, out="nx_open_refusal")
+    if refusal is not None and refusal[0] in _NO_CREDIT:
+        message += "; pass a smaller credit_bytes to every producer and consumer, or close some"
+    failure = ERROR_CLASSES.get(lib.nx_error_kind_of(error), Error)(one_line(message))
+    if isinstance(failure, ConnectError) and extension("nxx_error_unauthenticated"):
+        failure.unauthenticated = lib.nxx_error_unauthenticated(error)
+    if refusal is not None:
+        failure.refusal = read(OpenRefusal, refusal[0])
+    return failure

@@ -1,0 +1,1 @@
+"""Statement text: lexing, splitting, parameter binding and redaction."""

@@ -1,0 +1,152 @@
+"""The structure of a graph file: what each statement is about, and which ones commit together."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from nervix_ffi._plexus.lexer import Token, tokenize
+from nervix_ffi._plexus.statements import BOUNDARIES, Statement
+from nervix_ffi.errors import InvalidArgumentError
+
+PROCESSORS = (
+    *("junction", "deduplicator", "reorderer", "correlator", "reingestor", "generator"),
+    *("inferencer", "window processor", "wasm processor"),
+)
+WIRE_SCHEMAS = ("wire json schema", "wire cbor schema", "wire avro schema")
+
+_PLAIN_KINDS = (
+    *PROCESSORS,
+    *WIRE_SCHEMAS,
+    *("schema", "relay", "parametrizer", "branch", "resource", "vhost", "udf", "user", "domain"),
+    *("placement", "subscription", "hash map", "signaling protocol"),
+    *("ingestor", "emitter", "codec"),
+)
+
+#: Each kind with the number of connector words before it, in order of precedence. Connectors are
+#: not listed, because servers keep adding them. Only CREATE names a connector.
+_HEADS = (
+    *((0, kind) for kind in _PLAIN_KINDS),
+    *((2, "ingestor"), (2, "emitter"), (0, "client"), (0, "endpoint")),
+    *((1, "client"), (1, "endpoint"), (1, "domain"), (1, "codec"), (2, "codec")),
+)
+
+
+class Head(NamedTuple):
+    """The start of a statement in lower case. Parts that it lacks are empty."""
+
+    verb: str
+    kind: str = ""
+    name: str = ""
+    #: The words before the kind, such as "kafka topic".
+    connector: str = ""
+    if_not_exists: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.verb.upper()} {self.kind.upper()} {self.name}".strip()
+
+
+class Outline:
+    """The tokens of a statement that are outside all brackets, and its head."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self.tokens: list[Token] = []
+        #: Every token in lower case, including those inside brackets.
+        self.all_words: list[str] = []
+        #: ``tokens`` in lower case.
+        self.words: list[str] = []
+        depth = 0
+        for token in tokenize(text, comments=False):
+            word = token.text.lower().strip("`")
+            self.all_words.append(word)
+            depth -= token.text in (")", "]", "}")
+            if depth == 0:
+                self.tokens.append(token)
+                self.words.append(word)
+            depth += token.text in ("(", "[", "{")
+        #: ``name_index`` is the position of the head's name in ``tokens``.
+        self.head, self.name_index = self._read_head()
+
+    def _read_head(self) -> tuple[Head, int]:
+        words = self.words
+        verb = words[0] if words else ""
+        if verb not in ("create", "alter", "drop", "upload"):
+            return Head(verb), 0
+        if_not_exists = words[1:4] == ["if", "not", "exists"]
+        start = 4 if if_not_exists else 1
+        start += words[start : start + 1] in (["attached"], ["detached"])
+        for prefix, kind in _HEADS:
+            first = start + prefix
+            end = first + kind.count(" ") + 1
+            if end < len(words) and words[first:end] == kind.split():
+                return Head(
+                    verb, kind, words[end], " ".join(words[start:first]), if_not_exists
+                ), end
+        return Head(verb), 0
+
+    def find(self, *phrase: str) -> int | None:
+        """Return the index of the token that follows ``phrase``, searching after the head."""
+        for end in range(self.name_index + 1 + len(phrase), len(self.words)):
+            if tuple(self.words[end - len(phrase) : end]) == phrase:
+                return end
+        return None
+
+    def fields(self) -> str:
+        """Return the source text inside the first pair of parentheses."""
+        index = self.find("(")
+        if index is None:
+            return ""
+        return self.text[self.tokens[index - 1].end : self.tokens[index].start]
+
+    def replace(self, index: int, text: str) -> str:
+        """Return the statement with one token replaced."""
+        token = self.tokens[index]
+        return self.text[: token.start] + text + self.text[token.end :]
+
+
+@dataclass(eq=False)
+class Stage:
+    """One transaction, or one statement that cannot be part of a transaction."""
+
+    domain: str | None
+    statements: list[Statement]
+    transactional: bool
+    #: Whether the script itself encloses the statements in BEGIN and COMMIT.
+    explicit: bool = False
+
+
+def group_stages(statements: list[Statement], domain: str | None) -> list[Stage]:
+    """Group each BEGIN ... COMMIT block, and each other run of model changes, into one stage.
+
+    Raises:
+        InvalidArgumentError: A block is unbalanced or contains a statement that it must not.
+    """
+    stages: list[Stage] = []
+    begin: Statement | None = None
+    for statement in statements:
+        words = Outline(statement.text).words
+        if words == ["begin", ";"] and begin is None:
+            begin = statement
+            stages.append(Stage(domain, [], transactional=True, explicit=True))
+        elif words == ["commit", ";"] and begin is not None:
+            begin = None
+        elif statement.kind in BOUNDARIES:
+            raise InvalidArgumentError(f"{statement}: expected matching pairs of BEGIN and COMMIT")
+        elif statement.transactional:
+            if begin is None and (
+                not stages or stages[-1].explicit or not stages[-1].transactional
+            ):
+                stages.append(Stage(domain, [], transactional=True))
+            stages[-1].statements.append(statement)
+        elif begin is None:
+            domain = statement.selects or domain
+            stages.append(Stage(domain, [statement], transactional=False))
+        elif words[:2] not in (["describe", "transaction"], ["show", "transactions"]):
+            raise InvalidArgumentError(
+                f"{statement}: this cannot be part of a transaction; "
+                "move it before BEGIN or after COMMIT"
+            )
+    if begin is not None:
+        raise InvalidArgumentError(f"{begin}: the transaction has no COMMIT")
+    return [stage for stage in stages if stage.statements]

@@ -1,0 +1,205 @@
+"""Splits scripts, binds parameters, and builds the statements that methods send."""
+
+from __future__ import annotations
+
+import json
+import os
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import takewhile
+from pathlib import Path
+
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.marshal import Out, check, encode, read_text
+from nervix_ffi._plexus.lexer import MAX_NAME_BYTES, identifier, redact, tokenize
+from nervix_ffi._plexus.literals import format_literal
+from nervix_ffi._text import cut
+from nervix_ffi.errors import CommandFailed, InvalidArgumentError
+
+#: The kinds of statements that begin or end a transaction.
+BOUNDARIES = ("BEGIN", "COMMIT", "REVERT")
+
+
+@dataclass(frozen=True)
+class Statement:
+    """One statement of a script. Its ``str`` and ``repr`` are redacted.
+
+    Attributes:
+        text: The source text, including secrets and the final semicolon.
+        line: The line on which it starts, counted from 1.
+        kind: Empty for a model change, "READ", "DOMAIN" for a command about a whole domain,
+            "COMMAND" for one about users, nodes or the cluster, or the head of a statement that
+            the client handles itself, such as "USE" or "BEGIN".
+    """
+
+    text: str
+    line: int
+    kind: str
+
+    @property
+    def selects(self) -> str | None:
+        """The domain that a USE selects."""
+        if self.kind != "USE":
+            return None
+        return tokenize(self.text, comments=False)[1].text.strip("`").lower()
+
+    @property
+    def transactional(self) -> bool:
+        """Whether a transaction can hold the statement."""
+        return not self.kind
+
+    @property
+    def head(self) -> str:
+        """The leading words, such as "CREATE SCHEMA visit"."""
+        tokens = tokenize(redact(self.text), comments=False)
+        words = takewhile(lambda token: token.kind in ("word", "number"), tokens)
+        return cut(" ".join(word.text for word in words), 60)
+
+    def __repr__(self) -> str:
+        return f"Statement(text={redact(self.text)!r}, line={self.line}, kind={self.kind!r})"
+
+    def __str__(self) -> str:
+        first, *rest = redact(self.text).splitlines()
+        return f"line {self.line}: {first}{' ...' if rest else ''}"
+
+
+def read_script(source: str | os.PathLike[str]) -> str:
+    """Return a script, given its text or its path."""
+    if is_script(source):
+        return str(source)
+    try:
+        return Path(source).read_text(encoding="utf-8")
+    except FileNotFoundError as error:
+        hint = "no such file; a statement ends with a semicolon"
+        raise FileNotFoundError(error.errno, hint, redact(os.fspath(source))) from None
+
+
+@contextmanager
+def naming_file(source: str | os.PathLike[str]) -> Iterator[None]:
+    """Record the script's path in a CommandFailed."""
+    try:
+        yield
+    except CommandFailed as failure:
+        if not is_script(source):
+            failure.file = os.fspath(source)
+        raise
+
+
+def is_script(source: str | os.PathLike[str]) -> bool:
+    """Return whether ``source`` is the text of a script rather than a path."""
+    return isinstance(source, str) and (";" in source or "\n" in source)
+
+
+def split(script: str) -> list[Statement]:
+    """Split a script into classified statements."""
+    data = encode(script, "the script")
+    out = Out("nxx_text", lib.nxx_text_free)
+    check(lib.nxx_script_split(data, len(data), out.place))
+    return [
+        Statement(
+            data[part["start"] : part["end"]].decode("utf-8") + ";",
+            data.count(b"\n", 0, part["start"]) + 1,
+            part["kind"],
+        )
+        for part in json.loads(read_text(out))
+    ]
+
+
+def bound(query: str, values: Sequence[object] | None) -> str:
+    """Replace the parameters $1, $2, ... with literals, except in strings and comments."""
+    encode(query, "the command")
+    if values is None:
+        if "$" not in query:
+            return query
+        values = ()
+    if isinstance(values, (str, bytes, bytearray, Mapping, set, frozenset)):
+        raise TypeError("values is a list, with one value for $1, one for $2 and so on")
+    parameters = {f"${number}": value for number, value in enumerate(values, 1)}
+    tokens = tokenize(query, comments=False)
+    words = ["", *(token.text.upper() for token in tokens), ""]
+    parts: list[str] = []
+    end, in_braces = 0, False
+    for before, token, after in zip(words, tokens, words[2:]):
+        if token.text in ("{", "}"):
+            in_braces = token.text == "{"
+        if token.kind != "parameter":
+            continue
+        if token.text not in parameters:
+            raise InvalidArgumentError(
+                f"there is no value for {token.text}; pass one item in `values` per parameter"
+            )
+        # START AT and { key = value } take literals, not expressions.
+        bare = before == "AT" or (in_braces and before == "=" and after in (",", "}"))
+        try:
+            literal = format_literal(parameters[token.text], expression=not bare)
+        except ValueError as error:
+            raise InvalidArgumentError(f"cannot bind {token.text}: {error}") from None
+        parts += query[end : token.start], literal
+        end = token.end
+    if unused := sorted(parameters.keys() - words):
+        raise InvalidArgumentError(
+            f"the statement does not use {', '.join(unused)}; write parameters outside quotes"
+        )
+    return "".join(parts) + query[end:]
+
+
+def state_statement(relay: str, key: Mapping[str, object] | None) -> str:
+    """Build SHOW RELAY ... MATERIALIZED STATE, up to its LIMIT clause."""
+    query = f"SHOW RELAY {identifier(relay, 'relay')} MATERIALIZED STATE"
+    if not key:
+        return query
+    pairs = (f"{identifier(name, 'field')} = ${number}" for number, name in enumerate(key, 1))
+    return bound(f"{query} FOR BRANCH KEY {{ {', '.join(pairs)} }}", list(key.values()))
+
+
+def subscribe_statement(
+    source: str,
+    *,
+    where: str | None,
+    values: Sequence[object] | None,
+    name: str | None,
+    delivery: str | None,
+    sample_rate: float | Decimal | None,
+) -> str:
+    """Build CREATE SUBSCRIPTION for a relay, or bind ``source`` if it is that statement."""
+    if not isinstance(source, str):
+        raise TypeError(
+            "source is the name of a relay or a CREATE SUBSCRIPTION statement (str), "
+            f"not {type(source).__name__}"
+        )
+    if [statement.kind for statement in split(source)] == ["CREATE SUBSCRIPTION"]:
+        if (where, name, delivery, sample_rate) != (None,) * 4:
+            raise InvalidArgumentError(
+                "source is a whole statement; write where, name, delivery and sample_rate into it"
+            )
+        return bound(source, values)
+    relay = identifier(source, "relay")
+    if name is None:
+        suffix = f"_{uuid.uuid4().hex}"
+        name = relay[: MAX_NAME_BYTES - len(suffix)] + suffix
+    words = ["CREATE SUBSCRIPTION", identifier(name, "subscription"), "TO", relay]
+    if delivery is not None:
+        if str(delivery).upper() not in ("BLOCKING", "DROPPING"):
+            raise InvalidArgumentError(f"delivery must be BLOCKING or DROPPING, not {delivery!r}")
+        words.append(delivery.upper())
+    if sample_rate is not None:
+        words.append(f"BATCH SAMPLE RATE {_format_rate(sample_rate)}")
+    if where is not None:
+        condition = bound(where, values)
+        statements = split(f"WHERE {condition}")
+        if len(statements) > 1:
+            raise InvalidArgumentError("where must be one condition, without a second statement")
+        words.append(statements[0].text.removesuffix(";"))
+    elif values is not None:
+        raise InvalidArgumentError("values needs a where condition with parameters such as $1")
+    return " ".join(words) + ";"
+
+
+def _format_rate(rate: float | Decimal) -> str:
+    with suppress(ArithmeticError):
+        if 0 <= (number := Decimal(str(rate))) <= 1:
+            return f"{number:f}"
+    raise InvalidArgumentError(f"sample_rate must be a number from 0 to 1, not {rate!r}")

@@ -1,0 +1,1 @@
+"""The outcomes, events and other records that calls return."""

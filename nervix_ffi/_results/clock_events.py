@@ -1,0 +1,154 @@
+"""Events of attached domain clocks (Client manual, B-9)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.marshal import read_restoration, results
+from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, RestorationCause, read
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+
+@dataclass(frozen=True)
+class Pacing:
+    """The parameters of a paced clock. Times are in nanoseconds.
+
+    Attributes:
+        period: The domain time between ticks.
+        skew: How far an event's timestamp may be from its tick.
+        logical_origin: The domain time at `utc_anchor`.
+        utc_anchor: The wall-clock time at `logical_origin`.
+        time_rate: Seconds of domain time per wall-clock second.
+    """
+
+    period: int
+    skew: int
+    logical_origin: int
+    utc_anchor: int
+    time_rate: float
+
+
+@dataclass(frozen=True)
+class ClockEvent:
+    """An event of a domain's clock. A slow reader gets only the newest tick and change."""
+
+    domain: str
+
+
+@dataclass(frozen=True)
+class ClockChanged(ClockEvent):
+    """The clock was started, stopped or restored.
+
+    >>> clock = session.attach_clock("simulation")
+    >>> event = clock.next()
+    >>> if isinstance(event, nervix_ffi.ClockChanged):
+    ...     print(event.state, event.pacing)
+
+    Attributes:
+        generation: The generation of the ticks that follow.
+        state: The new state.
+        pacing: The parameters of a paced clock, otherwise None.
+    """
+
+    generation: int
+    state: ClockState | int
+    pacing: Pacing | None
+
+
+@dataclass(frozen=True)
+class ClockTick(ClockEvent):
+    """A paced clock reached a boundary. Timestamps are nanoseconds since the Unix epoch.
+
+    >>> clock = session.attach_clock("simulation")
+    >>> clock.next()
+    ClockTick(domain='simulation', generation=1, id=..., logical_boundary=...)
+
+    Attributes:
+        generation: The clock's generation.
+        id: The tick's number, from 1. Numbers may be skipped.
+        logical_boundary: The domain time of the boundary.
+        authority_utc: When the server that owns the clock announced the tick.
+        serving_logical: The domain time that this session's server read then.
+    """
+
+    generation: int
+    id: int
+    logical_boundary: int
+    authority_utc: int
+    serving_logical: int
+
+
+@dataclass(frozen=True)
+class ClockGap(ClockEvent):
+    """The connection was lost. The next ClockChanged reports the current state.
+
+    >>> clock = session.attach_clock("simulation")
+    >>> event = clock.next()
+    >>> if isinstance(event, nervix_ffi.ClockGap):
+    ...     print(f"events of {event.domain} are missing: {event.kind}")
+
+    Attributes:
+        kind: INTERRUPTED, or RESTORATION_FAILED if the server refused to reattach the clock.
+            The session retries.
+        cause: Why the restoration failed. This and the following are None for INTERRUPTED, and
+            with an official library that does not report them.
+        message: The server's explanation.
+        retry_after: Seconds until the next attempt.
+    """
+
+    kind: ClockEventKind | int
+    cause: RestorationCause | int | None = None
+    message: str | None = None
+    retry_after: float | None = None
+
+
+@dataclass(frozen=True)
+class ClockEnded(ClockEvent):
+    """The server ended the attachment. This is its last event.
+
+    >>> clock = session.attach_clock("simulation")
+    >>> event = clock.next()
+    >>> if isinstance(event, nervix_ffi.ClockEnded):
+    ...     print(event.reason)
+
+    Attributes:
+        reason: Why it ended.
+    """
+
+    reason: ClockEndReason | int
+
+
+#: The out-parameters for a clock's pacing and for a tick.
+PACING, TICK = "uint64_t uint64_t int64_t int64_t double", "uint64_t int64_t int64_t int64_t"
+
+
+def read_clock_event(event: CData) -> ClockEvent:
+    """Copy a native clock event. The caller keeps ownership."""
+    (domain,) = results(lib.nx_clock_event_domain, event, out="text")
+    kind = read(ClockEventKind, lib.nx_clock_event_kind_of(event))
+    if kind == ClockEventKind.ENDED:
+        return ClockEnded(
+            domain,
+            read(
+                ClockEndReason,
+                *results(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason"),
+            ),
+        )
+    if kind == ClockEventKind.RESTORATION_FAILED:
+        return ClockGap(domain, kind, *read_restoration(lib.nxx_clock_event_restoration, event))
+    if kind not in (ClockEventKind.STATE, ClockEventKind.TICK):
+        return ClockGap(domain, kind)
+    (generation,) = results(lib.nx_clock_event_generation, event, out="uint64_t")
+    if kind == ClockEventKind.TICK:
+        return ClockTick(domain, generation, *results(lib.nx_clock_event_tick, event, out=TICK))
+    state = read(ClockState, *results(lib.nx_clock_event_state, event, out="nx_clock_state"))
+    pacing = (
+        Pacing(*results(lib.nx_clock_event_paced, event, out=PACING))
+        if state == ClockState.PACED
+        else None
+    )
+    return ClockChanged(domain, generation, state, pacing)

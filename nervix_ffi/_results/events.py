@@ -1,0 +1,283 @@
+"""What a subscription reports: rows, the gaps between them, and its end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from nervix_ffi._data import arrow
+from nervix_ffi._data.arrow import Table
+from nervix_ffi._data.batch import Batch, read_batch_column
+from nervix_ffi._data.column import Cells, Column, dicts, read_column
+from nervix_ffi._data.html import show_rows
+from nervix_ffi._data.model_reader import RowContainer, model_reader
+from nervix_ffi._data.schema import Schema, read_schema
+from nervix_ffi._native.library import extension, ffi, lib
+from nervix_ffi._native.log import logger
+from nervix_ffi._native.marshal import Out, borrowed, check, read_restoration, require, results
+from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
+from nervix_ffi._text import LONGEST_TEXT, cut, printable_name, printable_text
+from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, read
+from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
+
+if TYPE_CHECKING:
+    import pyarrow
+
+    from nervix_ffi._ffi import CData
+
+
+@dataclass(eq=False, repr=False)
+class Event(RowContainer, Table):
+    """Something that a subscription reports: Rows, a Gap, or Ended.
+
+    >>> def lamps(event: nervix_ffi.Event) -> int:
+    ...     return sum(row["item"] == "lamp" for row in event.rows())
+
+    ``subscription`` is the name of the subscription. ``generation`` is the server's number for
+    it, counted per connection. It can repeat after a reconnect, so only a Gap signals lost rows.
+    """
+
+    subscription: str
+    generation: int
+
+    def __repr__(self) -> str:
+        said = ", ".join(
+            f"{name}={value!r}"
+            for name, value in vars(self).items()
+            if value is not None and name[0] != "_"
+        )
+        return cut(f"{type(self).__name__}({said})", LONGEST_TEXT)
+
+
+@dataclass(eq=False, repr=False)
+class Gap(Event):
+    """Rows may be missing here, and some may come twice after it. The subscription goes on.
+
+    >>> with session.subscribe("sales") as sales:
+    ...     event = sales.next()
+    ...     if isinstance(event, nervix_ffi.Gap):
+    ...         print(f"{event.count} rows are missing: {event.kind}")
+
+    ``kind`` says why:
+
+    * INTERRUPTED: the connection was lost.
+    * RESTORATION_FAILED: the server refused to open the subscription again. The session asks it again.
+    * DELIVERY_LOST: the server dropped ``count`` rows, because the session did not take them in time.
+    * ROWS_SKIPPED: the server left out ``count`` rows that it could not judge or encode. ``cause`` says which of the two.
+    * CONSUMER_OVERFLOW: this program read too slowly, and the library dropped ``count`` rows. Read in a thread of its own, or have
+      the server send less with ``where`` or ``sample_rate``.
+
+    ``message`` is what the server or the library says about it. What is not known is None.
+    """
+
+    kind: EventKind | int
+    message: str | None = None
+    count: int | None = None
+    cause: SkipCause | RestorationCause | int | None = None
+    #: For RESTORATION_FAILED, the seconds until the next attempt. ``cause`` is why this one failed.
+    retry_after: float | None = None
+    _schema: Schema | None = None
+
+    @property
+    def is_lower_bound(self) -> bool:
+        """Whether more rows than ``count`` may be missing. Only the server's counts are exact."""
+        return self.kind not in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED)
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
+        if self._schema is None:
+            raise TypeMismatchError("a gap from next_event has no columns; check for Rows first")
+        return Batch.from_data(self._schema, []).__arrow_c_array__()
+
+    def __str__(self) -> str:
+        qualifier = "at least " if self.is_lower_bound else ""
+        lost = "" if self.count is None else f", {qualifier}{self.count} rows"
+        return printable_text(f"{self.kind}{lost}" + (f": {self.message}" if self.message else ""))
+
+
+@dataclass(eq=False, repr=False)
+class Ended(Event):
+    """The last event: the relay was dropped, for example.
+
+    >>> with session.subscribe("sales") as sales:
+    ...     event = sales.next()
+    ...     if isinstance(event, nervix_ffi.Ended):
+    ...         print(event.reason, event.message)
+    """
+
+    message: str | None = None
+    reason: EndReason | int | None = None
+
+    def rows(self, *_: object, **__: object) -> NoReturn:
+        """Raise SubscriptionEndedError, so that the end cannot be mistaken for a quiet relay."""
+        raise self._to_error()
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> NoReturn:
+        raise self._to_error()
+
+    def _to_error(self) -> SubscriptionEndedError:
+        name, cause = printable_name(self.subscription), self.message or self.reason
+        error = SubscriptionEndedError(f"the server ended subscription {name}: {cause}")
+        error.reason = self.reason
+        return error
+
+
+class SchemaCache:
+    """Reads the schema of an event or a batch. The last one is cached, because most events have the same schema as the one before."""
+
+    def __init__(self) -> None:
+        self._last: tuple[CData, Schema] | None = None
+
+    def read(self, function: Callable[..., CData], owner: CData) -> Schema:
+        """The schema that a function of the library gives for an event or a batch."""
+        out = Out("nx_schema", lib.nx_schema_free)
+        check(function(owner, out.place))
+        pointer, last = out.take(), self._last
+        if last is None or last[0] != pointer:
+            self._last = last = pointer, read_schema(pointer)
+        return last[1]
+
+
+class Rows(Event):
+    """Rows of a relay. All are of one branch.
+
+    >>> with session.subscribe("sales") as sales:
+    ...     event = sales.next()
+    >>> event.rows()
+    [{'item': 'lamp', 'cents': 4200}]
+    >>> event.to_arrow().num_rows == len(event)
+    True
+
+    polars, duckdb and every other library that reads Arrow take the event itself: ``polars.DataFrame(event)``.
+    """
+
+    def __init__(
+        self, subscription: str, generation: int, count: int, pointer: CData, schemas: SchemaCache
+    ) -> None:
+        super().__init__(subscription, generation)
+        self._count = count
+        self._event = pointer
+        self._schemas = schemas
+        #: The parts that were read as a batch so far.
+        self._batches: dict[Part, CData] = {}
+
+    def __reduce__(self) -> str:
+        refuse_pickling("event", COPY_ROWS)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __repr__(self) -> str:
+        return f"<{self._count} Rows of {printable_name(self.subscription)} generation={self.generation}>"
+
+    def _repr_html_(self) -> str:
+        return show_rows(self)
+
+    @cached_property
+    def schema(self) -> Schema:
+        """The fields of these rows."""
+        return self._schemas.read(lib.nx_event_schema, self._event)
+
+    @property
+    def key(self) -> dict[str, Any] | None:
+        """The values of the branch that the rows are of. None for a relay without branches."""
+        return self._dicts(Part.BRANCH_KEY)[0] if self.schema.key_fields else None
+
+    def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
+        if model is not None:
+            return list(map(model_reader(model, self.schema.fields, True), self.rows()))
+        return self._dicts(Part.ROWS, datetimes)
+
+    def column(self, column: int | str, part: Part = Part.ROWS) -> Column:
+        """A copy of one column, by position or by name. With ``Part.BRANCH_KEY`` it is a field of the branch."""
+        return self._column(self.schema.index(column, part), part)
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
+        return arrow.capsules(self._batch(Part.ROWS))
+
+    @property
+    def frame(self) -> memoryview:
+        """The bytes that the server sent, read-only and without a copy."""
+        pointer, length = ffi.new("const uint8_t **"), ffi.new("size_t *")
+        check(lib.nx_event_frame(self._event, pointer, length))
+        return borrowed(pointer[0], length[0], self._event)
+
+    def _dicts(self, part: Part, datetimes: bool = False) -> list[dict[str, Any]]:
+        columns = [self._column(index, part) for index in range(len(self.schema.part(part)))]
+        return dicts(columns, self._rows_of(part), datetimes)
+
+    def _rows_of(self, part: Part) -> int:
+        return self._count if part == Part.ROWS else 1
+
+    def _batch(self, part: Part) -> CData:
+        """A part as a batch of the library, which is made once."""
+        require("nxx_event_batch", "reading lists or Arrow from an event")
+        if part not in self._batches:
+            out = Out("nx_batch", lib.nx_batch_release)
+            check(lib.nxx_event_batch(self._event, part, out.place))
+            self._batches[part] = out.take()
+        return self._batches[part]
+
+    def _column(self, index: int, part: Part) -> Column:
+        field, event = self.schema.part(part)[index], self._event
+        if field.is_list:
+            return read_batch_column(self._batch(part), index, field, self._rows_of(part))
+        cells = Cells(
+            states=partial(lib.nx_event_column_states, event, part),
+            fixed=lambda column, _, *places: lib.nx_event_column_fixed(
+                event, part, column, *places
+            ),
+            varlen=lambda column, _, *places: lib.nx_event_column_varlen(
+                event, part, column, *places
+            ),
+            offsets=lib.nx_batch_offsets,  # Never called: only lists have levels.
+        )
+        return read_column(cells, index, field, self._rows_of(part))
+
+
+def join_events(events: list[CData]) -> tuple[CData, int]:
+    """Join the leading row events that fit one native batch. Return it and their number."""
+    out, joined = Out("nx_batch", lib.nx_batch_release), ffi.new("size_t *")
+    check(lib.nxx_events_batch(ffi.new("nx_event *[]", events), len(events), joined, out.place))
+    return out.take(), joined[0]
+
+
+def events_to_table(events: list[CData]) -> pyarrow.Table:
+    """Convert row events to a table, stopping before a change of schema."""
+    batches: list[pyarrow.RecordBatch] = []
+    while events:
+        native, joined = join_events(events)
+        batch = arrow.Exported(native).to_arrow()
+        if batches and not batch.schema.equals(batches[0].schema, check_metadata=True):
+            break
+        batches.append(batch)
+        events = events[joined:]
+    return arrow.import_pyarrow().Table.from_batches(batches)
+
+
+def read_event(event: CData, schemas: SchemaCache, schema: Schema | None = None) -> Event:
+    """Wrap a native event, logging gaps and ends. ``schema`` is the subscription's, if known."""
+    subscription, generation = results(lib.nx_event_subscription, event, out="text uint64_t")
+    kind = read(EventKind, lib.nx_event_kind_of(event))
+    count = int(lib.nx_event_row_count(event))
+    if kind == EventKind.ROWS:
+        return Rows(subscription, generation, count, event, schemas)
+    extended = extension("nxx_event_message")
+    message = results(lib.nxx_event_message, event, out="text")[0] if extended else None
+    if kind == EventKind.ENDED:
+        reason = results(lib.nxx_event_end_reason, event, out="nxx_end_reason")
+        ended = Ended(subscription, generation, message, reason and read(EndReason, *reason))
+        logger.warning("%s", ended._to_error())
+        return ended
+    gap = Gap(subscription, generation, kind, message, _schema=schema)
+    if kind in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED):
+        gap.count = count
+    if kind == EventKind.ROWS_SKIPPED and extended:
+        gap.cause = read(SkipCause, *results(lib.nxx_event_skip_cause, event, out="nxx_skip_cause"))
+    if kind == EventKind.RESTORATION_FAILED:
+        gap.cause, gap.message, gap.retry_after = read_restoration(lib.nxx_event_restoration, event)
+    if kind == EventKind.CONSUMER_OVERFLOW and extended:
+        (gap.count,) = results(lib.nxx_event_dropped, event, out="uint64_t")
+    logger.warning("subscription %s: rows may be missing: %s", printable_name(subscription), gap)
+    return gap

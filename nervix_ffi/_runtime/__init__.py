@@ -1,0 +1,1 @@
+"""Waiting and bookkeeping shared by the blocking and asyncio APIs."""

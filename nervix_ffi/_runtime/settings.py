@@ -1,0 +1,183 @@
+"""Connection settings, from arguments, a URL and the environment, in that order of precedence."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote
+
+from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.marshal import check, encode, optional
+from nervix_ffi._plexus.lexer import fold_name
+from nervix_ffi.errors import InvalidArgumentError
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+DEFAULT_SERVER = "http://127.0.0.1:47391"
+DEFAULT_USER = "default"
+
+TIMEOUT_OPTIONS = (
+    "request_timeout",
+    "retry_timeout",
+    "archive_timeout",
+    "keepalive_interval",
+    "keepalive_timeout",
+)
+
+# Errors quote servers, so this is strict enough that no part of a password can pass for one.
+_HOST = r"\s*(?:\[[^]/@]*\]|[^]/@?#:,[]*)(?::\d*)?\s*"
+_ADDRESS = re.compile(r"(https?://)?[^/@?#]*/?", re.IGNORECASE)
+_URL = re.compile(
+    rf"nervix(?P<tls>s?)://(?:(?P<credentials>[^/]*)@)?(?P<hosts>{_HOST}(?:,{_HOST})*)"
+    r"(?:/(?P<domain>[^/@?#]*))?/?(?:\?(?P<query>[^@#]*))?",
+    re.IGNORECASE,
+)
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The servers, credentials and timeouts of a session."""
+
+    servers: tuple[str, ...]
+    domain: str | None
+    username: str | None
+    password: str | None = field(repr=False)
+    ca_file: str | os.PathLike[str] | None
+    #: The ``TIMEOUT_OPTIONS`` that were set, in seconds.
+    timeouts: dict[str, float]
+    #: The environment variables that were used.
+    variables: tuple[str, ...]
+
+    def arguments(self) -> tuple[object, ...]:
+        """Return the leading arguments of nx_session_connect."""
+        address = encode(self.servers[0], "server")
+        return (
+            *(address, len(address)),
+            *optional(self.domain, "the domain"),
+            *optional(self.username, "the username"),
+            *optional(self.password, "the password"),
+        )
+
+    def options(self) -> CData | None:
+        """Return the native options, or None if all of them have their defaults."""
+        if len(self.servers) == 1 and self.ca_file is None and not self.timeouts:
+            return None
+        options = ffi.gc(lib.nxx_connect_options_new(), lib.nxx_connect_options_free)
+        for server in self.servers[1:]:
+            address = encode(server, "each server")
+            check(lib.nxx_connect_options_add_seed(options, address, len(address)))
+        if self.ca_file is not None:
+            path = os.fsencode(self.ca_file)
+            check(lib.nxx_connect_options_ca_file(options, path, len(path)))
+        for name, seconds in self.timeouts.items():
+            if not isinstance(seconds, (int, float)):
+                raise TypeError(f"{name} must be a number of seconds, not {type(seconds).__name__}")
+            if not 0.001 <= seconds < 1e9:
+                raise InvalidArgumentError(f"{name} must be 0.001 to 1e9 seconds, not {seconds}")
+            check(getattr(lib, f"nxx_connect_options_{name}")(options, round(seconds * 1000)))
+        return options
+
+
+def _parse_addresses(text: str) -> list[str]:
+    """Split a list such as "node-1,node-2:5000". Each address inherits the previous scheme."""
+    addresses, scheme = [], "http"
+    for address in text.split(","):
+        prefix, separator, host = address.strip().rpartition("://")
+        scheme = prefix if separator else scheme
+        addresses.append(f"{scheme}://{host}")
+    return addresses
+
+
+def _parse_query(query: str) -> dict[str, Any]:
+    """Parse the options of a URL. Errors do not quote it, since it may contain a password."""
+    options: dict[str, Any] = {}
+    for pair in filter(None, query.split("&")):
+        name, _, value = map(unquote, pair.partition("="))
+        if name not in ("ca_file", *TIMEOUT_OPTIONS):
+            raise InvalidArgumentError(
+                f"the URL has an unknown option; use ca_file, {', '.join(TIMEOUT_OPTIONS)}"
+            )
+        if name in options or not value:
+            raise InvalidArgumentError(f"the URL option {name} needs exactly one value")
+        try:
+            options[name] = value if name == "ca_file" else float(value)
+        except ValueError:
+            raise InvalidArgumentError(f"the URL option {name} must be in seconds") from None
+    return options
+
+
+def _parse_server(text: str, source: str) -> tuple[list[str], dict[str, Any]]:
+    """Return the addresses in a URL or an address list, and the other settings that it has."""
+    if not isinstance(text, str):
+        raise TypeError(f"each server must be a str, not {type(text).__name__}")
+    if url := _URL.fullmatch(text):
+        username, _, password = (url["credentials"] or "").partition(":")
+        parts = {"username": username, "password": password, "domain": url["domain"]}
+        settings = {name: unquote(value) for name, value in parts.items() if value}
+        settings |= _parse_query(url["query"] or "")
+        return _parse_addresses(f"http{url['tls'].lower()}://{url['hosts']}"), settings
+    if all(_ADDRESS.fullmatch(address.strip()) for address in text.split(",")):
+        return _parse_addresses(text), {}
+    # The text may contain a password, so the message does not quote it.
+    raise InvalidArgumentError(
+        f"{source} must be an address like node-1:47391 or https://node-1, or a URL like "
+        "nervix://user:password@server/domain. Write nervixs:// for https, and / in a password "
+        "as %2F"
+    )
+
+
+def read_settings(
+    server: str | Iterable[str] | None,
+    *,
+    domain: str | None,
+    username: str | None,
+    password: str | None,
+    ca_file: str | os.PathLike[str] | None,
+    **timeouts: float | None,
+) -> Settings:
+    """Resolve the arguments of ``connect``."""
+    variables: list[str] = []
+    from_url: dict[str, Any] = {}
+
+    def resolve(name: str, argument: Any) -> Any:
+        value, variable = (
+            from_url.get(name) if argument is None else argument,
+            f"NERVIX_{name.upper()}",
+        )
+        if value is None and os.environ.get(variable):
+            variables.append(variable)
+            return os.environ[variable]
+        return value
+
+    targets = resolve("server", server)
+    targets = DEFAULT_SERVER if targets is None else targets
+    if not isinstance(targets, Iterable):
+        raise TypeError(f"server must be a str or a list of str, not {type(targets).__name__}")
+    servers = []
+    for text in [targets] if isinstance(targets, str) else targets:
+        addresses, settings = _parse_server(text, "NERVIX_SERVER" if variables else "the server")
+        servers += addresses
+        from_url |= settings
+    if not servers:
+        raise InvalidArgumentError("the list of servers is empty; pass at least one, or None")
+    insecure = [address for address in servers if not address.lower().startswith("https://")]
+    if insecure and (ca_file is not None or "ca_file" in from_url):
+        raise InvalidArgumentError(
+            f"ca_file is for https:// or nervixs:// addresses, and {insecure[0]} is neither"
+        )
+    domain = resolve("domain", domain)
+    username, password = resolve("username", username), resolve("password", password)
+    url_timeouts = {name: from_url[name] for name in TIMEOUT_OPTIONS if name in from_url}
+    return Settings(
+        tuple(servers),
+        None if domain is None else fold_name(domain, "domain"),
+        DEFAULT_USER if username is None and password is not None else username,
+        password,
+        resolve("ca_file", ca_file),
+        url_timeouts | {name: value for name, value in timeouts.items() if value is not None},
+        tuple(variables),
+    )

@@ -1,0 +1,1 @@
+"""The blocking API, generated from ``nervix_ffi.aio``. Do not edit."""

@@ -1,0 +1,209 @@
+# Made by `python tools/codegen/make_sync.py` from aio/_endpoint.py. Do not edit.
+"""Opening, reopening and closing, for both producers and consumers."""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+
+from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, Limit
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.log import logger
+from nervix_ffi._native.marshal import Out, check, encode, results
+from nervix_ffi._results.contract import Grant, Policy
+from nervix_ffi._runtime.concurrency import sleep
+from nervix_ffi._runtime.wait import wait
+from nervix_ffi._text import printable_name
+from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason, read
+from nervix_ffi.errors import (
+    ClosedError,
+    ConnectError,
+    RejectedError,
+    ReopenRequiredError,
+    TransportError,
+)
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+MAX_REOPEN_BACKOFF_S = 2.0
+
+_RESTARTS = (ReopenReason.DOMAIN_STOPPED, ReopenReason.GENERATION_CHANGED)
+_TEMPORARY_REFUSALS = (
+    OpenRefusal.DOMAIN_STOPPED,
+    OpenRefusal.ENDPOINT_UNAVAILABLE,
+    OpenRefusal.TOO_MANY_ENDPOINTS,
+    OpenRefusal.SESSION_CAPACITY_EXHAUSTED,
+    OpenRefusal.NODE_CAPACITY_EXHAUSTED,
+    OpenRefusal.IN_TRANSACTION,
+)
+_FINAL_REASONS: dict[int | None, ReopenReason] = {
+    OpenRefusal.SCHEMA_MISMATCH: ReopenReason.SCHEMA_CHANGED,
+    OpenRefusal.DOMAIN_NOT_FOUND: ReopenReason.ENDPOINT_REMOVED,
+    OpenRefusal.ENDPOINT_NOT_FOUND: ReopenReason.ENDPOINT_REMOVED,
+}
+
+
+class _Reopener(NamedTuple):
+    #: A handle of the endpoint's own, because an endpoint outlives ``Session.close``.
+    session: Handle
+    lock: threading.Lock
+
+
+class Endpoint:
+    """A producer or a consumer.
+
+    Attributes:
+        domain: The name of the domain.
+        name: The name of the ingestor or emitter.
+        schema: The fields of every batch.
+        generation: A number that increases each time the domain starts.
+        grant: The credit and the batch limits that the server granted.
+        policy: The acknowledgement window, timeout and backoff.
+    """
+
+    #: The library's name for the type, and its function that opens one.
+    _kind: ClassVar[str]
+    _opens: ClassVar[str]
+
+    def __init__(
+        self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
+    ) -> None:
+        self.domain = domain
+        self.name = name
+        self._reopener = (
+            _Reopener(Handle(self._kind, session.pointer, session.log), threading.Lock())
+            if reopen
+            else None
+        )
+        schema = Out("nx_schema", lib.nx_schema_free)
+        check(self._function("schema")(pointer, schema.place))
+        self.schema: Schema = own_schema(schema.take())
+        self._attach(Handle(self._kind, pointer, session.log))
+
+    def _attach(self, handle: Handle) -> None:
+        pointer = handle.pointer
+        self.generation = int(self._function("generation")(pointer))
+        self.grant = Grant(
+            *results(self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t")
+        )
+        window, *numbers = results(
+            self._function("policy"),
+            pointer,
+            out="nx_ack_window uint64_t uint64_t uint64_t uint64_t",
+        )
+        self.policy = Policy(read(AckWindow, window), *numbers)
+        self._handle = handle
+
+    @classmethod
+    def _open(
+        cls,
+        session: Handle,
+        domain: str,
+        name: str,
+        fields: SchemaLike,
+        batches: int,
+        size: int,
+        limit: Limit,
+    ) -> CData:
+        """Open the native endpoint. The server refuses unless it has exactly these fields."""
+        scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
+        wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
+        out = Out(f"nx_{cls._kind}", cls._function("free"))
+        try:
+            wait(session, getattr(lib, cls._opens), limit, *wanted, TOKEN, out.place)
+            return out.take()
+        finally:
+            del out  # Frees an endpoint that opened just as the call was interrupted.
+
+    def __repr__(self) -> str:
+        name = printable_name(f"{self.domain}.{self.name}")
+        return f"<{type(self).__name__} {name} generation={self.generation} {self.state}>"
+
+    @property
+    def state(self) -> EndpointState | int:
+        """Whether the endpoint is attached, reconnecting, ended or closed."""
+        try:
+            return read(EndpointState, self._function("state")(self._handle.pointer))
+        except ClosedError:
+            return EndpointState.CLOSED
+
+    def _close(self, limit: Limit) -> None:
+        """Close the endpoint. If the wait ends early, closing continues in the background."""
+        if self._reopener is not None:
+            self._reopener.session.close()
+        handle = self._handle
+        try:
+            if not handle.closed:
+                wait(handle, self._function("close"), limit, TOKEN)
+        except ClosedError:
+            if not handle.closed:  # Otherwise another thread closed it first.
+                raise
+        finally:
+            handle.close()  # The native object keeps the connection open.
+
+    @classmethod
+    def _function(cls, name: str) -> Any:
+        return getattr(lib, f"nx_{cls._kind}_{name}")
+
+    def _ensure_open(self, limit: Limit) -> None:
+        """Reopen an ended endpoint, or raise, as the next call on it would."""
+        handle = self._handle
+        if self.state == EndpointState.REOPEN_REQUIRED:
+            error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
+            self._reopen_or_raise(handle, error, limit)
+
+    def _reopen_or_raise(self, ended: Handle, error: ReopenRequiredError, limit: Limit) -> None:
+        """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
+        reason, refusal = results(
+            self._function("reopen_reason"), ended.pointer, out="nx_reopen_reason nx_open_refusal"
+        ) or (0, 0)
+        if not reason:
+            raise ClosedError(f"the {self._kind} was closed") from error
+        error.reason = read(ReopenReason, reason)
+        error.refusal = read(OpenRefusal, refusal) if reason == ReopenReason.REFUSED else None
+        if self._reopener is None or reason not in _RESTARTS:
+            raise error
+        session, lock = self._reopener
+        backoff = POLL_INTERVAL_S
+        while self._handle is ended:
+            if not lock.acquire(blocking=False):  # Another thread is reopening it.
+                self._pause(session, POLL_INTERVAL_S, limit)
+                continue
+            try:
+                while self._handle is ended and (obstacle := self._reopen(session, limit)):
+                    if backoff == POLL_INTERVAL_S:
+                        logger.warning("%r is waiting to reopen: %s", self, obstacle)
+                    self._pause(session, backoff, limit)
+                    backoff = min(2 * backoff, MAX_REOPEN_BACKOFF_S)
+            finally:
+                lock.release()
+
+    def _reopen(self, session: Handle, limit: Limit) -> str | None:
+        """Make one attempt to reopen. Return the obstacle if a later attempt may succeed."""
+        credit = self.grant.batches, self.grant.bytes
+        try:
+            pointer = self._open(session, self.domain, self.name, self.schema, *credit, limit)
+        except (ConnectError, TransportError) as error:
+            return str(error)
+        except RejectedError as error:
+            if error.refusal in _TEMPORARY_REFUSALS:
+                return str(error)
+            final = ReopenRequiredError(f"the {self._kind} cannot be reopened: {error}")
+            final.reason = _FINAL_REASONS.get(error.refusal, ReopenReason.REFUSED)
+            final.refusal = error.refusal
+            raise final from error
+        self._attach(Handle(self._kind, pointer, session.log))
+        if session.closed:  # Closing wins over a concurrent reopen (P-8).
+            self._handle.close()
+        logger.info("reopened %r", self)
+        return None
+
+    def _pause(self, session: Handle, seconds: float, limit: Limit) -> None:
+        for _ in range(round(seconds / POLL_INTERVAL_S)):
+            sleep(min(POLL_INTERVAL_S, limit.remaining()))
+            if session.closed:
+                raise ClosedError(f"the {self._kind} was closed")
+            limit.check(f"the {self._kind} is waiting for its domain to start")

@@ -1,0 +1,192 @@
+# Made by `python tools/codegen/make_sync.py` from aio/_transaction.py. Do not edit.
+"""Transactions. The core adds each command of a session to its open transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from nervix_ffi._native.deadline import Cancel
+from nervix_ffi._native.library import lib
+from nervix_ffi._plexus.statements import bound
+from nervix_ffi._results.outcome import Fingerprint, Outcome, TransactionStatus
+from nervix_ffi.enums import Standing
+from nervix_ffi.errors import Error, InvalidArgumentError
+
+if TYPE_CHECKING:
+    from nervix_ffi._sync.execution import Execution
+    from nervix_ffi._sync.session import Session
+
+#: How long a block that raised waits for its REVERT, in seconds.
+REVERT_TIMEOUT = 2.0
+
+
+class Transaction:
+    """Model changes that are validated and committed together (Client manual, X-1 to X-8).
+
+    >>> with session.transaction() as tx:
+    ...     schema = tx.execute("CREATE SCHEMA refund (item STRING, cents I64);")
+    ...     relay = tx.execute("CREATE RELAY refunds SCHEMA refund UNBRANCHED;")
+    >>> print(tx.status.state, tx.status.applied)
+    COMMITTED 2
+
+    The block commits when it ends, and reverts if it raises. If the commit fails partway,
+    ``status.applied`` counts the operations that took effect. If ending the block fails, the
+    session finishes the transaction before its next command.
+
+    Every command on the session joins the transaction, from any thread. Reads such as SHOW and
+    DESCRIBE are refused, as are USE, START, STOP and opening subscriptions, clocks, producers or
+    consumers. A reconnect does not end a transaction; by default, 15 idle minutes do.
+    """
+
+    def __init__(
+        self, session: Session, domain: str, timeout: float | None, cancel: Cancel | None
+    ) -> None:
+        self._session = session
+        self._timeout, self._cancel = timeout, cancel
+        self._begin = session._prepare("BEGIN;", domain)
+        self._reverting = False
+        self.domain = domain
+        #: The status after the latest command, or None before BEGIN.
+        self.status: TransactionStatus | None = None
+        #: The preview from the latest append or inspection, for ``commit(expected=...)``.
+        self.fingerprint: Fingerprint | None = None
+
+    def __repr__(self) -> str:
+        return (
+            f"<Transaction of {self.domain}, {self.status.state if self.status else 'not begun'}>"
+        )
+
+    def _standing(self) -> int:
+        """Whether the session holds the transaction, lost it, or ended it."""
+        return int(lib.nxx_execution_standing(self._begin._pointer))
+
+    @property
+    def finished(self) -> bool:
+        """Whether it was committed, reverted or taken over, or has failed or expired."""
+        return self.status is not None and self._standing() != Standing.HELD
+
+    def __enter__(self) -> Transaction:
+        try:
+            self.begin(timeout=self._timeout, cancel=self._cancel)
+        except BaseException:
+            lib.nxx_execution_abandon(self._begin._pointer)
+            raise
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        try:
+            if kind is not None:
+                with suppress(Error):
+                    self.revert(timeout=REVERT_TIMEOUT)
+            elif self._standing() != Standing.OVER and not self._reverting:
+                # If the transaction was lost, the commit raises the reason.
+                self.commit(timeout=self._timeout, cancel=self._cancel)
+        finally:
+            # The session recovers an uncertain COMMIT, and reverts anything else still open.
+            lib.nxx_execution_abandon(self._begin._pointer)
+
+    def begin(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> Outcome:
+        """Begin the transaction and return the outcome. Entering a ``with`` block does this.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            cancel: Interrupts the call.
+
+        Raises:
+            UncertainError: The outcome is unknown. Call this again, as after DeadlineError.
+        """
+        outcome = self._begin.run(timeout=timeout, cancel=cancel)
+        self.status = outcome.transaction
+        return outcome
+
+    def execute(
+        self,
+        query: str,
+        values: Sequence[object] | None = None,
+        *,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+        check: bool = True,
+    ) -> Outcome:
+        """Append one or more statements.
+
+        Args:
+            query: The statements. They may refer to models that are appended later.
+            values: The parameters ``$1``, ``$2`` and so on.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: Interrupts the call.
+            check: If False, return a refusal instead of raising it.
+
+        Returns:
+            The outcome of appending. The graph as a whole is not validated until the commit.
+
+        Raises:
+            CommandFailed: A statement was refused. Earlier ones stay in the transaction.
+            UncertainError: It may have been appended. Rerun ``error.execution`` before committing.
+        """
+        return self._prepare(bound(query, values)).run(timeout=timeout, cancel=cancel, check=check)
+
+    def preview(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> str:
+        """Return the server's impact report as text, and refresh ``fingerprint``.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            cancel: Interrupts the call.
+        """
+        return self.execute("DESCRIBE TRANSACTION;", timeout=timeout, cancel=cancel).message
+
+    def commit(
+        self,
+        *,
+        expected: Fingerprint | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Outcome:
+        """Commit the transaction and return the outcome.
+
+        Args:
+            expected: The ``fingerprint`` that was reviewed. Defaults to the latest one.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: Interrupts the call.
+
+        Raises:
+            TransactionError: The commit failed, or the preview is stale because the transaction
+                or the domain changed. A stale transaction stays open: call ``preview`` and retry.
+            UncertainError: The outcome is unknown. Rerun ``error.execution`` to recover it.
+        """
+        return self._prepare("COMMIT;", expected).run(timeout=timeout, cancel=cancel)
+
+    def revert(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> Outcome:
+        """Discard the transaction and return the outcome.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            cancel: Interrupts the call.
+        """
+        self._reverting = True
+        return self._prepare("REVERT;").run(timeout=timeout, cancel=cancel)
+
+    def _prepare(
+        self, query: str, fingerprint: Fingerprint | None = None, line: int = 1
+    ) -> Execution:
+        if self.status is None:
+            raise InvalidArgumentError(
+                "the transaction has not begun: use it in a with block, or call begin()"
+            )
+        if fingerprint is None:
+            execution = self._session._prepare(query, self.domain, self.status.id, line)
+        else:
+            execution = self._session.prepare(query, fingerprint=fingerprint)
+        execution._on_outcome = self._learn
+        return execution
+
+    def _learn(self, outcome: Outcome) -> None:
+        self.status = outcome.transaction or self.status
+        self.fingerprint = outcome.fingerprint or self.fingerprint
+        if outcome.impact is not None and self.status is not None:
+            # Only an inspection of this transaction at its current position counts (X-4).
+            preview = outcome.impact.fingerprint
+            if (preview.transaction, preview.position) == (self.status.id, self.status.accepted):
+                self.fingerprint = preview

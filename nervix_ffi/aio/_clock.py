@@ -1,0 +1,303 @@
+"""Domain clocks: readings, events and sleeping in domain time."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from nervix_ffi._data.values import from_datetime, to_datetime
+from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import ffi, lib, library
+from nervix_ffi._native.marshal import NULL, Out, check, encode, results
+from nervix_ffi._results.clock_events import (
+    PACING,
+    TICK,
+    ClockEvent,
+    ClockTick,
+    Pacing,
+    read_clock_event,
+)
+from nervix_ffi._text import printable_name
+from nervix_ffi.aio._stream import Source, Stream, of_session
+from nervix_ffi.aio._wait import wait
+from nervix_ffi.enums import ClockState, read
+from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+    from nervix_ffi.aio._session import Session
+
+
+_TIMESTAMP_HINT = "pass a timezone-aware datetime, or nanoseconds since 1970 as from time.time_ns()"
+
+#: 11 days after the epoch. A smaller timestamp was probably given in seconds or milliseconds.
+_MIN_PLAUSIBLE_NS = 10**15
+
+
+def _nanoseconds(timestamp: int | datetime) -> int:
+    """Convert a timestamp to nanoseconds since the Unix epoch."""
+    if isinstance(timestamp, datetime):
+        return from_datetime(timestamp)
+    if not hasattr(timestamp, "__index__"):
+        raise TypeError(f"{type(timestamp).__name__} is not a timestamp; {_TIMESTAMP_HINT}")
+    return timestamp
+
+
+def _or_now(utc: int | datetime | None) -> int:
+    return time.time_ns() if utc is None else _nanoseconds(utc)
+
+
+class ClockReading:
+    """An immutable snapshot of a domain's clock (Client manual, B-11).
+
+    >>> async with session.attach_clock("simulation") as clock:
+    ...     reading = clock.read()
+    >>> reading.state.name, reading.pacing.time_rate
+    ('PACED', 1.0)
+    >>> reading.wall_duration_until(reading.logical_time_at())
+    0
+
+    Timestamp arguments are timezone-aware datetimes or nanoseconds since the Unix epoch. Take a new
+    reading after a ClockChanged or a ClockGap.
+
+    Attributes:
+        domain: The domain's name.
+        generation: Increases each time the domain starts.
+        state: Whether the clock is stopped, uninstalled, unpaced or paced.
+        pacing: The parameters of a paced clock, otherwise None.
+        tick: The newest tick, or None before the first one.
+    """
+
+    def __init__(self, session: Handle, pointer: CData) -> None:
+        self._session = session
+        self._pointer = pointer
+        self._read_at = time.time_ns()
+        self.domain: str = results(lib.nx_domain_clock_domain, pointer, out="text")[0]
+        self.generation = int(lib.nx_domain_clock_generation(pointer))
+        self.state = read(ClockState, lib.nx_domain_clock_state(pointer))
+        self.pacing: Pacing | None = None
+        if self.state == ClockState.PACED:
+            self.pacing = Pacing(*results(lib.nx_domain_clock_paced, pointer, out=PACING))
+        tick = results(lib.nx_domain_clock_tick, pointer, out=TICK)
+        self.tick = ClockTick(self.domain, self.generation, *tick) if tick else None
+
+    def __repr__(self) -> str:
+        when = ""
+        with suppress(Error):  # A stopped clock has no time.
+            when = f" {to_datetime(self.logical_time_at(self._read_at))}"
+        return f"<ClockReading {printable_name(self.domain)} generation={self.generation} {self.state}{when}>"
+
+    def logical_time_at(self, utc: int | datetime | None = None) -> int:
+        """Convert wall-clock time to domain time.
+
+        Args:
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            Nanoseconds since the Unix epoch.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        (logical,) = results(
+            lib.nx_domain_clock_logical_time_at, self._pointer, _or_now(utc), out="int64_t"
+        )
+        return int(logical)
+
+    def wall_duration_until(
+        self, target: int | datetime, *, utc: int | datetime | None = None
+    ) -> int:
+        """Compute the wall-clock time from `utc` until a domain time.
+
+        Args:
+            target: The domain time.
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            Nanoseconds, or 0 if `target` has passed.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        timestamps = _or_now(utc), _nanoseconds(target)
+        (duration,) = results(
+            lib.nx_domain_clock_wall_duration_until, self._pointer, *timestamps, out="uint64_t"
+        )
+        return int(duration)
+
+    def admission_window(self, utc: int | datetime | None = None) -> tuple[int, int] | None:
+        """Compute the range of ticks that admit events.
+
+        Args:
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            The domain times of the earliest and the latest tick, in nanoseconds. None for an
+            unpaced clock, which admits every event.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        now, out = _or_now(utc), "bool int64_t int64_t"
+        has_window, earliest, latest = results(
+            lib.nx_domain_clock_admission_window, self._pointer, now, out=out
+        )
+        return (earliest, latest) if has_window else None
+
+    def admits(self, event: int | datetime, *, utc: int | datetime | None = None) -> bool:
+        """Check an event's timestamp against the admission window.
+
+        Args:
+            event: The event's domain time.
+            utc: A wall-clock timestamp. Defaults to now.
+
+        Returns:
+            Whether the domain admits the event at `utc`.
+
+        Raises:
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        timestamps = _or_now(utc), _nanoseconds(event)
+        (admitted,) = results(lib.nx_domain_clock_admits, self._pointer, *timestamps, out="bool")
+        return bool(admitted)
+
+    async def sleep_until(
+        self, target: int | datetime, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> bool:
+        """Sleep until a domain time, as long as this reading stays valid.
+
+        Args:
+            target: The domain time to wake up at.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Returns:
+            True once `target` is reached. False as soon as the clock changes or the connection
+            is lost: read the clock again and recompute the target.
+
+        Raises:
+            DeadlineError: The timeout expired.
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        reached = ffi.new("bool *")
+        timestamp = _nanoseconds(target)
+        if 0 < timestamp < _MIN_PLAUSIBLE_NS < self.logical_time_at():
+            raise InvalidArgumentError(f"{timestamp} is in January 1970; {_TIMESTAMP_HINT}")
+        call = self._pointer, timestamp, TOKEN, reached
+        await wait(self._session, lib.nxx_session_sleep_until, Limit(timeout, cancel), *call)
+        return bool(reached[0])
+
+
+def read_clock(session: Handle, domain: str) -> ClockReading | None:
+    """Return the current reading of a domain's clock, or None if it is not attached."""
+    name = encode(domain, "the domain")
+    out = Out("nx_domain_clock", lib.nx_domain_clock_release)
+    check(lib.nx_session_domain_clock(session.pointer, name, len(name), out.place))
+    return None if out.pointer == NULL else ClockReading(session, out.take())
+
+
+class Clock(Stream[ClockEvent]):
+    """An attached domain clock, returned by `Session.attach_clock` (guide: "Clocks").
+
+    >>> async with session.attach_clock("simulation") as clock:
+    ...     now = clock.read().logical_time_at()
+    ...     await clock.sleep_until(now + 200_000_000)
+    True
+
+    Iterating it yields ClockTick, ClockChanged and ClockGap events, and ClockEnded if the server
+    ends the attachment.
+    """
+
+    _over = "the clock is no longer attached; attach it again"
+
+    def __init__(self, session: Session, domain: str, pointer: CData) -> None:
+        self._session = session
+        self._pointer = pointer
+        self._events = Source("nx_clock_event", lib.nx_clock_event_release)
+        # Prepared now, because another library can only address the selected domain.
+        self._detach = session._prepare("DETACH DOMAIN CLOCK;", domain)
+        self.domain = domain
+
+    def __repr__(self) -> str:
+        return f"<Clock of {printable_name(self.domain)}>"
+
+    async def __aenter__(self) -> Clock:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        if kind is None:
+            await self.close()
+        else:  # Do not wait for the server, which may be what failed.
+            self._detach_later()
+
+    def read(self) -> ClockReading:
+        """Take a snapshot of the clock without waiting.
+
+        Returns:
+            The newest state that the session has received.
+
+        Raises:
+            ClosedError: The clock is no longer attached.
+        """
+        reading = read_clock(self._session._handle, self.domain)
+        if reading is None:
+            raise ClosedError(self._over)
+        return reading
+
+    async def sleep_until(
+        self, target: int | datetime, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> bool:
+        """Sleep until a domain time, using the current reading.
+
+        Args:
+            target: The domain time to wake up at.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Returns:
+            True once `target` is reached. False as soon as the clock changes or the connection
+            is lost: read the clock again and recompute the target.
+
+        Raises:
+            DeadlineError: The timeout expired.
+            TypeMismatchError: The clock is stopped or not installed.
+        """
+        return await self.read().sleep_until(target, timeout=timeout, cancel=cancel)
+
+    async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+        """Detach the clock, which ends every Clock of this domain in the session. Idempotent.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Raises:
+            CommandFailed: A transaction is open (Client manual, L-3).
+        """
+        try:
+            if self._is_attached():
+                await self._detach.run(timeout=timeout, cancel=cancel)
+        except CommandFailed:
+            if self._is_attached():  # Otherwise a concurrent detach came first.
+                raise
+        except BaseException:
+            self._detach_later()
+            raise
+
+    def _is_attached(self) -> bool:
+        handle = self._session._handle
+        return not handle.closed and read_clock(handle, self.domain) is not None
+
+    def _detach_later(self) -> None:
+        """Detach in the background, unless another Clock follows the same domain."""
+        if library().bundled and self._is_attached():
+            lib.nxx_execution_abandon(self._detach._pointer)
+
+    async def _wait(self, limit: Limit) -> ClockEvent | None:
+        event = await self._events.next(
+            of_session(self._session._handle, lib.nxx_clock_next, self._pointer), limit
+        )
+        return None if event is None else read_clock_event(event)

@@ -1,0 +1,422 @@
+"""Consumers receive batches from an emitter and settle each."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
+
+from nervix_ffi._data.arrow import Table
+from nervix_ffi._data.batch import Batch
+from nervix_ffi._data.model_reader import RowContainer
+from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import ffi, lib
+from nervix_ffi._native.log import logger
+from nervix_ffi._native.marshal import Out, check, encode, results
+from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
+from nervix_ffi._runtime.attempts import FAILED_ATTEMPTS
+from nervix_ffi._runtime.concurrency import CallbackKindError
+from nervix_ffi.aio._concurrency import call_handler, check_callback
+from nervix_ffi.aio._endpoint import Endpoint
+from nervix_ffi.aio._stream import Source, Stream
+from nervix_ffi.aio._wait import wait
+from nervix_ffi.enums import Settlement, read
+from nervix_ffi.errors import (
+    CancelledError,
+    ClosedError,
+    Error,
+    InterruptedReadError,
+    InvalidArgumentError,
+    RejectedError,
+    ReopenRequiredError,
+    SettlementFailed,
+    TransportError,
+    UncertainError,
+)
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+#: How long a block that raised waits for the server to confirm its retry.
+EXIT_RETRY_TIMEOUT_S = 1.0
+
+_Method = TypeVar("_Method", bound=Callable[..., object])
+
+#: Failed settlements that lead to a redelivery, so that a worker can continue.
+_UNCONFIRMED = (RejectedError, SettlementFailed, TransportError, UncertainError)
+
+
+class Consumer(Endpoint, Stream["Delivery"]):
+    """A receiver of batches from an emitter, opened by ``Session.open_consumer``.
+
+    >>> async with session.open_consumer("ledger") as consumer:
+    ...     async for delivery in consumer:
+    ...         async with delivery:  # Acknowledges, or retries on an error.
+    ...             print(delivery.rows()[0]["item"])
+    ...         break
+    lamp
+
+    ``run`` is this loop with an error policy. Both continue after a lost connection and end after
+    ``stop`` or ``close``. ``next`` raises InterruptedReadError once for each lost connection
+    (Client manual, B-16). An unsettled batch is redelivered, to this consumer or another.
+
+    Tasks can share a consumer. See the guide "Consumers".
+    """
+
+    _kind = "consumer"
+    _opens = "nx_session_subscribe_emitter"
+    _over = "the consumer was closed; open a new one"
+
+    def __init__(
+        self,
+        session: Handle,
+        domain: str,
+        name: str,
+        pointer: CData,
+        *,
+        settle: Literal["manual", "auto"],
+        prefetch: bool,
+        reopen: bool,
+    ) -> None:
+        self._deliveries = Source("nx_delivery", lib.nx_delivery_release)
+        self._auto_settle = settle == "auto"
+        self._prefetch = prefetch
+        self._stop = Cancel()
+        super().__init__(session, domain, name, pointer, reopen=reopen)
+
+    def _attach(self, handle: Handle) -> None:
+        if self._prefetch:
+            lib.nxx_consumer_set_prefetch(handle.pointer, True)
+        super()._attach(handle)
+
+    async def __aenter__(self) -> Consumer:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        if kind is None:
+            await self.close()
+        else:
+            with suppress(Error):
+                await self.close(timeout=0)
+
+    def __aiter__(self) -> AsyncIterator[Delivery]:
+        return self
+
+    async def __anext__(self) -> Delivery:
+        while not self._stop.triggered:
+            with suppress(InterruptedReadError, CancelledError):
+                if (delivery := await self._wait(Limit(None, self._stop))) is not None:
+                    return delivery
+        raise StopAsyncIteration
+
+    async def run(
+        self,
+        handler: Callable[[Delivery], Awaitable[object]],
+        *,
+        on_error: Literal["raise", "retry", "reject"] = "raise",
+        max_attempts: int | None = None,
+    ) -> None:
+        """Call a handler with each delivery, until ``stop`` or ``close``.
+
+        A delivery is acknowledged when the handler returns, unless the handler settled it.
+
+        Args:
+            handler: A function that takes a Delivery; a coroutine function in the asyncio API.
+            on_error: What to do when the handler raises an Exception. ``"raise"`` requests
+                redelivery and ends the run. ``"retry"`` logs it, requests redelivery and
+                continues. ``"reject"`` does the same, but rejects the batch on the last attempt.
+            max_attempts: The number of attempts for ``"reject"``, 3 by default. They are counted
+                by identity in this process, for the 10,000 batches that failed most recently.
+
+        Raises:
+            TypeError: The handler is of the wrong kind. The delivery was not acknowledged.
+            ReopenRequiredError: The domain was stopped, or the emitter changed.
+        """
+        check_callback(handler, "handler")
+        if on_error not in ("raise", "retry", "reject"):
+            raise InvalidArgumentError(
+                f"on_error must be 'raise', 'retry' or 'reject', not {on_error!r}"
+            )
+        if max_attempts is not None and (on_error != "reject" or max_attempts < 1):
+            raise InvalidArgumentError(
+                "max_attempts must be 1 or more, and needs on_error='reject'"
+            )
+        async for delivery in self:
+            delivery._on_exit = "ack"
+            key = self.domain, self.name, delivery.identity
+            async with delivery:
+                try:
+                    await call_handler(handler, delivery)
+                except Exception as error:
+                    if on_error == "raise" or isinstance(error, CallbackKindError):
+                        raise
+                    attempt = FAILED_ATTEMPTS.add(key)
+                    is_last = on_error == "reject" and attempt >= (max_attempts or 3)
+                    await delivery._settle_failure(error, attempt, reject=is_last)
+                else:
+                    if delivery._on_exit == "ack":
+                        FAILED_ATTEMPTS.discard(key)
+
+    def stop(self) -> None:
+        """End ``run`` and every loop over this consumer after the current delivery.
+
+        This never waits, and is thread-safe and safe in a signal handler. It is permanent, so a
+        stop that comes before ``run`` is not lost. Close the consumer afterwards.
+        """
+        self._stop.trigger()
+
+    async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+        """Close the consumer and end its loops. It is safe to close it again.
+
+        Unsettled batches are redelivered, including one that a handler is working on (Client
+        manual, consumer rule E-6). Use ``stop`` for a graceful shutdown.
+
+        Args:
+            timeout: Seconds to wait for the server. None waits forever.
+            cancel: A token that ends the wait.
+
+        Raises:
+            DeadlineError: The timeout expired. Closing continues in the background.
+        """
+        limit = Limit(timeout, cancel)
+        self.stop()
+        await self._close(limit)
+
+    async def _wait(self, limit: Limit) -> Delivery | None:
+        try:
+            while True:
+                handle = self._handle
+                try:
+                    call = partial(wait, handle, lib.nx_consumer_next)
+                    return Delivery(self, await self._deliveries.next(call, limit))
+                except ReopenRequiredError as error:
+                    await self._reopen_or_raise(handle, error, limit)
+        except ClosedError:
+            if self._stop.triggered:
+                return None
+            raise
+
+
+def _prevents_ack(method: _Method) -> _Method:
+    """Keep the delivery's block from acknowledging, even if the call fails or is never awaited."""
+
+    @wraps(method)
+    def wrapper(self: Delivery, *args: Any, **kwargs: Any) -> object:
+        if self._on_exit == "ack":
+            self._on_exit = "retry"
+        return method(self, *args, **kwargs)
+
+    return cast(_Method, wrapper)
+
+
+class Delivery(Table, RowContainer):
+    """One attempt to deliver a batch. Settle it with ``ack``, ``retry`` or ``reject``.
+
+    >>> consumer = await session.open_consumer("ledger")
+    >>> delivery = await consumer.next()
+    >>> delivery.rows()
+    [{'item': 'lamp', 'cents': 4200}]
+    >>> settlement = await delivery.ack()
+
+    As a context manager, a delivery is acknowledged at the end of the block, or retried if the
+    block raises. The block waits for the confirmation and logs a warning if there is none. A
+    delivery that is garbage collected without being settled or closed emits a ResourceWarning.
+
+    Attributes:
+        consumer: The consumer that received it.
+        identity: 16 bytes that stay the same on redelivery. Use them to make effects idempotent
+            (Client manual, B-15).
+        reference: 16 bytes that identify this attempt.
+        source_relay: The relay that the rows came from.
+        branch_fingerprint: 32 bytes that identify the relay's branch, or None if it is unbranched.
+        execution_now: The domain time when the batch was built, in nanoseconds.
+        settlement: The server's reply to the settlement, or None before it.
+    """
+
+    _unsettled = False
+
+    def __init__(self, consumer: Consumer, pointer: CData) -> None:
+        self.consumer = consumer
+        self._handle = Handle("delivery", pointer, consumer._handle.log)
+        self._batch: Batch | None = None
+        #: How the end of a block that did not raise settles the delivery.
+        self._on_exit: Literal["ack", "retry"] | None = "ack" if consumer._auto_settle else None
+        self.settlement: Settlement | int | None = None
+        self.identity: bytes = results(lib.nx_delivery_identity, pointer, out="bytes")[0]
+        self.reference: bytes = results(lib.nx_delivery_reference, pointer, out="bytes")[0]
+        self.source_relay: str = results(lib.nx_delivery_source_relay, pointer, out="text")[0]
+        fingerprint = results(lib.nx_delivery_branch_fingerprint, pointer, out="bytes")
+        self.branch_fingerprint: bytes | None = fingerprint[0] if fingerprint else None
+        self.execution_now = int(lib.nx_delivery_execution_now(pointer))
+        self._count = int(lib.nx_delivery_members(pointer))
+        self._unsettled = True
+
+    def __reduce__(self) -> str:
+        refuse_pickling("delivery", COPY_ROWS)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def _repr_html_(self) -> str:
+        return self.batch()._repr_html_()
+
+    def __repr__(self) -> str:
+        return f"<Delivery {self.identity.hex()} of {self.consumer.name}, {self._count} rows>"
+
+    async def __aenter__(self) -> Delivery:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        try:
+            if self._on_exit is None or not self._unsettled:
+                return
+            if kind is None and self._on_exit == "ack":
+                await self.ack()
+            else:
+                with suppress(Error):  # Without the retry it is redelivered too, only later.
+                    await self.retry(timeout=EXIT_RETRY_TIMEOUT_S)
+        except BaseException as error:
+            logger.warning("%r was not acknowledged, and may be redelivered: %r", self, error)
+            if not isinstance(error, _UNCONFIRMED):
+                raise
+        finally:
+            self.close()
+
+    def __del__(self) -> None:
+        if self._unsettled:
+            warnings.warn(
+                f"{self!r} was not settled, and is redelivered after the emitter's ACK TIMEOUT. "
+                "Call ack(), retry(), reject() or close() on each delivery",
+                ResourceWarning,
+                stacklevel=2,
+                source=self,
+            )
+
+    def close(self) -> None:
+        """Release the delivery. If it is unsettled, it is redelivered after the ACK TIMEOUT."""
+        self._unsettled = False
+        self._handle.close()
+
+    def batch(self) -> Batch:
+        """Decode the rows.
+
+        Returns:
+            The same batch on every call. It stays valid after the delivery is closed.
+
+        Raises:
+            ProtocolError: The batch does not match the consumer's schema.
+        """
+        if self._batch is None:
+            out = Out("nx_batch", lib.nx_batch_release)
+            check(lib.nx_delivery_batch(self._handle.pointer, out.place))
+            self._batch = Batch(self.consumer.schema, out.take())
+        return self._batch
+
+    def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
+        return self.batch()._read_rows(model, datetimes)
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
+        return self.batch().__arrow_c_array__(requested_schema)
+
+    async def ack(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+    ) -> Settlement | int:
+        """Acknowledge the batch and wait for the confirmation (Client manual, consumer rule E-4).
+
+        Args:
+            timeout: Seconds to wait. None waits up to the session's ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return any reply instead of raising SettlementFailed.
+
+        Returns:
+            The server's reply.
+
+        Raises:
+            SettlementFailed: The reply is not CONFIRMED.
+            RejectedError: The connection was lost after the delivery. The batch is redelivered.
+            UncertainError: The reply was lost. The delivery may be settled.
+            DeadlineError: The timeout expired. The delivery may be settled; call again to find out.
+        """
+        return await self._settle(Limit(timeout, cancel), check, lib.nx_delivery_ack)
+
+    @_prevents_ack
+    async def retry(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+    ) -> Settlement | int:
+        """Request redelivery of the batch after the emitter's backoff.
+
+        Args:
+            timeout: Seconds to wait. None waits up to the session's ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return any reply instead of raising SettlementFailed.
+
+        Returns:
+            The server's reply.
+
+        Raises:
+            Error: As for ``ack``. The delivery's block will not acknowledge it afterwards.
+        """
+        return await self._settle(Limit(timeout, cancel), check, lib.nx_delivery_retry)
+
+    @_prevents_ack
+    async def reject(
+        self,
+        reason: str,
+        *,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+        check: bool = True,
+    ) -> Settlement | int:
+        """Reject the batch permanently. Its rows follow the emitter's ON MESSAGE ERROR clause.
+
+        Args:
+            reason: 1 to 1,024 bytes of UTF-8. It must not contain sensitive values.
+            timeout: Seconds to wait. None waits up to the session's ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return any reply instead of raising SettlementFailed.
+
+        Returns:
+            The server's reply.
+
+        Raises:
+            Error: As for ``ack``. The delivery's block will not acknowledge it afterwards.
+        """
+        data = encode(reason, "the reason")
+        return await self._settle(
+            Limit(timeout, cancel), check, lib.nx_delivery_reject, data, len(data)
+        )
+
+    async def _settle_failure(self, error: Exception, attempt: int, *, reject: bool) -> None:
+        """Log a handler's exception, then retry or reject unless the handler already settled."""
+        action = ("; rejecting it" if reject else "; retrying it") if self._unsettled else ""
+        logger.error("attempt %d at %r failed%s", attempt, self, action, exc_info=error)
+        try:
+            if self._unsettled and reject:
+                # Only the class name, because the message may contain sensitive values.
+                await self.reject(f"attempt {attempt} raised {type(error).__name__}")
+            elif self._unsettled:
+                await self.retry()
+        except _UNCONFIRMED as unconfirmed:
+            logger.warning("%r was not settled, and may be redelivered: %s", self, unconfirmed)
+
+    async def _settle(
+        self, limit: Limit, check: bool, function: Callable[..., CData], *arguments: object
+    ) -> Settlement | int:
+        out_ptr = ffi.new("nx_settlement *")
+        try:
+            await wait(self._handle, function, limit, *arguments, TOKEN, out_ptr)
+        except (UncertainError, RejectedError):
+            self._unsettled = False
+            raise
+        self._unsettled = False
+        self.settlement = read(Settlement, int(out_ptr[0]))
+        if check and self.settlement != Settlement.CONFIRMED:
+            raise SettlementFailed(
+                f"{self!r} was not settled: {self.settlement}. "
+                "It is redelivered unless it was settled before",
+                self.settlement,
+            )
+        return self.settlement

@@ -1,0 +1,133 @@
+"""Executions: commands that are safe to run again."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import lib
+from nervix_ffi._native.log import logger
+from nervix_ffi._native.marshal import Out, require, results
+from nervix_ffi._plexus.lexer import redact
+from nervix_ffi._results.outcome import Fingerprint, Outcome, Progress, failure_of, read_outcome
+from nervix_ffi._runtime.concurrency import call_back, check_callback
+from nervix_ffi.aio._wait import wait
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+
+class Execution:
+    """A command that is applied at most once, however often it is run (Client manual, B-1).
+
+    >>> execution = session.prepare("CREATE SCHEMA refund (item STRING, cents I64);")
+    >>> first = await execution.run(timeout=10)
+    >>> again = await execution.run(timeout=10)
+    >>> print(first.disposition, again.reference == first.reference)
+    COMPLETED True
+
+    Get one from ``Session.prepare``, or from ``error.execution`` after an interrupted call.
+
+    Client-side statements (USE, LIST DOMAINS, subscriptions and clocks) take effect again once
+    their outcome has been returned.
+    """
+
+    def __init__(self, session: Handle, query: str, pointer: CData, line: int = 1) -> None:
+        self._session = session
+        self._pointer = pointer
+        #: Called with each outcome of the command.
+        self._on_outcome: Callable[[Outcome], object] | None = None
+        self.query = query
+        #: The command's first line in its script.
+        self.line = line
+
+    def __repr__(self) -> str:
+        return f"<Execution {self.reference} of {redact(self.query)!r}>"
+
+    @property
+    def reference(self) -> str:
+        """The identifier under which the cluster stores the command's outcome."""
+        return str(results(lib.nx_execution_reference, self._pointer, out="text")[0])
+
+    @property
+    def position(self) -> int | None:
+        """The number of earlier operations in its transaction. None if unsent or outside one."""
+        found = results(lib.nxx_execution_position, self._pointer, out="uint64_t")
+        return found[0] if found else None
+
+    @property
+    def fingerprint(self) -> Fingerprint | None:
+        """The preview that a COMMIT expects, or None for any other command."""
+        found = results(lib.nxx_execution_preview, self._pointer, out="text uint64_t bytes")
+        return Fingerprint(*found) if found else None
+
+    async def run(
+        self,
+        *,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+        check: bool = True,
+        progress: Progress | None = None,
+    ) -> Outcome:
+        """Run the command, or recover its outcome if it has already run.
+
+        Args:
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return a refusal instead of raising CommandFailed.
+            progress: A plain function that UPLOAD, BACKUP and RESTORE call with the bytes
+                transferred and their total.
+
+        Returns:
+            The outcome.
+
+        Raises:
+            CommandFailed: The server did not complete the command.
+            UncertainError: The command may have run. Recover its outcome with
+                ``error.execution.run()``, as after DeadlineError, CancelledError or Ctrl-C.
+        """
+        report = None
+        if progress is not None:
+            # It runs between slices of the native wait, where nothing can be awaited.
+            check_callback(progress, "progress")
+            require("nxx_session_progress", "progress=")
+            report = partial(self._report, progress)
+        out = Out("nx_outcome", lib.nx_outcome_free)
+        if debug := logger.isEnabledFor(logging.DEBUG):
+            logger.debug("command %s: %r", self.reference, redact(self.query))
+        try:
+            await wait(
+                self._session,
+                lib.nx_session_execute,
+                Limit(timeout, cancel),
+                self._pointer,
+                TOKEN,
+                out.place,
+                between=report,
+            )
+            if report is not None:
+                report()
+            outcome = read_outcome(out.take(), self.query, self.line)
+            if debug:
+                logger.debug("command %s: %s", self.reference, outcome.disposition)
+            if self._on_outcome is not None:
+                self._on_outcome(outcome)
+            if check and not outcome.completed:
+                raise failure_of(outcome)
+            return outcome
+        except BaseException as failure:
+            # Ctrl-C and task cancellation must keep their types, yet the command needs recovery.
+            BaseException.__setattr__(failure, "execution", self)
+            BaseException.__setattr__(failure, "reference", self.reference)
+            raise
+
+    def _report(self, progress: Progress) -> None:
+        moved = results(
+            lib.nxx_session_progress, self._session.pointer, self._pointer, out="uint64_t uint64_t"
+        )
+        if moved is not None:
+            call_back(progress, *moved)

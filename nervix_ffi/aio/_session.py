@@ -1,0 +1,1014 @@
+"""Sessions, and ``connect``, which opens one."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from decimal import Decimal
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal
+
+from nervix_ffi._data.arrow import import_pyarrow
+from nervix_ffi._data.schema import SchemaLike
+from nervix_ffi._native.deadline import SHORTEST_WAIT, Cancel, Limit
+from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.library import extension, ffi, lib, library
+from nervix_ffi._native.log import Notice, log_of
+from nervix_ffi._native.marshal import NULL, Out, check, encode, optional, read_text, require
+from nervix_ffi._plexus.lexer import fold_name, identifier
+from nervix_ffi._plexus.show_create import find_client_schema, find_fields
+from nervix_ffi._plexus.statements import (
+    bound,
+    naming_file,
+    read_script,
+    split,
+    state_statement,
+    subscribe_statement,
+)
+from nervix_ffi._results.clock_events import ClockEvent, read_clock_event
+from nervix_ffi._results.completion import Suggestions, read_suggestions
+from nervix_ffi._results.domain import Domain
+from nervix_ffi._results.events import Event, SchemaCache, read_event
+from nervix_ffi._results.outcome import Fingerprint, Outcome, Progress
+from nervix_ffi._results.snapshot import Snapshot, keywords_for, parse_kind
+from nervix_ffi._runtime.settings import Settings, read_settings
+from nervix_ffi._text import printable_name
+from nervix_ffi.aio._clock import Clock, ClockReading, read_clock
+from nervix_ffi.aio._concurrency import sleep
+from nervix_ffi.aio._consumer import Consumer
+from nervix_ffi.aio._execution import Execution
+from nervix_ffi.aio._producer import Producer
+from nervix_ffi.aio._script import Plan, run_statements
+from nervix_ffi.aio._stream import Source
+from nervix_ffi.aio._subscription import Subscription
+from nervix_ffi.aio._transaction import Transaction
+from nervix_ffi.aio._wait import opens, wait
+from nervix_ffi.enums import CompletionStatus, OpenRefusal
+from nervix_ffi.errors import (
+    ClosedError,
+    CommandFailed,
+    ConnectError,
+    Error,
+    InvalidArgumentError,
+    RejectedError,
+)
+
+if TYPE_CHECKING:
+    import pyarrow
+
+    from nervix_ffi._ffi import CData
+
+NOTICE_POLL_INTERVAL_S = 0.02
+
+#: How often a paged read starts over because its source changed.
+MAX_RESTARTS = 10
+
+#: The default credit of a producer or consumer: batches in flight, and their bytes of Arrow IPC.
+DEFAULT_BATCHES = 16
+DEFAULT_BYTES = 8 * 1024 * 1024
+
+
+@opens
+async def connect(
+    server: str | Iterable[str] | None = None,
+    *,
+    username: str | None = None,
+    password: str | None = None,
+    domain: str | None = None,
+    ca_file: str | os.PathLike[str] | None = None,
+    request_timeout: float | None = None,
+    retry_timeout: float | None = None,
+    archive_timeout: float | None = None,
+    keepalive_interval: float | None = None,
+    keepalive_timeout: float | None = None,
+    timeout: float | None = None,
+    cancel: Cancel | None = None,
+) -> Session:
+    """Open a session with a Nervix cluster (guide: "Connections and TLS").
+
+    >>> session = await nervix_ffi.aio.connect("nervix://ada:secret@node-1/shop")
+
+    Arguments override the URL, which overrides ``NERVIX_SERVER``, ``NERVIX_USERNAME``,
+    ``NERVIX_PASSWORD``, ``NERVIX_DOMAIN`` and ``NERVIX_CA_FILE``.
+
+    Args:
+        server: An address, several addresses to try, or a ``nervix://`` URL. ``https://`` and
+            ``nervixs://`` use TLS. Defaults to this machine and port 47391.
+        username: The user. Defaults to ``default`` if there is a password.
+        password: The user's password.
+        domain: The domain for later calls. It is not checked until the first of them.
+        ca_file: A PEM file of CA certificates to trust instead of the system's.
+        request_timeout: Seconds to wait for each reply. Defaults to 120.
+        retry_timeout: Seconds for each later call, including its retries. Defaults to 120.
+        archive_timeout: Seconds for a backup, upload or restore. Defaults to 600.
+        keepalive_interval: Seconds between HTTP/2 pings. Defaults to 30.
+        keepalive_timeout: Seconds of silence after a ping before reconnecting. Defaults to 20.
+        timeout: Seconds to wait for this call.
+        cancel: A token that ends this call.
+
+    Returns:
+        The session. Close it, or use it as a context manager.
+
+    Raises:
+        ConnectError: No server is reachable or trusted, or the credentials were refused.
+        InvalidArgumentError: An address or option is malformed.
+    """
+    timeouts = {
+        "request_timeout": request_timeout,
+        "retry_timeout": retry_timeout,
+        "archive_timeout": archive_timeout,
+        "keepalive_interval": keepalive_interval,
+        "keepalive_timeout": keepalive_timeout,
+    }
+    settings = read_settings(
+        server, domain=domain, username=username, password=password, ca_file=ca_file, **timeouts
+    )
+    try:
+        return await _connect(settings, Limit(timeout, cancel))
+    except (InvalidArgumentError, ConnectError) as error:
+        if not settings.variables:
+            raise
+        source = ", ".join(settings.variables)
+        explained = type(error)(f"{error} (from the environment: {source})")
+        if isinstance(error, ConnectError) and isinstance(explained, ConnectError):
+            explained.unauthenticated = error.unauthenticated
+        raise explained from error
+
+
+async def _connect(settings: Settings, limit: Limit) -> Session:
+    options, out = settings.options(), Out("nx_session", lib.nx_session_free)
+    function, extra = (
+        (lib.nx_session_connect, []) if options is None else (lib.nxx_session_connect, [options])
+    )
+    try:
+        await wait(None, function, limit, *settings.arguments(), *extra, TOKEN, out.place)
+        return Session(out.take(), settings)
+    finally:
+        del out  # Frees a session that opened just as the call was interrupted.
+
+
+class Session:
+    """A connection to a Nervix cluster, from ``connect`` (guide: "Connections and TLS").
+
+    >>> async with nervix_ffi.aio.connect(node.uri, domain="shop") as session:
+    ...     print(await session.execute("SHOW CREATE RELAY sales;"))
+    CREATE RELAY sales SCHEMA sale UNBRANCHED CAPACITY 1;
+
+    Tasks can share a session. They share its selected domain, and commands run one at a time.
+
+    After a lost connection the session reconnects, recovers the outcome of the command in flight,
+    and reopens its subscriptions, which report a gap. Reconnects and server notices are logged to
+    the ``nervix_ffi`` logger.
+    """
+
+    def __init__(self, pointer: CData, settings: Settings) -> None:
+        self._handle = Handle("session", pointer, log_of(pointer))
+        self._settings = settings
+        self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
+        self._last_status: dict[str, Any] = {"counts": {}}
+        #: The extra sessions that ``_for_domain`` opened.
+        self._siblings: dict[str, Session] = {}
+        self._events = Source("nx_event", lib.nx_event_release)
+        self._clock_events = Source("nx_clock_event", lib.nx_clock_event_release)
+
+    async def __aenter__(self) -> Session:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __repr__(self) -> str:
+        if self.closed:
+            return f"<Session {self._settings.servers[0]} closed>"
+        if not extension("nxx_session_status"):
+            return f"<Session {self._settings.servers[0]}>"
+        connection = "" if self.connection == "online" else f" {self.connection}"
+        user = (
+            ""
+            if self._settings.username is None
+            else f" user={printable_name(self._settings.username)}"
+        )
+        return f"<Session {self.server}{connection}{user} domain={self.domain}>"
+
+    @property
+    def closed(self) -> bool:
+        """Whether ``close`` was called."""
+        return self._handle.closed
+
+    async def close(self) -> None:
+        """Close the session. Waiting calls raise ClosedError; commands are not undone.
+
+        Its producers and consumers keep working, and hold the connection until they are closed.
+        """
+        with suppress(Error):  # Unavailable after a fork, and on other libraries.
+            self._status()  # Drains the log and keeps the final counters.
+        self._handle.close()
+        for sibling in list(self._siblings.values()):
+            await sibling.close()
+
+    @property
+    def domain(self) -> str | None:
+        """The domain of the open transaction, or else the selected domain."""
+        name = ffi.new("uint8_t[]", 1024)
+        length = lib.nxx_session_domain(self._handle.pointer, name, len(name))
+        return ffi.buffer(name)[:length].decode("utf-8") or None
+
+    @property
+    def server(self) -> str:
+        """The address of the current or most recent server."""
+        return str(self._status().get("server") or self._settings.servers[0])
+
+    @property
+    def connection(self) -> str:
+        """The state of the connection.
+
+        One of "online", "connecting", "unreachable" (the last attempt failed and will be retried),
+        "refused" (the credentials are no longer valid) and "closed".
+        """
+        return str(self._status().get("connection", "online"))
+
+    def stats(self) -> dict[str, int]:
+        """Return the session's counters, or their final values after ``close``.
+
+        Returns:
+            Monotonic counters, which the guide "Logging and metrics" explains: ``connections``,
+            ``connections_lost``, ``commands``, ``events``, ``rows``, ``rows_dropped``,
+            ``batches_sent``, ``batches_completed``, ``batches_failed``, ``batches_unknown``,
+            ``deliveries``, ``settlements``, ``records_dropped`` and ``notices_dropped``.
+        """
+        require("nxx_session_status", "stats()")
+        return dict(self._status()["counts"])
+
+    def notices(self) -> list[Notice]:
+        """Take the unread server notices without waiting. The latest 1,000 are kept."""
+        return list(iter(self._pop_notice, None))
+
+    async def next_notice(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> Notice:
+        """Wait for a server notice (guide: "Logging and metrics").
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The oldest unread notice.
+
+        Raises:
+            DeadlineError: None arrived in time.
+            ClosedError: The session is closed, and all its notices have been read.
+        """
+        limit = Limit(timeout, cancel)
+        while (notice := self._pop_notice()) is None:
+            if self.closed:
+                raise ClosedError("the session was closed")
+            limit.check("no notice arrived")
+            await sleep(min(NOTICE_POLL_INTERVAL_S, limit.remaining()))
+        return notice
+
+    def _pop_notice(self) -> Notice | None:
+        require("nxx_session_records", "reading notices")
+        if not self._notices:
+            self._handle.read_log()
+        with suppress(IndexError):
+            return self._notices.popleft()
+        return None
+
+    def _status(self) -> dict[str, Any]:
+        log = self._handle.log
+        if self.closed:
+            return self._last_status | {"connection": "closed"}
+        require("nxx_session_status", "the connection status")
+        self._handle.read_log()
+        out = Out("nxx_text", lib.nxx_text_free)
+        check(lib.nxx_session_status(self._handle.pointer, out.place))
+        status: dict[str, Any] = json.loads(read_text(out))
+        status["counts"]["notices_dropped"] = log.notices_dropped if log else 0
+        self._last_status = status
+        return status
+
+    async def _another(self, limit: Limit, domain: str | None = None) -> Session:
+        """Open another session with the same settings, optionally in another domain."""
+        return await _connect(
+            self._settings if domain is None else replace(self._settings, domain=domain), limit
+        )
+
+    async def _for_domain(self, domain: str, limit: Limit) -> Session:
+        """Return a session that can address a domain. Another library needs it to be selected."""
+        if library().bundled or domain == self.domain:
+            return self
+        if domain not in self._siblings:
+            self._siblings.setdefault(domain, await self._another(limit, domain))
+        return self._siblings[domain]
+
+    # Commands
+
+    async def execute(
+        self,
+        query: str,
+        values: Sequence[object] | None = None,
+        *,
+        domain: str | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+        check: bool = True,
+        progress: Progress | None = None,
+    ) -> Outcome:
+        """Prepare and run a command (guide: "Errors and recovery").
+
+        Args:
+            query: The statement.
+            values: The parameters ``$1``, ``$2`` and so on. They are safe from injection.
+            domain: The domain for this command. Defaults to the session's.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+            check: If false, return a refusal instead of raising CommandFailed.
+            progress: A plain function that UPLOAD, BACKUP and RESTORE call with the bytes
+                transferred and their total.
+
+        Returns:
+            The outcome.
+
+        Raises:
+            CommandFailed: The server did not complete the command.
+            UncertainError: The command may have run. Recover its outcome with
+                ``error.execution.run()``, as after DeadlineError, CancelledError or Ctrl-C.
+        """
+        return await self._prepare(bound(query, values), domain).run(
+            timeout=timeout, cancel=cancel, check=check, progress=progress
+        )
+
+    def prepare(
+        self,
+        query: str,
+        values: Sequence[object] | None = None,
+        *,
+        domain: str | None = None,
+        reference: str | None = None,
+        position: int | None = None,
+        fingerprint: Fingerprint | None = None,
+    ) -> Execution:
+        """Create a command without sending it (Client manual, B-1).
+
+        To recover a command of an earlier session, select its domain and pass the ``query``,
+        ``reference``, ``position`` and ``fingerprint`` of its execution.
+
+        Args:
+            query: The statement.
+            values: The parameters ``$1``, ``$2`` and so on. They are safe from injection.
+            domain: The domain for this command. Defaults to the session's.
+            reference: The earlier command's reference.
+            position: Its position in a transaction, if it had one.
+            fingerprint: The preview that it expected, if it was a COMMIT.
+
+        Returns:
+            An execution, which is safe to run repeatedly.
+
+        Raises:
+            InvalidArgumentError: The values do not match the parameters, or ``domain`` was
+                combined with the arguments for recovery.
+        """
+        query = bound(query, values)
+        if reference is None and position is None and fingerprint is None:
+            return self._prepare(query, domain)
+        if domain is not None:
+            raise InvalidArgumentError(
+                "select the domain of the earlier command with use(), and leave out domain="
+            )
+        require("nxx_session_prepare", "a command with a reference, a position or a fingerprint")
+        data = encode(query, "the command")
+        place = NULL if position is None else ffi.new("uint64_t *", position)
+        expected: tuple[CData | bytes, int, int, CData | bytes, int] = (NULL, 0, 0, NULL, 0)
+        if fingerprint is not None:
+            transaction, digest = (
+                encode(fingerprint.transaction, "the transaction"),
+                fingerprint.digest,
+            )
+            expected = (transaction, len(transaction), fingerprint.position, digest, len(digest))
+        known = (*optional(reference, "the reference"), place, *expected)
+        out = Out("nx_execution", lib.nx_execution_free)
+        check(
+            lib.nxx_session_prepare(self._handle.pointer, data, len(data), *known, NULL, out.place)
+        )
+        return Execution(self._handle, query, out.take())
+
+    def _prepare(
+        self, query: str, domain: str | None = None, transaction: str | None = None, line: int = 1
+    ) -> Execution:
+        """Prepare a command. If ``transaction`` is given, it can only run inside that one."""
+        data = encode(query, "the command")
+        out = Out("nx_execution", lib.nx_execution_free)
+        if domain is None:
+            check(lib.nx_session_prepare(self._handle.pointer, data, len(data), NULL, out.place))
+        else:
+            scope = (
+                *optional(fold_name(domain, "domain"), "the domain"),
+                *optional(transaction, "the transaction"),
+            )
+            check(
+                lib.nxx_session_prepare_in(
+                    self._handle.pointer, *scope, data, len(data), NULL, out.place
+                )
+            )
+        return Execution(self._handle, query, out.take(), line)
+
+    async def use(
+        self, domain: str, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> Outcome:
+        """Select the domain of later commands, for all tasks.
+
+        Args:
+            domain: Its name. The next command fails if it does not exist.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The outcome of USE.
+        """
+        return await self.execute(
+            f"USE {identifier(domain, 'domain')};", timeout=timeout, cancel=cancel
+        )
+
+    def transaction(
+        self,
+        domain: str | None = None,
+        *,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Transaction:
+        """Create a transaction, which begins when its block is entered (Client manual, X-1).
+
+        Args:
+            domain: The domain to change. Defaults to the session's.
+            timeout: Seconds to wait for BEGIN, and again for COMMIT.
+            cancel: A token that ends either wait.
+
+        Returns:
+            A context manager that commits on success and reverts after an exception.
+        """
+        require("nxx_execution_", "a transaction as a with block")
+        return Transaction(self, self._domain_of(domain), timeout, cancel)
+
+    async def run_script(
+        self,
+        script: str | os.PathLike[str],
+        *,
+        domain: str | None = None,
+        report: Callable[[Outcome], object] | None = None,
+        cancel: Cancel | None = None,
+    ) -> list[Outcome]:
+        """Run statements one by one, exactly as written. See the guide "Deploy a graph".
+
+        Args:
+            script: A file of statements, or their text.
+            domain: The domain until the first USE. Defaults to the selected one.
+            report: Called with each outcome as soon as it is known.
+            cancel: Interrupts the call.
+
+        Returns:
+            The outcome of each statement.
+
+        Raises:
+            CommandFailed: A statement was refused. An open transaction is reverted, and
+                ``error.preceding`` lists the statements that stay in effect.
+        """
+        with naming_file(script):
+            return await run_statements(self, split(read_script(script)), domain, cancel, report)
+
+    @opens
+    async def plan(
+        self,
+        script: str | os.PathLike[str],
+        *,
+        domain: str | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Plan:
+        """Check a script on the server without changing anything. See the guide "Deploy a graph".
+
+        Args:
+            script: A file of statements, or their text.
+            domain: The domain until the first USE. Defaults to the selected one.
+            timeout: Seconds to wait, or None for no limit.
+            cancel: Interrupts the call.
+
+        Returns:
+            The plan. Close it, or use it as a context manager.
+
+        Raises:
+            CommandFailed: The server refused a statement.
+            IncompletePlanError: The resulting graph would not build.
+            InvalidArgumentError: The script misuses BEGIN or COMMIT, selects no domain, or
+                creates a domain that exists.
+        """
+        require("nxx_execution_", "plan()")
+        plan = Plan(self, split(read_script(script)), domain)
+        try:
+            with naming_file(script):
+                await plan._check(Limit(timeout, cancel))
+        except BaseException:
+            await plan.close()
+            raise
+        return plan
+
+    async def domains(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> list[Domain]:
+        """List the domains of the cluster.
+
+        Args:
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            Each domain with its status and pace.
+
+        Raises:
+            UnsupportedError: The official library is loaded, which reports only text.
+        """
+        require("nxx_outcome_domains", "domains()")
+        return list((await self.execute("LIST DOMAINS;", timeout=timeout, cancel=cancel)).domains)
+
+    async def names(
+        self,
+        kind: str = "relay",
+        *,
+        domain: str | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> list[str]:
+        """List a domain's committed models of one kind, using a short-lived second connection.
+
+        >>> await session.names("ingestor")
+        ['till']
+
+        Args:
+            kind: "relay", "schema", "window processor", "resource" or any other kind.
+            domain: Defaults to the session's.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The sorted names.
+
+        Raises:
+            InvalidArgumentError: The kind is unknown, or no domain is selected.
+            RejectedError: The domain does not exist.
+        """
+        kind, limit = parse_kind(kind), Limit(timeout, cancel)
+        if extension("nxx_session_snapshot") or kind == "resource":
+            entities = (await self._snapshot(domain, limit)).entities
+            return sorted(name for name, its_kind in entities if its_kind == kind)
+        # The official library has no snapshots, but it can complete SHOW CREATE.
+        async with await self._another(limit, self._domain_of(domain)) as other:
+            for keyword in keywords_for(kind):
+                if names := await other._complete_all(f"SHOW CREATE {keyword} ", limit):
+                    return names
+        return []
+
+    async def _snapshot(self, domain: str | None, limit: Limit) -> Snapshot:
+        """Fetch a snapshot on a separate session, because no request stops further ones."""
+        require("nxx_session_snapshot", "listing a domain's contents")
+        name, out = (
+            encode(self._domain_of(domain), "the domain"),
+            Out("nxx_text", lib.nxx_text_free),
+        )
+        # The configured servers may be down while this session has moved to another node.
+        servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
+        self._handle.pointer  # noqa: B018 - Raises ClosedError.
+        async with await _connect(replace(self._settings, servers=servers), limit) as other:
+            await wait(
+                other._handle, lib.nxx_session_snapshot, limit, name, len(name), TOKEN, out.place
+            )
+        return Snapshot.from_json(read_text(out))
+
+    async def _complete_all(self, text: str, limit: Limit) -> list[str]:
+        """Collect all pages of completions, starting over after a stale page."""
+        values: list[str] = []
+        continuation, restarts = None, 0
+        suggest = partial(self.suggest, text, page_size=100, cancel=limit.cancel)
+        while True:
+            page = await suggest(continuation=continuation, timeout=limit.remaining())
+            if page.status == CompletionStatus.STALE_CONTEXT and restarts < MAX_RESTARTS:
+                values, continuation, restarts = [], None, restarts + 1
+                continue
+            if page.status != CompletionStatus.READY:
+                raise RejectedError(f"cannot list the names in {self.domain}: {page.status}")
+            values += (item.value for item in page.items)
+            if (continuation := page.continuation) is None:
+                return values
+
+    def _domain_of(self, domain: str | None) -> str:
+        """Return the given domain, or else the selected one."""
+        domain = self.domain if domain is None else domain
+        if domain is None:
+            raise InvalidArgumentError("no domain is selected: pass domain=, or call use() first")
+        return fold_name(domain, "domain")
+
+    # Subscriptions
+
+    @opens
+    async def subscribe(
+        self,
+        source: str,
+        *,
+        where: str | None = None,
+        values: Sequence[object] | None = None,
+        name: str | None = None,
+        delivery: Literal["BLOCKING", "DROPPING"] | None = None,
+        sample_rate: float | Decimal | None = None,
+        domain: str | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Subscription:
+        """Subscribe to the rows that pass through a relay from now on (guide: "Subscriptions").
+
+        If the call fails or is interrupted, no subscription is left open. The session buffers
+        32 MiB of unread rows, and reports an overflow as a Gap.
+
+        Args:
+            source: The relay's name, or a whole CREATE SUBSCRIPTION statement.
+            where: A Plexus condition, such as ``"item = $1 AND cents > $2"``.
+            values: The parameters of ``where``. They are safe from injection.
+            name: The subscription's name on the server. Defaults to a unique one.
+            delivery: How the server treats a slow connection. "BLOCKING", the default, applies
+                backpressure to the relay. "DROPPING" drops rows and reports a gap.
+            sample_rate: The fraction of batches to receive, up to 1.
+            domain: The relay's domain. Defaults to the session's.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The subscription. Close it, or use it as a context manager.
+
+        Raises:
+            CommandFailed: The relay does not exist, the condition is invalid, or the name is taken.
+        """
+        statement = subscribe_statement(
+            source,
+            where=where,
+            values=values,
+            name=name,
+            delivery=delivery,
+            sample_rate=sample_rate,
+        )
+        require("nxx_subscription_", "subscribe()")
+        execution = self._prepare(statement, domain)
+        try:
+            return self.subscription(await execution.run(timeout=timeout, cancel=cancel))
+        except BaseException:
+            lib.nxx_execution_abandon(execution._pointer)
+            raise
+
+    def subscription(self, outcome: Outcome) -> Subscription:
+        """Take ownership of a subscription that ``execute`` opened.
+
+        Args:
+            outcome: The outcome of CREATE SUBSCRIPTION.
+
+        Returns:
+            The subscription. Its events no longer go to ``next_event``.
+
+        Raises:
+            InvalidArgumentError: The command opened no subscription.
+        """
+        require("nxx_subscription_", "subscription()")
+        opened = outcome.subscription
+        if opened is None:
+            raise InvalidArgumentError("the command opened no subscription")
+        return Subscription(self._handle, opened.name, opened.generation, opened.schema)
+
+    async def next_event(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> Event:
+        """Wait for an event of any subscription that has no Subscription object.
+
+        This can take the first events of a subscription that another task is still opening.
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The oldest unread event.
+
+        Raises:
+            DeadlineError: No event arrived in time.
+        """
+        call = partial(wait, self._handle, lib.nx_session_next_event)
+        event = await self._events.next(call, Limit(timeout, cancel, SHORTEST_WAIT))
+        return read_event(event, SchemaCache())  # The next event may be of another subscription.
+
+    # Clocks
+
+    @opens
+    async def attach_clock(
+        self,
+        domain: str | None = None,
+        *,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Clock:
+        """Attach a domain's clock (Client manual, K-1).
+
+        Args:
+            domain: Its domain. Defaults to the session's.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The clock. Close it, or use it as a context manager.
+
+        Raises:
+            RejectedError: The domain does not exist, or a transaction is open.
+        """
+        name, limit = self._domain_of(domain), Limit(timeout, cancel)
+        data = encode(name, "the domain")
+        owner = await self._for_domain(name, limit)
+        out = Out("nxx_clock", lib.nxx_clock_free)
+        try:
+            await wait(
+                owner._handle, lib.nxx_session_clock, limit, data, len(data), TOKEN, out.place
+            )
+        except BaseException:
+            if out.pointer != NULL and library().bundled:  # It succeeded as it was interrupted.
+                del out
+                lib.nxx_execution_abandon(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
+            raise
+        return Clock(owner, name, out.take())
+
+    def domain_clock(self, domain: str | None = None) -> ClockReading | None:
+        """Read a domain's clock without waiting (Client manual, B-11).
+
+        Args:
+            domain: Its domain. Defaults to the session's.
+
+        Returns:
+            The latest reading, or None if the clock is not attached.
+        """
+        name = self._domain_of(domain)
+        reading = read_clock(self._handle, name)
+        if reading is None and name in self._siblings:
+            return self._siblings[name].domain_clock()
+        return reading
+
+    async def next_clock_event(
+        self, *, timeout: float | None = None, cancel: Cancel | None = None
+    ) -> ClockEvent:
+        """Wait for an event of any attached clock that has no Clock object (Client manual, B-9).
+
+        Args:
+            timeout: Seconds to wait. None waits forever.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The oldest unread event.
+
+        Raises:
+            DeadlineError: No event arrived in time.
+        """
+        call = partial(wait, self._handle, lib.nx_session_next_clock_event)
+        return read_clock_event(
+            await self._clock_events.next(call, Limit(timeout, cancel, SHORTEST_WAIT))
+        )
+
+    # Producers and consumers
+
+    @opens
+    async def open_producer(
+        self,
+        ingestor: str,
+        fields: SchemaLike | None = None,
+        *,
+        domain: str | None = None,
+        credit_batches: int = DEFAULT_BATCHES,
+        credit_bytes: int = DEFAULT_BYTES,
+        reopen: bool = False,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Producer:
+        """Open a producer, which sends batches to an ingestor (guide: "Producers").
+
+        Args:
+            ingestor: The name of a client ingestor.
+            fields: The fields that you expect, in order: ``"item STRING, cents I64"`` or an Arrow
+                schema. The server refuses a mismatch. None uses the ingestor's current fields.
+            domain: The ingestor's domain. Defaults to the session's.
+            credit_batches: The most batches in flight, 1 to 1,024.
+            credit_bytes: The most bytes of Arrow IPC in flight, up to 32 MiB.
+            reopen: After STOP, make the next submit wait for START and reopen the producer,
+                provided that its fields are unchanged (Client manual, B-16).
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The producer. Close it, or use it as a context manager.
+
+        Raises:
+            RejectedError: The server refused, for example during a transaction. See ``refusal``.
+        """
+        place, limit = self._domain_of(domain), Limit(timeout, cancel)
+        ingestor = fold_name(ingestor, "ingestor")
+        fields = (
+            await self._fields("INGESTOR", ingestor, place, limit) if fields is None else fields
+        )
+        pointer = await Producer._open(
+            self._handle, place, ingestor, fields, credit_batches, credit_bytes, limit
+        )
+        return Producer(self._handle, place, ingestor, pointer, reopen=reopen)
+
+    @opens
+    async def open_consumer(
+        self,
+        emitter: str,
+        fields: SchemaLike | None = None,
+        *,
+        domain: str | None = None,
+        credit_batches: int = DEFAULT_BATCHES,
+        credit_bytes: int = DEFAULT_BYTES,
+        settle: Literal["manual", "auto"] = "auto",
+        prefetch: bool = False,
+        reopen: bool = False,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Consumer:
+        """Open a consumer, which receives batches from an emitter (guide: "Consumers").
+
+        Args:
+            emitter: The name of a client emitter.
+            fields: The fields that you expect, as for ``open_producer``.
+            domain: The emitter's domain. Defaults to the session's.
+            credit_batches: The most unsettled deliveries, 1 to 1,024.
+            credit_bytes: The most unsettled bytes of Arrow IPC, up to 32 MiB.
+            settle: With ``"auto"``, a delivery's block acknowledges it, or retries it after an
+                exception. With ``"manual"`` the block does neither.
+            prefetch: Fetch one delivery ahead. Its ACK TIMEOUT runs while it waits, which can
+                cause redeliveries. Needs the bundled library.
+            reopen: After STOP, make the next read wait for START and reopen the consumer,
+                provided that its fields are unchanged (Client manual, B-16).
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The consumer. Close it, or use it as a context manager.
+
+        Raises:
+            RejectedError: The server refused, for example during a transaction. See ``refusal``.
+        """
+        if settle not in ("manual", "auto"):
+            raise InvalidArgumentError(f"settle is 'manual' or 'auto', not {settle!r}")
+        if prefetch not in (False, True):
+            raise InvalidArgumentError(f"prefetch must be True or False, not {prefetch!r}")
+        if prefetch:
+            require("nxx_consumer_set_prefetch", "prefetch")
+        place, limit = self._domain_of(domain), Limit(timeout, cancel)
+        emitter = fold_name(emitter, "emitter")
+        fields = await self._fields("EMITTER", emitter, place, limit) if fields is None else fields
+        pointer = await Consumer._open(
+            self._handle, place, emitter, fields, credit_batches, credit_bytes, limit
+        )
+        return Consumer(
+            self._handle, place, emitter, pointer, settle=settle, prefetch=prefetch, reopen=reopen
+        )
+
+    async def _fields(self, kind: str, name: str, domain: str, limit: Limit) -> str:
+        """Look up the current fields of an ingestor or emitter, or raise RejectedError."""
+        try:
+            reply = await self._show(f"{kind} {identifier(name, kind.lower())}", domain, limit)
+            if schema := find_client_schema(reply):
+                reply = await self._show(f"SCHEMA {identifier(schema, 'schema')}", domain, limit)
+                if fields := find_fields(reply):
+                    return fields
+            reason = "the reply to SHOW CREATE has an unknown format"
+        except CommandFailed as error:
+            reason = error.outcome.message
+        # SHOW CREATE fails with text only. An open that cannot match gets a typed refusal.
+        endpoint = Producer if kind == "INGESTOR" else Consumer
+        try:
+            await endpoint._open(
+                self._handle, domain, name, "unknown_fields_ BOOL", 1, DEFAULT_BYTES, limit
+            )
+        except RejectedError as error:
+            if error.refusal != OpenRefusal.SCHEMA_MISMATCH:
+                raise
+        raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")
+
+    async def _show(self, what: str, domain: str, limit: Limit) -> str:
+        """Return the reply to SHOW CREATE."""
+        session = await self._for_domain(domain, limit)
+        outcome = await session.execute(
+            f"SHOW CREATE {what};", domain=domain, timeout=limit.remaining(), cancel=limit.cancel
+        )
+        return outcome.message
+
+    async def state(
+        self,
+        relay: str,
+        *,
+        key: Mapping[str, object] | None = None,
+        domain: str | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> pyarrow.Table:
+        """Read the materialized state of a relay, in pages of the server's default size.
+
+        Args:
+            relay: A relay WITH MATERIALIZED STATE.
+            key: The key of a single branch, such as ``{"desk": "fx"}``. Defaults to all.
+            domain: The relay's domain. Defaults to the session's.
+            timeout: Seconds to wait for all pages.
+            cancel: A token that ends the wait.
+
+        Returns:
+            A pyarrow table with the latest row of each branch.
+
+        Raises:
+            CommandFailed: The relay keeps no state, or the state kept changing between pages.
+            RejectedError: The server is an older one that reports state only as text.
+        """
+        require("nxx_outcome_state", "state()")
+        arrow, limit = import_pyarrow(), Limit(timeout, cancel)
+        parts: list[pyarrow.RecordBatch] = []
+        query, after, changes, page_rows = state_statement(relay, key), "", 0, 1
+        while True:
+            try:
+                outcome = await self.execute(
+                    f"{query}{after};",
+                    domain=domain,
+                    timeout=limit.remaining(),
+                    cancel=limit.cancel,
+                )
+            except CommandFailed:
+                if not after or changes == MAX_RESTARTS:
+                    raise
+                # The state changed, so the pages before do not belong to this one.
+                parts, after, changes = [], "", changes + 1
+                continue
+            if outcome.state is None:
+                raise RejectedError(
+                    f"the server shows the state of a relay only as text: {outcome.message}"
+                )
+            page = [part.to_arrow() for part in outcome.state.parts]
+            parts += page
+            if not outcome.state.continuation:
+                return arrow.Table.from_batches(parts) if parts else arrow.table({})
+            # AFTER needs a LIMIT, and the size of an earlier page is known to be allowed.
+            page_rows = max(page_rows, sum(part.num_rows for part in page))
+            after = bound(" LIMIT $1 AFTER $2", [page_rows, outcome.state.continuation])
+
+    # Completion
+
+    async def suggest(
+        self,
+        text: str,
+        cursor: int | None = None,
+        *,
+        page_size: int = 20,
+        continuation: str | None = None,
+        timeout: float | None = None,
+        cancel: Cancel | None = None,
+    ) -> Suggestions:
+        """Request completions for a partial command.
+
+        Args:
+            text: The command so far.
+            cursor: The character offset to complete at. Defaults to the end.
+            page_size: The most suggestions to return, 1 to 100.
+            continuation: The previous page's ``continuation``, to get the next page.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
+            cancel: A token that ends the wait.
+
+        Returns:
+            One page of suggestions.
+
+        Raises:
+            InvalidArgumentError: ``cursor`` or ``page_size`` is out of range.
+        """
+        data = encode(text, "the text to complete")
+        if cursor is not None and not 0 <= cursor <= len(text):
+            raise InvalidArgumentError(
+                f"cursor is 0 to {len(text)}, the length of the text, not {cursor}"
+            )
+        offset = len(text[:cursor].encode("utf-8"))
+        arguments = (
+            data,
+            len(data),
+            offset,
+            page_size,
+            *optional(continuation, "the continuation"),
+        )
+        out = Out("nx_suggestions", lib.nx_suggestions_free)
+        await wait(
+            self._handle,
+            lib.nx_session_suggest,
+            Limit(timeout, cancel),
+            *arguments,
+            TOKEN,
+            out.place,
+        )
+        return read_suggestions(out.take(), text)

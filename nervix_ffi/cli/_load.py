@@ -1,0 +1,161 @@
+"""``nervix load``: send files to an ingestor."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+from urllib.parse import urlsplit
+
+import click
+from rich.progress import BarColumn, Progress, ProgressColumn, Task, TextColumn
+from rich.text import Text
+
+from nervix_ffi import DataError, LoadResult, ReadOptions
+from nervix_ffi._files.paths import find_files
+from nervix_ffi._text import printable
+from nervix_ffi.cli._app import FAILED, UNKNOWN, as_json, connects, opened
+from nervix_ffi.cli._output import count_of, err, out, print_json, say
+from nervix_ffi.cli._read_options import with_read_options
+
+#: After this long without an outcome, the progress bar suggests a cause.
+STALL_TIMEOUT_S = 5
+
+
+class _Speed(ProgressColumn):
+    max_refresh = 0.5
+
+    def render(self, task: Task) -> Text:
+        if time.monotonic() - task.fields["moved"] > STALL_TIMEOUT_S:
+            return Text("no progress: are the emitters read?", style="yellow")
+        elapsed = task.elapsed or 0
+        return Text(f"{task.completed / elapsed:,.0f} rows/s" if elapsed > 1 else "")
+
+
+@contextmanager
+def _progress_bar(name: str) -> Iterator[Callable[[int, int | None], None] | None]:
+    if not err.is_terminal:
+        yield None
+        return
+    label = TextColumn("{task.description}", markup=False)
+    columns = label, BarColumn(), TextColumn("{task.completed:,.0f} rows"), _Speed()
+    with Progress(*columns, console=err, transient=True) as bar:
+        task = bar.add_task(printable(name), total=None, moved=time.monotonic())
+        yield lambda done, total: bar.update(
+            task, completed=done, total=total, moved=time.monotonic()
+        )
+
+
+@click.command()
+@click.argument("ingestor")
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
+@click.option(
+    "--fields",
+    help='The ingestor\'s fields, if the server does not report them: "item STRING, cents I64".',
+)
+@click.option(
+    "--skip", type=click.IntRange(0), default=0, help="Skip this many rows, to resume a load."
+)
+@click.option("--ordered", is_flag=True, help="Keep the rows in order. This is slower.")
+@click.option("--dry-run", is_flag=True, help="Validate every row and send nothing.")
+@with_read_options(conversion=True)
+@as_json
+@connects
+def load(
+    given: dict[str, Any],
+    ingestor: str,
+    sources: tuple[str, ...],
+    fields: str | None,
+    skip: int,
+    ordered: bool,
+    dry_run: bool,
+    options: ReadOptions,
+    json: bool,
+) -> None:
+    """Send CSV, TSV, JSON Lines, Parquet or Arrow files to INGESTOR.
+
+    A SOURCE is a file, a folder, a quoted glob, an object store URL, or - for standard input (JSON
+    Lines unless --format is given). Columns are matched to fields by name, ignoring case.
+
+    The report lists the rows that failed or whose outcome is unknown. They are not resent.
+    """
+    if skip and len(sources) > 1:
+        raise click.UsageError("--skip needs a single SOURCE; use a folder or a quoted glob.")
+    for source in sources:  # A wrong name must fail before anything is sent.
+        try:
+            find_files(source, options["format"])
+        except FileNotFoundError as error:
+            raise click.UsageError(f"{error.strerror}: {error.filename}") from None
+    names = list(map(_display_name, sources))
+    results: list[LoadResult] = []
+    with opened(given) as session, session.open_producer(ingestor, fields) as producer:
+        for index, (source, name) in enumerate(zip(sources, names)):
+            try:
+                with _progress_bar(name) as progress:
+                    if dry_run:
+                        rows = producer.validate(source, skip=skip, progress=progress, **options)
+                    else:
+                        results.append(
+                            producer.load(
+                                source, skip=skip, ordered=ordered, progress=progress, **options
+                            )
+                        )
+            except BaseException as error:
+                result = results[index] if results[index:] else getattr(error, "load_result", None)
+                _report(name, "stopped", result or LoadResult(skipped=skip), json, error)
+                for remaining in names[index + 1 :]:
+                    _report(remaining, "not_started", LoadResult(), json)
+                raise
+            if not dry_run:
+                _report(
+                    name, "completed" if results[-1].completed else "partial", results[-1], json
+                )
+            elif json:
+                print_json({"file": name, "status": "valid", "rows": 0, "valid_rows": rows})
+            else:
+                out.print(
+                    Text(f"{printable(name)}: {count_of(rows, 'valid row')}; nothing was sent")
+                )
+    total = sum(results, LoadResult())
+    if not total.completed:
+        raise click.exceptions.Exit(FAILED if total.failed or total.not_admitted else UNKNOWN)
+
+
+def _display_name(source: str) -> str:
+    """Remove the credentials and parameters of a URL."""
+    if "://" not in source:
+        return source
+    url = urlsplit(source)
+    return f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path}"
+
+
+def _report(
+    name: str, status: str, result: LoadResult, json: bool, error: BaseException | None = None
+) -> None:
+    if not json:
+        summary = "not started" if status == "not_started" else result
+        out.print(Text(f"{printable(name)}: {summary}", "" if status == "completed" else "yellow"))
+        if error is not None and result.resume_offset:
+            say(f"To resume, load {name} with --skip {result.resume_offset}.")
+        return
+    report: dict[str, Any] = {
+        "file": name,
+        "status": status,
+        "rows": result.rows,
+        "resume_offset": result.resume_offset,
+    }
+    for kind in ("not_admitted", "failed", "unknown"):
+        report[kind] = [
+            {
+                "first": rows.first,
+                "count": rows.count,
+                "outcome": rows.outcome and str(rows.outcome),
+            }
+            for rows in getattr(result, kind)
+        ]
+    if error is not None:
+        report["error"] = {"message": str(error) or "interrupted"}
+    if isinstance(error, DataError):
+        report["error"] |= {key: getattr(error, key) for key in ("file", "row", "line", "column")}
+    print_json(report)

@@ -1,0 +1,73 @@
+"""``nervix node``: run a loopback node."""
+
+from __future__ import annotations
+
+import re
+import time
+import warnings
+from contextlib import suppress
+
+import click
+
+from nervix_ffi._files.paths import detect_format
+from nervix_ffi.cli._app import FAILED, as_json, fail
+from nervix_ffi.cli._draft import draft_graph
+from nervix_ffi.cli._output import out, print_json, say, text_of
+from nervix_ffi.testing import DemoShop, LoopbackNode, PartialGraphWarning
+from nervix_ffi.testing._node import LoopbackError
+
+
+@click.command()
+@click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False))
+@click.option(
+    "--port",
+    default=47391,
+    show_default=True,
+    help="Where it listens, on this machine only. 0 is any free port.",
+)
+@as_json
+def node(file: str | None, port: int, json: bool) -> None:
+    """Run a loopback node on this machine until Ctrl-C.
+
+    FILE is a graph file, or a data file to draft a graph from. Without FILE, the node runs a demo
+    shop that makes a sale every second.
+
+    The node keeps everything in memory and runs no processors or connectors. Connector ingestors
+    become client ingestors, which nervix load can feed.
+    """
+    graph = draft_graph([file], {}) if file is not None and detect_format(file) else file
+    try:
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always", PartialGraphWarning)
+            running = (
+                DemoShop(port=port)
+                if graph is None
+                else LoopbackNode(load=graph, start=True, options=["--listen", f"127.0.0.1:{port}"])
+            )
+        for warning in caught:
+            say(f"Warning: {warning.message}", "yellow")
+        with running, suppress(KeyboardInterrupt):
+            if json:
+                print_json({"server": running.uri})
+            else:
+                _show_hints(running.uri, port, graph, file)
+            while True:
+                time.sleep(1)
+                running.counts(references=[])  # Raises if the node has died.
+    except LoopbackError as error:
+        fail(str(error), FAILED)
+
+
+def _show_hints(server: str, port: int, graph: str | None, file: str | None) -> None:
+    out.print(f"A small Nervix is at {server}, until you press Ctrl-C. In another terminal, try:\n")
+    hints = ["graph", ""]
+    if graph is None:
+        hints = [f"-d shop {hint}" for hint in ("watch sales", "load till FILE", *hints)]
+    elif graph != file:
+        made = re.findall(r"(?:RELAY|INGESTOR) (\w+)", graph)
+        hints = [f"watch {made[0]}", f"load {made[1]} {file or 'FILE'}", *hints]
+    for hint in hints:
+        out.print(
+            text_of(f"  nervix{'' if port == 47391 else f' -s {server}'} {hint}".rstrip()),
+            soft_wrap=True,
+        )

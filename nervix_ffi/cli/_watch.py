@@ -1,0 +1,237 @@
+"""``nervix watch``: show or record the rows of a relay."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, nullcontext
+from itertools import chain
+from json import loads
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from rich.live import Live
+from rich.text import Text
+
+from nervix_ffi import DeadlineError, Ended, Event, Gap, Rows, Schema, Subscription
+from nervix_ffi._data.convert import format_rows
+from nervix_ffi._files.options import FORMATS
+from nervix_ffi._files.paths import detect_format
+from nervix_ffi._text import printable
+from nervix_ffi.cli._app import FAILED, as_json, connects, fail, opened
+from nervix_ffi.cli._output import count_of, err, out, table_of
+
+if TYPE_CHECKING:
+    from nervix_ffi._files.writers import Writer
+
+FLUSH_INTERVAL_S = 0.1
+#: How long a stopped recording may take to write the rows that it has already received.
+DRAIN_TIMEOUT_S = 5
+
+
+class Screen:
+    """A growing table. If more rows arrive at once than fit, it shows the newest."""
+
+    def __init__(self, names: tuple[str, ...]) -> None:
+        self._names = names
+        self._widths = [len(name) for name in names]
+        self._lines_since_header = out.height
+        self._pending: list[tuple[Rows, int]] = []
+
+    def add(self, rows: Rows, limit: int | None = None) -> None:
+        """Queue the rows, or the first ``limit`` of them."""
+        self._pending.append((rows, len(rows) if limit is None else min(limit, len(rows))))
+
+    def flush(self) -> None:
+        """Draw the queued rows."""
+        lines: list[bytes] = []
+        room = max(1, out.height - 3)
+        total = sum(count for _, count in self._pending)
+        while self._pending and len(lines) < room:
+            rows, count = self._pending.pop()
+            spelled = format_rows(rows, {"format": "jsonl"}).splitlines()
+            lines = spelled[:count][len(lines) - room :] + lines
+        self._pending.clear()
+        if lines:
+            cells = [[_cell(row, name) for name in self._names] for row in map(loads, lines)]
+            self._draw(cells, total - len(lines))
+
+    def _draw(self, cells: list[list[Text]], omitted: int) -> None:
+        for cell in chain(*cells):
+            cell.truncate(out.width // 2, overflow="ellipsis")
+        self._widths = [
+            max(width, *map(len, column)) for width, column in zip(self._widths, zip(*cells))
+        ]
+        header = self._lines_since_header + len(cells) > out.height - 2
+        self._lines_since_header = len(cells) + (0 if header else self._lines_since_header)
+        table = table_of(self._names, cells, header=header)
+        if sum(self._widths) + 3 * len(self._widths) <= out.width:
+            for column, width in zip(table.columns, self._widths):
+                column.min_width = width
+        if omitted:
+            out.print(Text(f"... {count_of(omitted, 'more row')}", style="dim"))
+        out.print(table)
+
+
+def _cell(row: dict[str, Any], name: str) -> Text:
+    if name not in row:
+        return Text("redacted", style="dim")
+    return Text("null", style="dim") if row[name] is None else Text(printable(str(row[name])))
+
+
+class _StopSignals(ExitStack):
+    """Turns SIGINT, SIGTERM and SIGHUP into a flag, so that they cannot interrupt a write."""
+
+    received = False
+    #: Whether a second signal raises, which is the only way out of a blocked pipe.
+    forceable = True
+
+    def __enter__(self) -> _StopSignals:
+        for name in ("SIGINT", "SIGTERM", "SIGHUP"):
+            number = getattr(signal, name, None)
+            if number is not None and signal.getsignal(number) != signal.SIG_IGN:  # As by nohup.
+                self.callback(signal.signal, number, signal.signal(number, self._handle))
+        return self
+
+    def _handle(self, *_: object) -> None:
+        if self.received and self.forceable:
+            raise KeyboardInterrupt
+        self.received = True
+
+
+def _events(subscription: Subscription, stop: _StopSignals | None) -> Iterator[Event | None]:
+    """Yield events, or None after an idle interval. After a signal, yield those still queued."""
+    while stop is None or not stop.received:
+        try:
+            yield subscription.next(timeout=FLUSH_INTERVAL_S)
+        except DeadlineError:
+            yield None
+    deadline = time.monotonic() + DRAIN_TIMEOUT_S
+    while (event := subscription._poll()) is not None:
+        if time.monotonic() > deadline:
+            fail("The output is incomplete: rows arrived faster than they were written.", FAILED)
+        yield event
+
+
+def follow(
+    subscription: Subscription,
+    sink: Screen | Writer,
+    count: int | None = None,
+    *,
+    show_count: bool = True,
+    stop: _StopSignals | None = None,
+) -> int | None:
+    """Pass rows to a sink until there are ``count`` of them, or until a signal.
+
+    Returns:
+        A lower bound on the number of missing rows, or None if there was no gap.
+    """
+    seen, missing, flushed = 0, None, 0.0
+    live = Live(
+        get_renderable=lambda: Text(f"{count_of(seen, 'row')}. Ctrl-C ends.", style="dim"),
+        console=err,
+        transient=True,
+    )
+    with live if show_count else nullcontext():
+        try:
+            for event in _events(subscription, stop):
+                if isinstance(event, Ended):
+                    fail(f"The subscription has ended: {event.message or event.reason}", FAILED)
+                elif isinstance(event, Gap):
+                    missing = (missing or 0) + (event.count or 0)
+                elif isinstance(event, Rows):
+                    if event.schema.fields != subscription.schema.fields:
+                        fail("The relay's schema has changed; watch it again.", FAILED)
+                    sink.add(event, None if count is None else count - seen)
+                    seen += len(event)
+                    if count is not None and seen >= count:
+                        return missing
+                if time.monotonic() - flushed >= FLUSH_INTERVAL_S:
+                    sink.flush()
+                    flushed = time.monotonic()
+        finally:
+            sink.flush()
+    if count is not None:
+        raise KeyboardInterrupt
+    return missing
+
+
+@click.command()
+@click.argument("relay")
+@click.option("-w", "--where", metavar="CONDITION", help='Filter rows: --where "cents > 1000".')
+@click.option("-n", "--count", type=click.IntRange(1), help="Stop after this many rows.")
+@click.option("-o", "--output", metavar="FILE", help="Write to a file; its suffix sets the format.")
+@click.option("-f", "--format", "file_format", type=click.Choice(FORMATS), help="Set the format.")
+@click.option(
+    "--dropping",
+    is_flag=True,
+    help="Let the server drop rows rather than slow the relay down for this connection.",
+)
+@click.option(
+    "--sample-rate",
+    metavar="SHARE",
+    type=click.FloatRange(0, 1, min_open=True),
+    help="Receive only this share of the batches.",
+)
+@as_json
+@connects
+def watch(
+    given: dict[str, Any],
+    relay: str,
+    where: str | None,
+    count: int | None,
+    output: str | None,
+    file_format: str | None,
+    dropping: bool,
+    sample_rate: float | None,
+    json: bool,
+) -> None:
+    """Show the rows that pass RELAY from now on, until Ctrl-C.
+
+    A pipe receives JSON Lines. If a file or pipe may have missed rows, the exit status is 1; use
+    take when every row matters.
+    """
+    path = None if output == "-" else output
+    on_screen = out.is_terminal and not (output or file_format or json)
+    file_format = file_format or ("jsonl" if path is None else detect_format(path))
+    if file_format is None:
+        raise click.UsageError(f"{path} does not end in .{', .'.join(FORMATS)}; pass --format.")
+    with opened(given) as session:
+
+        def subscribe() -> Subscription:
+            return session.subscribe(
+                relay,
+                where=where,
+                delivery="DROPPING" if dropping else None,
+                sample_rate=sample_rate,
+            )
+
+        if on_screen:
+            try:
+                with subscribe() as rows:
+                    follow(rows, Screen(rows.schema.names), count)
+            except KeyboardInterrupt:
+                if count is not None:
+                    raise
+            return
+        from nervix_ffi._files.writers import Writer  # Imports pyarrow, which is slow.
+
+        with _StopSignals() as stop, subscribe() as rows:
+            stop.forceable = path is None or (Path(path).exists() and not Path(path).is_file())
+            _warn_about_redaction(rows.schema)
+            with Writer(path, file_format, rows.schema, redacted=True) as writer:
+                missing = follow(rows, writer, count, show_count=path is not None, stop=stop)
+    if missing is not None:
+        lacks = f"lacks at least {count_of(missing, 'row')}" if missing else "may lack rows"
+        fail(f"The output {lacks}. To receive every row, use nervix take on an emitter.", FAILED)
+
+
+def _warn_about_redaction(schema: Schema) -> None:
+    if names := ", ".join(field.name for field in schema.fields if field.sensitive):
+        message = (
+            f"Warning: SENSITIVE fields are not recorded, so a load cannot restore them: {names}. "
+            "To keep their values, use nervix take on an emitter."
+        )
+        err.print(Text(printable(message), style="yellow"), soft_wrap=True)

@@ -1,0 +1,393 @@
+"""Starts a loopback node and drives it through its control endpoint."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import math
+import os
+import subprocess
+import tempfile
+import threading
+import urllib.parse
+import weakref
+from collections.abc import Iterable, Sequence
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+from nervix_ffi._data.batch import BatchData, batch_of
+from nervix_ffi._data.schema import batch_schema
+from nervix_ffi._platform import NODE_FILE, OWN_PROCESS_GROUP
+from nervix_ffi._plexus.lexer import redact
+from nervix_ffi._plexus.outline import Outline
+from nervix_ffi._plexus.statements import Statement
+from nervix_ffi._sync.session import Session, connect
+from nervix_ffi.errors import Error
+from nervix_ffi.testing._graph import IsolatedGraph
+
+#: The variable that names another node binary.
+VARIABLE = "NERVIX_LOOPBACK"
+
+#: Seconds: longer than the node itself waits for anything.
+_CONTROL_TIMEOUT = 660.0
+
+_PACKAGED = Path(__file__).resolve().parent.parent / NODE_FILE
+
+
+class LoopbackError(Exception):
+    """The node did not start or refused a request. ``status`` is the HTTP status, if any."""
+
+    def __init__(self, message: str, status: int | None = None) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+def binary() -> Path:
+    """Return the path of the node executable, or raise LoopbackError if it is missing."""
+    named = os.environ.get(VARIABLE)
+    path = Path(named) if named else _PACKAGED
+    if not path.is_file():
+        where = (
+            f"named by {VARIABLE}"
+            if named
+            else f"part of this package; {VARIABLE} can name another"
+        )
+        raise LoopbackError(
+            f"there is no loopback node at {path} ({where}); install the package to build it"
+        )
+    return path
+
+
+class LoopbackNode:
+    """An in-memory test double for a Nervix server, in a subprocess that listens on 127.0.0.1.
+
+    >>> from nervix_ffi.testing import LoopbackNode
+    >>> GRAPH = '''
+    ... CREATE UNPACED DOMAIN shop;
+    ... USE shop;
+    ... CREATE SCHEMA sale (item STRING, cents I64);
+    ... CREATE RELAY sales SCHEMA sale UNBRANCHED;
+    ... START;
+    ... '''
+    >>> with LoopbackNode(load=GRAPH) as node, node.connect() as session:
+    ...     subscription = session.subscribe("sales")
+    ...     answer = node.publish("sales", [{"item": "lamp", "cents": 4200}])
+    ...     subscription.next(timeout=10).rows()
+    [{'item': 'lamp', 'cents': 4200}]
+
+    The node stops when the block ends, on ``stop()``, or when this process exits.
+
+    Args:
+        nodes: The number of nodes in the cluster.
+        user: The user name that goes with ``password``.
+        password: If given, sessions must authenticate.
+        tls_cert: A PEM certificate file, to serve sessions over TLS.
+        tls_key: The PEM file of its private key.
+        load: A graph file or its text. Connector ingestors become client ingestors, and a
+            PartialGraphWarning names what does not run. See the guide "Testing".
+        start: Whether to start the graph if it has no START.
+        form: The protocol version, ``"nxel"`` or the older ``"nxsm"``, or one for each node.
+        options: Extra command-line arguments for the node.
+        timeout: Seconds to wait for the node to start.
+
+    Raises:
+        LoopbackError: The node did not start, or refused the graph.
+    """
+
+    def __init__(
+        self,
+        nodes: int = 1,
+        *,
+        user: str = "default",
+        password: str | None = None,
+        tls_cert: str | os.PathLike[str] | None = None,
+        tls_key: str | os.PathLike[str] | None = None,
+        load: str | os.PathLike[str] | None = None,
+        start: bool = False,
+        form: str | Sequence[str] | None = None,
+        options: Sequence[str] = (),
+        timeout: float = 10.0,
+    ) -> None:
+        #: Default arguments of ``connect``.
+        self._credentials: dict[str, Any] = (
+            {"username": user, "password": password} if password is not None else {}
+        )
+        if tls_cert is not None:
+            self._credentials["ca_file"] = tls_cert
+        command = [
+            str(binary()),
+            "--listen",
+            "127.0.0.1:0",
+            "--nodes",
+            str(nodes),
+            "--exit-with-parent",
+        ]
+        if password is not None:
+            command += ["--user", user, "--password", password]
+        for option, file in (("--tls-cert", tls_cert), ("--tls-key", tls_key)):
+            if file is not None:
+                command += [option, os.fspath(file)]
+        form = form or os.environ.get("NERVIX_LOOPBACK_FORM")
+        if form is not None:
+            command += ["--form", form if isinstance(form, str) else ",".join(form)]
+        try:
+            graph = None if load is None else IsolatedGraph(load, loopback=True, start=start)
+        except (OSError, ValueError) as error:
+            raise LoopbackError(f"cannot load the graph: {error}") from error
+        if graph is not None:
+            command.append("--hold")  # A reconnecting client must not see a half-loaded graph.
+        with tempfile.TemporaryFile() as errors:
+            # A new session keeps the terminal's Ctrl-C from reaching the node.
+            process = subprocess.Popen(
+                [*command, *options],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                **OWN_PROCESS_GROUP,
+            )
+            self._finish = weakref.finalize(self, _stop, process, os.getpid())
+            line = _first_line(process, timeout)
+            if not line:
+                self.stop()
+                errors.seek(0)
+                reason = errors.read().decode("utf-8", "replace").strip()
+                reason = reason or f"no output within {timeout} seconds"
+                raise LoopbackError(f"the loopback node did not start: {reason}")
+        started = json.loads(line)
+        self._process = process
+        #: The session URI of each node by its name.
+        self.nodes: dict[str, str] = {node["name"]: node["uri"] for node in started["nodes"]}
+        self._leader = started["leader"]
+        self._control = urllib.parse.urlsplit(started["control"])
+        self._domain = None if graph is None else graph.domain
+        if graph is not None:
+            try:
+                self._load_graph(graph)
+                graph.warn()
+            except BaseException:
+                self._finish()
+                raise
+
+    def _load_graph(self, graph: IsolatedGraph) -> None:
+        uploads = []
+        for stage in graph.stages:
+            for statement in stage.statements:
+                if statement.kind == "UPLOAD RESOURCE":
+                    uploads.append((statement, stage.domain))
+                else:
+                    self._load(graph, statement, stage.domain)
+        self.control("serve")
+        for statement, domain in uploads:  # These need a session, and no model here uses them.
+            self._load(graph, statement, domain)
+
+    def _load(self, graph: IsolatedGraph, statement: Statement, domain: str | None) -> None:
+        head = Outline(statement.text).head
+        try:
+            if head.verb == "upload":
+                with self.connect(domain=domain) as session:
+                    session.execute(statement.text)
+            else:
+                # Unlike a session, the control endpoint leaves the node's counters at zero.
+                scope = {} if domain is None else {"domain": domain}
+                self.control("execute", statement=statement.text, **scope)
+        except (LoopbackError, Error) as error:
+            unsupported = (
+                isinstance(error, LoopbackError) and error.status == HTTPStatus.NOT_IMPLEMENTED
+            )
+            if unsupported and head.verb == "create" and head.kind in ("ingestor", "emitter"):
+                graph.omit(head, "uses a clause or function that the loopback node lacks")
+                return
+            location = f"{graph.file or 'load'}:{statement.line}"
+            reason = redact(str(error), statement.text)
+            raise LoopbackError(f"cannot load the graph: {location}: {head}: {reason}") from None
+
+    def __enter__(self) -> LoopbackNode:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def __repr__(self) -> str:
+        return f"<LoopbackNode {self.uri}>"
+
+    @property
+    def pid(self) -> int:
+        """The node's process ID."""
+        return self._process.pid
+
+    @property
+    def uris(self) -> list[str]:
+        """The session URI of each node."""
+        return list(self.nodes.values())
+
+    @property
+    def uri(self) -> str:
+        """The session URI of the first node."""
+        return self.uris[0]
+
+    @property
+    def leader(self) -> str:
+        """The session URI of the initial leader."""
+        return self.nodes.get(self._leader, self.uri)
+
+    @property
+    def followers(self) -> list[str]:
+        """The session URIs of the other nodes."""
+        return [uri for uri in self.uris if uri != self.leader]
+
+    def stop(self) -> None:
+        """Stop the node. Calling it again has no effect."""
+        self._finish()
+
+    @property
+    def domain(self) -> str | None:
+        """The domain that the graph selects last, or else the node's only domain."""
+        domains = [self._domain] if self._domain else self._request("GET", "health")["domains"]
+        return str(domains[0]) if len(domains) == 1 else None
+
+    def connect(self, **options: Any) -> Session:
+        """Open a session in ``domain``. ``options`` are passed to ``nervix_ffi.connect``."""
+        return connect(self.uri, **{"domain": self.domain, **self._credentials, **options})
+
+    def publish(
+        self, relay: str, data: BatchData, *, domain: str | None = None, cast: bool = False
+    ) -> dict[str, Any]:
+        """Put rows directly into a relay, bypassing its ingestors.
+
+        Args:
+            relay: The name of the relay.
+            data: Anything that ``Producer.submit`` accepts.
+            domain: Defaults to the node's ``domain``.
+            cast: Whether to convert columns of other types.
+
+        Returns:
+            The control endpoint's reply.
+
+        Raises:
+            InvalidArgumentError: The rows do not match the relay's schema.
+            LoopbackError: The node refused the rows.
+        """
+        domain = self.domain if domain is None else domain
+        if domain is None:
+            raise LoopbackError(
+                "the node has no domain, or several, and its script selects none: pass domain="
+            )
+        action = "publish?" + urllib.parse.urlencode(
+            {"domain": domain.lower(), "relay": relay.lower()}
+        )
+        schema = batch_schema(self._request("GET", action)["fields"])
+        return self._request(
+            "POST", action, batch_of(schema, data, cast).ipc, "application/vnd.apache.arrow.stream"
+        )
+
+    def control(self, action: str, /, **body: object) -> dict[str, Any]:
+        """Send a request to the control endpoint and return its JSON reply.
+
+        Args:
+            action: One of the actions listed in ``core/node/README.md``.
+            **body: The action's parameters.
+
+        Raises:
+            LoopbackError: The node refused the request.
+        """
+        return self._request("POST", action, json.dumps(body).encode("utf-8"))
+
+    def counts(self, *, references: Iterable[str] | None = None) -> dict[str, Any]:
+        """Return the node's counters of frames, requests, connections and sessions.
+
+        Args:
+            references: Report only these commands and the open sessions, for a shorter reply.
+        """
+        return (
+            self._request("GET", "counts")
+            if references is None
+            else self.control("counts", references=list(references))
+        )
+
+    def transactions(self) -> list[dict[str, Any]]:
+        """Return every transaction, with its state, owner and statements."""
+        found: list[dict[str, Any]] = self._request("GET", "transactions")["transactions"]
+        return found
+
+    def batches(self) -> list[dict[str, Any]]:
+        """Return each distinct batch received, oldest first, with its outcomes."""
+        found: list[dict[str, Any]] = self._request("GET", "batches")["batches"]
+        return found
+
+    def journal(self, since: int = 0) -> dict[str, Any]:
+        """Return the trace ``entries`` from number ``since``, and the ``next`` number."""
+        return self._request("GET", f"journal?since={since}")
+
+    def wait(
+        self, *, timeout: float = 10.0, references: Iterable[str] | None = None, **counts: object
+    ) -> dict[str, Any]:
+        """Wait until counters reach the given values, and return them as ``counts`` does.
+
+        Args:
+            timeout: Seconds to wait.
+            references: As for ``counts``.
+            **counts: A minimum for each counter, or ``{"exactly": n}``. Zero is always exact.
+                ``frames`` and ``ended`` take a dict of such values by kind.
+
+        Raises:
+            LoopbackError: The timeout passed.
+        """
+        only = {} if references is None else {"references": list(references)}
+        return self.control("wait", timeout_ms=math.ceil(timeout * 1000), **only, **counts)
+
+    def _request(
+        self,
+        method: str,
+        action: str,
+        body: bytes | memoryview | None = None,
+        content: str = "application/json",
+    ) -> dict[str, Any]:
+        host = self._control.hostname or "127.0.0.1"
+        connection = http.client.HTTPConnection(host, self._control.port, timeout=_CONTROL_TIMEOUT)
+        try:
+            connection.request(
+                method,
+                f"{self._control.path.rstrip('/')}/{action}",
+                body,
+                {"Content-Type": content},
+            )
+            response = connection.getresponse()
+            data, status = response.read(), response.status
+        except OSError as failure:
+            raise LoopbackError(
+                f"the control endpoint does not answer {action}: {failure}"
+            ) from failure
+        finally:
+            connection.close()
+        answer: dict[str, Any] = json.loads(data) if data else {}
+        if status >= 400:
+            raise LoopbackError(
+                f"the node refused {action.partition('?')[0]}: {answer.get('error', answer)}",
+                status,
+            )
+        return answer
+
+
+def _first_line(process: subprocess.Popen[bytes], timeout: float) -> bytes:
+    """Return the node's startup line, or nothing if it exits or exceeds ``timeout`` seconds."""
+    assert process.stdout is not None
+    timer = threading.Timer(timeout, process.kill)
+    timer.start()
+    try:
+        return process.stdout.readline()
+    finally:
+        timer.cancel()
+        timer.join()
+
+
+def _stop(process: subprocess.Popen[bytes], owner: int) -> None:
+    """Terminate the node, unless this process is a forked child of its owner."""
+    if os.getpid() != owner:
+        return
+    process.terminate()
+    try:
+        process.communicate(timeout=5)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.communicate()

@@ -1,0 +1,25 @@
+"""A durable journal for programs that must learn the outcome of every write, even after a crash.
+
+``python -m nervix_ffi.verdicts FILE`` lists a journal's unresolved writes.
+"""
+
+from nervix_ffi.verdicts._journal import (
+    Write,
+    WriteJournal,
+    WriteRejected,
+    WriteUndetermined,
+    classify_mutation_error,
+)
+from nervix_ffi.verdicts._sender import MUTATION_ERROR_CLASSES
+from nervix_ffi.verdicts._store import JournalError, Record
+
+__all__ = [
+    "MUTATION_ERROR_CLASSES",
+    "JournalError",
+    "Record",
+    "Write",
+    "WriteJournal",
+    "WriteRejected",
+    "WriteUndetermined",
+    "classify_mutation_error",
+]

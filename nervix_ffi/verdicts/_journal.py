@@ -1,0 +1,632 @@
+"""The write journal."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import datetime
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+from nervix_ffi._data.batch import BatchData
+from nervix_ffi._native.deadline import Limit
+from nervix_ffi._native.log import logger
+from nervix_ffi._native.marshal import require
+from nervix_ffi._plexus.statements import bound, split
+from nervix_ffi._runtime.concurrency import call_back, check_callback
+from nervix_ffi._sync.producer import Producer
+from nervix_ffi._sync.session import Session
+from nervix_ffi._text import printable_text
+from nervix_ffi.enums import EndpointState
+from nervix_ffi.errors import (
+    ClosedError,
+    DeadlineError,
+    Error,
+    InvalidArgumentError,
+)
+from nervix_ffi.verdicts._sender import (
+    ATTEMPT_SECONDS,
+    IN_FLIGHT,
+    MUTATION_ERROR_CLASSES,
+    Result,
+    Sender,
+    is_usable,
+    name_destination,
+)
+from nervix_ffi.verdicts._store import POLL_SECONDS, JournalFile, Record
+
+#: The clock skew allowed between a client and whatever enforces deadlines.
+_SKEW_SECONDS = 120.0
+
+#: How long Nervix keeps the outcome of a command by default (Client manual, E-4).
+_COMMAND_LIFETIME_SECONDS = 900.0
+
+#: The first delay between polls for outcomes. It doubles up to POLL_SECONDS.
+_MIN_POLL_SECONDS = 0.001
+
+
+def classify_mutation_error(code: str) -> str:
+    """Classify an error code, as listed in the recipe "Writes that must settle".
+
+    Args:
+        code: The code of a verdict or a record.
+
+    Returns:
+        ``"permanent"`` if the journal rejects writes with this code, otherwise ``"transient"``.
+        Unknown codes are transient, so that they never trigger compensation.
+    """
+    return MUTATION_ERROR_CLASSES.get(code, "transient")
+
+
+class _Verdict(Error):
+    error_class: str
+    _message: str
+
+    def __init__(self, batch_id: str, code: str, reason: str) -> None:
+        super().__init__(batch_id, code, reason)
+        self.batch_id = batch_id
+        self.code = code
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return printable_text(self._message.format(*self.args))
+
+
+class WriteRejected(_Verdict):
+    """The write was not accepted and never will be.
+
+    Attributes:
+        batch_id: The ID of the write.
+        code: The machine-readable cause.
+        reason: The human-readable cause. Do not match on it.
+    """
+
+    error_class = "permanent"
+    _message = "write {} was rejected ({}): {}"
+
+
+class WriteUndetermined(_Verdict):
+    """The write may have been accepted. Check, then call ``WriteJournal.settle``.
+
+    The attributes are those of ``WriteRejected``.
+    """
+
+    error_class = "undetermined"
+    _message = "write {} may have been accepted ({}): {}. Check, then call journal.settle"
+
+
+class Write:
+    """A batch or a command in a journal, identified by ``batch_id``."""
+
+    def __init__(self, journal: WriteJournal, batch_id: str) -> None:
+        self._journal = journal
+        self.batch_id = batch_id
+
+    def __repr__(self) -> str:
+        return f"<Write {self.batch_id}>"
+
+    @property
+    def record(self) -> Record:
+        """The current state of the write, read from the file."""
+        for record in self._journal._file.records("batch_id = :id", id=self.batch_id):
+            return record
+        raise InvalidArgumentError(f"the journal {self._journal.path} has no write {self.batch_id}")
+
+    def wait(self, *, timeout: float | None = None) -> None:
+        """Wait until the write is accepted. Repeated calls give the same verdict.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+
+        Raises:
+            WriteRejected: The write was not accepted.
+            WriteUndetermined: The outcome was lost.
+            DeadlineError: There is no verdict yet. The journal keeps trying.
+        """
+        file = self._journal._file
+        self._journal._awaited.append(self.batch_id)
+        try:
+            if not file.until(self._is_settled, timeout):
+                raise DeadlineError(
+                    f"timeout: write {self.batch_id} has no verdict yet: {self.pending_reason}"
+                )
+            record = self.record
+            if record.state == "undetermined":
+                raise WriteUndetermined(self.batch_id, record.code, record.reason)
+            if record.state == "rejected":
+                file.change("reported = 1", "batch_id = :id AND reported = 0", id=self.batch_id)
+                raise WriteRejected(self.batch_id, record.code, record.reason)
+        finally:
+            self._journal._awaited.remove(self.batch_id)
+
+    def _is_settled(self) -> bool:
+        pending = "batch_id = :id AND state IN ('waiting', 'sent')"
+        return not self._journal._file.ids(pending, id=self.batch_id)
+
+    @property
+    def pending_reason(self) -> str | None:
+        """A human-readable reason why there is no verdict yet, or None if there is one."""
+        record = self.record
+        target = self._journal._sender.targets.get(record.destination)
+        if record.state in ("accepted", "rejected"):
+            return None
+        if record.state == "sent":
+            return "it was sent, and has no outcome yet"
+        if record.state == "undetermined" or (target and is_usable(target, record.destination)):
+            return record.reason or "it is queued"
+        if isinstance(target, Producer):
+            return (
+                f"{record.destination} takes no batches now: it is {target.state}, "
+                f"and the session is {self._journal._session_state()}"
+            )
+        return f"{record.destination} is not open: open it, and pass it to journal.resume"
+
+
+class WriteJournal:
+    """A file that tracks each write until it is accepted or rejected.
+
+    >>> from nervix_ffi.verdicts import WriteJournal
+    >>> producer = session.open_producer("till")
+    >>> with WriteJournal("sales.journal") as journal:
+    ...     write = journal.submit(producer, [{"item": "lamp", "cents": 4200}])
+    ...     write.wait(timeout=10)
+
+    Writes are recorded before they are sent, and first attempts follow the recorded order for
+    each destination. After a restart, reopen the file and call ``resume``.
+
+    A journal is thread-safe, and processes can share its file. It works with blocking producers,
+    sessions and callbacks only. The recipe "Writes that must settle" covers use from asyncio.
+
+    Args:
+        path: The journal file, which only its owner can read. Use one file per cluster.
+        deadlines_enforced: Whether something refuses late writes. Nervix itself does not.
+        health_url: A URL that responds while the server is reachable, such as its ``/readyz``.
+
+    Raises:
+        JournalError: The file cannot be opened, or is not a journal.
+    """
+
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        deadlines_enforced: bool = False,
+        health_url: str | None = None,
+    ) -> None:
+        self.deadlines_enforced = deadlines_enforced
+        self.health_url = health_url
+        self._file = JournalFile(path)
+        self.path = self._file.path
+        self._sender = Sender(self._file)
+        self._awaited: list[str] = []
+        self._listeners: list[Callable[[Write], object]] = []
+        self._handlers: dict[str, Callable[[Write], object]] = {}
+        if undetermined := len(self.undetermined()):
+            logger.warning("the journal %s has %d undetermined writes", self.path, undetermined)
+        self._housekeeping()
+        self._tasks = {
+            self._report,
+            self._sender.send_batches,
+            self._sender.send_commands,
+            self._sender.reopen_producers,
+        }
+        self._threads = {
+            task: threading.Thread(target=self._repeat, args=[task], daemon=True)
+            for task in self._tasks
+        }
+        for thread in self._threads.values():
+            thread.start()
+
+    def __enter__(self) -> WriteJournal:
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        self.close(timeout=None if kind is None else ATTEMPT_SECONDS)
+
+    def close(self, *, timeout: float | None = None) -> None:
+        """Wait for writes in flight and running handlers, then close the file.
+
+        Unsent writes stay in the file for the next run. Closing again does nothing.
+
+        Args:
+            timeout: Seconds to wait. The outcomes of batches still in flight then are lost.
+        """
+        if self._file.closed:
+            return
+        limit = Limit(timeout, None)
+        self._stop(self._report, limit)  # First, because handlers may submit writes.
+        self._sender.closing.trigger()
+        self._stop(self._sender.reopen_producers, limit)
+        self._stop(self._sender.send_commands, limit)
+        self._stop(self._sender.send_batches, limit)
+        self._release(self._file.process)
+        self._file.close()
+
+    def _stop(self, task: Callable[[], None], limit: Limit) -> None:
+        # An unanswered command is retried back to back, so wait only for the current attempts.
+        def attempts() -> set[tuple[str, int]]:
+            return set(self._file.select("batch_id, attempts", IN_FLIGHT))
+
+        current = attempts()
+        self._file.until(lambda: current.isdisjoint(attempts()), limit.remaining())
+        self._tasks.discard(task)
+        self._file.wake()
+        self._threads[task].join(min(limit.remaining(), threading.TIMEOUT_MAX))
+
+    def submit(
+        self,
+        producer: Producer,
+        rows: BatchData,
+        *,
+        kind: str = "",
+        note: str = "",
+        idempotent: bool = False,
+        expires_at: datetime | None = None,
+        cast: bool = False,
+        timeout: float | None = None,
+    ) -> Write:
+        """Record a batch and wait until it is sent, but not for its outcome.
+
+        If the connection is lost or the ingestor is suspended, this returns as soon as the batch
+        is on disk. After KeyboardInterrupt, a batch that was already recorded is still sent.
+
+        Args:
+            producer: A blocking producer.
+            rows: Anything that ``Producer.submit`` accepts.
+            kind: Selects the handler registered with ``compensate``.
+            note: Text to store with the write, such as an order ID.
+            idempotent: Whether to resend the batch if its outcome is lost (Client manual, P-5).
+            expires_at: The deadline. It has an effect only with ``deadlines_enforced``.
+            cast: Whether to convert columns of other types.
+            timeout: Seconds to wait for credit. After that, the batch is sent in the background.
+
+        Returns:
+            The recorded write.
+
+        Raises:
+            TypeError: ``producer`` is not a blocking producer.
+            InvalidArgumentError: The rows do not match the schema or exceed the batch limits.
+            ClosedError: The producer or the journal is closed.
+            ReopenRequiredError: The producer has ended and does not reopen by itself.
+            JournalError: The batch could not be recorded, and was not sent.
+        """
+        _require_blocking(producer, Producer)
+        limit = Limit(timeout, None)
+        batch, grant = producer.batch(rows, cast=cast), producer.grant
+        data = bytes(batch.ipc)
+        if len(batch) > grant.max_batch_rows or len(data) > grant.max_batch_bytes:
+            raise InvalidArgumentError(
+                f"the batch has {len(batch)} rows and {len(data)} bytes, but the limits are "
+                f"{grant.max_batch_rows} rows and {grant.max_batch_bytes} bytes; split it"
+            )
+        if batch.schema.fields != producer.schema.fields:
+            raise InvalidArgumentError("the batch does not have the producer's fields")
+        if producer.state == EndpointState.CLOSED:
+            raise ClosedError("the producer is closed; open a new one")
+        with suppress(DeadlineError):  # With reopen=True, the batch waits in the journal.
+            producer._ensure_open(Limit(0, None))
+        write, destination = Write(self, uuid.uuid4().hex), name_destination(producer)
+        self._add(
+            write,
+            producer,
+            destination=destination,
+            kind=kind,
+            note=note,
+            data=data,
+            idempotent=idempotent,
+            expires_at=None if expires_at is None else expires_at.timestamp(),
+        )
+        self._file.until(
+            lambda: (
+                write.batch_id not in self._sender.unsent
+                or not self._can_send(producer, destination)
+            ),
+            limit.remaining(),
+        )
+        return write
+
+    def execute(
+        self,
+        session: Session,
+        statement: str,
+        *,
+        values: Sequence[object] | None = None,
+        kind: str = "",
+        note: str = "",
+        timeout: float | None = None,
+    ) -> Write:
+        """Record a command and run it after the earlier commands of the same domain.
+
+        This returns when the command has a verdict or cannot make progress for now. Call
+        ``Write.wait`` for the verdict.
+
+        Args:
+            session: A blocking session. The command runs in its selected domain.
+            statement: One statement. It never joins a transaction.
+            values: The parameters ``$1``, ``$2`` and so on.
+            kind: Selects the handler registered with ``compensate``.
+            note: Text to store with the write.
+            timeout: Seconds to wait. After that, the command continues in the background.
+
+        Returns:
+            The recorded write.
+
+        Raises:
+            TypeError: ``session`` is not a blocking session.
+            InvalidArgumentError: There is not exactly one statement, or it concerns the session,
+                a transaction or a local file.
+            JournalError: The command could not be recorded, and was not sent.
+        """
+        _require_blocking(session, Session)
+        require("nxx_session_prepare", "journalling a command")
+        limit, query = Limit(timeout, None), bound(statement, values)
+        statements = split(query)
+        if len(statements) != 1 or statements[0].kind not in ("", "DOMAIN", "COMMAND", "READ"):
+            raise InvalidArgumentError(
+                "a journal takes plain commands, one at a time; use session.execute for this"
+            )
+        write = Write(self, session.prepare(query).reference)
+        destination = name_destination(session)
+        self._add(
+            write,
+            session,
+            destination=destination,
+            kind=kind,
+            note=note,
+            data=query,
+            idempotent=False,
+        )
+        self._file.until(
+            lambda: (
+                not self._can_send(session, destination)
+                or destination in self._sender.stalled
+                or write._is_settled()
+            ),
+            limit.remaining(),
+        )
+        return write
+
+    def _add(self, write: Write, target: Producer | Session, **columns: object) -> None:
+        # The insert comes last: from then on, the write needs nothing from the calling thread.
+        self._sender.targets[name_destination(target)] = target
+        self._sender.unsent[write.batch_id] = target
+        try:
+            self._file.add(batch_id=write.batch_id, **columns)
+        except Error:
+            del self._sender.unsent[write.batch_id]
+            raise
+
+    def _can_send(self, target: Producer | Session, destination: str) -> bool:
+        return not self._sender.closing.triggered and is_usable(target, destination)
+
+    def resume(self, target: Producer | Session) -> None:
+        """Start sending the pending writes of a destination.
+
+        Args:
+            target: A producer, for its ingestor's batches, or a session, for the commands of
+                its selected domain.
+
+        Raises:
+            TypeError: ``target`` is not a blocking producer or session.
+        """
+        _require_blocking(target, Producer, Session)
+        if isinstance(target, Session):
+            require("nxx_session_prepare", "resuming journalled commands")
+        self._sender.targets[name_destination(target)] = target
+        self._file.wake()
+
+    @property
+    def connection(self) -> str:
+        """The connection state, as in ``Session.connection``.
+
+        A producer only knows whether it is online. Pass its session to ``resume`` for details.
+        """
+        state = self._session_state()
+        if self.health_url is not None and state in ("connecting", "unreachable"):
+            try:
+                urlopen(self.health_url, timeout=ATTEMPT_SECONDS).close()
+            except HTTPError as response:
+                response.close()  # Any response shows that the server is reachable.
+            except OSError:
+                return "unreachable"
+            return "connecting"
+        return state
+
+    def _session_state(self) -> str:
+        state = "connecting"
+        for target in self._sender.targets.copy().values():
+            if isinstance(target, Session):
+                return target.connection
+            if target.state == EndpointState.ACTIVE:
+                state = "online"
+        return state
+
+    def on_rejected(self, listener: Callable[[Write], object]) -> None:
+        """Register a listener for rejected writes that no caller is waiting for.
+
+        Args:
+            listener: Called in the journal's thread with each rejection not yet reported.
+
+        Raises:
+            TypeError: ``listener`` is not a blocking function.
+        """
+        check_callback(listener, "listener")
+        self._listeners.append(listener)
+        self._file.wake()
+
+    def compensate(self, kind: str, handler: Callable[[Write], object]) -> None:
+        """Register the handler that compensates for a rejected write.
+
+        The handler runs at most once per write. If it raises, or the process exits while it
+        runs, the write is listed by ``unfinished``.
+
+        Args:
+            kind: The ``kind`` passed to ``submit`` or ``execute``.
+            handler: Called in the journal's thread, with one write at a time.
+
+        Raises:
+            TypeError: ``handler`` is not a blocking function.
+        """
+        check_callback(handler, "handler")
+        self._handlers[kind] = handler
+        self._file.wake()
+
+    def find(self, batch_id: str) -> Write:
+        """Return the write with this ID, from this run or an earlier one."""
+        return Write(self, batch_id)
+
+    def pending(self) -> list[Write]:
+        """Return the writes that are queued or in flight, oldest first."""
+        return self._writes("state IN ('waiting', 'sent')")
+
+    def undetermined(self) -> list[Write]:
+        """Return the writes that may have been accepted and need ``settle``, oldest first."""
+        return self._writes("state = 'undetermined'")
+
+    def settle(self, write: Write, *, accepted: bool, reason: str = "settled manually") -> None:
+        """Set the verdict of an undetermined or waiting write.
+
+        Args:
+            write: The write to settle.
+            accepted: Whether it took effect. False triggers compensation.
+            reason: An explanation to store.
+
+        Raises:
+            InvalidArgumentError: The write is in flight or already has a verdict.
+        """
+        if not self._file.change(
+            "state = :state, code = 'settled', reason = :reason",
+            "batch_id = :id AND state IN ('waiting', 'undetermined')",
+            id=write.batch_id,
+            state="accepted" if accepted else "rejected",
+            reason=reason,
+        ):
+            raise InvalidArgumentError(
+                f"write {write.batch_id} is {write.record.state}, so it cannot be settled"
+            )
+        self._sender.unsent.pop(write.batch_id, None)
+
+    def unfinished(self) -> list[Write]:
+        """Return the writes whose compensation started but did not finish, oldest first."""
+        return self._writes("state = 'rejected' AND compensation = 'unfinished'")
+
+    def compensated(self, write: Write) -> None:
+        """Remove ``write`` from ``unfinished`` after compensating it manually."""
+        self._file.change(
+            "compensation = 'done'",
+            "batch_id = :id AND compensation = 'unfinished'",
+            id=write.batch_id,
+        )
+
+    def forget(self, before: datetime) -> None:
+        """Delete accepted writes recorded earlier than ``before``. By default all are kept."""
+        self._file.remove("state = 'accepted' AND written_at < :before", before=before.timestamp())
+
+    def _writes(self, where: str, **params: object) -> list[Write]:
+        ids = self._file.ids(f"{where} ORDER BY number", **params)
+        return [Write(self, batch_id) for batch_id in ids]
+
+    def _repeat(self, task: Callable[[], None]) -> None:
+        """Run ``task`` after each change and periodically, and a last time when it is stopped."""
+        delay, last_error, seen = _MIN_POLL_SECONDS, "", 0
+
+        def changed() -> bool:
+            return self._file.changes != seen
+
+        while not self._file.closed:
+            seen, stopping = self._file.changes, task not in self._tasks
+            try:
+                task()
+            except Exception as error:  # A full disk, for example. The next round retries.
+                if str(error) != last_error and not self._file.closed:
+                    logger.exception("the journal failed and will retry")
+                last_error = str(error)
+            polling = task == self._sender.send_batches and self._sender.submissions
+            if stopping and not polling and not changed():
+                return
+            woken = self._file.until(changed, delay if polling else POLL_SECONDS)
+            delay = _MIN_POLL_SECONDS if woken else min(2 * delay, POLL_SECONDS)
+
+    def _report(self) -> None:
+        """Pass rejected writes to listeners and compensation handlers."""
+        if time.monotonic() >= self._next_housekeeping:
+            self._housekeeping()
+        new = "state = 'rejected' AND reported = 0 AND (process IS NULL OR process = :process)"
+        for batch_id in self._file.ids(new) if self._listeners else ():
+            if batch_id not in self._awaited:
+                for listener in self._listeners:
+                    self._call(listener, batch_id)
+                self._file.change("reported = 1", "batch_id = :id", id=batch_id)
+        due = "state = 'rejected' AND compensation IS NULL"
+        for kind, handler in self._handlers.copy().items():
+            for batch_id in self._file.ids(f"{due} AND kind = :kind", kind=kind):
+                if self._file.change(
+                    "compensation = :process", f"batch_id = :id AND {due}", id=batch_id
+                ):
+                    end = "done" if self._call(handler, batch_id) else "unfinished"
+                    self._file.change("compensation = :end", "batch_id = :id", end=end, id=batch_id)
+
+    def _call(self, callback: Callable[[Write], object], batch_id: str) -> bool:
+        try:
+            call_back(callback, Write(self, batch_id))
+        except BaseException:  # SystemExit would end this thread silently.
+            logger.exception("the handler of the rejected write %s failed", batch_id)
+            return False
+        return True
+
+    def _housekeeping(self) -> None:
+        """Take over the writes of dead processes, and retire expired writes."""
+        self._next_housekeeping = time.monotonic() + POLL_SECONDS
+        for process in self._file.dead_processes():
+            self._release(process)
+            self._file.forget(process)
+        old = "state = 'waiting' AND destination GLOB 'domain *' AND written_at < :cutoff"
+        for attempts, result in (
+            ("attempts = 0", Result("expired", "the command could not be sent for 15 minutes")),
+            ("attempts > 0", Result("outcome_unknown", "there was no reply for 15 minutes")),
+        ):
+            cutoff = time.time() - _COMMAND_LIFETIME_SECONDS
+            self._sender.record_all(result, f"{old} AND {attempts}", cutoff=cutoff)
+        if self.deadlines_enforced:
+            self._sender.record_all(
+                Result("expired", "its deadline has passed"),
+                "state = 'waiting' AND expires_at <= :cutoff",
+                cutoff=time.time() - 2 * _SKEW_SECONDS,
+            )
+
+    def _release(self, process: str) -> None:
+        """Make the writes of ``process`` available to others. Every step can be repeated."""
+        for code, pattern in (("no_answer", "domain *"), ("outcome_unknown", "ingestor *")):
+            self._sender.record_all(
+                Result(code, "the process that sent it has exited"),
+                "state = 'sent' AND process = :owner AND destination GLOB :pattern",
+                owner=process,
+                pattern=pattern,
+            )
+        owned = "state IN ('waiting', 'undetermined', 'rejected') AND process = :owner"
+        self._file.change("process = NULL", owned, owner=process)
+        compensating = "state = 'rejected' AND compensation = :owner"
+        self._file.change("compensation = 'unfinished'", compensating, owner=process)
+
+
+def _require_blocking(target: object, *classes: type) -> None:
+    if not isinstance(target, classes):
+        raise TypeError(
+            f"expected a blocking {' or '.join(cls.__name__ for cls in classes)}, got "
+            f"{type(target).__module__}.{type(target).__name__}; from asyncio, use "
+            "nervix_ffi.connect and call the journal through asyncio.to_thread"
+        )
+
+
+_SECTIONS = {
+    "state = 'undetermined'": "may have been accepted: check, then call journal.settle",
+    "state = 'rejected' AND compensation = 'unfinished'": (
+        "not compensated: compensate manually, then call journal.compensated"
+    ),
+    "state = 'waiting'": "queued",
+    "state = 'sent'": "in flight",
+}

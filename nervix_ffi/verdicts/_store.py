@@ -1,0 +1,319 @@
+"""SQLite storage for the write journal, shared between threads and processes.
+
+KeyboardInterrupt can arrive between any two bytecodes, so locks and transactions are held only
+through context managers implemented in C. ``threading.Condition`` and ``contextmanager`` can both
+be interrupted with the lock still held.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import threading
+import time
+import uuid
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, fields
+from queue import Empty, SimpleQueue
+from typing import IO, Any, TypeVar
+
+from nervix_ffi._native.deadline import Limit
+from nervix_ffi._platform import register_at_fork, try_lock
+from nervix_ffi.errors import ClosedError, Error
+
+#: How often to check for changes that send no notification, such as those of other processes.
+POLL_SECONDS = 0.25
+
+_VERSION = 1
+
+_SCHEMA = f"""
+CREATE TABLE writes (
+    number INTEGER PRIMARY KEY,
+    batch_id TEXT NOT NULL UNIQUE,
+    destination TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    note TEXT NOT NULL,
+    data BLOB NOT NULL,
+    idempotent INTEGER NOT NULL,
+    written_at REAL NOT NULL,
+    expires_at REAL,
+    state TEXT NOT NULL DEFAULT 'waiting',
+    attempts INTEGER NOT NULL DEFAULT 0,
+    attempted_at REAL NOT NULL DEFAULT 0,
+    doubt INTEGER NOT NULL DEFAULT 0, -- whether an earlier attempt may have been accepted
+    code TEXT NOT NULL DEFAULT '',
+    reason TEXT NOT NULL DEFAULT '',
+    process TEXT, -- the owning process, or NULL if any process may claim the write
+    reported INTEGER NOT NULL DEFAULT 0, -- whether the rejection reached the application
+    compensation TEXT -- the process running the handler, then 'done' or 'unfinished'
+);
+CREATE INDEX by_state ON writes (state, destination);
+CREATE INDEX by_expiry ON writes (expires_at) WHERE state = 'waiting';
+CREATE INDEX unreported ON writes (number) WHERE state = 'rejected' AND reported = 0;
+CREATE INDEX uncompensated ON writes (kind) WHERE state = 'rejected' AND compensation IS NULL;
+CREATE TABLE processes (name TEXT NOT NULL);
+PRAGMA user_version = {_VERSION}
+"""
+
+T = TypeVar("T")
+
+
+class JournalError(Error):
+    """The journal file cannot be read or written. Writes recorded earlier are intact."""
+
+
+@dataclass(frozen=True)
+class Record:
+    """A snapshot of a journalled write.
+
+    Attributes:
+        batch_id: The unique ID. For a command, this is its execution reference.
+        destination: For example ``ingestor shop.till`` or ``domain shop``.
+        kind: Selects the compensation handler.
+        note: The application's own text.
+        data: The Arrow IPC stream or the statement. Empty once the server has accepted it.
+        written_at: When the write was recorded, in seconds since the Unix epoch.
+        expires_at: The deadline, in seconds since the Unix epoch.
+        state: ``waiting``, ``sent``, ``undetermined``, ``accepted`` or ``rejected``.
+        attempts: How many times the write was sent.
+        code: The machine-readable result of the last attempt.
+        reason: The human-readable result. Do not match on it.
+        reported: 1 once a rejection has reached ``wait`` or a listener.
+        compensation: None, the ID of the process running the handler, ``done`` or ``unfinished``.
+    """
+
+    batch_id: str
+    destination: str
+    kind: str
+    note: str
+    data: bytes | str = field(repr=False)  # May contain passwords and SENSITIVE values.
+    written_at: float
+    expires_at: float | None
+    state: str
+    attempts: int
+    code: str
+    reason: str
+    reported: int
+    compensation: str | None
+
+
+_RECORD_COLUMNS = ", ".join(column.name for column in fields(Record))
+
+
+class JournalFile:
+    """An open journal. In SQL, ``:process`` is this process and ``:now`` is the current time."""
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        # Lock files are named after the journal, so every process must use the same path.
+        self.path = os.path.realpath(path)
+        self.process = uuid.uuid4().hex[:12]
+        self.closed = False
+        #: Incremented by every ``wake``.
+        self.changes = 0
+        self._mutex = threading.RLock()
+        self._waiters: set[SimpleQueue[None]] = set()
+        self._db: sqlite3.Connection | None = None
+        self._lock_file: IO[str] | None = None
+        try:
+            with _fork_mutex:
+                _files.add(self)
+                self._open()
+        except BaseException as error:
+            self._detach()
+            if isinstance(error, OSError):
+                raise JournalError(f"the journal {self.path} cannot be used: {error}") from error
+            raise
+
+    def _open(self) -> None:
+        # Never open an existing database here: closing it would drop SQLite's POSIX locks.
+        with suppress(FileExistsError):
+            _create_private(self.path).close()
+        self.atomically(self._ensure_schema)
+        for suffix in ("", "-wal", "-shm"):
+            with suppress(FileNotFoundError):
+                if os.stat(self.path + suffix).st_mode & 0o077:
+                    os.chmod(self.path + suffix, 0o600)
+        self._execute("PRAGMA journal_mode = WAL")
+        # The kernel releases this lock however the process exits.
+        self._lock_file = _create_private(self._lock_path(self.process))
+        if not try_lock(self._lock_file):
+            raise JournalError(f"cannot lock {self._lock_file.name}")
+        self._write("INSERT INTO processes VALUES (:process)")
+
+    def _ensure_schema(self) -> None:
+        if not self._execute("SELECT 1 FROM sqlite_master"):
+            for statement in _SCHEMA.split(";"):
+                self._execute(statement)
+        elif self._execute("PRAGMA user_version") != [(_VERSION,)]:
+            raise JournalError(
+                f"{self.path} is the journal of a newer nervix-ffi, "
+                "or a database of another program"
+            )
+
+    def close(self) -> None:
+        """Unregister this process and close the file."""
+        if self._lock_file is not None:
+            self._lock_file.close()  # Windows cannot delete an open file.
+        self.forget(self.process)
+        self._detach()
+
+    def _detach(self) -> None:
+        with self._mutex:
+            self.closed = True
+            self._disconnect()
+            if self._lock_file is not None:
+                self._lock_file.close()
+
+    def _disconnect(self) -> None:
+        db, self._db = self._db, None
+        if db is not None:
+            db.close()
+
+    def _with_db(self, function: Callable[[sqlite3.Connection], T]) -> T:
+        try:
+            with self._mutex:
+                if self.closed:
+                    raise ClosedError(
+                        "the journal was closed, or opened before a fork: open it again"
+                    )
+                if self._db is None:
+                    self._db = sqlite3.connect(
+                        self.path, timeout=30, isolation_level=None, check_same_thread=False
+                    )
+                    self._db.execute("PRAGMA synchronous = FULL")
+                return function(self._db)
+        except sqlite3.Error as error:
+            raise JournalError(f"the journal {self.path} cannot be used: {error}") from error
+
+    def _execute(self, sql: str, **params: object) -> list[Any]:
+        params |= {"process": self.process, "now": time.time()}
+        return self._with_db(lambda db: db.execute(sql, params).fetchall())
+
+    def _write(self, sql: str, **params: object) -> bool:
+        def write() -> bool:
+            self._execute(sql, **params)
+            return self._execute("SELECT changes()") != [(0,)]
+
+        return self.atomically(write)
+
+    def atomically(self, function: Callable[[], T]) -> T:
+        """Run ``function`` in a durable transaction. Nested calls join the outer transaction."""
+
+        def transact(db: sqlite3.Connection) -> T:
+            if db.in_transaction:
+                return function()
+            before = db.total_changes
+            with db:
+                db.execute("BEGIN IMMEDIATE")
+                result = function()
+            if db.total_changes > before:
+                self.wake()
+            return result
+
+        return self._with_db(transact)
+
+    def wake(self) -> None:
+        """Make every thread in ``until`` recheck its condition."""
+        self.changes += 1
+        for waiter in self._waiters.copy():
+            waiter.put(None)
+
+    def until(self, condition: Callable[[], T], timeout: float | None = None) -> T:
+        """Wait up to ``timeout`` seconds for ``condition``, and return its last result."""
+        limit = Limit(timeout, None)
+        while True:
+            waiter: SimpleQueue[None] = SimpleQueue()
+            try:
+                self._waiters.add(waiter)
+                if (result := condition()) or limit.is_over:
+                    return result
+                with suppress(Empty):
+                    waiter.get(timeout=min(limit.remaining(), POLL_SECONDS))
+            finally:
+                self._waiters.discard(waiter)
+
+    def add(self, **columns: object) -> None:
+        """Record a waiting write."""
+        self._write(
+            f"INSERT INTO writes (process, written_at, {', '.join(columns)}) "
+            f"VALUES (:process, :now, :{', :'.join(columns)})",
+            **columns,
+        )
+
+    def remove(self, where: str, **params: object) -> None:
+        """Delete the matching writes."""
+        self._write(f"DELETE FROM writes WHERE {where}", **params)
+
+    def select(self, columns: str, where: str, **params: object) -> list[Any]:
+        """Return a tuple of ``columns`` for each matching write."""
+        return self._execute(f"SELECT {columns} FROM writes WHERE {where}", **params)
+
+    def ids(self, where: str, **params: object) -> list[str]:
+        """Return the IDs of the matching writes."""
+        return [batch_id for (batch_id,) in self.select("batch_id", where, **params)]
+
+    def records(self, where: str, **params: object) -> list[Record]:
+        """Return the matching writes."""
+        return [Record(*row) for row in self.select(_RECORD_COLUMNS, where, **params)]
+
+    def change(self, changes: str, where: str, **params: object) -> bool:
+        """Update the matching writes, and return whether there were any."""
+        return self._write(f"UPDATE writes SET {changes} WHERE {where}", **params)
+
+    def _lock_path(self, process: str) -> str:
+        return f"{self.path}-{process}.lock"
+
+    def dead_processes(self) -> list[str]:
+        """Return the processes that exited without closing the journal."""
+        others = self._execute("SELECT name FROM processes WHERE name != :process")
+        return [name for (name,) in others if not self._is_alive(name)]
+
+    def _is_alive(self, process: str) -> bool:
+        try:
+            with open(self._lock_path(process)) as lock:
+                return not try_lock(lock)
+        except FileNotFoundError:
+            return False
+
+    def forget(self, process: str) -> None:
+        """Unregister a process and delete its lock file."""
+        self._write("DELETE FROM processes WHERE name = :name", name=process)
+        with suppress(FileNotFoundError, PermissionError):
+            os.unlink(self._lock_path(process))
+
+
+def _create_private(path: str) -> IO[str]:
+    return open(path, "x", opener=lambda name, flags: os.open(name, flags, 0o600))
+
+
+_files: weakref.WeakSet[JournalFile] = weakref.WeakSet()
+_fork_mutex = threading.RLock()
+
+
+def _before_fork() -> None:
+    # A child that inherits a connection believes that it holds the parent's file locks, even
+    # on connections it opens later. The parent reconnects on its next query.
+    _fork_mutex.acquire()
+    for file in _files:
+        file._mutex.acquire()
+        file._disconnect()
+
+
+def _after_fork() -> None:
+    for file in _files:
+        file._mutex.release()
+    _fork_mutex.release()
+
+
+def _after_fork_in_child() -> None:
+    # An inherited lock file would make a dead parent look alive.
+    for file in _files:
+        file._detach()
+    _after_fork()
+
+
+register_at_fork(
+    before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child
+)

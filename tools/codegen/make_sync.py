@@ -1,0 +1,84 @@
+"""Makes the blocking side of the package from its asyncio side.
+
+``python tools/codegen/make_sync.py`` writes the modules; with ``--check`` it says whether they are current. Both sides are one code: this
+script takes ``async`` and ``await`` out.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+PACKAGE = Path(__file__).resolve().parents[2] / "nervix_ffi"
+
+MODULES = (
+    "endpoint",
+    "stream",
+    "writer",
+    "clock",
+    "consumer",
+    "execution",
+    "producer",
+    "script",
+    "session",
+    "subscription",
+    "transaction",
+)
+
+#: What is replaced, in this order.
+CHANGES = (
+    (r"@opens\n *", ""),
+    (r"import opens, wait\b", "import wait"),
+    (r" *await asyncio\.sleep\(0\).*\n", ""),
+    (r"nervix_ffi\.aio\._(wait|concurrency)\b", r"nervix_ffi._runtime.\1"),
+    (r"nervix_ffi\.aio\._", "nervix_ffi._sync."),
+    (r"nervix_ffi\.aio\b", "nervix_ffi"),
+    (r"\bAwaitable\[([\w |]+)\]", r"\1"),
+    (r" \| AsyncIterable\[\w+\]", ""),
+    (r"\bStopAsyncIteration\b", "StopIteration"),
+    (r"\bAsyncIterator\b", "Iterator"),
+    (r"\bAwaitable, ", ""),
+    (r"__a(enter|exit|iter|next)__", r"__\1__"),
+    (r"\(await ([^()]*\([^()]*\))\)\.", r"\1."),
+    (r"\b(async|await) ", ""),
+    (r"\b([Tt])ask(s?)\b", r"\1hread\2"),
+)
+
+
+def blocking(name: str) -> str:
+    """The text of a blocking module."""
+    text = (PACKAGE / "aio" / f"_{name}.py").read_text(encoding="utf-8")
+    for pattern, replacement in CHANGES:
+        text = re.sub(pattern, replacement, text)
+    head = f"# Made by `python tools/codegen/make_sync.py` from aio/_{name}.py. Do not edit.\n"
+    ruff = [sys.executable, "-m", "ruff"]
+    where = ["--stdin-filename", str(PACKAGE / "_sync" / f"{name}.py"), "-"]
+    for step in (["check", "--fix", "--quiet", "--select", "I,F401"], ["format", "--quiet"]):
+        text = subprocess.run(
+            [*ruff, *step, *where], input=text, stdout=subprocess.PIPE, encoding="utf-8", check=True
+        ).stdout
+    return head + text
+
+
+def main(arguments: list[str]) -> int:
+    """Writes the modules, or names those that are not current."""
+    changed = []
+    for name in MODULES:
+        path, text = PACKAGE / "_sync" / f"{name}.py", blocking(name)
+        if not path.exists() or path.read_text(encoding="utf-8") != text:
+            changed.append(path.name)
+            if arguments != ["--check"]:
+                path.write_text(text, encoding="utf-8")
+    if changed and arguments == ["--check"]:
+        print(
+            f"not current: {', '.join(changed)}. Run `python tools/codegen/make_sync.py`",
+            file=sys.stderr,
+        )
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main(sys.argv[1:]))
