@@ -16,15 +16,14 @@ from hypothesis import settings
 
 import nervix_ffi
 from nervix_ffi.testing import DemoShop, LoopbackNode
-
-from .both_apis import AsyncioDriver
-from .libraries.imitation import GENERATIONS, build_imitations
-from .plexus import translate_graphs
-from .support import GRAPH, QUIET, SEARCH, connect, node_with
-from .wire import reader
+from tests.abi.libraries.imitation import GENERATIONS, build_imitations
+from tests.conformance.wire import reader
+from tests.support import GRAPH, QUIET, SEARCH, connect, node_with
+from tests.support.both_apis import AsyncioDriver
+from tests.support.plexus import translate_graphs
 
 # Those of them that assert and are no tests, so that a failure says what was compared.
-pytest.register_assert_rewrite("tests.cuts")
+pytest.register_assert_rewrite("tests.faults.cuts")
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -125,7 +124,7 @@ def fake_library(tmp_path_factory: pytest.TempPathFactory, root: Path) -> Path:
     compiler = shutil.which("cc")
     assert compiler is not None, "the tests need a C compiler"
     path = tmp_path_factory.mktemp("fake") / "libfake.so"
-    source = root / "tests" / "api" / "fake_library.c"
+    source = root / "tests" / "abi" / "fake_library.c"
     subprocess.run(
         [
             compiler,

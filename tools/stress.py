@@ -32,18 +32,19 @@ TESTS = "python -m pytest -s"
 SEARCHES = {
     "cuts": Search(
         "a session with everything open, ended at every frame in every way",
-        f"{TESTS} tests/rules/test_every_cut.py",
+        f"{TESTS} tests/faults/test_every_cut.py",
     ),
     "bytes": Search(
-        "the same session, ended after every 50th byte", f"{TESTS} tests/hostile/test_every_byte.py"
+        "the same session, ended after every 50th byte",
+        f"{TESTS} tests/faults/hostile/test_every_byte.py",
     ),
     "chaos": Search(
         "random faults under commands, subscriptions and transactions, from hundreds of seeds",
-        f"{TESTS} -n auto tests/rules/test_chaos.py tests/rules/test_transactions.py -k 'whatever or random'",
+        f"{TESTS} -n auto tests/faults/test_chaos.py tests/integration/test_transactions.py -k 'whatever or random'",
     ),
     "memory": Search(
         "memory after a million events and rows",
-        f"{TESTS} tests/test_memory.py tests/test_memory_endpoints.py",
+        f"{TESTS} tests/stress/test_memory.py tests/stress/test_memory_endpoints.py",
     ),
     "simulation": Search(
         "the engine in 20,000 simulated clusters",
@@ -51,7 +52,7 @@ SEARCHES = {
     ),
     "soak": Search(
         "eight threads use everything for an hour while it fails",
-        "python -m tests.soak --duration 3600 --seed {seed}",
+        "python -m tests.stress.soak --duration 3600 --seed {seed}",
     ),
     "fuzz": Search(
         "every fuzz target for ten minutes", "python tools/fuzz.py --seconds 600 --seed {fuzz_seed}"

@@ -41,7 +41,12 @@ PROGRAMS = [
 ]
 
 #: The tests of the installed package. The others need development tools or the source tree.
-PORTABLE_TESTS = ["tests/test_platform.py", "tests/files", "tests/rules", "tests/verdicts"]
+PORTABLE_TESTS = [
+    "tests/test_platform.py",
+    "tests/integration/files",
+    "tests/integration",
+    "tests/integration/verdicts",
+]
 
 #: The part of the ``test`` extra that the portable tests need.
 TEST_PACKAGES = (
@@ -183,7 +188,7 @@ def run_c_hosts(package: Path) -> None:
     """Run the C host tests on the musl library and node. This needs the test environment."""
     (package / MUSL.node).chmod(0o755)
     run(
-        *(sys.executable, "-m", "pytest", "-q", "tests/host", "-k", "not memory_checker"),
+        *(sys.executable, "-m", "pytest", "-q", "tests/abi/host", "-k", "not memory_checker"),
         CC=shlex.join([ZIG, "cc", "-target", MUSL.zig_triple, "-dynamic", "-fno-sanitize=all"]),
         NERVIX_HOST_LIBRARY=str(package / MUSL.library),
         NERVIX_LOOPBACK=str(package / MUSL.node),

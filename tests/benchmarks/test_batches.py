@@ -16,12 +16,11 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-
-from ..support import PATIENCE
-from .client_alone import protocol_echo
-from .conftest import timed
-from .flight import keeper
-from .jetstream import jetstream
+from tests.benchmarks.client_alone import protocol_echo
+from tests.benchmarks.conftest import timed
+from tests.benchmarks.flight import keeper
+from tests.benchmarks.jetstream import jetstream
+from tests.support import PATIENCE
 
 #: The schema of the probe's `io` scenario without its sensitive field, which would need to be leaked.
 WIDE = (

@@ -12,10 +12,9 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-
-from ..support import GRAPH, PATIENCE, connect
-from .conftest import timed
-from .echo import echo
+from tests.benchmarks.conftest import timed
+from tests.benchmarks.echo import echo
+from tests.support import GRAPH, PATIENCE, connect
 
 SUBSCRIPTIONS = 1000
 

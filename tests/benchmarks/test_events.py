@@ -22,11 +22,10 @@ import nervix_ffi
 from nervix_ffi import Rows
 from nervix_ffi._results.events import join
 from nervix_ffi.testing import LoopbackNode
-
-from ..probes import golden
-from ..support import PATIENCE, counts
-from .columns import Columns
-from .conftest import timed
+from tests.benchmarks.columns import Columns
+from tests.benchmarks.conftest import timed
+from tests.conformance.probes import golden
+from tests.support import PATIENCE, counts
 
 #: Events a sample, and rows an event. A session drops what is more than 32 MiB of unread events.
 EVENTS, BATCH = 30, 256

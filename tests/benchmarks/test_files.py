@@ -22,10 +22,9 @@ import pytest
 from nervix_ffi import Producer
 from nervix_ffi.cli._draft import draft_graph
 from nervix_ffi.testing import LoopbackNode
-
-from ..endpoints import BOTH
-from ..support import connect
-from .conftest import Sample, timed
+from tests.benchmarks.conftest import Sample, timed
+from tests.support import connect
+from tests.support.endpoints import BOTH
 
 ROWS = 1_000_000
 PEERS = {

@@ -12,9 +12,8 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-
-from ..support import DOMAIN, GRAPH, PATIENCE, connect, counts, reading
-from .conftest import timed
+from tests.benchmarks.conftest import timed
+from tests.support import DOMAIN, GRAPH, PATIENCE, connect, counts, reading
 
 #: Bytes of a frame, by what it is called.
 SIZES = {"64 KiB": 64 << 10, "4 MiB": (4 << 20) - 4096, "tiny": 256}

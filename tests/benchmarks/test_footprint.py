@@ -16,8 +16,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-
-from .conftest import Sample, timed
+from tests.benchmarks.conftest import Sample, timed
 
 #: Prints how much memory each of 50 sessions takes in a process that has had one before.
 SESSIONS = """

@@ -14,12 +14,11 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-
-from ..endpoints import BOTH
-from ..support import connect
-from ..test_memory import SLACK
-from ..test_memory_endpoints import run_apart
-from .conftest import timed
+from tests.benchmarks.conftest import timed
+from tests.stress.test_memory import SLACK
+from tests.stress.test_memory_endpoints import run_apart
+from tests.support import connect
+from tests.support.endpoints import BOTH
 
 ROWS = 1_000_000
 TABLE = pa.table({"id": pa.array(range(ROWS), pa.uint64()), "note": ["a note"] * ROWS})

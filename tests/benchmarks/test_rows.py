@@ -12,8 +12,7 @@ import pyarrow as pa
 import pytest
 
 from nervix_ffi import Batch, Schema
-
-from .conftest import timed
+from tests.benchmarks.conftest import timed
 
 LAST_COLUMNS = {"BOOL": True, "DATETIME": datetime(2030, 1, 1, tzinfo=timezone.utc)}
 

@@ -15,10 +15,9 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
-
-from ..endpoints import GRAPH, producer, rows
-from ..support import PATIENCE, connect
-from .conftest import timed
+from tests.benchmarks.conftest import timed
+from tests.support import PATIENCE, connect
+from tests.support.endpoints import GRAPH, producer, rows
 
 WRITES = 100_000
 

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ..endpoints import emitter, ingestor
-from ..support import PATIENCE, node_with
-from .conftest import timed
-from .jetstream import jetstream
+from tests.benchmarks.conftest import timed
+from tests.benchmarks.jetstream import jetstream
+from tests.support import PATIENCE, node_with
+from tests.support.endpoints import emitter, ingestor
 
 LINGER_S = 0.005
 BATCHING = "BATCH MAX MESSAGES 2000 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG"

@@ -13,8 +13,7 @@ from typing import Any
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-
-from .terminal import Terminal
+from tests.support.terminal import Terminal
 
 GRAPH = """
 CREATE UNPACED DOMAIN shop;

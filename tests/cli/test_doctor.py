@@ -10,9 +10,8 @@ import pytest
 import trustme
 
 from nervix_ffi.testing import LoopbackNode
-
-from .conftest import GRAPH, Nervix
-from .terminal import Terminal
+from tests.cli.conftest import GRAPH, Nervix
+from tests.support.terminal import Terminal
 
 #: A clock of the machine that is wrong by so many seconds.
 CLOCK = r"""

@@ -10,9 +10,8 @@ from pathlib import Path
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-
-from .conftest import Nervix
-from .terminal import CTRL_C, Terminal
+from tests.cli.conftest import Nervix
+from tests.support.terminal import CTRL_C, Terminal
 
 CHANGE = "CREATE SCHEMA refund (item STRING);\nCREATE RELAY refunds SCHEMA refund UNBRANCHED;\nDROP EMITTER ledger;\n"
 

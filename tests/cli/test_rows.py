@@ -16,9 +16,8 @@ import pyarrow.parquet
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-
-from .conftest import Nervix
-from .terminal import CTRL_C, Terminal
+from tests.cli.conftest import Nervix
+from tests.support.terminal import CTRL_C, Terminal
 
 Started = Callable[..., "subprocess.Popen[str]"]
 

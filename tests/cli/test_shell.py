@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-
-from .terminal import CTRL_C, CTRL_D, TAB, Terminal
+from tests.support.terminal import CTRL_C, CTRL_D, TAB, Terminal
 
 Start = Callable[..., Terminal]
 

@@ -13,8 +13,7 @@ from typing import Any
 import pytest
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-
-from .support import PASSWORD, Shop
+from tests.scale.support import PASSWORD, Shop
 
 # Ray reads these on import. The second one binds every port to 127.0.0.1, on Linux too.
 os.environ["RAY_USAGE_STATS_ENABLED"] = "0"

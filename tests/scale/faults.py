@@ -19,9 +19,8 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import nervix_ffi
 from nervix_ffi.ray import NervixDatasink, WriteIncomplete, WriteResult
-
-from ..support import Running, wait
-from .support import Shop, is_first, make_dataset, make_sales, read_saved
+from tests.scale.support import Shop, is_first, make_dataset, make_sales, read_saved
+from tests.support import Running, wait
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # Ray's own.
 ALL = list(range(4000))

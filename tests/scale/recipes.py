@@ -12,8 +12,7 @@ import pyarrow.parquet
 import pytest
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-
-from .support import Shop, make_sales
+from tests.scale.support import Shop, make_sales
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # Ray's own.
 EXAMPLES = Path(__file__).parents[2] / "examples"

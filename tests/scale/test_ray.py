@@ -10,8 +10,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.ray._ledger import Attempt, Ledger, WriteResult
-
-from .support import PASSWORD, Shop, make_dataset, make_sales, read_saved
+from tests.scale.support import PASSWORD, Shop, make_dataset, make_sales, read_saved
 
 
 @pytest.mark.rule("P-5")

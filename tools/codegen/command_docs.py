@@ -15,7 +15,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 
-from tests.cli.terminal import CTRL_D, Terminal  # noqa: E402
+from tests.support.terminal import CTRL_D, Terminal  # noqa: E402
 
 PAGE = ROOT / "docs" / "command.md"
 

@@ -1,4 +1,4 @@
-//! Properties of conversions. tests/files checks the table itself against other libraries.
+//! Properties of conversions. tests/integration/files checks the table itself against other libraries.
 
 use std::sync::Arc;
 

@@ -343,7 +343,7 @@ fn every_scenario_reads_and_prints_back() {
     let here = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut read = 0;
     for folder in [
-        "../../tests/probes/scenarios",
+        "../../tests/conformance/probes/scenarios",
         "../../nervix_ffi/conformance/scenarios",
     ] {
         for entry in std::fs::read_dir(here.join(folder)).unwrap() {

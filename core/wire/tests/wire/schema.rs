@@ -62,6 +62,6 @@ fn rules_of_facts(facts: &str) -> BTreeSet<String> {
 // rule: F-4
 #[test]
 fn the_schema_has_exactly_the_value_rules_of_the_facts() {
-    let facts = include_str!("../../../../tests/spec/wire-nxsm.txt");
+    let facts = include_str!("../../../../tests/conformance/spec/wire-nxsm.txt");
     assert_eq!(rules_of_layout(), rules_of_facts(facts));
 }

@@ -35,7 +35,7 @@ fn field_line(word: &str, field: &RowField) -> String {
 fn compare_with_report(name: &str, relay: &str) {
     let folder = match name {
         "rows" => "../../nervix_ffi/conformance/scenarios",
-        _ => "../../tests/probes/scenarios",
+        _ => "../../tests/conformance/probes/scenarios",
     };
     let mut world = World::new();
     load(&mut world, &file(folder, &format!("{name}.plexus")));

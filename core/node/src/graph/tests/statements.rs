@@ -10,9 +10,9 @@ const BRANCH: &str = "CREATE PARAMETRIZER b SCHEMA key TTL 10m";
 fn the_scenarios_load_as_they_stand() {
     for (folder, name) in [
         ("../../nervix_ffi/conformance/scenarios", "rows.plexus"),
-        ("../../tests/probes/scenarios", "keys.plexus"),
-        ("../../tests/probes/scenarios", "lists.plexus"),
-        ("../../tests/probes/scenarios", "many.plexus"),
+        ("../../tests/conformance/probes/scenarios", "keys.plexus"),
+        ("../../tests/conformance/probes/scenarios", "lists.plexus"),
+        ("../../tests/conformance/probes/scenarios", "many.plexus"),
         (SCENARIOS, "io.plexus"),
         (SCENARIOS, "clock.plexus"),
     ] {

@@ -1,0 +1,94 @@
+"""What differs on the official library: it is refused or compensated for, never guessed."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import importlib
+from typing import Any
+
+import pytest
+
+from nervix_ffi.testing import LoopbackNode
+from tests.abi.libraries.imitation import GENERATIONS
+from tests.support import Running, wait
+
+pytestmark = pytest.mark.parametrize("nervix", GENERATIONS, indirect=True)
+
+ROWS = [{"item": "lamp", "cents": 4200}]
+
+
+def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    execution = session.prepare("CREATE SUBSCRIPTION watch TO sales;")
+    outcome = execution.run()
+    node.control("publish", domain="shop", relay="sales", rows=ROWS)
+    event = session.next_event()
+    for call in (
+        session.transaction,
+        session.stats,
+        session.notices,
+        session.next_notice,
+        session.domains,
+        lambda: nervix.connect(node.uri, keepalive_interval=5),
+        event.to_arrow,
+        lambda: session.server,
+        lambda: session.connection,
+        lambda: session.subscribe("sales"),
+        lambda: session.subscription(outcome),
+        lambda: session.state("sales"),
+        lambda: session.plan("STOP;"),
+        lambda: session.open_consumer("ledger", prefetch=True),
+        lambda: session.execute("STOP;", domain="simulation"),
+        lambda: session.execute("STOP;", progress=print),
+        lambda: session.prepare("STOP;", reference=execution.reference),
+        lambda: execution.position,
+        lambda: execution.fingerprint,
+        lambda: outcome.origin,
+        lambda: outcome.already_existed,
+        lambda: outcome.transaction,
+        lambda: outcome.statements,
+        lambda: outcome.upload,
+        lambda: asyncio.run(importlib.import_module("nervix_ffi.aio").connect(node.uri)),
+    ):
+        with pytest.raises(nervix.errors.UnsupportedError):
+            call()
+    assert "CommandRequest" not in node.counts()["frames"]["in"]
+
+
+def test_deadline_beyond_the_limit(nervix: Any, session: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(nervix._adapter, "MAX_DEADLINE_S", -1)
+    with pytest.raises(nervix.DeadlineError):
+        Running(lambda: session.next_event(timeout=0.01)).result()
+
+
+def test_reads_outlast_an_outage(
+    nervix: Any, node: LoopbackNode, session: Any, monkeypatch: Any
+) -> None:
+    outages = ctypes.c_int.in_dll(ctypes.CDLL(nervix.library().path), "imitation_outages")
+    session.execute("CREATE SUBSCRIPTION watch TO sales;")
+    with session.open_consumer("ledger") as ledger:
+        session.run_script("USE simulation; ATTACH DOMAIN CLOCK;")
+        node.control("publish", domain="shop", relay="sales", rows=ROWS)
+        for read in (session.next_event, session.next_clock_event, lambda: ledger.next().ack()):
+            outages.value = 3
+            monkeypatch.setattr(nervix._adapter, "MIN_OUTAGE_S", 3600)
+            with pytest.raises(nervix.ConnectError):
+                read()
+            monkeypatch.setattr(nervix._adapter, "MIN_OUTAGE_S", 0)
+            read()
+            assert outages.value == 0
+
+
+def test_interrupted_subscribe_is_uncertain(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    node.control("delay", kind="SubscribeRequest", when="after")
+    execution, cancel = session.prepare("CREATE SUBSCRIPTION watch TO sales;"), nervix.Cancel()
+    run = Running(lambda: execution.run(cancel=cancel))
+    wait(node, subscriptions=1)
+    cancel.trigger()
+    with pytest.raises(nervix.CancelledError):
+        run.result()
+    node.control("release")
+    with pytest.raises(nervix.UncertainError):
+        execution.run()
+    session.execute("DELETE SUBSCRIPTION watch;")
+    assert execution.run().completed

@@ -1,0 +1,74 @@
+"""The documentation builds without a warning, and nothing public is missing in it."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import nervix_ffi
+import nervix_ffi.testing
+from nervix_ffi import enums, errors
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def public_names() -> Iterator[str]:
+    """The names that users import."""
+    yield from nervix_ffi.testing.__all__
+    for name, value in vars(nervix_ffi).items():
+        if not name.startswith("_") and not inspect.ismodule(value):
+            yield name
+    for module in (enums, errors):
+        for name, value in vars(module).items():
+            if (
+                inspect.isclass(value)
+                and value.__module__ == module.__name__
+                and value is not enums.NamedEnum
+            ):
+                yield name
+
+
+def test_the_site_builds_without_a_warning_and_has_every_public_name() -> None:
+    pytest.importorskip("zensical", reason="it needs Python 3.11")
+    command = [sys.executable, "-m", "zensical", "build", "--strict", "--clean"]
+    build = subprocess.run(
+        command,
+        cwd=ROOT,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        encoding="utf-8",
+        check=False,
+    )
+    # A warning, such as a dead link, fails the build. Colours and the traceback only hide it.
+    assert build.returncode == 0, re.sub(r"\x1b\[[\d;]*m", "", build.stdout).partition("Traceback")[
+        0
+    ]
+    pages = (
+        page.read_text(encoding="utf-8") for page in (ROOT / "site" / "reference").rglob("*.html")
+    )
+    described = {
+        name for page in pages for name in re.findall(r'id="nervix_ffi\.(?:\w+\.)?(\w+)"', page)
+    }
+    assert set(public_names()) - described == set()
+
+
+def test_every_page_is_in_the_navigation() -> None:
+    lines = (ROOT / "zensical.toml").read_text(encoding="utf-8").splitlines()
+    navigation = "\n".join(line for line in lines if not line.strip().startswith("#"))
+    for page in (ROOT / "docs").rglob("*.md"):
+        assert f'"{page.relative_to(ROOT / "docs").as_posix()}"' in navigation, (
+            "zensical.toml has a place for it, as a comment"
+        )
+
+
+def test_every_error_has_its_next_step() -> None:
+    page = (ROOT / "docs" / "guide" / "errors.md").read_text(encoding="utf-8")
+    for name, value in vars(errors).items():
+        if inspect.isclass(value) and issubclass(value, errors.Error):
+            assert name in page

@@ -1,0 +1,103 @@
+"""What the README and the documentation show is what happens."""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+RunPython = Callable[..., "subprocess.CompletedProcess[str]"]
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def blocks(page: str, language: str) -> list[str]:
+    """The code blocks of one language. Those that include a file of examples/ have tests of their own."""
+    found = re.findall(
+        rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(encoding="utf-8"), re.M | re.S
+    )
+    return [block for block in found if not block.startswith("--8<--")]
+
+
+PAGES = [
+    "README.md",
+    *(str(path.relative_to(ROOT)) for path in sorted((ROOT / "docs").rglob("*.md"))),
+]
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if blocks(page, "python")])
+def test_the_examples_print_what_their_comments_say(
+    page: str,
+    run_python: RunPython,
+    shop: dict[str, Any],
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+) -> None:
+    monkeypatch.setenv("NERVIX_SERVER", shop["node"].uri)
+    monkeypatch.chdir(tmp_path)
+    for example in blocks(page, "python"):
+        if "with LoopbackNode(" in example:
+            run = run_python(example)
+            assert (run.returncode, run.stderr) == (0, "")
+            shown = run.stdout
+        elif re.search(r"^node = ", example, re.M) or "nervix://" in example:
+            continue  # The fixture has opened a shop, and connected.
+        else:
+            exec(example, shop)
+            shown = capsys.readouterr().out
+        assert shown.splitlines() == re.findall(r"print\(.*\)\s+# (.*)", example)
+
+
+def test_demo_prints_the_documented_output() -> None:
+    (expected,) = blocks("README.md", "text")
+    command = [sys.executable, "-u", ROOT / "examples" / "flights.py"]
+    output = subprocess.check_output(command, stderr=subprocess.STDOUT, encoding="utf-8")
+    assert output.startswith(expected.removesuffix("...\n"))
+
+
+def test_nothing_installs_the_package_by_name() -> None:
+    # It is not on PyPI, where the name could belong to anyone.
+    for path in [*PAGES, *ROOT.glob("nervix_ffi/**/*.py"), *ROOT.glob("examples/*.py")]:
+        text = (ROOT / path).read_text(encoding="utf-8")
+        assert not re.search(r"pip install\W+nervix", text), path
+
+
+#: What would be such a promise if no word of its sentence took it back.
+PROMISE = re.compile(
+    r"exactly[- ]once|deliver\w* (every|all) row|roll(s|ed)? back|undo(es|ne)?\b|surviv\w+|guaranteed\b|resum\w+ from a position"
+)
+DENIAL = re.compile(r"\b(no|not|never|neither|none|nor|nothing|cannot|without)\b", re.I)
+
+
+def texts(root: Path) -> Iterator[tuple[str, str]]:
+    """What tells users what to expect: README, documentation, the docstrings of the package, and the comments of the headers."""
+    for page in PAGES:
+        if "recipes" not in page:  # There it is the reader's program that promises something.
+            yield page, (root / page).read_text(encoding="utf-8")
+    for path in sorted((root / "nervix_ffi").glob("[a-z]*.py")):
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(node, (ast.Module, ast.ClassDef, ast.FunctionDef)) and (
+                said := ast.get_docstring(node)
+            ):
+                yield path.name, said
+    for path in sorted((root / "include").glob("*.h")):
+        for comment in re.findall(r"/\*(.*?)\*/", path.read_text(encoding="utf-8"), re.S):
+            yield path.name, comment
+
+
+@pytest.mark.rule("N-1", "N-2", "N-3", "N-4", "N-5", "N-6", "N-7", "N-8")
+def test_what_a_client_must_not_promise_is_denied_and_promised_nowhere(root: Path) -> None:
+    seen = 0
+    for name, text in texts(root):
+        for sentence in re.split(r"(?<=[.;:!?])\s+", re.sub(r"\s+[*#]?\s*", " ", text)):
+            if PROMISE.search(sentence):
+                seen += 1
+                assert DENIAL.search(sentence), f"{name}: {sentence}"
+    assert seen >= 4, "the pattern no longer matches the documented guarantees"

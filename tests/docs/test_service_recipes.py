@@ -1,0 +1,93 @@
+"""The worker and FastAPI recipes, as real processes under faults."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
+from tests.support import PATIENCE, node_with, sent, wait
+from tests.support.endpoints import answer, execute
+
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+SUBMIT = "SubmitBatchRequest"
+
+node = node_with(SHOP_GRAPH.read_text() + (EXAMPLES / "loyalty.plexus").read_text())
+
+
+@contextmanager
+def run_python(node: LoopbackNode, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    environment = {**os.environ, "NERVIX_SERVER": node.uri}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    command = [sys.executable, *arguments]
+    with subprocess.Popen(command, cwd=EXAMPLES, env=environment, text=True, **pipes) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNode) -> None:
+    def sell(points: int) -> None:
+        node.publish("sales", [{"item": "lamp", "cents": points * 100}], domain="shop")
+
+    def sell_and_wait(points: int) -> None:
+        wait(node, parked_reads=1)
+        sell(points)
+        assert worker.stdout.readline() == f"awarded {points}\n"
+        wait(node, parked_reads=1)
+
+    with run_python(node, "worker.py") as worker:
+        sell_and_wait(1)
+        opens = sent(node, "OpenEmitterRequest")
+        node.control("cut", how="abort")
+        wait(node, frames={"in": {"OpenEmitterRequest": opens + 1}})
+        sell_and_wait(2)
+        for points, domain in ((3, "shop"), (4, "loyalty")):
+            execute(node, "STOP;", "START;", domain=domain)
+            sell_and_wait(points)
+        node.control("delay", kind=SUBMIT)
+        sell(5)
+        wait(node, held=1)  # The handler is waiting for its outcome.
+        worker.terminate()
+        node.control("release")
+        assert (worker.stdout.read(), worker.wait(PATIENCE)) == ("awarded 5\n", 0)
+    with run_python(node, "worker.py") as worker:
+        sell_and_wait(6)
+        worker.terminate()  # While it is idle.
+        assert (worker.stdout.read(), worker.wait(PATIENCE)) == ("", 0)
+
+
+def test_web_handler_survives_faults(node: LoopbackNode) -> None:
+    def post(cents: int) -> int:
+        body = json.dumps({"item": "lamp", "cents": cents}).encode()
+        request = urllib.request.Request(f"{url}/sales", body, {"Content-Type": "application/json"})
+        try:
+            response = urllib.request.urlopen(request, timeout=PATIENCE)
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            return response.status
+
+    execute(node, "DROP EMITTER ledger;", domain="shop")  # STOP would wait for its consumer.
+    with run_python(node, "-m", "uvicorn", "ingest:app", "--port", "0") as server:
+        url = next(m[1] for line in server.stderr if (m := re.search(r"running on (\S+)", line)))
+        assert (post(1), post(2**70)) == (204, 422)
+        node.control("cut", direction="in", kind=SUBMIT, when="after", how="abort")
+        assert (post(2), post(3)) == (502, 204)
+        answer(node, SUBMIT, "Draining")
+        assert post(4) == 503
+        execute(node, "STOP;", "START;", domain="shop")
+        # A request that overtakes the news of the STOP is refused, and is safe to retry.
+        assert (status := post(5)) == 204 or (status, post(5)) == (503, 204)
+        server.terminate()
+        assert "Application shutdown complete" in server.stderr.read()
+    assert max(batch["outcomes"].count("Completed") for batch in node.batches()) == 1

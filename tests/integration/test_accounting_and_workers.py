@@ -1,0 +1,286 @@
+"""Batch accounting, resumed loads and workers, on both APIs."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+import time
+from contextlib import nullcontext, suppress
+from operator import methodcaller
+
+import pyarrow as pa
+import pytest
+
+import nervix_ffi
+from nervix_ffi._runtime import tracker as _tracker
+from nervix_ffi.enums import EndpointState, ReopenReason, Settlement
+from nervix_ffi.errors import ReopenRequiredError
+from tests.support import DOMAIN, PATIENCE, node_with, sent, wait
+from tests.support.both_apis import both_apis
+from tests.support.endpoints import GRAPH, answer, execute, ids, rows
+
+SUBMIT, SETTLE = "SubmitBatchRequest", "SettleEmitterBatchRequest"
+TABLES = [pa.Table.from_pylist(rows(first, first + 1)) for first in range(0, 10, 2)]
+
+node = node_with(GRAPH)
+
+
+def set_exit_flush(monkeypatch, producer, seconds):
+    monkeypatch.setattr(sys.modules[type(producer).__module__], "EXIT_FLUSH_TIMEOUT_S", seconds)
+    monkeypatch.setattr("nervix_ffi._runtime.tracker.EXIT_FLUSH_TIMEOUT_S", seconds)
+
+
+def eventually(condition):
+    deadline = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.005)
+
+
+def reports(caplog):
+    """The logged numbers of batches that were not admitted, failed, or are unknown."""
+    records = [record for record in caplog.records if hasattr(record, "not_admitted")]
+    return [(record.not_admitted, record.failed, record.unknown) for record in records]
+
+
+def decisions(node):
+    return [entry["decision"] for entry in node.journal()["entries"] if entry["what"] == "settled"]
+
+
+def spans(ranges):
+    return [(one.first, one.stop) for one in ranges]
+
+
+@both_apis
+async def test_block_that_raises_flushes(node, api, monkeypatch):
+    answer(node, SUBMIT, "Busy", count=5)
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        with suppress(KeyError):
+            async with session.open_producer("quick") as producer:
+                set_exit_flush(monkeypatch, producer, PATIENCE)
+                submission = await producer.submit(rows(1))
+                raise KeyError
+        assert submission.outcome.completed
+
+
+@pytest.mark.rule("P-7", "P-8")
+@pytest.mark.parametrize("ending", ["exception", "timeout", "garbage collection"])
+@both_apis
+async def test_unfinished_batches_are_reported(node, api, caplog, monkeypatch, ending):
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        producer = await session.open_producer("held")
+        set_exit_flush(monkeypatch, producer, 0)
+        answer(node, SUBMIT, "AckTimedOut")
+        eventually((await producer.submit(rows(1))).done)
+        await producer.submit(rows(2))
+        wait(node, outstanding_batches=1)
+        if ending == "garbage collection":
+            del producer
+        else:
+            with suppress(KeyError, nervix_ffi.DeadlineError):
+                async with producer:
+                    if ending == "timeout":
+                        await producer.close(timeout=0)
+                    raise KeyError
+            assert [one.identity for one in producer.pending()] == [1, 2]
+        assert reports(caplog)[-1] == (0, 1, 1)
+
+
+@both_apis
+async def test_idle_producer_logs_failures_rate_limited(node, api, caplog, monkeypatch):
+    monkeypatch.setattr(_tracker, "WATCH_INTERVAL_S", 0.01)
+    monkeypatch.setattr(_tracker, "LOG_INTERVAL_S", 1e6)
+    answer(node, SUBMIT, "AckTimedOut", count=30)
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        producer = await session.open_producer("quick")
+        await producer.submit(rows(0))
+        eventually(lambda: (0, 1, 0) in reports(caplog))
+        for number in range(1, 30):
+            await producer.submit(rows(number))
+        with pytest.raises(nervix_ffi.BatchFailed) as caught:
+            await producer.close()
+    assert caught.value.count == 30
+    assert [report for report in reports(caplog) if report[1]] == [(0, 1, 0)]
+
+
+@pytest.mark.rule("P-4", "B-14")
+@both_apis
+async def test_slow_batch_does_not_hold_up_other_credit(node, api):
+    node.control("delay", kind=SUBMIT)
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick", credit_batches=2) as producer,
+    ):
+        first, *_ = [await producer.submit(rows(n), timeout=PATIENCE) for n in range(6)]
+        assert not first.done()
+        node.control("release")
+
+
+@pytest.mark.rule("P-5")
+@pytest.mark.parametrize("error_class", [KeyError, SystemExit])
+@both_apis
+async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, error_class):
+    async def source():
+        for table in TABLES[:4]:
+            yield table
+        raise error_class
+
+    for outcome in ("Draining", "AckTimedOut", "Interrupted"):
+        answer(node, SUBMIT, outcome)
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick") as producer,
+    ):
+        set_exit_flush(monkeypatch, producer, PATIENCE)
+        with pytest.raises(error_class) as caught:
+            await producer.load(source())
+        first = pickle.loads(pickle.dumps(caught.value.load_result))
+        assert spans(first.not_admitted + first.failed + first.unknown) == [(0, 2), (2, 4), (4, 6)]
+        assert (first.rows, first.resume_offset, first.completed) == (2, None, False)
+        async with session.subscribe("quiet") as quiet:
+            second = await producer.load(rows(*range(10)), resume=first, ordered=True)
+            assert (second.rows, second.failed, second.unknown) == (6, first.failed, first.unknown)
+            resend = ["failed", "unknown"]
+            answer(node, SUBMIT, "Draining")
+            refused = await producer.load(rows(*range(10)), resume=second, resend=resend)
+            assert refused == second
+            third = await producer.load(TABLES, resume=second, resend=resend, ordered=True)
+            assert (third.rows, third.completed) == (10, True)
+            received = await quiet.to_arrow(8, timeout=PATIENCE)
+        assert received["id"].to_pylist() == [0, 1, 8, 9, 2, 3, 4, 5]
+
+
+@both_apis
+async def test_load_result_reflects_late_outcomes(node, api, monkeypatch):
+    cancel = nervix_ffi.Cancel()
+
+    def source():
+        yield from TABLES[:2]
+        cancel.trigger()
+        yield from TABLES[2:]
+
+    node.control("suspend", domain=DOMAIN, ingestor="quick")
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        producer = await session.open_producer("quick")
+        set_exit_flush(monkeypatch, producer, 0)
+        with pytest.raises(nervix_ffi.CancelledError) as caught:
+            await producer.load(source(), cancel=cancel)
+        result = caught.value.load_result
+        assert spans(result.unknown) == [(0, 2), (2, 4)]
+        with suppress(nervix_ffi.DeadlineError):
+            await producer.close(timeout=0)
+        assert (result.unknown, result.resume_offset) == ([], 0)
+        assert spans(result.not_admitted) == [(0, 2), (2, 4), (4, 6)]
+
+
+@pytest.mark.rule("P-5")
+@both_apis
+async def test_ordered_load_keeps_order_when_busy(node, api):
+    answer(node, SUBMIT, "Busy", count=2)
+    async with api.connect(node.uri, domain=DOMAIN) as session, session.subscribe("quiet") as quiet:
+        async with session.open_producer("quick") as producer:
+            await producer.load(TABLES, ordered=True)
+        received = await quiet.to_arrow(10, timeout=PATIENCE)
+    assert received["id"].to_pylist() == [*range(10)]
+
+
+@pytest.mark.rule("EC-4")
+@pytest.mark.parametrize("prefetch", [False, True])
+@both_apis
+async def test_loop_awaits_acks_and_prefetches_on_request(node, api, caplog, prefetch):
+    options = {"prefetch": True} if prefetch else {}
+    answer(node, SETTLE, "StaleReference")
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_consumer("out", **options) as consumer,
+    ):
+        node.publish("watched", rows(1))
+        async for delivery in consumer:
+            async with delivery:
+                consumer.stop()
+            assert delivery.settlement is Settlement.STALE_REFERENCE
+            assert delivery.identity.hex() in caplog.text
+        assert sent(node, "ReadEmitterBatchRequest") == 1 + prefetch
+
+
+@pytest.mark.rule("B-15")
+@both_apis
+async def test_failed_retry_or_reject_never_becomes_an_ack(node, api):
+    cancel = nervix_ffi.Cancel()
+    cancel.trigger()
+    failures = [
+        methodcaller("retry", cancel=cancel),
+        methodcaller("retry", timeout=-1),
+        methodcaller("reject", "bad", timeout=0),
+        methodcaller("reject", ""),
+        methodcaller("reject", KeyError()),
+        methodcaller("reject"),
+    ]
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_consumer("out") as consumer,
+    ):
+        node.publish("watched", rows(1))
+        for fail in failures:
+            async with await consumer.next(timeout=PATIENCE) as delivery:
+                with pytest.raises((nervix_ffi.Error, TypeError)):
+                    await fail(delivery)
+    assert set(decisions(node)) == {"Retry"}
+
+
+@pytest.mark.parametrize(
+    ("policy", "expected"),
+    [
+        ({}, ["Retry"]),
+        ({"on_error": "retry"}, ["Retry"] * 4 + ["Ack"]),
+        ({"on_error": "reject"}, ["Retry", "Retry", "Reject"]),
+        ({"on_error": "reject", "max_attempts": 1}, ["Reject"]),
+    ],
+)
+@both_apis
+async def test_error_policy(node, api, policy, expected):
+    remaining = list(expected)
+
+    async def handle(delivery):
+        decision = remaining.pop(0)
+        if not remaining:
+            consumer.stop()
+        if decision != "Ack":
+            raise TypeError("a bug in the handler")
+
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_consumer("out") as consumer,
+    ):
+        node.publish("watched", rows(1))
+        with nullcontext() if policy else pytest.raises(TypeError):
+            await consumer.run(handle, **policy)
+    assert decisions(node) == expected
+
+
+@pytest.mark.rule("B-16")
+@both_apis
+async def test_reopen_waits_for_start_and_checks_fields(node, api):
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        producer = await session.open_producer("held", reopen=True)
+        consumer = await session.open_consumer("out", reopen=True)
+    async with producer, consumer:  # They outlive their session.
+        generation = producer.generation
+        execute(node, "STOP;")
+        eventually(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
+        with pytest.raises(nervix_ffi.DeadlineError):
+            await producer.submit(rows(0), timeout=0.1)
+        execute(node, "START;")
+        await producer.submit(rows(1), timeout=PATIENCE)
+        async for delivery in consumer:
+            async with delivery:
+                assert ids(delivery) == [1]
+            break
+        assert producer.generation == consumer.generation > generation
+        execute(node, "STOP;", "ALTER SCHEMA row ADD FIELD extra I64 OPTIONAL;", "START;")
+        eventually(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
+        with pytest.raises(ReopenRequiredError) as producing:
+            await producer.submit(rows(2))
+        with pytest.raises(ReopenRequiredError) as consuming:
+            [delivery async for delivery in consumer]
+        assert producing.value.reason is consuming.value.reason is ReopenReason.SCHEMA_CHANGED

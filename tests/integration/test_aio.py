@@ -1,0 +1,184 @@
+"""asyncio: the same objects, awaited. Cancelling a task ends its wait and loses nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import wraps
+from typing import Any
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi import aio
+from nervix_ffi.testing import LoopbackNode
+from tests.support import DOMAIN, PATIENCE, node_with, publish
+from tests.support.endpoints import BOTH, rows
+
+node = node_with(BOTH)
+
+
+def awaited(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Runs a test in an event loop, with a session."""
+
+    @wraps(test)
+    def run(node: LoopbackNode) -> None:
+        async def main() -> None:
+            async with aio.connect(node.uri, domain=DOMAIN, timeout=PATIENCE) as session:
+                await asyncio.wait_for(test(node, session), PATIENCE)
+
+        asyncio.run(main())
+
+    del run.__wrapped__  # type: ignore[attr-defined]
+    return run
+
+
+async def give_up(waiting: Awaitable[object]) -> None:
+    """Has a task wait, and cancels it."""
+    task = asyncio.ensure_future(waiting)
+    await asyncio.sleep(0.02)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+@awaited
+async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    async with (
+        session.subscribe("readings") as readings,
+        session.open_consumer("out") as out,
+        session.open_producer("held") as held,
+    ):
+        for number in range(20):
+            for stream in (readings, out):
+                await give_up(stream.next())
+            # Cancelled while the item is on its way.
+            tasks = [asyncio.ensure_future(readings.next()), asyncio.ensure_future(out.next())]
+            submission = await held.submit(rows(number))
+            publish(node, number)
+            for task in tasks:
+                task.cancel()
+                with suppress(asyncio.CancelledError):
+                    await task
+            event, delivery = [await task if not task.cancelled() else None for task in tasks]
+            event = event or await readings.next(timeout=PATIENCE)
+            delivery = delivery or await out.next(timeout=PATIENCE)
+            assert [row["id"] for row in event.rows()] == [number]
+            assert [row["id"] for row in delivery.rows()] == [number]
+            await give_up(submission.result())
+            await delivery.ack()
+            assert (await submission.result(timeout=PATIENCE)).completed
+
+
+@awaited
+async def test_a_cancelled_command_can_be_run_again(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    node.control("delay", kind="CommandRequest", when="after")
+    task = asyncio.ensure_future(session.execute("CREATE SCHEMA visit (page STRING);"))
+    await asyncio.to_thread(node.wait, held=1)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError) as caught:
+        await task
+    node.control("release")
+    again = await caught.value.execution.run(timeout=PATIENCE)  # type: ignore[attr-defined]
+    assert again.completed
+    assert node.counts()["executed"][again.reference] == 1
+
+
+@awaited
+async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    producer = await session.open_producer("held", credit_batches=1)
+    first = await producer.submit(rows(1))
+    await give_up(producer.submit(rows(2)))
+    assert producer.pending() == [first]
+    with pytest.raises(nervix_ffi.DeadlineError):
+        await producer.submit(rows(3), timeout=0.02)
+    async with session.open_consumer("out", settle="auto") as out:
+        async with await out.next(timeout=PATIENCE):
+            pass
+        await producer.close(timeout=PATIENCE)
+    assert node.counts()["batches"]["received"] == 1
+
+
+@pytest.mark.unix
+@awaited
+async def test_many_tasks_wait_without_a_thread_for_each(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    threads = len(os.listdir("/proc/self/task"))
+    subscriptions = [await session.subscribe("readings") for _ in range(60)]
+    tasks = [asyncio.ensure_future(subscription.next()) for subscription in subscriptions]
+    await asyncio.sleep(0.05)
+    assert len(os.listdir("/proc/self/task")) == threads
+    publish(node, 7)
+    for event in await asyncio.gather(*tasks):
+        assert [row["id"] for row in event.rows()] == [7]
+
+
+@awaited
+async def test_a_loop_over_what_has_arrived_lets_other_tasks_run(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    turns = 0
+
+    async def work() -> None:
+        nonlocal turns
+        while True:
+            turns += 1
+            await asyncio.sleep(0)
+
+    async with session.subscribe("readings") as readings:
+        for number in range(20):
+            publish(node, number)
+        working = asyncio.ensure_future(work())
+        for _ in range(20):
+            await readings.next(timeout=PATIENCE)
+        working.cancel()
+    assert turns >= 20
+
+
+@awaited
+async def test_a_consumer_runs_a_coroutine_function(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    seen: list[Any] = []
+
+    async def handle(delivery: aio.Delivery) -> None:
+        await asyncio.sleep(0)
+        seen.extend(row["id"] for row in delivery.rows())
+
+    async with session.open_consumer("out") as out, session.open_producer("held") as held:
+        running = asyncio.ensure_future(out.run(handle))
+        assert (await held.load(rows(*range(100)))).rows == 100
+        await out.close()
+        await running
+    assert sorted(seen) == list(range(100))
+
+
+@awaited
+async def test_a_clock_is_followed(node: LoopbackNode, session: aio.Session) -> None:
+    async with session.attach_clock(timeout=PATIENCE) as clock:
+        assert clock.read() is not None
+
+
+@pytest.mark.unix
+def test_each_event_loop_has_its_own_waits(node: LoopbackNode) -> None:
+    async def once() -> str:
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.transaction() as transaction,
+        ):
+            await transaction.execute("CREATE SCHEMA visit (page STRING);")
+            await transaction.revert()
+        return session.connection
+
+    before = len(os.listdir("/proc/self/fd"))
+    assert {asyncio.run(once()) for _ in range(20)} == {"closed"}
+    assert len(os.listdir("/proc/self/fd")) < before + 10

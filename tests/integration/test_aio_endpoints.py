@@ -1,0 +1,140 @@
+"""Producer and consumer behaviour that is specific to asyncio, or to mixing it up."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from functools import partial
+
+import pyarrow as pa
+import pytest
+
+from nervix_ffi import aio
+from tests.support import DOMAIN, PATIENCE, node_with
+from tests.support.endpoints import GRAPH, ids, rows
+
+node = node_with(GRAPH)
+
+
+def run(node, scenario):
+    async def main():
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.open_producer("quick", credit_batches=2) as producer,
+            session.subscribe("quiet") as subscription,
+        ):
+
+            async def receive(count):
+                return (await subscription.to_arrow(count, timeout=PATIENCE))["id"].to_pylist()
+
+            await scenario(session, producer, receive)
+
+    asyncio.run(main())
+
+
+def test_blocking_sources_are_read_off_the_loop(node):
+    async def scenario(session, producer, receive):
+        loop = asyncio.get_running_loop()
+
+        def source():
+            loop.call_soon_threadsafe((loop_ran := threading.Event()).set)
+            assert loop_ran.wait(PATIENCE)
+            yield from rows(1)
+
+        assert (await producer.load(source())).rows == 1
+        assert (await producer.send(source())).completed
+
+    run(node, scenario)
+
+
+def test_cancelled_load_of_a_stalled_source_resumes(node, monkeypatch):
+    monkeypatch.setattr("nervix_ffi.aio._producer.EXIT_FLUSH_TIMEOUT_S", PATIENCE)
+
+    async def source(stall):
+        table = pa.Table.from_pylist(rows(2, 3))
+        for item in (*rows(0, 1), table.to_reader(), *rows(4)):
+            yield item
+        if stall:
+            await asyncio.Event().wait()
+        yield rows(5)[0]
+
+    async def scenario(session, producer, receive):
+        async def load():
+            with pytest.raises(asyncio.CancelledError) as caught:
+                await producer.load(source(stall=True), ordered=True)
+            return caught.value.load_result
+
+        task = asyncio.create_task(load())
+        assert await receive(5) == [0, 1, 2, 3, 4]
+        task.cancel()
+        result = await producer.load(source(stall=False), resume=await task)
+        assert (result.rows, result.completed, await receive(1)) == (6, True, [5])
+        assert len(asyncio.all_tasks()) == 1
+
+    run(node, scenario)
+
+
+def test_tasks_get_credit_in_order(node):
+    async def scenario(session, producer, receive):
+        node.control("delay", kind="SubmitBatchRequest", count=2)
+        tasks = [asyncio.create_task(producer.send(rows(number))) for number in range(30)]
+        assert await receive(2) == [0, 1]
+        for task in tasks[2::2]:
+            task.cancel()
+        await asyncio.wait(tasks[2::2])
+        node.control("release")
+        assert await receive(14) == [*range(3, 30, 2)]
+        await asyncio.gather(tasks[0], *tasks[1::2])
+
+    run(node, scenario)
+
+
+def test_iterator_survives_a_timeout_and_a_forgotten_await(node):
+    async def scenario(session, producer, receive):
+        async with session.open_consumer("out") as consumer:
+            deliveries = aiter(consumer)
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(anext(deliveries), 0.01)
+            node.publish("watched", rows(1))
+            async with await anext(deliveries) as delivery:
+                delivery.retry().close()
+            async with await anext(deliveries) as delivery:
+                assert ids(delivery) == [1]
+            asyncio.get_running_loop().call_soon(consumer.stop)
+            assert await anext(deliveries, None) is None
+
+    run(node, scenario)
+
+
+def test_wrong_kind_of_handler_or_source_is_refused(node):
+    async def coroutine(*_):
+        pass
+
+    def generator(*_):
+        yield
+
+    async def async_generator(*_):
+        yield
+
+    never_run = [generator, async_generator, lambda _: generator(), None]
+
+    async def scenario(session, producer, receive):
+        async with session.open_consumer("out") as consumer:
+            for handler in (len, *never_run):
+                with pytest.raises(TypeError):
+                    await consumer.run(handler, on_error="reject", max_attempts=1)
+
+    node.publish("watched", rows(1))
+    run(node, scenario)
+    with node.connect() as session, session.open_consumer("out") as consumer:
+        for handler in (coroutine, partial(coroutine), lambda _: coroutine(), *never_run):
+            with pytest.raises(TypeError):
+                consumer.run(handler, on_error="reject", max_attempts=1)
+        with consumer.next(timeout=PATIENCE) as delivery:
+            assert ids(delivery) == [1]
+        with session.open_producer("quick") as producer:
+            with pytest.raises(TypeError):
+                producer.load(async_generator())
+            with pytest.raises(TypeError):
+                producer.load(rows(1), progress=coroutine)
+    assert node.batches() == []

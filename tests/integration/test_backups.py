@@ -1,0 +1,403 @@
+"""BACKUP and RESTORE against a node: A-1 to A-8, RP-1 to RP-5, B-8, B-10."""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import stat
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from tests.support import GIVES_UP, PATIENCE, Running, connect, counts, executed, full_disk, wait
+
+pytestmark = pytest.mark.usefixtures("each_api")
+
+RESTORED = "RESTORE DOMAIN lab AS copy FROM '{}';"
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Path:
+    """Where a backup goes, and an earlier one of that name."""
+    path = tmp_path / "lab.backup"
+    path.write_text("an earlier backup")
+    return path
+
+
+@pytest.fixture
+def session(node: LoopbackNode, tmp_path: Path) -> Iterator[nervix_ffi.Session]:
+    """A session with a domain that has a resource worth some chunks."""
+    tree = tmp_path / "tree"
+    tree.mkdir()
+    (tree / "data").write_bytes(os.urandom(700_000))
+    with connect(node) as opened:
+        opened.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        opened.execute(f"UPLOAD RESOURCE prices VERSION '{tree}';", timeout=PATIENCE)
+        yield opened
+
+
+@pytest.fixture
+def archive(session: nervix_ffi.Session, tmp_path: Path) -> Path:
+    """A backup of the domain."""
+    path = tmp_path / "made.backup"
+    backup(session, path)
+    return path
+
+
+def backup(session: nervix_ffi.Session, path: Path, **options: Any) -> nervix_ffi.Outcome:
+    options.setdefault("timeout", PATIENCE)
+    return session.execute(f"BACKUP DOMAIN lab TO '{path}';", **options)
+
+
+def restore(session: nervix_ffi.Session, path: Path, **options: Any) -> nervix_ffi.Outcome:
+    options.setdefault("timeout", PATIENCE)
+    return session.execute(RESTORED.format(path), **options)
+
+
+def calls(node: LoopbackNode, kind: str) -> int:
+    """How many calls of a kind reached the node."""
+    found: int = counts(node)["calls"].get(kind, 0)
+    return found
+
+
+def only(folder: Path, path: Path) -> bool:
+    """Whether nothing of the download is left beside its file."""
+    return [one.name for one in folder.iterdir() if "backup" in one.name] == [path.name]
+
+
+# ---- backups
+
+
+@pytest.mark.unix
+@pytest.mark.rule("A-1", "A-3", "A-4", "B-8")
+def test_a_backup_replaces_its_file_once_it_is_whole(
+    session: nervix_ffi.Session, target: Path
+) -> None:
+    seen: list[tuple[int, int]] = []
+    outcome = backup(session, target, progress=lambda done, total: seen.append((done, total)))
+    report = outcome.backup
+    assert report is not None
+    assert target.stat().st_size == report.total_bytes == seen[-1][0] == seen[-1][1]
+    assert stat.S_IMODE(target.stat().st_mode) == 0o600
+    assert only(target.parent, target)
+    assert len(report.digest) == 64
+    assert report.retained_until > report.captured_at
+    assert report.with_resources
+    (domain,) = report.domains
+    assert (domain.domain, domain.cut in ("QUIESCED", "LIVE")) == ("lab", True)
+
+
+@pytest.mark.rule("A-2", "A-3", "A-6")
+@pytest.mark.parametrize(
+    "change",
+    ["OtherSize", "OtherDigest", "TamperedChunk", "Short", "Long", "ChunkFirst", "SecondStart"],
+)
+def test_an_archive_that_is_not_the_one_that_was_made_is_fetched_again(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path, change: str
+) -> None:
+    node.control("call", kind="DownloadBackup", change=change)
+    outcome = backup(session, target)
+    assert outcome.backup is not None
+    assert target.stat().st_size == outcome.backup.total_bytes
+    assert calls(node, "DownloadBackup") == 2
+    assert executed(node, outcome.reference) == 1
+
+
+@pytest.mark.rule("A-5", "B-8")
+@pytest.mark.parametrize("failure", ["Expired", "NotOwner", "NotRetained", "InvalidRequest"])
+def test_an_archive_that_is_not_given_leaves_the_earlier_file(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path, failure: str
+) -> None:
+    node.control("call", kind="DownloadBackup", **{"with": failure})
+    with pytest.raises(nervix_ffi.RejectedError, match="the backup completed") as caught:
+        backup(session, target)
+    assert target.read_text() == "an earlier backup"
+    assert caught.value.execution is not None
+    # The refusal is forgotten here, so the same execution fetches what the node still has.
+    assert caught.value.execution.run(timeout=PATIENCE).backup is not None
+    assert only(target.parent, target)
+
+
+@pytest.mark.rule("A-5", "A-6")
+@pytest.mark.blocking_only
+def test_a_download_goes_on_after_each_loss_and_a_failed_reading(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path
+) -> None:
+    for frames in range(1, 9):
+        node.control("call", kind="DownloadBackup", how="reset", frames=frames)
+    node.control("call", kind="DownloadBackup", **{"with": "ReadFailed"})
+    assert backup(session, target).backup is not None
+    assert calls(node, "DownloadBackup") == 10
+
+
+@pytest.mark.blocking_only
+@pytest.mark.rule("A-6", "A-7", "D-4")
+def test_a_download_that_stalls_is_begun_again(node: LoopbackNode, target: Path) -> None:
+    with connect(node, request_timeout=0.5, retry_timeout=GIVES_UP) as session:
+        node.control("call", kind="DownloadBackup", hold=True, frames=3)
+        assert backup(session, target).backup is not None
+        assert calls(node, "DownloadBackup") == 2
+
+
+@pytest.mark.rule("A-1", "A-7", "E-3")
+def test_a_backup_whose_outcome_was_lost_is_made_once(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path
+) -> None:
+    node.control("cut", how="abort", direction="out", when="before", kind="CommandOutcome")
+    outcome = backup(session, target)
+    assert outcome.backup is not None
+    assert executed(node, outcome.reference) == 1
+
+
+@pytest.mark.rule("A-8")
+def test_another_session_fetches_the_backup_into_another_file(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path
+) -> None:
+    node.control("call", kind="DownloadBackup", **{"with": "Expired"})
+    with pytest.raises(nervix_ffi.RejectedError) as caught:
+        backup(session, target)
+    elsewhere = target.with_name("elsewhere.backup")
+    with connect(node) as other:
+        again = other.prepare(
+            f"BACKUP DOMAIN lab TO '{elsewhere}';", reference=caught.value.reference
+        )
+        assert again.run(timeout=PATIENCE).backup is not None
+    assert elsewhere.exists()
+    assert executed(node, caught.value.reference) == 1
+
+
+@pytest.mark.unix
+@pytest.mark.rule("A-4", "B-8")
+def test_a_place_that_cannot_be_written_is_found_before_anything_is_sent(
+    node: LoopbackNode, session: nervix_ffi.Session, tmp_path: Path
+) -> None:
+    before = counts(node)["frames"]["in"].get("CommandRequest", 0)
+    read_only = Path("/proc/sys")
+    for place, why in (
+        (tmp_path, "is a directory"),
+        (tmp_path / "missing" / "file", "no file can be made"),
+        (read_only / "file", "no file can be made"),
+    ):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=why):
+            backup(session, place)
+    assert counts(node)["frames"]["in"].get("CommandRequest", 0) == before
+
+
+@pytest.mark.unix
+@pytest.mark.rule("A-4", "A-6")
+def test_a_full_disk_leaves_the_earlier_file_and_the_backup_can_be_fetched_later(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path
+) -> None:
+    with full_disk(after=500_000), pytest.raises(nervix_ffi.Error) as caught:
+        backup(session, target)
+    assert target.read_text() == "an earlier backup"
+    assert caught.value.execution is not None
+    assert caught.value.execution.run(timeout=PATIENCE).backup is not None
+    assert executed(node, caught.value.execution.reference) == 1
+    assert only(target.parent, target)
+
+
+@pytest.mark.rule("U-2", "RP-5")
+@pytest.mark.blocking_only
+def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
+    cluster: LoopbackNode, tmp_path: Path
+) -> None:
+    size, seed = 12_000_000, 5
+    chance = random.Random(seed)
+    (tmp_path / "tree").mkdir()
+    (tmp_path / "tree" / "data").write_bytes(chance.randbytes(size))
+    path = tmp_path / "lab.backup"
+    leaders = list(cluster.nodes)[1:]
+
+    def disturbed(kind: str, run: Callable[[], nervix_ffi.Outcome]) -> nervix_ffi.Outcome:
+        for how in ("reset", "abort", "close"):
+            cluster.control("call", kind=kind, how=how, bytes=chance.randrange(size))
+        cluster.control("call", kind=kind, hold=True, bytes=chance.randrange(size))
+        call = Running(run)
+        wait(cluster, held=1)
+        cluster.control("leader", leader=leaders.pop())
+        cluster.control("release")
+        return call.result()
+
+    with connect(cluster) as session:
+        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        upload = session.prepare(f"UPLOAD RESOURCE prices VERSION '{path.parent / 'tree'}';")
+        uploaded = disturbed("UploadResource", lambda: upload.run(timeout=PATIENCE))
+        assert uploaded.upload == nervix_ffi.Upload(version=1)
+        for how in ("reset", "abort", "close"):
+            cluster.control("call", kind="DownloadBackup", how=how, bytes=chance.randrange(size))
+        backup(session, path)
+        restored = disturbed("RestoreBackup", lambda: restore(session, path))
+        assert restored.restore is not None
+        assert [domain.resource_versions for domain in restored.restore.domains] == [1]
+
+
+@pytest.mark.blocking_only
+@pytest.mark.unix
+@pytest.mark.rule("A-4", "A-6", "C-10", "N-9")
+def test_ctrl_c_ends_a_download_and_the_execution_fetches_it_later(
+    node: LoopbackNode, session: nervix_ffi.Session, target: Path
+) -> None:
+    node.control("call", kind="DownloadBackup", hold=True, frames=3)
+
+    def interrupt() -> None:
+        wait(node, held=1)
+        os.kill(os.getpid(), signal.SIGINT)
+
+    sending = Running(interrupt)
+    with pytest.raises(KeyboardInterrupt) as caught:
+        backup(session, target)
+    sending.result()
+    assert target.read_text() == "an earlier backup"
+    assert caught.value.execution.run(timeout=PATIENCE).backup is not None  # type: ignore[attr-defined]
+    assert only(target.parent, target)
+
+
+# ---- restores
+
+
+@pytest.mark.rule("RP-1", "RP-2", "RP-4", "B-10")
+def test_a_restore_brings_a_domain_back_under_another_name(
+    session: nervix_ffi.Session, archive: Path
+) -> None:
+    seen: list[tuple[int, int]] = []
+    report = restore(
+        session, archive, progress=lambda done, total: seen.append((done, total))
+    ).restore
+    assert report is not None
+    assert seen[-1] == (archive.stat().st_size, archive.stat().st_size)
+    (domain,) = report.domains
+    assert (domain.source, domain.domain, domain.resource_versions, domain.status) == (
+        "lab",
+        "copy",
+        1,
+        "STOPPED",
+    )
+    assert {step.outcome for step in report.steps} == {"APPLIED"}
+    assert "copy: stopped" in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
+
+
+@pytest.mark.rule("RP-4")
+def test_a_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -> None:
+    outcome = session.execute(
+        f"RESTORE DOMAIN lab AS copy FROM '{archive}' DRY RUN;", timeout=PATIENCE
+    )
+    assert outcome.restore is not None
+    assert outcome.restore.dry_run
+    assert {step.outcome for step in outcome.restore.steps} == {"PLANNED"}
+    assert "copy" not in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
+
+
+@pytest.mark.rule("RP-4", "N-10")
+def test_a_step_that_fails_leaves_those_before_it_applied(
+    node: LoopbackNode, session: nervix_ffi.Session, archive: Path
+) -> None:
+    node.control("call", kind="RestoreBackup", failed_step=2)
+    outcome = restore(session, archive, check=False)
+    assert outcome.disposition is nervix_ffi.enums.Disposition.FAILED
+    assert outcome.restore is not None
+    assert [step.outcome for step in outcome.restore.steps][:2] == ["APPLIED", "FAILED"]
+
+
+@pytest.mark.rule("RP-4")
+@pytest.mark.parametrize(
+    "failure",
+    [
+        "InvalidStream",
+        "InvalidStatement",
+        "SizeMismatch",
+        "DigestMismatch",
+        "QuotaExceeded",
+        "StagingFailed",
+    ],
+)
+def test_each_refusal_of_a_restore_is_told_and_nothing_is_sent_again(
+    node: LoopbackNode, session: nervix_ffi.Session, archive: Path, failure: str
+) -> None:
+    node.control("call", kind="RestoreBackup", **{"with": failure})
+    with pytest.raises(nervix_ffi.CommandFailed, match="nothing changed"):
+        restore(session, archive)
+    assert calls(node, "RestoreBackup") == 1
+
+
+@pytest.mark.rule("RP-3", "RP-4", "RP-5", "B-10")
+@pytest.mark.blocking_only
+def test_a_restore_is_sent_again_until_its_outcome_is_known(
+    node: LoopbackNode, session: nervix_ffi.Session, archive: Path
+) -> None:
+    for frames in range(1, 5):
+        node.control("call", kind="RestoreBackup", how="reset", frames=frames)
+    for change in ("OtherRequest", "NoRequest", "OtherIdentity"):
+        node.control("call", kind="RestoreBackup", change=change)
+    node.control("call", kind="RestoreBackup", how="abort", execute=True)
+    outcome = restore(session, archive)
+    assert outcome.completed
+    assert outcome.origin is nervix_ffi.enums.Origin.RECOVERED
+
+
+@pytest.mark.rule("RP-4", "D-1")
+def test_a_restore_follows_a_leader_that_moves_meanwhile(
+    cluster: LoopbackNode, tmp_path: Path
+) -> None:
+    path = tmp_path / "lab.backup"
+    with connect(cluster) as session:
+        backup(session, path)
+        cluster.control("call", kind="RestoreBackup", hold=True, frames=2)
+        call = Running(lambda: restore(session, path))
+        wait(cluster, held=1)
+        cluster.control("leader", leader=list(cluster.nodes)[1])
+        cluster.control("release")
+        assert call.result().completed
+
+
+@pytest.mark.rule("RP-2")
+@pytest.mark.blocking_only
+def test_an_archive_that_changes_while_it_is_sent_is_not_restored(
+    node: LoopbackNode, session: nervix_ffi.Session, tmp_path: Path
+) -> None:
+    # More than the transport takes at once.
+    (tmp_path / "tree" / "more").write_bytes(os.urandom(20_000_000))
+    session.execute(f"UPLOAD RESOURCE prices VERSION '{tmp_path / 'tree'}';", timeout=PATIENCE)
+    archive = tmp_path / "large.backup"
+    backup(session, archive)
+    node.control("call", kind="RestoreBackup", hold=True, frames=1)
+    call = Running(lambda: restore(session, archive))
+    wait(node, held=1)
+    with archive.open("r+b") as file:
+        file.seek(-10, os.SEEK_END)
+        file.write(b"0123456789")
+    node.control("release")
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="changed while it was sent"):
+        call.result()
+    assert "copy" not in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
+
+
+@pytest.mark.rule("RP-1")
+def test_a_file_that_is_no_archive_is_refused(session: nervix_ffi.Session, tmp_path: Path) -> None:
+    (tmp_path / "empty").touch()
+    (tmp_path / "text").write_text("no archive")
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="is empty"):
+        restore(session, tmp_path / "empty")
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="cannot be read"):
+        restore(session, tmp_path / "missing")
+    with pytest.raises(nervix_ffi.CommandFailed):
+        restore(session, tmp_path / "text")
+
+
+@pytest.mark.blocking_only
+def test_the_example_of_archives_runs(root: Path) -> None:
+    done = subprocess.run(
+        [sys.executable, root / "examples" / "archives.py"],
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.splitlines()[-1] == "shop is back as copy, STOPPED"

@@ -1,0 +1,152 @@
+"""Loading everything that has rows, and what becomes of them."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pandas
+import polars
+import pyarrow as pa
+import pyarrow.csv
+import pyarrow.parquet
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from tests.support import PATIENCE, connect, counts, node_with
+from tests.support.endpoints import BOTH, answer, producer, resends, rows
+
+pytestmark = pytest.mark.usefixtures("each_api")
+
+ROWS = rows(*range(40_000))
+TABLE = pa.Table.from_pylist(ROWS)
+
+node = node_with(BOTH)
+
+
+def files(folder: Path) -> dict[str, Path]:
+    """The rows as a file of each kind."""
+    found = {kind: folder / f"rows.{kind}" for kind in ("csv", "parquet", "jsonl")}
+    pyarrow.csv.write_csv(TABLE, found["csv"])
+    pyarrow.parquet.write_table(TABLE, found["parquet"])
+    found["jsonl"].write_text("".join(f"{json.dumps(row)}\n" for row in ROWS))
+    return found
+
+
+def test_everything_that_has_rows_can_be_loaded(node: LoopbackNode, tmp_path: Path) -> None:
+    sources = {
+        "a list": ROWS,
+        "a generator": (row for row in ROWS),
+        "an Arrow table, its columns in another order": TABLE.select(["note", "id"]),
+        "a reader": TABLE.to_reader(1000),
+        "a pandas frame": pandas.DataFrame(ROWS),
+        "a polars frame": polars.DataFrame(ROWS),
+        "several frames": (
+            pandas.DataFrame(ROWS[start : start + 15_000]) for start in range(0, len(ROWS), 15_000)
+        ),
+        **files(tmp_path),
+    }
+    with connect(node) as session, producer(session) as quick:
+        for name, source in sources.items():
+            loaded = quick.load(source)
+            assert (loaded.rows, loaded.completed) == (40_000, True), name
+
+
+def test_rows_are_collected_as_a_frame(node: LoopbackNode) -> None:
+    with connect(node) as session, producer(session) as quick, session.subscribe("quiet") as quiet:
+        for collect in (quiet.to_pandas, quiet.to_polars):
+            quick.submit(ROWS[:2])
+            assert list(collect(2, timeout=PATIENCE)["id"]) == [0, 1]
+
+
+def test_the_rows_arrive_as_they_were(node: LoopbackNode, tmp_path: Path) -> None:
+    with (
+        connect(node) as session,
+        session.open_producer("quick") as quick,
+        session.subscribe("quiet") as quiet,
+    ):
+        for name, path in files(tmp_path).items():
+            assert quick.load(path).completed
+            arrived = quiet.to_arrow(len(ROWS), timeout=PATIENCE)
+            assert arrived.sort_by("id").to_pylist() == ROWS, name
+
+
+@pytest.mark.rule("P-5", "B-14")
+def test_rows_that_failed_or_are_unknown_are_told_and_never_sent_again(node: LoopbackNode) -> None:
+    with connect(node) as session, producer(session) as quick:
+        answer(node, "SubmitBatchRequest", "AckTimedOut")
+        assert quick.load(ROWS[:10]).failed[0].count == 10
+        done: list[int] = []
+        answer(node, "SubmitBatchRequest", "Interrupted")
+        loaded = quick.load(ROWS, ordered=True, progress=lambda rows, _: done.append(rows))
+    ((part,), failed) = loaded.unknown, loaded.failed
+    assert (part.first, part.count, failed, loaded.rows) == (0, 16_384, [], 40_000 - 16_384)
+    assert done == [16_384, 32_768, 40_000]
+    assert "rows 0 to 16383: the batch ended OUTCOME_UNKNOWN INTERRUPTED" in str(loaded)
+    assert resends(node) == 0
+
+
+def test_a_source_that_fails_leaves_what_was_sent_before(node: LoopbackNode) -> None:
+    def source() -> Any:
+        yield from ROWS
+        yield {"id": "no number"}
+
+    with connect(node) as session, producer(session) as quick:
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="row 40000") as caught:
+            quick.load(source())
+        loaded = caught.value.load_result
+        assert loaded.rows + sum(part.count for part in loaded.unknown) == 32_768
+        with pytest.raises(TypeError):
+            quick.load(5)  # type: ignore[arg-type]
+        with pytest.raises(FileNotFoundError):
+            quick.load("rows.xlsx")
+
+
+def test_validate_sends_nothing(node: LoopbackNode) -> None:
+    calls = []
+    with connect(node) as session, producer(session) as quick:
+        assert quick.validate(TABLE, skip=1, progress=lambda *call: calls.append(call)) == 39_999
+        with pytest.raises(nervix_ffi.DataError) as caught:
+            quick.validate([TABLE, {"id": -1}])
+    assert (calls[-1], caught.value.row, caught.value.column) == ((40_000, 40_000), 40_000, "id")
+    assert counts(node)["batches"]["received"] == 0
+
+
+@pytest.mark.parametrize("kind", ["csv", "jsonl"])
+@pytest.mark.blocking_only
+def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(
+    node: LoopbackNode, tmp_path: Path, kind: str
+) -> None:
+    note, path = "n" * 100, tmp_path / f"rows.{kind}"  # So that the file is read in several parts.
+    line = f"%s,{note}\n" if kind == "csv" else f'{{"id": %s, "note": "{note}"}}\n'
+    lines = ["id,note\n" * (kind == "csv"), *(line % number for number in range(40_000))]
+    with connect(node) as session, producer(session) as quick, session.subscribe("quiet") as quiet:
+        path.write_text("".join([*lines[:-1], line % '"none"']))
+        with pytest.raises(
+            nervix_ffi.InvalidArgumentError,
+        ) as caught:
+            quick.load(path)
+        path.write_text("".join(lines))
+        skip = caught.value.load_result.resume_offset
+        arrived = quiet.to_arrow(skip, timeout=PATIENCE)["id"].to_pylist()
+        assert quick.load(path, skip=skip).rows == 40_000 - skip < 40_000
+        arrived += quiet.to_arrow(40_000 - skip, timeout=PATIENCE)["id"].to_pylist()
+        assert sorted(arrived) == [*range(40_000)]
+
+
+def test_skipped_rows_count_in_messages(node: LoopbackNode) -> None:
+    with connect(node) as session, producer(session) as quick:
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="row 20000,"):
+            quick.load([*ROWS[:20_000], {"id": "no number"}], skip=1)
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="0 or more, not -1"):
+            quick.load(ROWS, skip=-1)
+        assert quick.load(ROWS[:5], skip=5).rows == 0
+
+
+def test_a_part_that_is_too_large_for_a_batch_is_cut(node: LoopbackNode) -> None:
+    wide = [{"id": number, "note": "n" * 3000} for number in range(10_000)]
+    with connect(node) as session, producer(session) as quick:
+        assert quick.load(wide).rows == 10_000
+    assert counts(node)["batches"]["received"] > 3

@@ -1,0 +1,96 @@
+"""What a session says about itself: the log, the server's notices, and numbers."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from tests.support import PATIENCE, connect, publish, reopened
+from tests.support.endpoints import BOTH, consumer, producer, rows
+
+pytestmark = pytest.mark.usefixtures("each_api")
+
+
+def test_a_lost_connection_and_its_return_are_logged(
+    node: LoopbackNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "nervix_ffi")
+    with connect(node) as session, session.subscribe("readings") as readings:
+        node.control("cut")
+        assert isinstance(readings.next(timeout=PATIENCE), nervix_ffi.Gap)
+        reopened(node)
+        publish(node, 1)
+        assert readings.next(timeout=PATIENCE).rows()
+        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    said = [(record.levelname, record.getMessage()) for record in caplog.records]
+    assert said[0] == ("INFO", f"connected to {node.uri}")
+    lost, gap, back, again = said[1:5]
+    assert lost[0] == "WARNING"
+    assert lost[1].startswith(f"lost the connection to {node.uri}")
+    assert "rows may be missing: INTERRUPTED" in gap[1]
+    assert back == ("WARNING", f"connected again, to {node.uri}")
+    assert again[1] == f"opened the subscription {readings.name} again"
+
+
+@pytest.mark.blocking_only
+def test_why_a_server_is_not_reached_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    with LoopbackNode(nodes=3) as node, nervix_ffi.connect(node.uris) as session:
+        node.stop()
+        with pytest.raises(nervix_ffi.Error):
+            session.execute("SHOW CLUSTER STATUS;", timeout=2)
+    lost, *reasons = [record.getMessage() for record in caplog.records]
+    assert lost.startswith("lost the connection")
+    assert sorted(uri for reason in reasons for uri in node.uris if uri in reason) == sorted(
+        node.uris
+    )
+
+
+def test_what_the_server_says_is_logged_and_kept(
+    node: LoopbackNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    with connect(node) as session:
+        node.control("notice", level="Warning", message="emitter out: publish failed")
+        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+        assert [str(notice) for notice in session.notices()] == [
+            "warning: emitter out: publish failed"
+        ]
+        assert session.notices() == []
+    assert "server notice: emitter out: publish failed" in caplog.text
+
+
+def test_a_session_shows_where_it_is_connected_and_as_whom() -> None:
+    with LoopbackNode(load="CREATE UNPACED DOMAIN lab;", user="ada", password="secret") as node:
+        session = nervix_ffi.connect(node.uri, username="ada", password="secret", domain="lab")
+        assert repr(session) == f"<Session {node.uri} user=ada domain=lab>"
+        assert (session.server, session.connection) == (node.uri, "online")
+        node.stop()
+        with pytest.raises(nervix_ffi.Error):
+            session.execute("SHOW CLUSTER STATUS;", timeout=1)
+        assert (session.server, session.connection) == (node.uri, "unreachable")
+        session.close()
+        assert (repr(session), session.connection) == (f"<Session {node.uri} closed>", "closed")
+
+
+def test_numbers_count_what_a_session_did() -> None:
+    with LoopbackNode(load=BOTH) as node, connect(node) as session:
+        with consumer(session) as out, producer(session, "held") as held:
+            submission = held.submit(rows(1, 2), timeout=PATIENCE)
+            out.next(timeout=PATIENCE).ack()
+            submission.result(timeout=PATIENCE)
+        with session.subscribe("readings") as readings:
+            publish(node, 1, 2, 3)
+            readings.next(timeout=PATIENCE)
+        numbers = session.stats()
+    wanted = {
+        "connections": 1,
+        "batches_sent": 1,
+        "batches_completed": 1,
+        "deliveries": 1,
+        "settlements": 1,
+        "rows": 3,
+        "events": 1,
+    }
+    assert {name: numbers[name] for name in wanted} == wanted

@@ -1,0 +1,104 @@
+"""Cleanup never closes another caller's resource, and the two APIs cannot be mixed."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from tests.support import DOMAIN, PATIENCE, node_with, sent
+from tests.support.both_apis import both_apis
+from tests.support.endpoints import FIELDS, GRAPH, consumer, producer, rows
+
+node = node_with(GRAPH)
+
+REQUESTS = {"subscribe": "SubscribeRequest", "attach_clock": "AttachDomainClockRequest"}
+
+
+@pytest.mark.parametrize("kind", ["subscribe", "attach_clock"])
+@both_apis
+async def test_immediate_retry_keeps_its_resource(api: Any, node: LoopbackNode, kind: str) -> None:
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        call = (
+            partial(session.subscribe, "quiet", name="mine")
+            if kind == "subscribe"
+            else session.attach_clock
+        )
+        for millis in (0, 1, 2, 5, 50):
+            node.control("delay", kind=REQUESTS[kind], millis=millis + 1)
+            with suppress(nervix_ffi.DeadlineError):
+                await (await call(timeout=0.002)).close()
+            async with call(timeout=PATIENCE):
+                await session.domains()
+                assert node.counts()["subscriptions"] + node.counts()["clocks"] == 1
+
+
+@both_apis
+async def test_debug_log_shows_commands_and_batches(
+    api: Any, node: LoopbackNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "nervix_ffi")
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick", FIELDS) as producer,
+    ):
+        outcome = await session.execute("CREATE USER ada WITH PASSWORD $1;", ["xyzzy"], check=False)
+        await producer.send(rows(1))
+    assert outcome.reference in caplog.text
+    assert "quick" in caplog.text
+    assert "xyzzy" not in caplog.text
+
+
+@pytest.mark.usefixtures("each_api")
+def test_refused_duplicate_keeps_the_first_subscription(node, session):
+    with session.subscribe("quiet", name="mine") as first:
+        with pytest.raises(nervix_ffi.CommandFailed):
+            session.subscribe("quiet", name="mine")
+        node.publish("quiet", rows(1))
+        assert first.next(timeout=PATIENCE).rows() == rows(1)
+
+
+@pytest.mark.usefixtures("each_api")
+def test_failed_block_keeps_a_shared_clock(node, session):
+    with session.attach_clock():
+        with suppress(KeyError), session.attach_clock():
+            raise KeyError
+        session.domains()
+        assert node.counts()["clocks"] == 1
+
+
+def test_blocking_api_refuses_asyncio_arguments(node, session):
+    async def callback(*_):
+        raise AssertionError
+
+    async def source():
+        yield rows(1)[0]
+
+    create = "CREATE SCHEMA extra (id U64);"
+    with producer(session) as sender, consumer(session) as receiver, session.plan(create) as plan:
+        commands = sent(node, "CommandRequest")
+        for call in (
+            partial(session.execute, create, progress=callback),
+            partial(session.execute, create, cancel=asyncio.Event()),
+            partial(session.execute, create, cancel=threading.Event()),
+            partial(session.run_script, create, report=callback),
+            partial(plan.apply, report=callback),
+            partial(sender.load, rows(1), progress=callback),
+            partial(sender.validate, rows(1), progress=callback),
+            partial(sender.writer, on_failure=callback),
+            partial(sender.load, source()),
+            partial(sender.validate, source()),
+            partial(sender.submit, source()),
+            partial(receiver.run, callback),
+        ):
+            with pytest.raises(TypeError):
+                call()
+        assert sent(node, "CommandRequest") == commands
+    assert node.batches() == []

@@ -1,0 +1,339 @@
+"""Older and newer servers: the client finds out which form of the protocol a server speaks, and a cluster can be upgraded under it."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from pathlib import Path
+from typing import TypeVar
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.enums import Origin, Type
+from nervix_ffi.testing import LoopbackNode
+from tests.support import DOMAIN, PATIENCE, SILENCE, Running, connect, counts, publish, wait
+from tests.support.endpoints import BOTH, rows
+from tests.support.plexus import for_protocol
+
+T = TypeVar("T")
+
+FORMS = ("nxsm", "nxel")
+
+
+@pytest.fixture
+def newer() -> Iterator[LoopbackNode]:
+    """A node as newer servers are, with relays and endpoints."""
+    with LoopbackNode(load=BOTH, form="nxel") as node:
+        yield node
+
+
+@pytest.mark.rule("F-10")
+@pytest.mark.parametrize(
+    ("form", "limits", "why"),
+    [
+        ("nxsm", "all", "between two"),
+        ("nxel", "none", "announces no limits"),
+        ("nxel", "missing", "is missing"),
+        ("nxel", "repeated", "is repeated"),
+        ("nxel", "malformed", "is not a number"),
+        ("nxel", "inconsistent", "limits"),
+    ],
+)
+def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(
+    form: str, limits: str, why: str
+) -> None:
+    with LoopbackNode(load=for_protocol(BOTH, form), form=form) as node:
+        node.control("opening", limits=limits, count=1000)
+        with pytest.raises(nervix_ffi.ConnectError, match=why):
+            connect(node, timeout=1)
+    with LoopbackNode(load=for_protocol(BOTH, form), form=form) as node, connect(node) as session:
+        node.control("opening", limits=limits, count=1)
+        node.control("cut")
+        assert session.execute("LIST DOMAINS;", timeout=PATIENCE).completed
+
+
+@pytest.mark.rule("C-12", "T-8")
+def test_a_command_that_takes_long_is_waited_for_while_the_server_reports_progress(
+    newer: LoopbackNode,
+) -> None:
+    with connect(newer, request_timeout=SILENCE) as session:
+        newer.control("delay", when="before")
+        call = Running(lambda: session.execute("CREATE SCHEMA late (id U8);", timeout=PATIENCE))
+        wait(newer, held=1)
+        wait(
+            newer, frames={"out": {"RequestProgress": 8}}
+        )  # At most four come within a request timeout.
+        newer.control("release")
+        assert call.result().completed
+        assert session.stats()["connections"] == 1
+
+
+@pytest.mark.rule("R-3", "S-1")
+def test_a_duration_arrives_as_it_was_sent(newer: LoopbackNode) -> None:
+    with connect(newer) as session:
+        session.run_script(
+            "CREATE SCHEMA trip (took DURATION); CREATE RELAY trips SCHEMA trip UNBRANCHED;"
+        )
+        trips = session.subscribe("trips")
+        newer.publish("trips", [{"took": timedelta(minutes=3)}, {"took": 5}], domain=DOMAIN)
+        event = trips.next(timeout=PATIENCE)
+        assert event.schema.fields[0].levels[0].type is Type.DURATION
+        assert event.rows() == [{"took": 180 * 10**9}, {"took": 5}]
+        assert event.rows(datetimes=True)[0] == {"took": timedelta(minutes=3)}
+
+
+@pytest.mark.rule("S-7")
+def test_a_subscription_whose_relay_changed_during_an_outage_ends_and_says_why() -> None:
+    graph = "CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA s ({}); CREATE RELAY readings SCHEMA s UNBRANCHED; START;"
+    with LoopbackNode(load=graph.format("id U32"), form="nxel") as node:
+        port, session = node.uri.rpartition(":")[2], connect(node)
+        readings = session.subscribe("readings")
+    with (
+        session,
+        LoopbackNode(
+            load=graph.format("id U64"), form="nxel", options=["--listen", f"127.0.0.1:{port}"]
+        ),
+    ):
+        events = [readings.next(timeout=PATIENCE) for _ in range(2)]
+        assert isinstance(events[0], nervix_ffi.Gap)
+        assert isinstance(events[1], nervix_ffi.Ended)
+        assert "changed" in str(events[1]).lower()
+
+
+@pytest.mark.rule("B-17")
+def test_a_notice_says_what_it_is_about(newer: LoopbackNode) -> None:
+    with connect(newer) as session:
+        about = {"kind": "Runtime", "class": "Codec", "model_kind": "Ingestor", "model": "held"}
+        newer.control("notice", level="Error", message="no such column", **about)
+        session.execute("LIST DOMAINS;", timeout=PATIENCE)
+        (notice,) = session.notices()
+        assert (notice.kind, notice.error_class, notice.node_kind, notice.node) == (
+            "runtime",
+            "codec",
+            "ingestor",
+            "held",
+        )
+
+
+STATE = """
+CREATE UNPACED DOMAIN lab; USE lab;
+CREATE SCHEMA price (desk STRING, amount I64);
+CREATE SCHEMA desk_key (desk STRING);
+CREATE PARAMETRIZER by_desk SCHEMA desk_key TTL 10m;
+CREATE RELAY prices SCHEMA price BRANCHED BY by_desk WITH MATERIALIZED STATE LAST BY TIMESTAMP;
+CREATE RELAY plain SCHEMA price UNBRANCHED;
+START;
+"""
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_the_state_of_a_relay_is_a_table(form: str) -> None:
+    with LoopbackNode(load=for_protocol(STATE, form), form=form) as node, connect(node) as session:
+        if form == "nxsm":
+            with pytest.raises(nervix_ffi.RejectedError, match="only as text"):
+                session.state("prices")
+            return
+        assert session.state("prices").num_rows == 0
+        node.publish(
+            "prices",
+            [{"desk": f"desk {number}", "amount": number} for number in range(1100)],
+            domain=DOMAIN,
+        )
+        table = session.state("prices")
+        assert sorted(table["amount"].to_pylist()) == list(range(1100)), (
+            "more rows than one page has"
+        )
+        assert session.state("prices", key={"desk": "desk 7"})["amount"].to_pylist() == [7]
+        with pytest.raises(nervix_ffi.CommandFailed):
+            session.state("plain")
+
+
+# ---- an upgrade
+
+
+@pytest.mark.rule("F-10", "B-1", "X-5")
+@pytest.mark.parametrize("forms", [("nxsm", "nxel"), ("nxel", "nxsm")], ids=" to ".join)
+def test_what_began_on_a_server_of_one_form_ends_on_one_of_the_other(
+    forms: tuple[str, str],
+) -> None:
+    first, then = forms
+    with (
+        LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster,
+        connect(cluster, cluster.uris) as session,
+    ):
+        old, new, _ = cluster.nodes
+
+        def moved(kind: str) -> None:
+            """Moves the leader once this was carried out, and before it is answered."""
+            cluster.control("leader", leader=new, direction="in", kind=kind, when="after")
+
+        cluster.control("leader", leader=old)
+        moved("CommandRequest")
+        assert session.execute("CREATE SCHEMA late (id U8);", timeout=PATIENCE).completed
+        cluster.control("leader", leader=old)
+        with session.transaction(timeout=PATIENCE) as transaction:
+            transaction.execute("CREATE SCHEMA later (id U8);")
+            moved("CommandRequest")
+        assert "later" in session.execute("SHOW CREATE SCHEMA later;", timeout=PATIENCE).message
+
+
+@pytest.mark.rule("F-10", "U-5", "RP-5")
+@pytest.mark.parametrize("forms", [("nxsm", "nxel"), ("nxel", "nxsm")], ids=" to ".join)
+@pytest.mark.parametrize("kind", ["UploadResource", "RestoreBackup"])
+def test_an_archive_that_a_server_of_one_form_took_is_answered_for_by_one_of_the_other(
+    kind: str, forms: tuple[str, str], tmp_path: Path
+) -> None:
+    first, then = forms
+    backup = tmp_path / "lab.backup"
+    statements = {
+        "UploadResource": f"UPLOAD RESOURCE prices VERSION '{tmp_path}';",
+        "RestoreBackup": f"RESTORE DOMAIN lab AS copy FROM '{backup}';",
+    }
+    with (
+        LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster,
+        connect(cluster, cluster.uris) as session,
+    ):
+        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        session.execute(f"BACKUP DOMAIN lab TO '{backup}';", timeout=PATIENCE)
+        cluster.control("call", kind=kind, hold=True, execute=True)
+        call = Running(lambda: session.execute(statements[kind], timeout=PATIENCE))
+        wait(cluster, held=1)
+        cluster.control("leader", leader="node-2")
+        cluster.control("node", node="node-1", state="stopped")
+        outcome = call.result()
+        assert outcome.completed
+        assert outcome.origin is Origin.RECOVERED
+        assert [
+            one["node"] for one in counts(cluster)["sessions"]["list"] if one["ended"] is None
+        ] == ["node-2"]
+        assert counts(cluster)["calls"][kind] == 2
+
+
+def opened(opening: Callable[[], T]) -> T:
+    """Opens something, again if the connection is lost meanwhile."""
+    while True:
+        try:
+            return opening()
+        except nervix_ffi.TransportError:
+            continue
+
+
+class Traffic:
+    """Eight threads that use everything, until they are told to stop."""
+
+    def __init__(self, session: nervix_ffi.Session) -> None:
+        self.session = session
+        self.over = threading.Event()
+        self.drained = threading.Event()
+        self.commands = 0
+        self.submissions: list[nervix_ffi.Submission] = []
+        self.deliveries = self.ticks = self.gaps = 0
+
+    def start(self) -> list[Running[None]]:
+        loops: list[Callable[[], None]] = [
+            lambda: self.command("a"),
+            lambda: self.command("b"),
+            lambda: self.produce("quick"),
+            lambda: self.produce("held"),
+            self.watch,
+            self.follow,
+        ]
+        return [Running(loop) for loop in loops]
+
+    def command(self, thread: str) -> None:
+        number = 0
+        while not self.over.is_set():
+            number += 1
+            execution = self.session.prepare(f"CREATE SCHEMA {thread}{number} (id U8);")
+            while True:
+                try:
+                    outcome = execution.run(timeout=PATIENCE)
+                    break
+                except nervix_ffi.CommandFailed:
+                    raise
+                except nervix_ffi.Error:
+                    time.sleep(0.05)
+            assert outcome.completed
+            assert not outcome.already_existed, "it ran twice"
+            self.commands += 1
+
+    def produce(self, name: str) -> None:
+        producer = opened(lambda: self.session.open_producer(name, timeout=PATIENCE))
+        while not self.over.is_set():
+            try:
+                self.submissions.append(producer.submit(rows(1, 2), timeout=PATIENCE))
+                time.sleep(0.005)
+            except nervix_ffi.ReopenRequiredError:
+                producer = opened(lambda: self.session.open_producer(name, timeout=PATIENCE))
+
+    def consume(self) -> None:
+        while not self.drained.is_set():
+            try:
+                consumer = opened(lambda: self.session.open_consumer("out", timeout=PATIENCE))
+                while not self.drained.is_set():
+                    try:
+                        with consumer.next(timeout=0.2):
+                            self.deliveries += 1
+                    except (nervix_ffi.DeadlineError, nervix_ffi.InterruptedReadError):
+                        continue
+            except nervix_ffi.ReopenRequiredError:
+                continue
+
+    def watch(self) -> None:
+        with self.session.subscribe("readings", timeout=PATIENCE) as readings:
+            while not self.over.is_set():
+                try:
+                    self.gaps += isinstance(readings.next(timeout=0.2), nervix_ffi.Gap)
+                except nervix_ffi.DeadlineError:
+                    continue
+
+    def follow(self) -> None:
+        with self.session.attach_clock(timeout=PATIENCE) as clock:
+            while not self.over.is_set():
+                clock.read()
+                self.ticks += 1
+                time.sleep(0.01)
+
+
+@pytest.mark.rule("B-1", "F-10", "N-1")
+def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything() -> None:
+    with (
+        LoopbackNode(nodes=3, load=for_protocol(BOTH, "nxsm"), form="nxsm") as cluster,
+        connect(cluster, cluster.uris) as session,
+    ):
+        traffic = Traffic(session)
+        threads = traffic.start()
+        # Consumers stop last, because a batch of `held` has no outcome until it is acknowledged.
+        consumers = [Running(traffic.consume) for _ in range(2)]
+        names = list(cluster.nodes)
+        for name in names:
+            before = traffic.commands
+            other = next(one for one in names if one != name)
+            cluster.control("leader", leader=other)
+            cluster.control("node", node=name, state="stopped")
+            cluster.control("node", node=name, state="running", form="nxel")
+            cluster.control(
+                "leader", leader=name
+            )  # So that the session moves to the new form, too.
+            deadline = time.monotonic() + PATIENCE
+            while traffic.commands < before + 20 and time.monotonic() < deadline:
+                publish(cluster, 1)
+                time.sleep(0.02)
+            assert traffic.commands >= before + 20
+        traffic.over.set()
+        for thread in threads:
+            thread.result()
+        outcomes = [
+            submission.result(timeout=PATIENCE, check=False) for submission in traffic.submissions
+        ]
+        traffic.drained.set()
+        for thread in consumers:
+            thread.result()
+        assert outcomes
+        assert sum(outcome.completed for outcome in outcomes) > len(outcomes) / 2
+        assert traffic.gaps >= 1
+        assert traffic.deliveries
+        assert session.stats()["connections"] >= 3

@@ -1,0 +1,139 @@
+"""The ways of reading a subscription agree with each other, and none hides its end."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from typing import Any
+
+import pytest
+
+from nervix_ffi import DeadlineError, SubscriptionEndedError, aio
+from nervix_ffi.enums import EndReason
+from nervix_ffi.testing import LoopbackNode
+from tests.support import DOMAIN, PATIENCE, publish, reopened, wait
+from tests.support.both_apis import both_apis
+
+
+@pytest.mark.parametrize("seed", range(3))
+@both_apis
+async def test_mixed_reads_lose_nothing(api: Any, node: LoopbackNode, seed: int) -> None:
+    chance, total, ids = random.Random(seed), 0, []
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.subscribe("readings") as readings,
+    ):
+        for size in chance.choices([1, 2, 9], k=40):
+            publish(node, *range(total, total + size))
+            total += size
+        while len(ids) < total:
+            async for row in readings.rows(datetimes=chance.random() < 0.5):
+                ids.append(row["id"])
+                if len(ids) == total or chance.random() < 0.2:
+                    break
+            if len(ids) < total and chance.random() < 0.5:
+                ids += (await readings.next(timeout=PATIENCE)).column("id").to_list()
+            if len(ids) < total and chance.random() < 0.5:
+                ids += (await readings.to_arrow(1, timeout=PATIENCE))["id"].to_pylist()
+    assert ids == list(range(total))
+
+
+@pytest.mark.parametrize("method", ["rows", "events", "next", "to_arrow", "to_pandas", "to_polars"])
+@both_apis
+async def test_ended_subscription_raises(api: Any, node: LoopbackNode, method: str) -> None:
+    sizes = []
+
+    async def read() -> None:
+        if method == "rows":
+            async for _ in readings.rows():
+                sizes.append(1)
+        elif method == "events":
+            async for event in readings:
+                sizes.append(len(event.rows()))
+        else:
+            for _ in range(2):
+                result = await getattr(readings, method)(timeout=PATIENCE)
+                sizes.append(len(result.to_pandas() if method == "next" else result))
+
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.subscribe("readings") as readings,
+    ):
+        publish(node, 1, 2)
+        await session.execute("DROP RELAY readings;")
+        for _ in range(2):
+            with pytest.raises(SubscriptionEndedError) as raised:
+                await read()
+            assert raised.value.reason is EndReason.RELAY_REMOVED
+    assert sum(sizes) == 2
+
+
+@both_apis
+async def test_gap_is_an_empty_table(api: Any, node: LoopbackNode) -> None:
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.subscribe("readings") as readings,
+    ):
+        node.control("cut")
+        gap = await readings.next(timeout=PATIENCE)
+        assert gap.is_lower_bound
+        assert gap.to_pandas().shape == (0, 3)
+
+
+def test_tables_split_at_schema_change() -> None:
+    graph = "CREATE UNPACED DOMAIN d; USE d; CREATE SCHEMA s (x I64);"
+    graph += "CREATE RELAY r SCHEMA s UNBRANCHED; START;"
+    with LoopbackNode(load=graph, form="nxsm") as node, node.connect() as session:
+        subscription = session.subscribe("r")
+        node.publish("r", [{"x": 0}, {"x": 1}])
+        next(subscription.rows())
+        node.control("accept", mode="refuse")
+        node.control("cut")
+        wait(node, sessions=0)
+        node.control("execute", domain="d", statement="ALTER SCHEMA s ADD FIELD y I64 OPTIONAL;")
+        node.control("accept", mode="accept")
+        reopened(node)
+        node.publish("r", [{"x": 2, "y": 2}])
+        assert subscription.to_arrow(2).to_pylist() == [{"x": 1}]
+        assert subscription.to_arrow(1).to_pylist() == [{"x": 2, "y": 2}]
+
+
+def test_async_iterators_survive_timeout(node: LoopbackNode) -> None:
+    async def main() -> None:
+        async with (
+            aio.connect(node.uri, domain=DOMAIN) as session,
+            session.subscribe("readings") as readings,
+        ):
+            for iterator in (readings.rows(), aiter(readings)):
+                with pytest.raises(asyncio.TimeoutError):
+                    await asyncio.wait_for(anext(iterator), 0.01)
+                publish(node, 7)
+                assert await anext(iterator)
+
+    asyncio.run(main())
+
+
+@both_apis
+async def test_late_records_carry_event_time(
+    api: Any, node: LoopbackNode, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        readings = await session.subscribe("readings")
+        node.control("cut")
+        reopened(node)
+        after_outage = time.time()
+    assert caplog.records[0].levelno == logging.WARNING
+    assert caplog.records[0].created <= after_outage
+    assert session.stats()["connections_lost"] == 1
+    await readings.close()
+
+
+@both_apis
+async def test_next_notice(api: Any, node: LoopbackNode) -> None:
+    async with api.connect(node.uri) as session:
+        with pytest.raises(DeadlineError):
+            await session.next_notice(timeout=0)
+        node.control("notice", level="Warning", message="disk is full")
+        assert (await session.next_notice(timeout=PATIENCE)).message == "disk is full"

@@ -1,0 +1,237 @@
+"""What a Subscription stands for: one opening of a name, for as long as the server has it."""
+
+from __future__ import annotations
+
+import itertools
+import urllib.parse
+from typing import Any
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from tests.support import (
+    DOMAIN,
+    PATIENCE,
+    Running,
+    connect,
+    next_event,
+    publish,
+    read_ids,
+    row_ids,
+    wait,
+)
+
+pytestmark = pytest.mark.usefixtures("each_api")
+
+PRICES = """
+CREATE UNPACED DOMAIN lab;
+USE lab;
+CREATE SCHEMA price ({});
+CREATE RELAY prices SCHEMA price UNBRANCHED;
+START;
+"""
+
+
+@pytest.mark.rule("R-1", "S-3")
+@pytest.mark.parametrize("deleted", [True, False], ids=["deleted before", "still open"])
+def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
+    deleted: bool,
+) -> None:
+    form = None if deleted else "nxsm"  # Newer servers end a subscription whose relay changed.
+    with LoopbackNode(load=PRICES.format("price I64, amount I64"), form=form) as node:
+        uri = node.uri
+        session = connect(node)
+        subscription = session.subscribe("prices", name="s")
+        node.publish("prices", [{"price": 1, "amount": 2}], domain=DOMAIN)
+        first = next_event(subscription)
+        assert isinstance(first, nervix_ffi.Rows)
+        if deleted:
+            subscription.close()
+    listen = ["--listen", f"127.0.0.1:{urllib.parse.urlsplit(uri).port}"]
+    with (
+        session,
+        LoopbackNode(
+            load=PRICES.format("amount I64, price I64, note STRING"), form=form, options=listen
+        ) as node,
+    ):
+        row: dict[str, Any] = {"amount": 10, "price": 999, "note": "n"}
+        if deleted:
+            subscription = session.subscribe("prices", name="s", timeout=PATIENCE)
+            assert subscription.generation == first.generation, (
+                "the numbers are not the same: the test says nothing"
+            )
+        else:
+            wait(node, subscriptions=1)
+        node.publish("prices", [row], domain=DOMAIN)
+        while not isinstance(event := next_event(subscription), nervix_ffi.Rows):
+            pass
+        assert event.rows() == [row]
+        assert event.to_arrow().to_pylist() == [row]
+        assert event.schema.names == ("amount", "price", "note")
+    assert first.rows() == [{"price": 1, "amount": 2}]
+
+
+def test_a_read_that_may_not_wait_returns_what_is_there(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    subscription = session.subscribe("readings")
+    with pytest.raises(nervix_ffi.DeadlineError):
+        subscription.next(timeout=0)
+    for number in range(3):
+        publish(node, number)
+    found: list[Any] = []
+
+    def poll() -> None:
+        # Nothing tells when an event has arrived; a read that never returned one would poll for ever.
+        while len(found) < 3:
+            try:
+                found.extend(row_ids(subscription.next(timeout=0)))
+            except nervix_ffi.DeadlineError:
+                continue
+
+    Running(poll).result()
+    assert found == [0, 1, 2]
+    over = nervix_ffi.Cancel(0)
+    with pytest.raises(nervix_ffi.DeadlineError):
+        subscription.next(cancel=over)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "DELETE SUBSCRIPTION s;",
+        "delete  subscription s",
+        "// gone\nDELETE SUBSCRIPTION s; // now\n",
+    ],
+)
+def test_a_subscription_deleted_by_a_statement_ends_its_readers(
+    session: nervix_ffi.Session, statement: str
+) -> None:
+    subscription, unread = (
+        session.subscribe("readings", name="s"),
+        session.subscribe("readings", name="unread"),
+    )
+    reading = Running(lambda: list(subscription))
+    waiting = Running(lambda: subscription.next(timeout=PATIENCE))
+    assert session.execute(statement, timeout=PATIENCE).completed
+    with pytest.raises(nervix_ffi.SubscriptionEndedError):
+        reading.result()
+    with pytest.raises(nervix_ffi.ClosedError):
+        waiting.result()
+    session.execute("DELETE SUBSCRIPTION unread;", timeout=PATIENCE)
+    with pytest.raises(nervix_ffi.ClosedError):
+        unread.next(timeout=PATIENCE)
+
+
+def test_several_threads_read_their_subscriptions_of_one_session(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    wheres = [f"id AS I64 BETWEEN {start} AND {start + 39}" for start in range(0, 200, 40)]
+    subscriptions = [session.subscribe("readings", where=where) for where in wheres]
+    readers = [Running(lambda one=one: read_ids(one, 40)) for one in subscriptions]
+    for start in range(10):
+        publish(node, *range(start, 200, 10))
+    assert [sorted(reader.result()) for reader in readers] == [
+        list(range(start, start + 40)) for start in range(0, 200, 40)
+    ]
+
+
+@pytest.mark.rule("B-7")
+def test_a_subscription_has_its_events_to_itself_and_ends_with_its_object(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    subscription = session.subscribe("readings", name="s")
+    session.execute("CREATE SUBSCRIPTION other TO readings;", timeout=PATIENCE)
+    publish(node, 1)
+    assert session.next_event(timeout=PATIENCE).subscription == "other"
+    with pytest.raises(nervix_ffi.DeadlineError):
+        session.next_event(timeout=0)
+    assert read_ids(subscription, 1) == [1]
+    del subscription
+    wait(node, subscriptions={"exactly": 1})
+
+
+@pytest.mark.rule("S-6")
+def test_a_closed_subscription_ends_here_at_once_and_on_the_server_soon(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    old = session.subscribe("readings", name="s")
+    waiting = [Running(lambda: list(old)), Running(lambda: old.next(timeout=PATIENCE))]
+    old.close()
+    assert waiting[0].result() == []
+    with pytest.raises(nervix_ffi.ClosedError, match="subscribe again"):
+        waiting[1].result()
+    # The name is free, and what was closed does not touch what has it now.
+    new = session.subscribe("readings", name="s", timeout=PATIENCE)
+    old.close()
+    wait(node, subscriptions={"exactly": 1})
+    publish(node, 2)
+    assert read_ids(new, 1) == [2]
+    assert list(old) == []
+
+
+def test_every_way_to_read_goes_on_where_the_one_before_ended(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    subscription = session.subscribe("readings")
+    for number in range(200):
+        publish(node, number)
+    found = subscription.to_arrow(10, timeout=PATIENCE)["id"].to_pylist()
+    found += [row["id"] for row in itertools.islice(subscription.rows(), 1)]
+    found += row_ids(next_event(subscription))
+    found += [row["id"] for row in itertools.islice(subscription.rows(), 150)]
+    found += [row["id"] for row in itertools.islice(subscription.rows(), 38)]
+    assert found == list(range(200))
+
+
+def test_a_loop_that_closes_its_subscription_ends_although_more_has_arrived(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    subscription = session.subscribe("readings")
+    for number in range(3):
+        publish(node, number)
+    wait(node, frames={"out": {"SubscriptionRows": 3}})
+    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)  # The answer comes after the events.
+    seen = []
+    for event in subscription:
+        seen.append(event)
+        subscription.close()
+    assert len(seen) == 1
+
+
+@pytest.mark.rule("S-6", "L-3")
+def test_a_subscription_that_is_closed_in_a_transaction_ends_there_after_it(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    subscription = session.subscribe("readings")
+    with session.transaction():
+        subscription.close()
+        assert list(subscription) == []
+        session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+        wait(node, subscriptions={"exactly": 1})
+    wait(node, subscriptions={"exactly": 0})
+
+
+@pytest.mark.parametrize("how", ["DELETE SUBSCRIPTION s;", "DROP RELAY readings;"])
+def test_leaving_the_block_of_a_subscription_that_is_no_more_is_quiet(
+    node: LoopbackNode, session: nervix_ffi.Session, how: str
+) -> None:
+    with session.subscribe("readings", name="s"):
+        if how.startswith("DELETE"):
+            session.execute(how, timeout=PATIENCE)
+        else:
+            node.control("execute", domain=DOMAIN, statement=how)
+            wait(node, subscriptions={"exactly": 0})
+    assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+
+
+def test_a_statement_may_begin_with_a_comment(
+    node: LoopbackNode, session: nervix_ffi.Session
+) -> None:
+    statement = "// the even ones\n  // of all\n CREATE SUBSCRIPTION even TO readings WHERE NOT is_null(value);"
+    with session.subscribe(statement, timeout=PATIENCE) as subscription:
+        publish(node, 1, 2)
+        assert row_ids(next_event(subscription)) == [2]
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="a whole statement"):
+        session.subscribe(statement, where="TRUE")

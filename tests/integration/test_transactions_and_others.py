@@ -1,0 +1,268 @@
+"""What a transaction is to whatever else happens on its session: other threads, other blocks, other domains, signals."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.enums import Disposition
+from nervix_ffi.testing import LoopbackError, LoopbackNode
+from tests.integration.test_transactions import SCHEMA, applied, exists, forbidden, transactions
+from tests.integration.test_unfinished_transactions import LATER, leave_unreverted
+from tests.support import DOMAIN, PATIENCE, Running, connect, executed, wait
+
+pytestmark = pytest.mark.usefixtures("each_api")
+
+Session = nervix_ffi.Session
+
+
+def domain_of(node: LoopbackNode, model: str) -> list[str]:
+    """The domains that have a model."""
+
+    def has(domain: str) -> bool:
+        try:
+            node.control("execute", domain=domain, statement=f"SHOW CREATE {model};")
+        except LoopbackError:
+            return False
+        return True
+
+    return [domain for domain in (DOMAIN, "annex") if has(domain)]
+
+
+@pytest.fixture
+def annex(node: LoopbackNode) -> str:
+    """Another domain."""
+    node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
+    return "annex"
+
+
+# ---- blocks that come after one that could not end
+
+
+@pytest.mark.rule("X-6", "X-8")
+@pytest.mark.parametrize("end", ["expire", "take_over"])
+@pytest.mark.blocking_only
+def test_a_block_whose_transaction_ended_by_itself_leaves_nothing_in_the_way(
+    node: LoopbackNode, session: Session, end: str
+) -> None:
+    leave_unreverted(node, session)
+    node.control("transaction", action=end)
+    node.control("accept", mode="accept")
+    assert session.execute(LATER, timeout=PATIENCE).transaction is None
+    assert exists(node, "SCHEMA later")
+
+
+@pytest.mark.rule("X-3", "E-3")
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(
+    node: LoopbackNode, session: Session, lost: bool
+) -> None:
+    with session.transaction(timeout=PATIENCE) as tx:
+        tx.execute(SCHEMA, timeout=PATIENCE)
+        if lost:
+            node.control("drop_reply", kind="CommandRequest")
+        with pytest.raises(nervix_ffi.DeadlineError):
+            tx.revert(timeout=0.2 if lost else 0)
+        if lost:
+            with pytest.raises(
+                nervix_ffi.InvalidArgumentError,
+                match="a REVERT of the transaction may have happened",
+            ):
+                tx.commit(timeout=PATIENCE)
+            node.control("cut", how="abort")
+    session.execute(LATER, timeout=PATIENCE)
+    assert tx.finished
+    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert exists(node, "SCHEMA later")
+
+
+# ---- what was called for it
+
+
+@pytest.mark.rule("X-2", "D-1", "N-2")
+@pytest.mark.parametrize("how", ["timeout", "cancel", "outage", "behind another"])
+def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
+    node: LoopbackNode, session: Session, how: str
+) -> None:
+    cancel = nervix_ffi.Cancel()
+    other: Running[nervix_ffi.Outcome] | None = None
+    with (  # noqa: PT012
+        pytest.raises((nervix_ffi.DeadlineError, nervix_ffi.CancelledError)) as caught,
+        session.transaction(timeout=PATIENCE) as tx,
+    ):
+        if how == "outage":
+            node.control("accept", mode="refuse")
+            node.control("cut", how="abort")
+        elif how == "cancel":
+            cancel.trigger()
+        elif how == "behind another":
+            node.control("delay", kind="CommandRequest", when="before", count=1)
+            other = Running(lambda: session.execute("DESCRIBE TRANSACTION;", timeout=PATIENCE))
+            wait(node, held=1)
+        try:
+            tx.execute(SCHEMA, timeout=0 if how == "timeout" else 0.2, cancel=cancel)
+        finally:
+            node.control("accept", mode="accept")
+            node.control("release")
+    if other is not None:
+        other.result()
+    execution = caught.value.execution
+    assert execution is not None
+    for _ in range(2):
+        with pytest.raises(nervix_ffi.CommandFailed) as refused:
+            execution.run(timeout=PATIENCE)
+        if how != "outage":
+            # It may have been written to the connection that is gone; then the server refuses it.
+            assert "nothing was sent" in refused.value.outcome.message
+            assert executed(node, execution.reference) == 0
+    # Nor in a transaction that comes later.
+    with session.transaction(timeout=PATIENCE):
+        assert execution.run(timeout=PATIENCE, check=False).disposition == Disposition.FAILED
+    assert not exists(node, "SCHEMA made")
+    assert [it["state"] for it in transactions(node)] == ["REVERTED", "COMMITTED"]
+
+
+@pytest.mark.rule("E-3", "X-1")
+def test_a_begin_whose_answer_was_lost_is_asked_about(node: LoopbackNode, session: Session) -> None:
+    tx = session.transaction()
+    node.control("cut", when="before", how="abort", direction="out", kind="CommandOutcome")
+    node.control("accept", mode="refuse")
+    with pytest.raises(nervix_ffi.DeadlineError) as caught:
+        tx.begin(timeout=0.5)
+    node.control("accept", mode="accept")
+    assert tx.begin(timeout=PATIENCE).reference == caught.value.reference
+    assert tx.status.id == transactions(node)[0]["id"]
+    append = tx.execute(SCHEMA, timeout=PATIENCE)
+    tx.commit(timeout=PATIENCE)
+    assert applied(node) == {append.reference: 1}
+    assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
+    assert executed(node, caught.value.reference) == 1
+
+
+# ---- the domain
+
+
+@pytest.mark.rule("L-1", "X-1")
+@pytest.mark.blocking_only
+def test_what_is_prepared_after_a_block_that_could_not_revert_is_of_the_domain_selected_before(
+    node: LoopbackNode, session: Session, annex: str
+) -> None:
+    leave_unreverted(node, session, annex)
+    assert session.domain == DOMAIN
+    execution = session.prepare(LATER)
+    node.control("accept", mode="accept")
+    assert execution.run(timeout=PATIENCE).fingerprint is None
+    assert domain_of(node, "SCHEMA later") == [DOMAIN]
+
+
+@pytest.mark.rule("X-1", "X-3")
+def test_a_transaction_of_plain_commands_is_the_hosts_own_affair(
+    node: LoopbackNode, session: Session
+) -> None:
+    session.execute("BEGIN;", timeout=PATIENCE)
+    assert session.execute(SCHEMA, timeout=PATIENCE).fingerprint is not None
+    session.execute("COMMIT;", timeout=PATIENCE)
+    assert exists(node, "SCHEMA made")
+
+
+@pytest.mark.rule("X-7")
+@pytest.mark.parametrize("how", ["failed", "not begun", "not sent", "taken over"])
+def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: str) -> None:
+    gc.collect()
+    gc.disable()
+    try:
+        session = connect(node)
+        if how == "failed":
+            with pytest.raises(nervix_ffi.CommandFailed):
+                session.execute("SHOW CREATE SCHEMA nothing;", timeout=PATIENCE)
+        elif how == "not begun":
+            with (
+                pytest.raises(nervix_ffi.CommandFailed),
+                session.transaction("nowhere", timeout=PATIENCE),
+            ):
+                pytest.fail("it began")
+        elif how == "not sent":
+            leave_unreverted(node, session)
+            with pytest.raises(nervix_ffi.DeadlineError, match="was not sent"):
+                session.execute(LATER, timeout=0.05)
+            node.control("accept", mode="accept")
+            session.execute(LATER, timeout=PATIENCE)
+        else:
+            with (  # noqa: PT012
+                pytest.raises(nervix_ffi.TransactionError),
+                session.transaction(timeout=PATIENCE) as tx,
+            ):
+                node.control("transaction", action="take_over")
+                tx.execute(SCHEMA, timeout=PATIENCE)
+            del tx
+        alive = weakref.ref(session)
+        del session
+        assert alive() is None
+    finally:
+        gc.enable()
+
+
+# ---- several threads
+
+
+@pytest.mark.rule("X-1", "X-3", "X-6")
+def test_transactions_of_several_threads_are_each_told_their_own(
+    node: LoopbackNode, session: Session
+) -> None:
+    rounds = 40
+    told: list[tuple[str | None, str | None]] = []
+    refused: set[str] = set()
+
+    def work(thread: int) -> tuple[int, int]:
+        committed = failed = 0
+        for number in range(rounds):
+            name = f"t{thread}_{number}"
+            fails = number % 3 == 0
+            while True:
+                try:
+                    with session.transaction(timeout=PATIENCE) as tx:
+                        outcome = tx.execute(f"CREATE SCHEMA {name} (id U32);", timeout=PATIENCE)
+                        assert outcome.fingerprint is not None
+                        assert tx.status is not None
+                        assert (tx.status.id, tx.status.accepted) == (
+                            outcome.fingerprint.transaction,
+                            1,
+                        )
+                        if fails:
+                            node.control(
+                                "execute",
+                                domain=DOMAIN,
+                                statement=f"CREATE SCHEMA {name} (id U32);",
+                            )
+                            tx.preview(timeout=PATIENCE)  # Refreshes the stale preview.
+                except nervix_ffi.TransactionError as failure:
+                    told.append((failure.status.id if failure.status else None, tx.status.id))
+                    failed += 1
+                except nervix_ffi.CommandFailed as failure:
+                    # Another thread's is held.
+                    refused.add(failure.execution.query if failure.execution else "")
+                    continue
+                else:
+                    committed += 1
+                assert tx.finished
+                break
+        return committed, failed
+
+    threads = [Running(lambda thread=thread: work(thread)) for thread in range(3)]  # type: ignore[misc]
+    failing = len(range(0, rounds, 3))
+    assert [thread.result() for thread in threads] == [(rounds - failing, failing)] * 3
+    assert refused <= {"BEGIN;"}
+    assert all(found == own is not None for found, own in told)
+    states = [it["state"] for it in transactions(node)]
+    assert (states.count("COMMITTED"), states.count("FAILED")) == (
+        3 * (rounds - failing),
+        3 * failing,
+    )
+    assert session.execute(LATER, timeout=PATIENCE).transaction is None
+    assert forbidden(node) == {}
+
+
+# ---- signals

@@ -1,0 +1,180 @@
+"""UPLOAD RESOURCE against a node: U-1 to U-5."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from tests.support import GIVES_UP, PATIENCE, Running, connect, counts, full_disk, wait
+
+pytestmark = pytest.mark.usefixtures("each_api")
+
+CHUNK = 64 * 1024
+
+
+@pytest.fixture
+def tree(tmp_path: Path) -> Path:
+    """A directory whose archive has four chunks."""
+    (tmp_path / "prices").mkdir()
+    (tmp_path / "prices" / "all.csv").write_bytes(bytes(range(256)) * 800)
+    (tmp_path / "readme.txt").write_text("Prices of the week.")
+    return tmp_path
+
+
+@pytest.fixture
+def session(node: LoopbackNode) -> Iterator[nervix_ffi.Session]:
+    """A session with a node that has the resource."""
+    with connect(node) as opened:
+        opened.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        yield opened
+
+
+def upload(session: nervix_ffi.Session, tree: Path, **options: Any) -> nervix_ffi.Outcome:
+    options.setdefault("timeout", PATIENCE)
+    return session.execute(f"UPLOAD RESOURCE prices VERSION '{tree}';", **options)
+
+
+def uploads(node: LoopbackNode) -> int:
+    """How many calls brought an upload."""
+    found: int = counts(node)["calls"].get("UploadResource", 0)
+    return found
+
+
+@pytest.mark.rule("U-1", "U-4")
+def test_an_upload_installs_a_version_and_reports_its_progress(
+    session: nervix_ffi.Session, tree: Path
+) -> None:
+    seen: list[tuple[int, int]] = []
+    outcome = upload(session, tree, progress=lambda done, total: seen.append((done, total)))
+    assert outcome.upload is not None
+    assert outcome.upload.version == 1
+    done, total = seen[-1]
+    assert done == total > 800 * 256
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=2)
+
+
+@pytest.mark.rule("U-4")
+@pytest.mark.parametrize(
+    "failure",
+    ["InvalidStream", "ResourceNotDeclared", "SizeMismatch", "QuotaExceeded", "InstallationFailed"],
+)
+@pytest.mark.parametrize(
+    "when", [{"frames": 1}, {}], ids=["from the start alone", "after all of it"]
+)
+def test_each_refusal_is_told_and_nothing_is_sent_again(
+    node: LoopbackNode, session: nervix_ffi.Session, tree: Path, failure: str, when: dict[str, int]
+) -> None:
+    node.control("call", kind="UploadResource", **{"with": failure}, **when)
+    with pytest.raises(nervix_ffi.CommandFailed):
+        upload(session, tree)
+    assert uploads(node) == 1
+
+
+@pytest.mark.rule("U-2", "U-5")
+@pytest.mark.parametrize("frames", range(1, 6))
+def test_an_upload_that_is_cut_after_any_frame_is_sent_again_whole(
+    node: LoopbackNode, session: nervix_ffi.Session, tree: Path, frames: int
+) -> None:
+    node.control("call", kind="UploadResource", how="reset", frames=frames)
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
+    assert uploads(node) == 2
+
+
+@pytest.mark.rule("U-2", "U-5")
+def test_an_upload_whose_reply_was_lost_is_installed_once(
+    node: LoopbackNode, session: nervix_ffi.Session, tree: Path
+) -> None:
+    node.control("call", kind="UploadResource", how="abort", execute=True)
+    outcome = upload(session, tree)
+    assert outcome.upload == nervix_ffi.Upload(version=1)
+    assert outcome.origin is nervix_ffi.enums.Origin.RECOVERED
+
+
+@pytest.mark.rule("U-3")
+@pytest.mark.parametrize("change", ["OtherRequest", "NoRequest", "OtherIdentity"])
+def test_the_reply_to_another_upload_is_no_answer(
+    node: LoopbackNode, session: nervix_ffi.Session, tree: Path, change: str
+) -> None:
+    node.control("call", kind="UploadResource", change=change)
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
+    assert uploads(node) == 2
+
+
+@pytest.mark.rule("U-4", "D-1")
+def test_an_upload_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, tree: Path) -> None:
+    with connect(cluster, cluster.followers[0]) as session:
+        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        cluster.control("call", kind="UploadResource", hold=True, frames=2)
+        call = Running(lambda: upload(session, tree))
+        wait(cluster, held=1)
+        cluster.control("leader", leader=list(cluster.nodes)[1])
+        cluster.control("release")
+        assert call.result().upload == nervix_ffi.Upload(version=1)
+
+
+@pytest.mark.blocking_only
+@pytest.mark.rule("U-5", "D-4")
+def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
+    node: LoopbackNode, tree: Path
+) -> None:
+    with connect(node, request_timeout=0.5, retry_timeout=GIVES_UP, archive_timeout=0.5) as session:
+        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        node.control("call", kind="UploadResource", hold=True, execute=True, count=1000)
+        with pytest.raises(nervix_ffi.UncertainError) as caught:
+            upload(session, tree)
+        node.control("clear")
+        assert caught.value.execution is not None
+        assert caught.value.execution.run(timeout=PATIENCE).upload == nervix_ffi.Upload(version=1)
+
+
+@pytest.mark.blocking_only
+@pytest.mark.unix
+@pytest.mark.rule("U-1", "C-10")
+def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, tree: Path) -> None:
+    node.control("call", kind="UploadResource", hold=True, frames=2)
+
+    def interrupt() -> None:
+        wait(node, held=1)
+        os.kill(os.getpid(), signal.SIGINT)
+
+    sending = Running(interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        upload(session, tree)
+    sending.result()
+    wait(node, held={"exactly": 0})
+    assert upload(session, tree).upload == nervix_ffi.Upload(version=1)
+
+
+@pytest.mark.rule("L-3")
+def test_an_upload_is_refused_without_a_domain_and_inside_a_transaction(
+    node: LoopbackNode, tree: Path
+) -> None:
+    with (
+        connect(node, domain=None) as session,
+        pytest.raises(nervix_ffi.CommandFailed, match="no domain is selected"),
+    ):
+        upload(session, tree)
+    with (
+        connect(node) as session,
+        session.transaction() as tx,
+        pytest.raises(nervix_ffi.CommandFailed, match="holds a transaction"),
+    ):
+        tx.execute(f"UPLOAD RESOURCE prices VERSION '{tree}';")
+    assert "UploadResource" not in counts(node)["calls"]
+
+
+@pytest.mark.unix
+@pytest.mark.rule("U-1")
+def test_a_full_disk_fails_the_upload_before_anything_is_sent(
+    node: LoopbackNode, session: nervix_ffi.Session, tree: Path
+) -> None:
+    with full_disk(after=100_000), pytest.raises(nervix_ffi.InvalidArgumentError, match="archive"):
+        upload(session, tree)
+    assert uploads(node) == 0

@@ -1,0 +1,105 @@
+"""Handlers that undo what a program did for a rejected write."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from queue import Queue
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined
+from tests.integration.verdicts.helpers import rejection, until
+from tests.support import PATIENCE
+from tests.support.endpoints import answer, rows
+
+
+def test_a_rejected_write_is_compensated_once(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    undone: Queue[str] = Queue()
+    for _ in range(2):  # A run, and the next one.
+        with WriteJournal(path) as journal:
+            journal.compensate("hold", lambda write: undone.put(write.record.note))
+            answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
+            writes = [
+                journal.submit(quick, rows(1), kind=kind, note=kind) for kind in ("hold", "other")
+            ]
+            assert undone.get(timeout=PATIENCE) == "hold"
+            for write in writes:
+                rejection(write)
+    assert undone.empty()
+
+
+def test_a_listener_gets_a_rejected_write_once_also_after_a_restart(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    told: Queue[Write] = Queue()
+    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    with WriteJournal(path) as journal:
+        write = journal.submit(quick, rows(1))
+    for _ in range(2):
+        with WriteJournal(path) as journal:
+            journal.on_rejected(told.put)
+    assert told.get(timeout=PATIENCE).batch_id == write.batch_id
+    assert told.empty()
+
+
+@pytest.mark.parametrize("name", ["AckTimedOut", "OwnerLost", "Busy"])
+def test_nothing_is_compensated_without_a_verdict(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
+) -> None:
+    undone: Queue[Write] = Queue()
+    journal.compensate("hold", undone.put)
+    answer(node, "SubmitBatchRequest", name)
+    write = journal.submit(quick, rows(1), kind="hold")
+    if name == "Busy":
+        write.wait(timeout=PATIENCE)
+    else:
+        with pytest.raises(WriteUndetermined):
+            write.wait(timeout=PATIENCE)
+        assert undone.empty()
+        journal.settle(write, accepted=False)
+        assert undone.get(timeout=PATIENCE).batch_id == write.batch_id
+
+
+def test_a_handler_that_raises_is_not_called_again(
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    calls: list[str] = []
+
+    def fail(write: Write) -> None:
+        calls.append(write.batch_id)
+        raise OSError("the bank is closed")
+
+    journal.compensate("hold", fail)
+    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    write = journal.submit(quick, rows(1), kind="hold")
+    until(journal.unfinished)
+    assert "the bank is closed" in caplog.text
+    assert [one.batch_id for one in journal.unfinished()] == calls == [write.batch_id]
+    journal.compensated(write)
+    assert journal.unfinished() == []
+
+
+def test_a_handler_may_write_and_wait(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    """Closing waits for the handler, and for the write that it makes."""
+    released: list[Write] = []
+
+    def release(write: Write) -> None:
+        released.append(journal.submit(quick, rows(2), note=write.batch_id))
+        released[0].wait(timeout=PATIENCE)
+
+    with WriteJournal(path) as journal:
+        journal.compensate("hold", release)
+        answer(node, "SubmitBatchRequest", "SchemaMismatch")
+        write = journal.submit(quick, rows(1), kind="hold")
+    with WriteJournal(path) as journal:
+        assert journal.find(released[0].batch_id).record.state == "accepted"
+        assert journal.find(write.batch_id).record.compensation == "done"

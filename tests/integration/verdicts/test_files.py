@@ -1,0 +1,137 @@
+"""A journal's file in trouble, and what the command line prints of it."""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import nervix_ffi
+from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined
+from tests.integration.verdicts.helpers import rejection, resume, suspend, until
+from tests.support import PATIENCE, full_disk, wait
+from tests.support.endpoints import answer, rows
+
+
+@pytest.mark.unix
+def test_a_full_disk_refuses_a_write_before_it_is_sent(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    before = journal.submit(quick, rows(1))
+    before.wait(timeout=PATIENCE)
+    with full_disk(after=100_000), pytest.raises(JournalError, match="cannot be used"):
+        journal.submit(quick, [{"id": 2, "note": "x" * 200_000}])
+    before.wait(timeout=0)
+    journal.submit(quick, rows(3)).wait(timeout=PATIENCE)
+    assert node.counts()["batches"]["received"] == 2
+
+
+@pytest.mark.unix
+def test_an_outcome_that_a_full_disk_does_not_take_is_written_later(
+    node: LoopbackNode,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    node.control("delay", kind="SubmitBatchRequest", when="after")
+    write = journal.submit(quick, rows(1))
+    wait(node, held=1)
+    with full_disk(after=1), caplog.at_level(logging.ERROR):
+        node.control("release")
+        until(lambda: "cannot be used" in caplog.text)
+    write.wait(timeout=PATIENCE)
+
+
+def test_a_damaged_file_is_refused_and_stays_as_it_is(path: Path) -> None:
+    path.write_bytes(b"no journal at all, but notes on something else" * 100)
+    before = path.read_bytes()
+    with pytest.raises(JournalError, match="file is not a database"):
+        WriteJournal(path)
+    assert path.read_bytes() == before
+    assert list(path.parent.iterdir()) == [path]
+
+
+def test_a_journal_of_a_newer_version_is_refused_and_stays_as_it_is(path: Path) -> None:
+    WriteJournal(path).close()
+    db = sqlite3.connect(path)
+    db.execute("PRAGMA user_version = 99")
+    db.close()
+    before = path.read_bytes()
+    with pytest.raises(JournalError, match="newer nervix-ffi"):
+        WriteJournal(path)
+    assert path.read_bytes() == before
+
+
+def test_another_program_s_database_is_refused(path: Path) -> None:
+    db = sqlite3.connect(path)
+    db.execute("CREATE TABLE customers (name TEXT)")
+    db.close()
+    with pytest.raises(JournalError, match="another program"):
+        WriteJournal(path)
+
+
+def test_a_closed_journal_says_so(path: Path) -> None:
+    journal = WriteJournal(path)
+    journal.close()
+    with pytest.raises(nervix_ffi.ClosedError):
+        journal.undetermined()
+    journal.close()
+
+
+def test_no_statement_reads_a_whole_journal(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    seen: set[str] = set()
+    journal.deadlines_enforced = True
+    journal.on_rejected(lambda _: None)
+    journal.compensate("hold", lambda _: None)
+    assert journal._file._db is not None
+    journal._file._db.set_trace_callback(seen.add)
+    journal._housekeeping()
+    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    rejection(journal.submit(quick, rows(1), kind="hold"))
+    suspend(node, quick)
+    waiting = journal.submit(quick, rows(2))
+    resume(node, quick)
+    waiting.wait(timeout=PATIENCE)
+    until(lambda: not journal.pending() and not journal.undetermined() and not journal.unfinished())
+    journal._file._db.set_trace_callback(None)
+    plans = {
+        statement: str(journal._file._db.execute(f"EXPLAIN QUERY PLAN {statement}").fetchall())
+        for statement in seen
+        if statement.startswith(("SELECT", "UPDATE")) and " writes " in statement
+    }
+    assert len(plans) > 15
+    assert [statement for statement, plan in plans.items() if "SCAN writes" in plan] == []
+
+
+def test_the_command_line_prints_what_is_open(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, path: Path
+) -> None:
+    answer(node, "SubmitBatchRequest", "OwnerLost")
+    lost = journal.submit(quick, rows(1), kind="hold", note="seat A1\n\x1b[31m")
+    with pytest.raises(WriteUndetermined):
+        lost.wait(timeout=PATIENCE)
+    suspend(node, quick)
+    waiting = journal.submit(quick, rows(2))
+
+    def printed(file: Path) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-W", "error", "-m", "nervix_ffi.verdicts", str(file)]
+        return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
+
+    run = printed(path)
+    assert (run.returncode, run.stderr) == (0, "")
+    assert run.stdout.startswith("1 undetermined, 1 waiting\n")
+    assert lost.batch_id in run.stdout
+    assert "outcome_unknown: the batch ended OUTCOME_UNKNOWN OWNER_LOST" in run.stdout
+    assert "\x1b" not in run.stdout
+    assert waiting.batch_id in run.stdout
+    assert waiting.record.state == "waiting", "looking changes nothing"
+    missing = printed(path.parent / "missing")
+    assert (missing.returncode, missing.stdout) == (1, "")
+    assert not (path.parent / "missing").exists()

@@ -1,0 +1,355 @@
+"""What a write comes to: verdicts, and what is none."""
+
+from __future__ import annotations
+
+import time
+from datetime import datetime, timezone
+from pathlib import Path
+from queue import Queue
+
+import pyarrow.ipc
+import pytest
+
+import nervix_ffi
+from nervix_ffi.enums import EndpointState
+from nervix_ffi.testing import LoopbackNode
+from nervix_ffi.verdicts import (
+    MUTATION_ERROR_CLASSES,
+    Write,
+    WriteJournal,
+    WriteRejected,
+    WriteUndetermined,
+    classify_mutation_error,
+)
+from tests.integration.verdicts.helpers import (
+    OTHER_FIELDS,
+    change_schema,
+    rejection,
+    resume,
+    suspend,
+    until,
+)
+from tests.support import DOMAIN, PATIENCE, connect, executed, finish, python, wait
+from tests.support.endpoints import answer, producer, resends, rows
+
+#: What the node can answer a batch, and the code and the state of the write then.
+OUTCOMES = {
+    "SchemaMismatch": ("invalid_batch", "rejected"),
+    "TooManyRows": ("invalid_batch", "rejected"),
+    "AckTimedOut": ("processing_failed", "undetermined"),
+    "Rejected": ("processing_failed", "undetermined"),
+    "Interrupted": ("outcome_unknown", "undetermined"),
+    "OwnerLost": ("outcome_unknown", "undetermined"),
+}
+
+
+# ---- the taxonomy
+
+
+def test_only_rejection_codes_are_permanent() -> None:
+    permanent = ["permission_denied", "transaction_conflict", "permissions_head_missing", "expired"]
+    permanent += ["invalid_batch", "command_failed", "settled"]
+    assert list(MUTATION_ERROR_CLASSES) == permanent
+    assert {classify_mutation_error(code) for code in permanent} == {"permanent"}
+    for code in ("invalid_batch_submission", "timeout", "", "a code of next year"):
+        assert classify_mutation_error(code) == "transient"
+
+
+@pytest.mark.rule("P-5", "B-14")
+@pytest.mark.parametrize("name", OUTCOMES)
+def test_only_what_was_judged_is_a_verdict(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
+) -> None:
+    code, state = OUTCOMES[name]
+    answer(node, "SubmitBatchRequest", name, message="that is why")
+    write = journal.submit(quick, rows(1))
+    with pytest.raises(
+        WriteRejected if state == "rejected" else WriteUndetermined, match="that is why"
+    ) as caught:
+        write.wait(timeout=PATIENCE)
+    assert (caught.value.batch_id, caught.value.code, write.record.state) == (
+        write.batch_id,
+        code,
+        state,
+    )
+    assert [one.batch_id for one in journal.undetermined()] == (
+        [write.batch_id] if state == "undetermined" else []
+    )
+    journal.submit(quick, rows(2)).wait(timeout=PATIENCE)
+    assert resends(node) == 0
+
+
+@pytest.mark.rule("P-5")
+@pytest.mark.parametrize("name", ["Draining", "ProducerEnded", "CreditExceeded"])
+def test_what_was_not_admitted_is_sent_again(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
+) -> None:
+    answer(node, "SubmitBatchRequest", name)
+    write = journal.submit(quick, rows(1))
+    write.wait(timeout=PATIENCE)
+    assert write.record.attempts == 2
+
+
+# ---- the properties of a rejection
+
+
+def test_a_rejection_names_its_write_on_both_surfaces(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    told: Queue[Write] = Queue()
+    journal.on_rejected(told.put)
+    answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
+    unawaited = journal.submit(quick, rows(1), kind="hold", note="seat A1")
+    record = told.get(timeout=PATIENCE).record
+    assert (record.batch_id, record.code, record.kind, record.note) == (
+        unawaited.batch_id,
+        "invalid_batch",
+        "hold",
+        "seat A1",
+    )
+    assert pyarrow.ipc.open_stream(record.data).read_all().to_pylist() == rows(1)
+    awaited = journal.submit(quick, rows(2))
+    error = rejection(awaited)
+    assert (error.batch_id, error.code, error.error_class) == (
+        awaited.batch_id,
+        "invalid_batch",
+        "permanent",
+    )
+
+
+def test_a_disconnect_defers_a_rejection_and_swallows_none(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    told: Queue[Write] = Queue()
+    journal.on_rejected(told.put)
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    until(lambda: quick.state is not EndpointState.ACTIVE)
+    write = journal.submit(quick, rows(1))
+    with pytest.raises(nervix_ffi.DeadlineError, match="takes no batches"):
+        write.wait(timeout=0)
+    answer(node, "SubmitBatchRequest", "SchemaMismatch", domain=DOMAIN, ingestor="quick")
+    node.control("accept", mode="accept")
+    assert told.get(timeout=PATIENCE).batch_id == write.batch_id
+    first = rejection(write)
+    node.control("cut")
+    assert rejection(write).args == first.args, "asked again on another connection"
+    assert told.empty()
+
+
+def test_two_devices_derive_the_same_verdict(
+    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, path: Path
+) -> None:
+    suspend(node, quick)
+    with WriteJournal(path) as journal, WriteJournal(f"{path}-of-another-device") as other:
+        writes = [journal.submit(quick, rows(1)), other.submit(quick, rows(2))]
+        change_schema(node)
+        changed = session.open_producer("quick", OTHER_FIELDS)
+        for one in (journal, other):
+            one.resume(changed)
+        assert [rejection(write).code for write in writes] == ["invalid_batch", "invalid_batch"]
+        code = """
+            import sys
+            from nervix_ffi.verdicts import *
+            with WriteJournal(sys.argv[1]) as journal:
+                try:
+                    journal.find(sys.argv[2]).wait()
+                except WriteRejected as verdict:
+                    print(verdict)
+        """
+        printed, errors = finish(python(code, str(path), writes[0].batch_id))
+        assert (printed.strip(), errors) == (str(rejection(writes[0])), "")
+
+
+# ---- no verdict
+
+
+def test_a_refusal_of_this_side_raises_and_leaves_nothing(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+) -> None:
+    told: Queue[Write] = Queue()
+    journal.on_rejected(told.put)
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="id"):
+        journal.submit(quick, [{"id": "text"}])
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="65537 rows"):
+        journal.submit(quick, rows(*range(65_537)))
+    with pytest.raises(nervix_ffi.InvalidArgumentError):
+        journal.execute(session, "CREATE SCHEMA a (i I64); CREATE SCHEMA b (i I64);")
+    for special in (
+        "USE lab;",
+        "// now\nBEGIN;",
+        "BACKUP CLUSTER TO 'x';",
+        "create subscription s to quiet;",
+        "ATTACH DOMAIN CLOCK;",
+    ):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match="plain commands"):
+            journal.execute(session, special)
+    change_schema(node)
+    until(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
+    with pytest.raises(nervix_ffi.ReopenRequiredError):
+        journal.submit(quick, rows(1))
+    quick.close()
+    with pytest.raises(nervix_ffi.ClosedError):
+        journal.submit(quick, rows(1))
+    assert journal._file.records("TRUE") == []
+    assert told.empty()
+
+
+def test_the_end_of_a_producers_block_leaves_the_verdict_to_the_journal(
+    node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    node.control("delay", kind="SubmitBatchRequest", when="after", millis=20, count=2)
+    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    with producer(session) as quick:
+        writes = [journal.submit(quick, rows(number)) for number in range(2)]
+    assert rejection(writes[0]).code == "invalid_batch"
+    writes[1].wait(timeout=PATIENCE)
+
+
+# ---- sent again
+
+
+@pytest.mark.rule("P-5", "B-14")
+def test_only_an_idempotent_batch_is_sent_again_after_a_lost_outcome(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    node.control("drop_reply", kind="SubmitBatchRequest", count=2)
+    once, often = journal.submit(quick, rows(1)), journal.submit(quick, rows(2), idempotent=True)
+    wait(node, outstanding_batches=0, batches=2)
+    node.control("cut")
+    often.wait(timeout=PATIENCE)
+    with pytest.raises(WriteUndetermined, match="SESSION_LOST"):
+        once.wait(timeout=PATIENCE)
+    assert [(batch["received"]) for batch in node.batches()] == [1, 2], "the same bytes"
+    assert [write.batch_id for write in journal.undetermined()] == [once.batch_id]
+    journal.settle(once, accepted=True)
+    once.wait(timeout=0)
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="accepted"):
+        journal.settle(once, accepted=False)
+
+
+def test_a_refusal_after_a_lost_outcome_is_not_the_whole_truth(
+    node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
+) -> None:
+    answer(node, "SubmitBatchRequest", "Interrupted")
+    answer(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
+    write = journal.submit(quick, rows(1), idempotent=True)
+    with pytest.raises(WriteUndetermined) as caught:
+        write.wait(timeout=PATIENCE)
+    assert (caught.value.code, write.record.attempts) == ("invalid_batch", 2)
+
+
+# ---- commands
+
+
+def test_a_command_is_accepted_or_rejected(
+    session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=PATIENCE)
+    error = rejection(journal.execute(session, "CREATE SCHEMA mine (i I64);"))
+    assert (error.code, "already exists" in str(error)) == ("command_failed", True)
+
+
+@pytest.mark.rule("E-3")
+def test_a_command_is_recovered_under_its_reference_by_the_next_run(
+    node: LoopbackNode, path: Path
+) -> None:
+    node.control("drop_reply", kind="CommandRequest")
+    with connect(node) as session, WriteJournal(path) as journal:
+        write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0.5)
+        session.close()
+        with pytest.raises(nervix_ffi.DeadlineError):
+            write.wait(timeout=0)
+    with connect(node) as session, WriteJournal(path) as journal:
+        journal.resume(session)
+        journal.find(write.batch_id).wait(timeout=PATIENCE)
+    assert executed(node, write.batch_id) == 1
+
+
+@pytest.mark.rule("E-4")
+def test_a_command_is_undetermined_when_nervix_has_forgotten_it(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    journal: WriteJournal,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0)
+    until(lambda: write.record.attempts)
+    later = time.time() + 901
+    monkeypatch.setattr(time, "time", lambda: later)
+    with pytest.raises(WriteUndetermined, match="15 minutes"):
+        write.wait(timeout=PATIENCE)
+
+
+def test_a_command_does_not_become_part_of_a_transaction(
+    session: nervix_ffi.Session, journal: WriteJournal
+) -> None:
+    with session.transaction() as tx:
+        write = journal.execute(session, "CREATE SCHEMA mine (i I64);")
+        assert write.record.state in ("sent", "waiting")
+    assert tx.status is not None
+    assert tx.status.accepted == 0
+    write.wait(timeout=PATIENCE)
+
+
+# ---- deadlines
+
+
+def test_a_deadline_is_enforced_only_where_something_enforces_it(
+    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The journal waits for two tolerances: one for the clock of each side."""
+    start = 2e9
+    monkeypatch.setattr(time, "time", lambda: start)
+    suspend(node, quick)
+    with (
+        WriteJournal(path) as journal,
+        WriteJournal(f"{path}-2", deadlines_enforced=True) as strict,
+    ):
+        deadline = datetime.fromtimestamp(start, timezone.utc)
+        late, expired = (
+            one.submit(quick, rows(1), expires_at=deadline) for one in (journal, strict)
+        )
+        monkeypatch.setattr(time, "time", lambda: start + 239)
+        strict._housekeeping()
+        assert expired.record.state == "waiting"
+        monkeypatch.setattr(time, "time", lambda: start + 240)
+        assert rejection(expired).code == "expired"
+        resume(node, quick)
+        late.wait(timeout=PATIENCE)
+
+
+# ---- pending is not offline
+
+
+def test_the_connection_is_told_apart_from_the_write(
+    node: LoopbackNode,
+    session: nervix_ffi.Session,
+    quick: nervix_ffi.Producer,
+    journal: WriteJournal,
+) -> None:
+    journal.resume(session)
+    node.control("delay", kind="SubmitBatchRequest", when="after")
+    write = journal.submit(quick, rows(1))
+    assert (write.pending_reason, journal.connection) == (
+        "it was sent, and has no outcome yet",
+        "online",
+    )
+    wait(node, held=1)
+    node.control("release")
+    write.wait(timeout=PATIENCE)
+    assert write.pending_reason is None
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    until(lambda: journal.connection == "unreachable")
+    assert "the session is unreachable" in str(journal.submit(quick, rows(2)).pending_reason)
+    # The server lives, but does not take this connection.
+    journal.health_url = f"{node._control.geturl()}/health"
+    assert journal.connection == "connecting"
+    node.stop()
+    assert journal.connection == "unreachable"
