@@ -17,9 +17,9 @@ use nervix_wire::{Dialect, Form, Frame, Limits, Outgoing};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::timeout;
 
-use crate::authorities::Authorities;
 use crate::framing::{Assembler, Message};
 use crate::keepalive::{Connection, Keepalive};
+use crate::tls::Authorities;
 use crate::transport;
 
 const EXCHANGE: &str = "/nervix.session.Session/Exchange";

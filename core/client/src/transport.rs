@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use crate::authorities::{self, Authorities, HTTP2, NO_HTTP2};
+use crate::tls::{self, Authorities, HTTP2, NO_HTTP2};
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -105,14 +105,14 @@ pub(crate) async fn connect(
     if !origin.secure {
         return Ok((Box::new(stream), reads));
     }
-    let checks = authorities::checks(trusted).await?;
+    let checks = tls::checks(trusted).await?;
     // The certificate is held to the name in the address, whichever address the name led to (T-2).
     let name = ServerName::try_from(origin.host.clone())
         .map_err(|_| format!("no certificate can be for the name {:?}", origin.host))?;
     let stream = TlsConnector::from(checks)
         .connect(name, stream)
         .await
-        .map_err(|error| authorities::describe(&error, trusted))?;
+        .map_err(|error| tls::describe(&error, trusted))?;
     match stream.get_ref().1.alpn_protocol() {
         Some(HTTP2) => Ok((Box::new(stream), reads)),
         _ => Err(NO_HTTP2.to_owned()),

@@ -13,8 +13,8 @@ use nervix_wire::types::{
 
 use crate::api::{brief, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
 use crate::projection::{DomainClock, Tick};
-use crate::reach::{Backoff, Jitter, BACKGROUND};
 use crate::restoration::RestorationCause;
+use crate::servers::{Backoff, Jitter, BACKGROUND};
 
 /// What an attachment is in the middle of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 #![allow(clippy::indexing_slicing)]
 
 #[allow(dead_code)]
-#[path = "../src/grpc.rs"]
+#[path = "../src/transport/grpc.rs"]
 mod grpc;
 
 use std::collections::VecDeque;

@@ -9,14 +9,15 @@ use std::thread::JoinHandle;
 use nervix_wire::types::SessionEndReason;
 use tokio::sync::oneshot;
 
-use crate::args::{self, Parsed};
 use crate::cluster::Cluster;
+use crate::config::{self, Parsed};
 use crate::faults::Scope;
 use crate::graph::{ClusterStatus, Disposition, Now, World};
-pub use crate::lang::canonical::CANONICAL as STATEMENTS;
-use crate::lang::parse::{expected_at_end, parse_script};
-use crate::outbox::Finish;
-use crate::{start, statements};
+pub use crate::plexus::canonical::CANONICAL as STATEMENTS;
+use crate::plexus::parse::{expected_at_end, parse_script};
+use crate::plexus::split;
+use crate::start;
+use crate::transport::outbox::Finish;
 
 /// Whatever is a script prints as a script that says the same, and an error points into the text.
 pub fn language(text: &str) {
@@ -26,7 +27,7 @@ pub fn language(text: &str) {
         }
         expected_at_end(text.get(..end).unwrap_or_default(), nervix_wire::Form::Nxel);
     }
-    statements::split(text);
+    split::split(text);
     World::served_by_any_node(text);
     match parse_script(text) {
         Ok(script) => {
@@ -105,7 +106,7 @@ impl Node {
     /// Runs statements, each in its domain, and serves.
     pub fn start(statements: &[(&str, &str)]) -> Result<Self, String> {
         let arguments = ["--listen", "127.0.0.1:0", "--nodes", "3"];
-        let Parsed::Run(options) = args::parse(arguments.map(str::to_owned))? else {
+        let Parsed::Run(options) = config::parse(arguments.map(str::to_owned))? else {
             return Err("these arguments start no node".into());
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()

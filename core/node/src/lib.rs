@@ -3,39 +3,17 @@
 //!
 //! A library, so that the fuzz targets reach its parts.
 
-mod answers;
-mod args;
-mod backup;
-mod calls;
-mod clock;
+mod archive;
 mod cluster;
-mod connection;
-mod contents;
+mod config;
 mod control;
-mod counts;
-mod exchange;
 mod faults;
-mod forms;
 pub mod fuzz;
 mod graph;
-mod grpc;
-mod hostile;
-mod impact;
-mod journal;
-mod kinds;
-mod lang;
-mod load;
-mod opening;
-mod outbox;
 mod platform;
-mod records;
+mod plexus;
 mod server;
-mod session;
-mod spelling;
-mod spool;
-mod statements;
-mod tls;
-mod transactions;
+mod transport;
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -48,12 +26,12 @@ use nervix_wire::types::SessionEndReason;
 use serde_json::{json, Value};
 use tokio::sync::oneshot;
 
-use crate::args::{Options, Parsed};
 use crate::cluster::{Cluster, Lifetimes};
+use crate::config::{Options, Parsed};
 use crate::control::Control;
 use crate::faults::Scope;
-use crate::outbox::Finish;
 use crate::server::Server;
+use crate::transport::outbox::Finish;
 
 /// How long sessions get to take their last frame.
 const LAST_WORDS: Duration = Duration::from_millis(500);
@@ -61,7 +39,7 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 /// The program: serves until a signal or its starter ends it.
 #[must_use]
 pub fn main() -> ExitCode {
-    let options = match args::parse(std::env::args().skip(1)) {
+    let options = match config::parse(std::env::args().skip(1)) {
         Ok(Parsed::Run(options)) => options,
         Ok(Parsed::Help(help)) => {
             print!("{help}");
@@ -122,7 +100,7 @@ async fn serve(options: Options) -> Result<(), String> {
 /// Serves every node and the control endpoint, whose address comes back.
 async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     let tls = match &options.tls {
-        Some((certificate, key)) => Some(tls::acceptor(certificate, key)?),
+        Some((certificate, key)) => Some(transport::tls::acceptor(certificate, key)?),
         None => None,
     };
     let scheme = if tls.is_some() { "https" } else { "http" };
@@ -156,7 +134,7 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
         options.frozen_time,
     ));
     if let Some(path) = &options.load {
-        load::load(&cluster, path).await?;
+        cluster::load::load(&cluster, path).await?;
     }
     let server = Server::new(cluster.clone(), tls);
     let listener = tokio::net::TcpListener::bind(SocketAddr::new(options.listen.ip(), 0))
@@ -227,7 +205,7 @@ fn end_of_input() {
 
 async fn say_goodbye(cluster: &Cluster) {
     let finish = Finish::Status {
-        code: grpc::OK,
+        code: transport::grpc::OK,
         message: String::new(),
     };
     cluster.finish(
@@ -235,8 +213,8 @@ async fn say_goodbye(cluster: &Cluster) {
         Some(SessionEndReason::ServerShuttingDown),
         &finish,
     );
-    let nobody = [counts::Condition {
-        subject: counts::Subject::Sessions,
+    let nobody = [faults::metrics::Condition {
+        subject: faults::metrics::Subject::Sessions,
         count: 0,
         exactly: true,
     }];

@@ -17,7 +17,7 @@ use crate::api::{
     CallId, ConnId, Decision, Delivery, Done, EndpointId, Error, ErrorKind, Now, Settlement,
 };
 use crate::exchange::{Asked, Unsent};
-use crate::reach::{Backoff, RETRY};
+use crate::servers::{Backoff, RETRY};
 
 impl Engine {
     pub(super) fn next_delivery(&mut self, now: Now, call: CallId, id: EndpointId) {

@@ -14,7 +14,7 @@ use crate::api::{
     SubmissionOutcome, SubmissionResult, Uncertainty,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
-use crate::reach::Backoff;
+use crate::servers::Backoff;
 
 /// Where an endpoint is attached: its exchange, and the identity of its open on it (P-2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use crate::api::{
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::exchange::{Asked, Unsent};
-use crate::reach::{Backoff, BACKGROUND, RETRY};
+use crate::servers::{Backoff, BACKGROUND, RETRY};
 
 impl Engine {
     // ---- calls

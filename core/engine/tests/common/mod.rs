@@ -12,7 +12,7 @@
 )]
 
 pub mod frames;
-pub mod watch;
+pub mod invariants;
 
 pub const MS: u64 = 1_000_000;
 pub const SEC: u64 = 1_000_000_000;

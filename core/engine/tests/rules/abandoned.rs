@@ -2,8 +2,8 @@
 
 use nervix_engine::{CallId, ErrorKind, ExecutionId, Stop};
 
-use crate::bench::Bench;
 use crate::common::frames::*;
+use crate::harness::Bench;
 
 fn give_up(bench: &mut Bench, call: CallId, execution: ExecutionId) {
     bench.stop(call, Stop::Deadline);

@@ -6,9 +6,9 @@ use nervix_engine::{
 };
 use nervix_wire::types::*;
 
-use crate::bench::{Bench, ARCHIVE_TIMEOUT, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::{Bench, ARCHIVE_TIMEOUT, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const UPLOAD: &str = "UPLOAD RESOURCE r VERSION '/data';";
 const BACKUP: &str = "BACKUP CLUSTER TO '/backup';";

@@ -7,9 +7,9 @@ use nervix_engine::{
 use nervix_wire::types::*;
 use proptest::prelude::*;
 
-use crate::bench::{Bench, REQUEST_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::{Bench, REQUEST_TIMEOUT};
 
 const ATTACH: &str = "ATTACH DOMAIN CLOCK;";
 const DETACH: &str = "DETACH DOMAIN CLOCK;";

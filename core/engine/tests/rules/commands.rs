@@ -3,10 +3,10 @@
 use nervix_engine::{Call, Disposition, ErrorKind, Stop};
 use nervix_wire::types::*;
 
-use crate::bench::{Bench, RETRY_TIMEOUT};
 use crate::common::frames::*;
-use crate::common::watch::assert_uuid_v7;
+use crate::common::invariants::assert_uuid_v7;
 use crate::common::{EPOCH, MS, SEC};
+use crate::harness::{Bench, RETRY_TIMEOUT};
 
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 

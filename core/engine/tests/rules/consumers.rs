@@ -6,9 +6,9 @@ use nervix_engine::{
 };
 use nervix_wire::types::*;
 
-use crate::bench::{Bench, REQUEST_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::{Bench, REQUEST_TIMEOUT};
 
 fn consuming() -> (Bench, ConnId, EndpointId, u64) {
     let (mut bench, conn) = Bench::connected();

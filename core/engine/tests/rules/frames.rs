@@ -5,8 +5,8 @@ use nervix_engine::{Call, Done, ErrorKind, EventKind};
 use nervix_wire::encode_server_reply_parts;
 use nervix_wire::types::*;
 
-use crate::bench::Bench;
 use crate::common::frames::*;
+use crate::harness::Bench;
 
 fn part(id: u64, total_bytes: u64, offset: u64, chunk: &[u8]) -> Vec<u8> {
     reply(

@@ -4,9 +4,9 @@
 use nervix_engine::{Call, Cause, Disposition, ErrorKind, ExecutionId, Given, Stop};
 use nervix_wire::types::*;
 
-use crate::bench::Bench;
 use crate::common::frames::*;
-use crate::common::watch::GivenParts;
+use crate::common::invariants::GivenParts;
+use crate::harness::Bench;
 
 const REFERENCE: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
 const OTHER: &str = "01890a5d-ac96-774b-bcce-b302099a8058";

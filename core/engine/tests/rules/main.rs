@@ -12,12 +12,12 @@ mod common;
 
 mod abandoned;
 mod archives;
-mod bench;
 mod clocks;
 mod commands;
 mod consumers;
 mod frames;
 mod given;
+mod harness;
 mod producers;
 mod reach;
 mod recovery;

@@ -3,9 +3,9 @@
 use nervix_engine::{Call, Cause, ClockEventKind, Done, ErrorKind, EventKind, Role};
 use nervix_wire::types::*;
 
-use crate::bench::{Bench, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::{Bench, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
@@ -323,7 +323,7 @@ fn a_redirect_moves_subscriptions_before_the_command() {
     let mut names = Vec::new();
     for generation in [7, 8] {
         let (id, subscribe) = bench.subscribe(leader);
-        let name = crate::common::watch::subscription_name(&subscribe.statement);
+        let name = crate::common::invariants::subscription_name(&subscribe.statement);
         bench.reply(leader, id, opened(&name, generation, numbers()));
         bench.frame(leader, rows(&name, generation, 9, 0..1));
         names.push(name);

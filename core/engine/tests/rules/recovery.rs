@@ -9,9 +9,9 @@ use nervix_engine::{
 };
 use nervix_wire::types::*;
 
-use crate::bench::{Bench, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::{Bench, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const HOSTS: u64 = 100;
 const MINUTE: u64 = 60 * SEC;

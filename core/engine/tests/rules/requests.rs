@@ -3,9 +3,9 @@
 use nervix_engine::{Done, ErrorKind, Stop};
 use nervix_wire::types::*;
 
-use crate::bench::{Bench, REQUEST_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::{Bench, REQUEST_TIMEOUT};
 
 fn page(result: Result<Done, nervix_engine::Error>) -> String {
     match result {

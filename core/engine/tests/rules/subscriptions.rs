@@ -6,9 +6,9 @@ use nervix_engine::{
 use nervix_wire::types::*;
 use nervix_wire::{encode_rows, encode_server_reply_parts, CellRef, Part};
 
-use crate::bench::{Bench, REQUEST_TIMEOUT};
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::{Bench, REQUEST_TIMEOUT};
 
 fn places(event: &Event) -> Vec<u64> {
     let EventKind::Rows(rows) = &event.kind else {

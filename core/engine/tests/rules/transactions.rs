@@ -6,9 +6,9 @@ use nervix_engine::{
 };
 use nervix_wire::types::*;
 
-use crate::bench::Bench;
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
+use crate::harness::Bench;
 
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
@@ -1280,7 +1280,7 @@ fn an_attach_that_is_not_answered_ends_its_session() {
     bench.lose(conn);
     let conn = bench.reconnected();
     bench.transaction_attach(conn);
-    bench.pass(crate::bench::REQUEST_TIMEOUT + SEC);
+    bench.pass(crate::harness::REQUEST_TIMEOUT + SEC);
     assert!(bench.is_reset(conn));
     let conn = bench.reconnected();
     let (attach, _) = bench.transaction_attach(conn);
@@ -1376,7 +1376,7 @@ fn a_transaction_waits_for_the_last_of_many_restorations() {
             let body = match message.request {
                 ClientRequest::SubscribeRequest(subscribe) => {
                     opening += 1;
-                    let name = crate::common::watch::subscription_name(&subscribe.statement);
+                    let name = crate::common::invariants::subscription_name(&subscribe.statement);
                     opened(&name, 2, numbers())
                 }
                 ClientRequest::AttachTransactionRequest(_) => {
@@ -1803,7 +1803,7 @@ fn a_transaction_waits_for_restorations_of_every_kind_that_come_into_room_one_by
                 ("clock", clock_attached(&attach.domain, clock(1, paced())))
             }
             ClientRequest::SubscribeRequest(subscribe) => {
-                let name = crate::common::watch::subscription_name(&subscribe.statement);
+                let name = crate::common::invariants::subscription_name(&subscribe.statement);
                 ("subscription", opened(&name, 2, numbers()))
             }
             ClientRequest::OpenEmitterRequest(_) => {

@@ -10,7 +10,7 @@ use nervix_wire::types::*;
 
 use crate::clocks::Clock;
 use crate::common::frames::*;
-use crate::common::watch::subscription_name;
+use crate::common::invariants::subscription_name;
 use crate::common::Rng;
 use crate::endpoints::{Attachment, Endpoints};
 use crate::transactions::Transaction;

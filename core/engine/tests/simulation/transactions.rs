@@ -5,7 +5,7 @@ use nervix_wire::types::*;
 
 use crate::cluster::{Answer, Cluster, Odds, Record};
 use crate::common::frames::*;
-use crate::common::watch::verb;
+use crate::common::invariants::verb;
 use crate::common::Rng;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use nervix_wire::{decode_client, decode_server, encode_server_reply_parts, Frame
 
 use crate::cluster::{uri, Cluster, Odds, Session};
 use crate::common::frames::*;
-use crate::common::watch::Watch;
+use crate::common::invariants::Watch;
 use crate::common::{Rng, EPOCH, MS, SEC};
 use crate::host::Host;
 use crate::workers::Workers;

@@ -8,11 +8,11 @@ use nervix_wire::types::{
 
 use super::transactions::leader_redirect;
 use super::{Cluster, State};
-use crate::calls::upload_failed;
-use crate::contents;
+use crate::archive::contents;
+use crate::archive::spool::Spool;
+use crate::cluster::executions::is_reference;
 use crate::graph::ResourceVersion;
-use crate::records::is_reference;
-use crate::spool::Spool;
+use crate::server::archive_calls::upload_failed;
 
 /// The largest archive that is taken.
 pub(super) const ARCHIVE_LIMIT: u64 = 4 * 1024 * 1024 * 1024;

@@ -13,14 +13,14 @@ use tokio::task::block_in_place;
 
 use super::transactions::leader_redirect;
 use super::{endpoints, invalid, known, redirect, Cluster, State};
-use crate::backup::{Backup, DomainBackup};
-use crate::lang::ast::{BackupScope, Cut, Statement};
-use crate::lang::lex::without_strings;
-use crate::lang::parse::parse;
-use crate::records::{is_reference, Content};
-use crate::session::Session;
-use crate::spool::Spool;
-use crate::statements;
+use crate::archive::spool::Spool;
+use crate::cluster::executions::{is_reference, Content};
+use crate::cluster::session::Session;
+use crate::graph::backup_format::{Backup, DomainBackup};
+use crate::plexus::ast::{BackupScope, Cut, Statement};
+use crate::plexus::lex::without_strings;
+use crate::plexus::parse::parse;
+use crate::plexus::split;
 
 /// An archive that waits for its download.
 pub(super) struct KeptBackup {
@@ -73,7 +73,7 @@ impl Cluster {
         &self,
         session: &Session,
         request: &CommandRequest,
-        statements: &[statements::Statement<'_>],
+        statements: &[split::Statement<'_>],
     ) -> Option<Result<CommandOutcome, RequestRejected>> {
         let [only] = statements else {
             return None;

@@ -11,9 +11,9 @@ use nervix_wire::types::{
 };
 
 use super::{check_domain, Cluster, State};
+use crate::cluster::session::Session;
 use crate::graph::Now;
-use crate::outbox::Opens;
-use crate::session::Session;
+use crate::transport::outbox::Opens;
 
 impl Cluster {
     /// Makes a session follow a domain's clock, and says what may flow once the reply was written.

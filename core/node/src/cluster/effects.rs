@@ -8,7 +8,7 @@ use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerBody, Serve
 use nervix_wire::Form;
 
 use super::{parts_of, Cluster, Parts, Route, RowsPart, State};
-use crate::clock::Clock;
+use crate::cluster::clock::Clock;
 use crate::graph::{Delivery, Effect, Now, SubscriptionId};
 
 /// A clock that was moved lets the graph see each deadline on the way, up to this many.

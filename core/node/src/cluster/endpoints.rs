@@ -16,11 +16,11 @@ use nervix_wire::types::{
 
 use super::replies::{conclude, Told};
 use super::{check_domain, invalid, rejected, Cluster, State};
+use crate::cluster::session::Session;
+use crate::faults::trace::Event;
 use crate::faults::Scope;
 use crate::graph::{ConsumerId, Effect, Now, Opener, ProducerId, Tag};
-use crate::journal::Event;
-use crate::outbox::Opens;
-use crate::session::Session;
+use crate::transport::outbox::Opens;
 
 /// An endpoint of a session goes by the request that opened it.
 type Identity = (u64, u64);

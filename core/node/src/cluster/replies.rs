@@ -11,10 +11,12 @@ use nervix_wire::EncodeError;
 use tokio::sync::Notify;
 
 use super::{rejected, Cluster};
+use crate::cluster::session::Session;
+use crate::faults::corrupt;
 use crate::faults::{Split, Waiter, When};
-use crate::outbox::{Opens, OutFrame};
-use crate::session::Session;
-use crate::{forms, hostile, kinds};
+use crate::transport::compat;
+use crate::transport::frame_names;
+use crate::transport::outbox::{Opens, OutFrame};
 
 /// A reply above the frame limit goes out in parts of this many bytes.
 const PART_BYTES: usize = 1024 * 1024;
@@ -144,12 +146,12 @@ pub fn begin_hold(
 }
 
 pub fn send_reply(cluster: &Cluster, session: &Session, request_id: u64, answer: Answer) {
-    let kind = kinds::reply_kind(&answer.body);
+    let kind = frame_names::reply_kind(&answer.body);
     let reply = ServerBody::Reply(Reply {
         request_id,
         body: answer.body,
     });
-    let message = forms::message(reply, &session.outbox.dialect);
+    let message = compat::message(reply, &session.outbox.dialect);
     let mut frames = reply_frames(cluster, session, request_id, kind, &message);
     if let Some(last) = frames.last_mut() {
         last.opens = answer.opens;
@@ -173,7 +175,7 @@ fn reply_frames(
     let whole = match cluster.faults.split(session.place(), kind) {
         None => nervix_wire::encode_server_in(message, dialect),
         Some(Split::Bad(defect)) => match nervix_wire::encode_server_in(message, dialect) {
-            Ok(reply) => return parts(hostile::bad_parts(request_id, &reply, defect, dialect)),
+            Ok(reply) => return parts(corrupt::bad_parts(request_id, &reply, defect, dialect)),
             Err(error) => Err(error),
         },
         Some(Split::Parts { bytes, notices }) => {

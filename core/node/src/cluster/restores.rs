@@ -12,16 +12,16 @@ use nervix_wire::Form;
 use super::archives::ARCHIVE_LIMIT;
 use super::backups::{completed, number};
 use super::{known, redirect, Cluster, State};
-use crate::args::Account;
-use crate::backup::{Backup, DomainBackup};
+use crate::archive::spool::Spool;
+use crate::cluster::executions::{is_reference, Content};
+use crate::cluster::transaction_store::{plan, Operation};
+use crate::config::Account;
+use crate::graph::backup_format::{Backup, DomainBackup};
 use crate::graph::{Act, Disposition};
-use crate::lang::ast::{ExistingUser, RestoreScope, Statement};
-use crate::lang::lex::without_strings;
-use crate::lang::parse::parse;
-use crate::lang::print::print_domain;
-use crate::records::{is_reference, Content};
-use crate::spool::Spool;
-use crate::transactions::{plan, Operation};
+use crate::plexus::ast::{ExistingUser, RestoreScope, Statement};
+use crate::plexus::lex::without_strings;
+use crate::plexus::parse::parse;
+use crate::plexus::print::print_domain;
 
 /// One step of a restore with what it brings.
 #[derive(Clone, Copy)]

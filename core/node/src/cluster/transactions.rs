@@ -15,12 +15,14 @@ use nervix_wire::types::{
 use serde_json::Value;
 
 use super::{endpoints, misplaced, status, Cluster, State};
-use crate::forms;
+use crate::cluster::session::Session;
+use crate::cluster::transaction_store::{
+    steps, Attach, Binding, Operation, Plan, Transaction, HIDDEN_SESSION,
+};
 use crate::graph::{Act, ClusterStatus, Disposition, Failure, Now, StatementResult, World};
-use crate::lang::parse::parse_as;
-use crate::session::Session;
-use crate::statements::{words, Statement};
-use crate::transactions::{steps, Attach, Binding, Operation, Plan, Transaction, HIDDEN_SESSION};
+use crate::plexus::parse::parse_as;
+use crate::plexus::split::{words, Statement};
+use crate::transport::compat;
 
 /// A server's default limits for one transaction.
 const MAX_OPERATIONS: usize = 256;
@@ -321,7 +323,7 @@ impl Cluster {
             Act::Read => self.run_for(state, work, text),
             Act::Operation(operation)
                 if state.transactions.held(work.session.id).is_some()
-                    && forms::has_operation(work.session.outbox.dialect.form, &operation) =>
+                    && compat::has_operation(work.session.outbox.dialect.form, &operation) =>
             {
                 self.append(state, work, text, operation)
             }

@@ -3,8 +3,8 @@
 use nervix_wire::types::{BackupDownloadFailure, RestoreUploadFailure, UploadFailure};
 
 use super::{finish, silently, Control, Fields, Problem, Read};
-use crate::calls;
 use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, Moment, When};
+use crate::server::archive_calls;
 
 /// The member of a schema's enum that has this name.
 pub(super) fn member<Member: Copy + std::fmt::Debug>(all: &[Member], name: &str) -> Option<Member> {
@@ -16,8 +16,11 @@ pub(super) fn member<Member: Copy + std::fmt::Debug>(all: &[Member], name: &str)
 impl Control {
     pub(super) fn call(&self, fields: &mut Fields) -> Read<'_> {
         let kind = fields.required::<String>("kind")?;
-        if !calls::KINDS.contains(&kind.as_str()) {
-            let message = format!("`kind` is one of {}, not `{kind}`", calls::KINDS.join(", "));
+        if !archive_calls::KINDS.contains(&kind.as_str()) {
+            let message = format!(
+                "`kind` is one of {}, not `{kind}`",
+                archive_calls::KINDS.join(", ")
+            );
             return Err(Problem::Bad(message));
         }
         let moment = match (
@@ -40,7 +43,7 @@ impl Control {
             CallEffect::Answer(self.call_answer(&kind, &name, fields)?)
         } else if let Some(name) = fields.optional::<String>("change")? {
             let known = match kind.as_str() {
-                calls::DOWNLOAD => CallChange::OF_DOWNLOADS,
+                archive_calls::DOWNLOAD => CallChange::OF_DOWNLOADS,
                 _ => CallChange::OF_REPLIES,
             };
             let change = member(known, &name)
@@ -67,7 +70,7 @@ impl Control {
         name: &str,
         fields: &mut Fields,
     ) -> Result<CallAnswer, Problem> {
-        if kind == calls::RESTORE {
+        if kind == archive_calls::RESTORE {
             return Ok(match member(RestoreUploadFailure::ALL, name) {
                 Some(failure) => CallAnswer::Restore(failure),
                 None => CallAnswer::Command(self.command_disposition(name, fields)?),
@@ -76,12 +79,12 @@ impl Control {
         if name == "LeaderRedirect" {
             return Ok(CallAnswer::LeaderRedirect(self.redirect(fields)?));
         }
-        if kind == calls::DOWNLOAD && name == "BackupArchiveHolder" {
+        if kind == archive_calls::DOWNLOAD && name == "BackupArchiveHolder" {
             let holder = self.redirect(fields)?.leader;
             let holder = holder.ok_or_else(|| "a holder has a name: give `leader`".to_owned())?;
             return Ok(CallAnswer::Holder(holder));
         }
-        let answer = if kind == calls::UPLOAD {
+        let answer = if kind == archive_calls::UPLOAD {
             let version = fields.optional::<u64>("version")?;
             member(UploadFailure::ALL, name).map(|failure| CallAnswer::Upload(failure, version))
         } else {

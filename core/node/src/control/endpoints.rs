@@ -9,8 +9,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{deed, silently, Control, Fields, Problem, Read};
-use crate::answers::{self, pick};
 use crate::cluster::ForcedAt;
+use crate::faults::replies::{self, pick};
 use crate::faults::Forced;
 
 /// The pace of a clock made up for a frame, where a body says nothing else.
@@ -47,7 +47,7 @@ impl Control {
         let name = fields
             .optional::<String>("reason")?
             .unwrap_or_else(|| "OwnerLost".to_owned());
-        let reason = pick(&name, answers::END_REASONS)?;
+        let reason = pick(&name, replies::END_REASONS)?;
         let producer = fields.optional::<u64>("producer")?;
         let scope = self.scope(fields, None)?;
         deed(move || {
@@ -85,7 +85,7 @@ impl Control {
                 ))
             }
         };
-        let body = answers::answer(&kind, &name, domain.clone(), message)?;
+        let body = replies::answer(&kind, &name, domain.clone(), message)?;
         let Some(endpoint) = endpoint else {
             let execute = fields.optional("execute")?.unwrap_or(false);
             let rule = self.rule(fields, Some(kind), Forced { body, execute })?;
@@ -95,10 +95,10 @@ impl Control {
         let count = fields.optional::<u64>("count")?.unwrap_or(1);
         let forced = match body {
             ReplyBody::OpenIngestorOutcome(_) => {
-                ForcedAt::OpenIngestor(pick(&name, answers::PRODUCER_REFUSALS)?)
+                ForcedAt::OpenIngestor(pick(&name, replies::PRODUCER_REFUSALS)?)
             }
             ReplyBody::OpenEmitterOutcome(_) => {
-                ForcedAt::OpenEmitter(pick(&name, answers::EMITTER_REFUSALS)?)
+                ForcedAt::OpenEmitter(pick(&name, replies::EMITTER_REFUSALS)?)
             }
             ReplyBody::SubmissionOutcome(outcome) => ForcedAt::Submission(outcome.disposition),
             ReplyBody::SettleEmitterBatchOutcome(outcome) => {
@@ -118,7 +118,7 @@ impl Control {
     }
 
     pub(super) fn describe_otherwise(&self, fields: &mut Fields) -> Read<'_> {
-        let change = pick(&fields.required::<String>("change")?, answers::CHANGES)?;
+        let change = pick(&fields.required::<String>("change")?, replies::CHANGES)?;
         let kind = match fields.required::<String>("kind")?.as_str() {
             kind @ ("OpenIngestorRequest" | "OpenEmitterRequest") => kind.to_owned(),
             other => {
@@ -237,7 +237,7 @@ impl Control {
                     .unwrap_or_else(|| "OwnerLost".to_owned());
                 ServerBody::ProducerEnded(ProducerEnded {
                     producer,
-                    reason: pick(&name, answers::END_REASONS)?,
+                    reason: pick(&name, replies::END_REASONS)?,
                     message: "said by the control endpoint".to_owned(),
                 })
             }

@@ -9,9 +9,9 @@ use serde_json::json;
 
 use super::calls::member;
 use super::{deed, names, silently, Control, Fields, Problem, Read};
-use crate::calls;
-use crate::opening::Damage;
+use crate::server::archive_calls;
 use crate::server::EXCHANGE;
+use crate::transport::limits::Damage;
 
 impl Control {
     /// Changes the limits that a node has for calls that begin from now on.
@@ -53,7 +53,7 @@ impl Control {
         let kind = fields
             .optional::<String>("kind")?
             .unwrap_or_else(|| EXCHANGE.to_owned());
-        if kind != EXCHANGE && !calls::KINDS.contains(&kind.as_str()) {
+        if kind != EXCHANGE && !archive_calls::KINDS.contains(&kind.as_str()) {
             return Err(Problem::Bad(format!("`{kind}` is no call")));
         }
         let rule = self.rule(fields, Some(kind), *damage)?;

@@ -19,7 +19,7 @@ use arrow_select::take::take;
 
 use super::eval::Value;
 use super::fields::{arrow_type, fixed_size, item_field, UTC};
-use crate::lang::ast::{FieldType, Scalar};
+use crate::plexus::ast::{FieldType, Scalar};
 
 /// A column of nulls. The elements of a null fixed list are there and mean nothing: they are defaults, never nulls.
 pub fn nulls(field_type: &FieldType, rows: usize) -> Result<ArrayRef, ArrowError> {

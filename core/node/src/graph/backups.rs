@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{ResourceVersion, World};
-use crate::backup::DomainBackup;
-use crate::lang::ast::{Kind, Model};
-use crate::lang::print::print_domain;
+use crate::graph::backup_format::DomainBackup;
+use crate::plexus::ast::{Kind, Model};
+use crate::plexus::print::print_domain;
 
 impl World {
     /// What a backup holds of a domain, and how often its models changed.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nervix_wire::types::CellValue;
 
 use super::columns::Column;
-use crate::lang::ast::Field;
+use crate::plexus::ast::Field;
 
 /// The key of a concrete branch.
 #[derive(Debug, Clone)]

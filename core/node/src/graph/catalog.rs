@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::failure::Failure;
-use crate::lang::ast::{Branch, Field, Kind, Model, Name, Relay, Schema};
+use crate::plexus::ast::{Branch, Field, Kind, Model, Name, Relay, Schema};
 
 /// The models of a domain, by kind and name.
 #[derive(Debug, Clone, Default)]

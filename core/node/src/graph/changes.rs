@@ -8,7 +8,7 @@ use super::catalog::Catalog;
 use super::construct;
 use super::failure::Failure;
 use super::fields::field_hint;
-use crate::lang::ast::{
+use crate::plexus::ast::{
     Branch, Emitter, Field, FieldType, Kind, MessageError, Model, Name, Relay, RelayChange, Schema,
     SchemaChange,
 };

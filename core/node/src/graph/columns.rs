@@ -14,7 +14,7 @@ use nervix_wire::types::{
 };
 
 use super::eval::Value;
-use crate::lang::ast::{FieldType, Scalar};
+use crate::plexus::ast::{FieldType, Scalar};
 
 /// A column of a batch, borrowed.
 #[derive(Debug)]

@@ -12,9 +12,9 @@ use super::{
     describe, resources, state, ClusterStatus, Disposition, Now, StatementResult, SubscriptionId,
     World,
 };
-use crate::lang::ast::{Kind, Model, Name, Pace, RelayChange, SchemaChange, StartAt, Statement};
-use crate::lang::lex::{tokenize, TokenKind};
-use crate::lang::parse::parse_as;
+use crate::plexus::ast::{Kind, Model, Name, Pace, RelayChange, SchemaChange, StartAt, Statement};
+use crate::plexus::lex::{tokenize, TokenKind};
+use crate::plexus::parse::parse_as;
 
 /// What a completed statement leaves.
 struct Done {

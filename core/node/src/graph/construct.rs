@@ -12,8 +12,8 @@ use super::failure::Failure;
 use super::fields::field_hint;
 use super::program::Program;
 use super::relay::ErrorPolicy;
-use crate::lang::absent;
-use crate::lang::ast::{
+use crate::plexus::absent;
+use crate::plexus::ast::{
     Assignment, Emitter, Expr, Field, FieldType, Ingestor, Inherit, MessageError, Name, Route,
     Scalar, Timestamp,
 };

@@ -18,7 +18,7 @@ use super::expr::Checked;
 use super::fields::{arrow_schema, wire_fields};
 use super::ids::SubscriptionId;
 use super::program;
-use crate::lang::ast::Field;
+use crate::plexus::ast::Field;
 
 /// The most rows of one frame.
 pub const MAX_FRAME_ROWS: usize = 256;

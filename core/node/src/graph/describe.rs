@@ -8,10 +8,10 @@ use super::domain::Domain;
 use super::emit::EmitterState;
 use super::ledger::SourceCounts;
 use super::{ClusterStatus, Now};
-use crate::lang::ast::{Emitter, Field, Ingestor, Kind, Model, Pace};
-use crate::lang::print::Listed;
-use crate::lang::units;
-use crate::lang::units::print_duration;
+use crate::plexus::ast::{Emitter, Field, Ingestor, Kind, Model, Pace};
+use crate::plexus::print::Listed;
+use crate::plexus::units;
+use crate::plexus::units::print_duration;
 
 #[derive(Default)]
 struct Lines(String);

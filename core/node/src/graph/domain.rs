@@ -21,7 +21,7 @@ use super::ledger::Origin;
 use super::relay::RelayBatch;
 use super::resources::ResourceVersion;
 use super::state::Materialized;
-use crate::lang::ast::{Pace, StartAt};
+use crate::plexus::ast::{Pace, StartAt};
 
 #[derive(Debug, Clone)]
 pub struct Domain {

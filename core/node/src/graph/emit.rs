@@ -23,7 +23,7 @@ use super::ipc;
 use super::ledger::{push_origin, select_origins, slice_origins, Ledger, Origin};
 use super::program::{self, Failures, Program, Reads, RowFailure};
 use super::relay::{fail_rows, ErrorPolicy, Failed, Outbox, RelayBatch, RelayState};
-use crate::lang::ast::{AckMode, Emitter, Field, Flush, Window};
+use crate::plexus::ast::{AckMode, Emitter, Field, Flush, Window};
 
 /// Batches kept beside those that the window lets out.
 const RETAINED_BATCHES: usize = 32;

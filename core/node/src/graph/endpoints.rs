@@ -21,8 +21,8 @@ use super::flow::{Consumer, Flow, MAX_BATCH_ROWS};
 use super::ids::{ConsumerId, Now, Opener, ProducerId, SubscriptionId, Tag};
 use super::ledger::{not_admitted, Producer};
 use super::World;
-use crate::lang::ast::{Kind, Window};
-use crate::lang::print::Listed;
+use crate::plexus::ast::{Kind, Window};
+use crate::plexus::print::Listed;
 
 /// The most producers, and the most consumers, of a session.
 const MAX_PER_SESSION: usize = 32;

@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 
 use chrono::DateTime;
 
-use crate::lang::ast::{BinaryOp, Function, Scalar};
-use crate::lang::units;
+use crate::plexus::ast::{BinaryOp, Function, Scalar};
+use crate::plexus::units;
 
 /// The source of a field's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@
 use super::eval::{integer_range, EvalError, Node, Operator, Row, Slot, Value};
 use super::failure::Failure;
 use super::fields::{arrow_type, field_hint};
-use crate::lang::absent;
-use crate::lang::ast::{BinaryOp, Expr, ExprKind, Field, FieldType, Function, Scalar, Source};
+use crate::plexus::absent;
+use crate::plexus::ast::{BinaryOp, Expr, ExprKind, Field, FieldType, Function, Scalar, Source};
 
 const BOOL: FieldType = FieldType::Scalar(Scalar::Bool);
 

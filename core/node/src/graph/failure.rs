@@ -2,8 +2,8 @@
 
 use nervix_wire::types::{Diagnostic, SourceSpan};
 
-use crate::lang::ast::Name;
-use crate::lang::{Span, SyntaxError};
+use crate::plexus::ast::Name;
+use crate::plexus::{Span, SyntaxError};
 
 /// A refused statement.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use arrow_schema::{DataType, Field as ArrowField, Schema as ArrowSchema, SchemaRef, TimeUnit};
 use nervix_wire::types as wire;
 
-use crate::lang::ast::{Field, FieldType, Scalar};
-use crate::spelling::hint;
+use crate::plexus::ast::{Field, FieldType, Scalar};
+use crate::plexus::did_you_mean::hint;
 
 /// The time zone of every DATETIME column, spelled as the protocol wants it.
 pub const UTC: &str = "+00:00";

@@ -23,7 +23,7 @@ use super::ipc::{self, DefectKind};
 use super::ledger::{not_admitted, slice_origins, Ledger, Origin};
 use super::relay::{Outbox, RelayBatch, RelayState, MAX_WAITING_BYTES};
 use super::state::Materialized;
-use crate::lang::ast::{Kind, Model, Window};
+use crate::plexus::ast::{Kind, Model, Window};
 use nervix_wire::types::SubmissionRefusal;
 
 /// The most rows of a submitted batch.

@@ -19,7 +19,7 @@ use super::ids::Now;
 use super::ledger::{push_origin, slice_origins, Ledger, Origin, SubmissionId};
 use super::program::{self, Failures, Reads, RowFailure};
 use super::relay::{fail_rows, Failed, Outbox, RelayBatch};
-use crate::lang::ast::{AckMode, Field, Flush, Ingestor, Timestamp};
+use crate::plexus::ast::{AckMode, Field, Flush, Ingestor, Timestamp};
 
 /// The code of a row whose time is not admitted.
 pub const VALIDATION: &str = "validation";

@@ -22,7 +22,7 @@ use arrow_ipc::{
 use arrow_schema::{ArrowError, Schema, SchemaRef};
 
 use super::fields::{fixed_size, item_field, UTC};
-use crate::lang::ast::{Field, FieldType, Scalar};
+use crate::plexus::ast::{Field, FieldType, Scalar};
 
 /// What is wrong with a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use arrow_schema::SchemaRef;
 use serde_json::{Map, Number, Value};
 
 use super::fields::{field_hint, fixed_size, item_field, UTC};
-use crate::lang::ast::{Field, FieldType, Scalar};
+use crate::plexus::ast::{Field, FieldType, Scalar};
 
 /// A place to fill: which row it belongs to, and with what.
 #[derive(Debug, Clone, Copy)]

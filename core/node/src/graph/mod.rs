@@ -4,6 +4,7 @@
 //! know sockets, threads, sessions or the machine's clock: the caller says what time it is and delivers what comes out.
 
 mod arrays;
+pub(crate) mod backup_format;
 mod backups;
 mod branch;
 mod catalog;
@@ -55,10 +56,10 @@ pub use ids::{ConsumerId, Now, Opener, ProducerId, SubscriptionId, Tag};
 pub use resources::ResourceVersion;
 pub use staging::Act;
 
-use crate::lang::ast::{Kind, Statement, Subscription};
-use crate::lang::parse::parse_script;
-use crate::lang::print::Listed;
-use crate::spelling::hint;
+use crate::plexus::ast::{Kind, Statement, Subscription};
+use crate::plexus::did_you_mean::hint;
+use crate::plexus::parse::parse_script;
+use crate::plexus::print::Listed;
 use delivery::{Reader, RelayShape, Source};
 use domain::Domain;
 use endpoints::Endpoints;
@@ -251,8 +252,8 @@ impl World {
             relay,
             schema,
             delivery: match declared.delivery {
-                crate::lang::ast::DeliveryMode::Blocking => DeliveryMode::Blocking,
-                crate::lang::ast::DeliveryMode::Dropping => DeliveryMode::Dropping,
+                crate::plexus::ast::DeliveryMode::Blocking => DeliveryMode::Blocking,
+                crate::plexus::ast::DeliveryMode::Dropping => DeliveryMode::Dropping,
             },
         })
     }

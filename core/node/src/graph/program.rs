@@ -14,7 +14,7 @@ use super::columns::Column;
 use super::eval::{Row, Slot, Value};
 use super::expr::Checked;
 use super::fields::arrow_schema;
-use crate::lang::ast::{Field, FieldType};
+use crate::plexus::ast::{Field, FieldType};
 
 /// Why there is no row made of this one.
 #[derive(Debug, Clone, PartialEq, Eq)]

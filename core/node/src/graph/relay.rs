@@ -13,7 +13,7 @@ use super::delivery::Source;
 use super::ids::Now;
 use super::ledger::{push_origin, select_origins, Ledger, Origin};
 use super::program::{self, Failures, Program, Reads, RowFailure};
-use crate::lang::ast::{Field, Relay};
+use crate::plexus::ast::{Field, Relay};
 
 /// Past so much data waiting to enter a relay, no more is admitted that could go there.
 pub const MAX_WAITING_BYTES: usize = 32 << 20;

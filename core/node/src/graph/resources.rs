@@ -7,9 +7,9 @@ use nervix_wire::types::{
 
 use super::domain::Domain;
 use super::World;
-use crate::contents::Contents;
-use crate::lang::ast::Kind;
-use crate::spool::Spool;
+use crate::archive::contents::Contents;
+use crate::archive::spool::Spool;
+use crate::plexus::ast::Kind;
 
 /// More entries would make a description too large for a reply.
 const MOST_LISTED: usize = 100_000;

@@ -8,7 +8,7 @@ use serde_json::{json, Value};
 use super::domain::Domain;
 use super::staging::model_kind;
 use super::World;
-use crate::lang::ast::{MessageError, Model, Name};
+use crate::plexus::ast::{MessageError, Model, Name};
 
 impl World {
     pub fn snapshot(&self, domain: &str) -> Option<DomainSnapshotObserved> {

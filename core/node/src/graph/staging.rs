@@ -7,8 +7,8 @@ use nervix_wire::types::{
 };
 
 use super::{ClusterStatus, Failure, Now, World};
-use crate::lang::ast::{Kind, Statement};
-use crate::lang::parse::parse;
+use crate::plexus::ast::{Kind, Statement};
+use crate::plexus::parse::parse;
 
 /// What a statement does to the transaction that a session may hold.
 #[derive(Debug, Clone, PartialEq)]

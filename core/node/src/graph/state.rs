@@ -25,8 +25,8 @@ use super::domain::Domain;
 use super::eval::{Row as ExprRow, Slot, Value as Evaluated};
 use super::expr::check_key_literal;
 use super::ClusterStatus;
-use crate::lang::ast::{Assignment, Branches, Field, FieldType as Declared, ShowState};
-use crate::lang::units;
+use crate::plexus::ast::{Assignment, Branches, Field, FieldType as Declared, ShowState};
+use crate::plexus::units;
 
 /// The most rows of a page, and how many it has when nobody says.
 const MAX_ROWS: u64 = 10_000;

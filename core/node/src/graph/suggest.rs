@@ -4,8 +4,8 @@ use nervix_wire::types::{SuggestOutcome, Suggestion, SuggestionKind, SuggestionS
 use nervix_wire::Form;
 
 use super::World;
-use crate::lang::ast::Kind;
-use crate::lang::parse::{expected_at_end, Expected};
+use crate::plexus::ast::Kind;
+use crate::plexus::parse::{expected_at_end, Expected};
 
 fn outcome(status: SuggestionStatus) -> SuggestOutcome {
     SuggestOutcome {

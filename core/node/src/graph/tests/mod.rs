@@ -28,8 +28,8 @@ use super::{
     ClusterStatus, Delivery, Disposition, NodeStatus, Now, OpenedSubscription, Published,
     StatementResult, SubscriptionId, World,
 };
-use crate::lang::ast::Statement;
-use crate::lang::parse::parse_script;
+use crate::plexus::ast::Statement;
+use crate::plexus::parse::parse_script;
 
 const SCENARIOS: &str = "../../nervix_ffi/conformance/scenarios";
 

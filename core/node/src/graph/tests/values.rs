@@ -7,8 +7,8 @@ use serde_json::{json, Map, Value as Json};
 use super::super::fields::arrow_schema;
 use super::super::json as json_rows;
 use super::*;
-use crate::lang::ast::{Field, FieldType, Model, Name, Scalar, Schema};
-use crate::lang::Span;
+use crate::plexus::ast::{Field, FieldType, Model, Name, Scalar, Schema};
+use crate::plexus::Span;
 
 /// A value as the control endpoint takes it, and as the probe prints it.
 type Told = (Json, String);

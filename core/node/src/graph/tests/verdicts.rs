@@ -9,7 +9,7 @@
 use serde_json::{json, Value};
 
 use super::*;
-use crate::lang::parse::parse;
+use crate::plexus::parse::parse;
 
 const DOMAIN: &str = "depot";
 

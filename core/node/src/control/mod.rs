@@ -28,17 +28,17 @@ use serde::Deserialize;
 use serde_json::{json, Map, Value};
 use tokio::net::TcpListener;
 
-use crate::args::{self, duration_nanos};
 use crate::cluster::{Cluster, Rows};
-use crate::counts::{Condition, Direction};
+use crate::config::{self, duration_nanos};
+use crate::faults::corrupt::{BadParts, Corruption};
+use crate::faults::metrics::{Condition, Direction};
 use crate::faults::{
     Answer, CallFailure, Cut, Delay, LeaderMove, Rejection, Rule, Scope, Split, Spoil, When,
 };
 use crate::graph::Disposition;
-use crate::hostile::{BadParts, Corruption};
-use crate::kinds;
-use crate::outbox::{Finish, Flood, OutFrame};
 use crate::server::{Listening, Server};
+use crate::transport::frame_names;
+use crate::transport::outbox::{Finish, Flood, OutFrame};
 
 /// How long the listener waits when it cannot accept, for want of descriptors most likely.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
@@ -487,7 +487,7 @@ impl Control {
     async fn node(&self, mut fields: Fields) -> Done {
         let NodeBody { node, state, form } = fields.parse()?;
         let node = self.node_named(&node)?;
-        let form = form.as_deref().map(args::form).transpose()?;
+        let form = form.as_deref().map(config::form).transpose()?;
         if form.is_some() && state != "running" {
             return Err(Problem::Bad(
                 "a node takes a `form` when it starts".to_owned(),
@@ -763,7 +763,9 @@ impl Control {
             };
         let kind = match fields.optional::<String>("kind")? {
             None => Some("Reply".to_owned()),
-            Some(kind) if kinds::matches(Some("Reply"), &kind) || kind == "Reply" => Some(kind),
+            Some(kind) if frame_names::matches(Some("Reply"), &kind) || kind == "Reply" => {
+                Some(kind)
+            }
             Some(kind) => return Err(Problem::Bad(format!("`{kind}` is no reply"))),
         };
         let rule = self.rule(fields, kind, effect)?;
@@ -782,7 +784,7 @@ impl Control {
             })?),
         };
         let kind = match fields.optional::<String>("kind")? {
-            Some(kind) if !kinds::is_server_frame(&kind) => {
+            Some(kind) if !frame_names::is_server_frame(&kind) => {
                 return Err(Problem::Bad(format!("`{kind}` is no server frame")))
             }
             kind => kind,
@@ -797,7 +799,7 @@ impl Control {
             .map_err(|error| format!("`frame` is not base64: {error}"))?;
         let scope = self.scope(fields, None)?;
         let frame = OutFrame {
-            kind: kinds::INJECTED,
+            kind: frame_names::INJECTED,
             bytes: Bytes::from(bytes),
             opens: None,
         };
@@ -817,7 +819,7 @@ impl Control {
                 .decode(frame.as_str().unwrap_or("-"))
                 .map_err(|error| format!("a frame in `frames` is not base64: {error}"))?;
             frames.push(OutFrame {
-                kind: kinds::INJECTED,
+                kind: frame_names::INJECTED,
                 bytes: Bytes::from(bytes),
                 opens: None,
             });
@@ -912,7 +914,7 @@ impl Control {
             "CancelRequest" => Err(Problem::Bad(
                 "a CancelRequest is answered on arrival, whatever is armed".to_owned(),
             )),
-            kind if !kinds::is_request(kind) => {
+            kind if !frame_names::is_request(kind) => {
                 Err(Problem::Bad(format!("`{kind}` is no request")))
             }
             _ => Ok(kind),
@@ -1010,8 +1012,8 @@ fn direction(fields: &mut Fields) -> Result<Option<Direction>, Problem> {
 fn frame_kind(fields: &mut Fields, direction: Direction) -> Result<Option<String>, Problem> {
     match (fields.optional::<String>("kind")?, direction) {
         (None, _) => Ok(None),
-        (Some(kind), Direction::In) if kinds::is_request(&kind) => Ok(Some(kind)),
-        (Some(kind), Direction::Out) if kinds::is_server_frame(&kind) => Ok(Some(kind)),
+        (Some(kind), Direction::In) if frame_names::is_request(&kind) => Ok(Some(kind)),
+        (Some(kind), Direction::Out) if frame_names::is_server_frame(&kind) => Ok(Some(kind)),
         (Some(kind), Direction::In) => Err(Problem::Bad(format!("`{kind}` is no request"))),
         (Some(kind), Direction::Out) => Err(Problem::Bad(format!("`{kind}` is no server frame"))),
     }
@@ -1083,7 +1085,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::faults::CallChange;
-    use crate::opening::Damage;
+    use crate::transport::limits::Damage;
 
     #[test]
     fn parameters_are_percent_decoded() {
@@ -1097,7 +1099,7 @@ mod tests {
 
     #[test]
     fn the_documentation_names_every_defect() {
-        let documentation = include_str!("../README.md");
+        let documentation = include_str!("../../README.md");
         let corruptions = Corruption::ALL.iter().map(|(name, _)| *name);
         let parts = BadParts::ALL.iter().map(|(name, _)| *name);
         let openings = Damage::ALL.iter().map(|(name, _)| *name);

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use nervix_wire::types::{ResourceEntry, ResourceEntryContent, ResourceFile};
 
-use crate::spool::Spool;
+use crate::archive::spool::Spool;
 
 const BLOCK: u64 = 512;
 /// Two empty blocks end a tar.

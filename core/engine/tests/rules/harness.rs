@@ -13,7 +13,7 @@ use nervix_wire::types::*;
 use nervix_wire::{encode_server, Frame};
 
 use crate::common::frames::*;
-use crate::common::watch::Watch;
+use crate::common::invariants::Watch;
 use crate::common::{Rng, EPOCH, MS, SEC};
 
 pub const REQUEST_TIMEOUT: u64 = 10 * SEC;

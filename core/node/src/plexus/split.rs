@@ -1,7 +1,7 @@
 //! Where one statement ends and the next begins, and which statements are requests of their own. Must not know what
 //! any of them mean.
 
-use crate::lang::lex::string_length;
+use crate::plexus::lex::string_length;
 
 /// One statement of a text, with its semicolon where it has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

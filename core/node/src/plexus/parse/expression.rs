@@ -3,9 +3,9 @@
 use nervix_wire::Form;
 
 use super::{Expected, Parsed, Parser};
-use crate::lang::ast::{BinaryOp, Expr, ExprKind, Function, Name, Scalar, Source};
-use crate::lang::lex::{is_reserved, Symbol, TokenKind};
-use crate::lang::{absent, units, SyntaxError};
+use crate::plexus::ast::{BinaryOp, Expr, ExprKind, Function, Name, Scalar, Source};
+use crate::plexus::lex::{is_reserved, Symbol, TokenKind};
+use crate::plexus::{absent, units, SyntaxError};
 
 /// Deeper expressions are refused, since everything that walks one recurses.
 const MAX_DEPTH: usize = 96;

@@ -102,7 +102,7 @@ pub fn corrupt(kind: &str, frame: &Bytes, corruption: Corruption, dialect: &Dial
         }
         Corruption::UnionTag => set_byte(&mut bytes, &[], BODY_TYPE, UNDECLARED),
         Corruption::UnionNone => set_byte(&mut bytes, &[], BODY_TYPE, 0),
-        Corruption::ReplyTag if crate::kinds::matches(Some("Reply"), kind) => {
+        Corruption::ReplyTag if crate::transport::frame_names::matches(Some("Reply"), kind) => {
             set_byte(&mut bytes, &[BODY], REPLY_BODY_TYPE, UNDECLARED)
         }
         Corruption::DispositionTag if outcome => set_byte(

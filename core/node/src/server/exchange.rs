@@ -18,16 +18,17 @@ use tokio::sync::{mpsc, Notify};
 use tokio::task::JoinSet;
 
 use crate::cluster::replies::{begin_hold, finish_request, send_reply, Answer};
+use crate::cluster::session::{Flight, Progress, Session, IN_FLIGHT_LIMIT};
 use crate::cluster::{rejected, Answered, Cluster};
-use crate::connection::ConnectionControl;
-use crate::counts::{Direction, SessionEnd};
+use crate::faults::corrupt;
+use crate::faults::metrics::{Direction, SessionEnd};
+use crate::faults::trace::{About, Event, Made};
 use crate::faults::{LeaderMove, Place, Spoil, When};
 use crate::graph::Act;
-use crate::grpc::{self, Answering, CallEnd, Envelope, Incoming, MessageReader, Status};
-use crate::journal::{About, Event, Made};
-use crate::outbox::{Finish, Next};
-use crate::session::{Flight, Progress, Session, IN_FLIGHT_LIMIT};
-use crate::{hostile, kinds};
+use crate::transport::connection::ConnectionControl;
+use crate::transport::frame_names;
+use crate::transport::grpc::{self, Answering, CallEnd, Envelope, Incoming, MessageReader, Status};
+use crate::transport::outbox::{Finish, Next};
 
 /// Progress is not reported more often, in milliseconds.
 const SHORTEST_INTERVAL: u64 = 100;
@@ -104,7 +105,7 @@ async fn write(
             None => Envelope::plain(frame.bytes),
             Some(Spoil::Corrupt(corruption)) => {
                 let dialect = &session.outbox.dialect;
-                Envelope::plain(hostile::corrupt(
+                Envelope::plain(corrupt::corrupt(
                     frame.kind,
                     &frame.bytes,
                     corruption,
@@ -291,8 +292,8 @@ impl Reader {
 
     /// Something arrived that is no frame of the protocol, or is in no message.
     fn note_malformed(&self) {
-        self.note(kinds::MALFORMED, About::Nothing);
-        self.cluster.counts.violation(kinds::MALFORMED);
+        self.note(frame_names::MALFORMED, About::Nothing);
+        self.cluster.counts.violation(frame_names::MALFORMED);
     }
 
     fn refuse(&self, status: Status) {
@@ -322,7 +323,7 @@ impl Reader {
                 return None;
             }
         };
-        let kind = kinds::request_kind(&request);
+        let kind = frame_names::request_kind(&request);
         let place = self.session.place();
         let cut = self.cluster.faults.cut(place, Direction::In, kind);
         if let Some((When::Before, finish)) = cut {
@@ -460,7 +461,7 @@ impl Reader {
 
     /// Answers a request that no client may make.
     fn reject(&self, request_id: u64, rejected: RequestRejected) {
-        let what = kinds::rejection(&rejected.rejection);
+        let what = frame_names::rejection(&rejected.rejection);
         self.cluster.counts.violation(what);
         self.answer(request_id, rejected.into());
     }
@@ -519,7 +520,7 @@ async fn process(
     request_id: u64,
     request: ClientRequest,
 ) {
-    let kind = kinds::request_kind(&request);
+    let kind = frame_names::request_kind(&request);
     if let Some(hold) = begin_hold(cluster, session, request_id, When::Before, kind) {
         hold.wait(cluster).await;
     }
@@ -692,11 +693,14 @@ fn handle(
         other => Err(rejected(
             RequestRejection::UnsupportedRequest,
             None,
-            format!("this node does not serve {}", kinds::request_kind(&other)),
+            format!(
+                "this node does not serve {}",
+                frame_names::request_kind(&other)
+            ),
         )),
     };
     Answered::Now(answered.unwrap_or_else(|rejected| {
-        let what = kinds::rejection(&rejected.rejection);
+        let what = frame_names::rejection(&rejected.rejection);
         cluster.counts.violation(what);
         rejected.into()
     }))
@@ -708,7 +712,7 @@ fn in_transaction(
     session: &Session,
     request: &ClientRequest,
 ) -> Option<ReplyBody> {
-    let why = || cluster.forbids(session, kinds::request_kind(request));
+    let why = || cluster.forbids(session, frame_names::request_kind(request));
     Some(match request {
         ClientRequest::SubscribeRequest(_) => ReplyBody::SubscribeOutcome(SubscribeOutcome {
             message: why()?,

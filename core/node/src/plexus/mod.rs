@@ -6,9 +6,11 @@
 pub mod absent;
 pub mod ast;
 pub mod canonical;
+pub(crate) mod did_you_mean;
 pub mod lex;
 pub mod parse;
 pub mod print;
+pub(crate) mod split;
 pub mod units;
 
 #[cfg(test)]

@@ -1,6 +1,9 @@
 //! The nodes' listeners and connections, and what makes a call a session: path, credentials, content type. Must not
 //! know what sessions say.
 
+pub(crate) mod archive_calls;
+pub(crate) mod exchange;
+
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
@@ -23,10 +26,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::TlsAcceptor;
 
 use crate::cluster::Cluster;
-use crate::connection::{ConnectionCommand, ConnectionControl, Wire};
 use crate::faults::CallFailure;
-use crate::grpc::{self, Answering, Status};
-use crate::{calls, exchange, opening};
+use crate::transport::connection::{ConnectionCommand, ConnectionControl, Wire};
+use crate::transport::grpc::{self, Answering, Status};
+use crate::transport::limits;
 
 const SERVICE: &str = "/nervix.session.Session/";
 pub const EXCHANGE: &str = "Exchange";
@@ -337,7 +340,9 @@ impl Server {
                     let (caller, body) = ((node, user, dialect), request.into_body());
                     if method != EXCHANGE {
                         let call = Answering::Waiting(respond, response);
-                        tokio::spawn(calls::serve(cluster, method, caller, body, call, control));
+                        tokio::spawn(archive_calls::serve(
+                            cluster, method, caller, body, call, control,
+                        ));
                     } else if let Ok(stream) = respond.send_response(response, false) {
                         let call = Answering::Begun(stream);
                         tokio::spawn(exchange::serve(cluster, caller, body, call, control));
@@ -362,14 +367,14 @@ impl Server {
     ) -> Result<(Dialect, Response<()>), Response<()>> {
         let dialect = self.cluster.dialect(node);
         let damage = self.cluster.faults.opening(node, method);
-        if matches!(method, calls::UPLOAD | calls::RESTORE) {
-            if let Some(refusal) = opening::refuse_offer(request.headers(), &dialect, damage) {
+        if matches!(method, archive_calls::UPLOAD | archive_calls::RESTORE) {
+            if let Some(refusal) = limits::refuse_offer(request.headers(), &dialect, damage) {
                 self.cluster.counts.call("LimitsRefused");
                 return Err(refusal);
             }
         }
         let mut response = grpc::accepted();
-        opening::announce(response.headers_mut(), &dialect, damage);
+        limits::announce(response.headers_mut(), &dialect, damage);
         Ok((dialect, response))
     }
 
@@ -392,7 +397,7 @@ impl Server {
             return Err(Refusal::NotGrpc(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let called = request.uri().path().strip_prefix(SERVICE);
-        let mut methods = std::iter::once(EXCHANGE).chain(calls::KINDS);
+        let mut methods = std::iter::once(EXCHANGE).chain(archive_calls::KINDS);
         let Some(method) = methods.find(|method| called == Some(*method)) else {
             return Err(Refusal::Status(Status::new(
                 grpc::UNIMPLEMENTED,

@@ -11,7 +11,7 @@ use nervix_wire::types::{
 use nervix_wire::Form;
 use serde_json::{json, Value};
 
-use crate::impact::{self, report};
+use crate::cluster::impact::{self, report};
 
 /// What holds a transaction that a test took over: no session has this number.
 pub const HIDDEN_SESSION: u64 = 0;

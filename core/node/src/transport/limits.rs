@@ -4,7 +4,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use nervix_wire::{Dialect, Form, Limits};
 
-use crate::grpc::{self, Status};
+use crate::transport::grpc::{self, Status};
 
 /// Says that a call was refused for its limits alone, and that nothing of it was taken.
 const CHANGED: HeaderName = HeaderName::from_static("nervix-session-bounds-changed");

@@ -7,7 +7,7 @@ use nervix_wire::types::{ClientRequest, EmitterBatchDecision, EmitterSettlement}
 use parking_lot::Mutex;
 use serde_json::{json, Map, Value};
 
-use crate::counts::Direction;
+use crate::faults::metrics::Direction;
 use crate::faults::When;
 
 /// Entries are remembered up to this number, the oldest forgotten first.

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use serde_json::{json, Value};
 
-use crate::args::Account;
-use crate::contents;
+use crate::archive::contents;
+use crate::archive::spool::{Spool, SpoolWriter};
+use crate::config::Account;
 use crate::graph::ResourceVersion;
-use crate::spool::{Spool, SpoolWriter};
 
 const FORMAT: &str = "nervix-loopback backup 1";
 const MANIFEST: &str = "manifest.json";

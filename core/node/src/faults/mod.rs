@@ -1,6 +1,11 @@
 //! What tests have armed: which frame is cut, spoiled, withheld or answered otherwise, and how often. Must not carry
 //! anything out; whoever asks acts on the answer.
 
+pub(crate) mod corrupt;
+pub(crate) mod metrics;
+pub(crate) mod replies;
+pub(crate) mod trace;
+
 use nervix_wire::types::{
     BackupDownloadFailure, CommandDisposition, LeaderEndpoints, LeaderRedirect, ReplyBody,
     RequestRejection, RestoreUploadFailure, SubscriptionRefusal, UploadFailure,
@@ -8,12 +13,12 @@ use nervix_wire::types::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::answers::Change;
-use crate::counts::Direction;
-use crate::hostile::{BadParts, Corruption};
-use crate::kinds;
-use crate::opening::Damage;
-use crate::outbox::Finish;
+use crate::faults::corrupt::{BadParts, Corruption};
+use crate::faults::metrics::Direction;
+use crate::faults::replies::Change;
+use crate::transport::frame_names;
+use crate::transport::limits::Damage;
+use crate::transport::outbox::Finish;
 
 /// Where something happens; a rule's unset parts match everywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +41,7 @@ impl Scope {
     }
 
     fn matches(&self, place: Place, kind: &str) -> bool {
-        self.covers(place) && kinds::matches(self.kind.as_deref(), kind)
+        self.covers(place) && frame_names::matches(self.kind.as_deref(), kind)
     }
 }
 

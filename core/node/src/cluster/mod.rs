@@ -3,11 +3,17 @@
 
 mod archives;
 mod backups;
+pub(crate) mod clock;
 mod clocks;
 mod effects;
 mod endpoints;
+pub(crate) mod executions;
+pub(crate) mod impact;
+pub(crate) mod load;
 pub mod replies;
 mod restores;
+pub(crate) mod session;
+pub(crate) mod transaction_store;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -31,22 +37,22 @@ use tokio::sync::Notify;
 
 use self::backups::KeptBackup;
 use self::endpoints::Endpoints;
-use crate::args::Account;
-use crate::clock::{machine_nanos, Clock};
-use crate::counts::{Counts, SessionEnd};
+use crate::cluster::clock::{machine_nanos, Clock};
+use crate::cluster::executions::{is_reference, Admission, BadReference, Content, Records};
+use crate::cluster::session::Session;
+use crate::cluster::transaction_store::Transactions;
+use crate::config::Account;
+use crate::faults::metrics::{Counts, SessionEnd};
+use crate::faults::trace::Journal;
 use crate::faults::{Faults, Scope};
 use crate::graph::{
     ClusterStatus, DeliveryMode, Effect, NodeStatus, Now, Published, RowsPayload, StatementResult,
     SubscriptionId, World,
 };
-use crate::journal::Journal;
-use crate::lang::parse::parse_as;
-use crate::outbox::{Finish, Flood, Opens, OutFrame, Outbox};
-use crate::records::{is_reference, Admission, BadReference, Content, Records};
-use crate::session::Session;
-use crate::statements;
-use crate::statements::Statement;
-use crate::transactions::Transactions;
+use crate::plexus::parse::parse_as;
+use crate::plexus::split;
+use crate::plexus::split::Statement;
+use crate::transport::outbox::{Finish, Flood, Opens, OutFrame, Outbox};
 
 pub use self::endpoints::{Answered, ForcedAt};
 
@@ -212,7 +218,8 @@ impl Cluster {
     pub fn user_of(&self, credentials: Option<(String, String)>) -> Option<String> {
         if self.open {
             return Some(
-                credentials.map_or_else(|| crate::args::DEFAULT_USER.to_owned(), |(user, _)| user),
+                credentials
+                    .map_or_else(|| crate::config::DEFAULT_USER.to_owned(), |(user, _)| user),
             );
         }
         let (user, password) = credentials?;
@@ -462,10 +469,10 @@ impl Cluster {
         request: &CommandRequest,
     ) -> Result<CommandOutcome, RequestRejected> {
         let reference = request.execution_reference.as_str();
-        let statements = statements::split(&request.query);
-        let own_request = statements.iter().find_map(|statement| {
-            Some((statement, statements::request_of_its_own(statement.text)?))
-        });
+        let statements = split::split(&request.query);
+        let own_request = statements
+            .iter()
+            .find_map(|statement| Some((statement, split::request_of_its_own(statement.text)?)));
         if let Some((statement, request)) = own_request {
             let message = format!(
                 "`{}` is no command; a client sends {request} for it",

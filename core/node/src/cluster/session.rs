@@ -12,7 +12,7 @@ use tokio::time::{sleep_until, Instant};
 
 use crate::faults::{LeaderMove, Place};
 use crate::graph::SubscriptionId;
-use crate::outbox::{Finish, Outbox};
+use crate::transport::outbox::{Finish, Outbox};
 
 /// Requests that may be unanswered at once.
 pub const IN_FLIGHT_LIMIT: usize = 64;

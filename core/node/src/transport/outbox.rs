@@ -14,8 +14,8 @@ use nervix_wire::Dialect;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::forms;
 use crate::graph::DeliveryMode;
+use crate::transport::compat;
 
 /// Frames of rows that wait for one subscription.
 pub const LANE_FRAMES: usize = 16;
@@ -675,8 +675,8 @@ impl Outbox {
 
 /// A small frame that always fits.
 fn encoded(body: ServerBody, dialect: &Dialect) -> OutFrame {
-    let kind = crate::kinds::body_kind(&body);
-    let message = forms::message(body, dialect);
+    let kind = crate::transport::frame_names::body_kind(&body);
+    let message = compat::message(body, dialect);
     let bytes = nervix_wire::encode_server_in(&message, dialect).unwrap_or_default();
     OutFrame {
         kind,

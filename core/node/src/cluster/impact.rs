@@ -11,7 +11,7 @@ use nervix_wire::types::{
     TransactionOperation, TransactionPreviewIdentity, Unread,
 };
 
-use crate::transactions::{steps, Operation};
+use crate::cluster::transaction_store::{steps, Operation};
 
 /// The report of these operations. `committed` is whether they took effect.
 pub fn report(

@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use nervix_wire::Form;
 
-use crate::lang::units::parse_duration;
+use crate::plexus::units::parse_duration;
 
 /// Everything the command line decides.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::cluster::Cluster;
 use crate::graph::Disposition;
-use crate::statements;
+use crate::plexus::split;
 
 /// Runs a file's statements one by one, USE setting the domain of those after it.
 pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
@@ -16,8 +16,8 @@ pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
         .and_then(|read| read)
         .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
     let mut domain = None;
-    for statement in statements::split(&text) {
-        if let Some(selected) = statements::use_domain(statement.text) {
+    for statement in split::split(&text) {
+        if let Some(selected) = split::use_domain(statement.text) {
             if !cluster.has_domain(&selected) {
                 let message = cluster.no_domain(&selected);
                 return Err(complaint(path, &text, statement.start, &message));
@@ -25,7 +25,7 @@ pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
             domain = Some(selected);
             continue;
         }
-        let result = match statements::request_of_its_own(statement.text) {
+        let result = match split::request_of_its_own(statement.text) {
             Some(request) => {
                 let message = format!("a client sends {request} for this; it cannot be loaded");
                 Err((0, message))

@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::grpc::{Answering, Status};
-use crate::outbox::Finish;
+use crate::transport::grpc::{Answering, Status};
+use crate::transport::outbox::Finish;
 
 pub enum ConnectionCommand {
     Settle(oneshot::Sender<()>),

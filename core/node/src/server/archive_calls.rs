@@ -17,14 +17,15 @@ use nervix_wire::types::{
 use nervix_wire::{Dialect, EncodeError, Frame, Violation};
 use tokio::task::block_in_place;
 
+use crate::archive::spool::{Spool, SpoolWriter};
 use crate::cluster::Cluster;
-use crate::connection::ConnectionControl;
-use crate::counts::Direction;
+use crate::faults::metrics::Direction;
 use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, Delay, Moment, When};
-use crate::grpc::{self, Answering, CallEnd, Envelope, Incoming, MessageReader, Status};
-use crate::outbox::Finish;
-use crate::spool::{Spool, SpoolWriter};
-use crate::{forms, kinds};
+use crate::transport::compat;
+use crate::transport::connection::ConnectionControl;
+use crate::transport::frame_names;
+use crate::transport::grpc::{self, Answering, CallEnd, Envelope, Incoming, MessageReader, Status};
+use crate::transport::outbox::Finish;
 
 pub const UPLOAD: &str = "UploadResource";
 pub const DOWNLOAD: &str = "DownloadBackup";
@@ -181,7 +182,7 @@ impl Call {
             Incoming::End(_) => return Err(Over::Gone),
             Incoming::Refused(status) => status,
         };
-        self.cluster.counts.violation(kinds::MALFORMED);
+        self.cluster.counts.violation(frame_names::MALFORMED);
         Err(Over::Finished(Finish::Status {
             code: defect.code,
             message: defect.message,
@@ -268,7 +269,7 @@ impl Call {
         };
         let mut reply = UploadReply {
             request_id: start.map(|start| start.request_id),
-            disposition: forms::upload(disposition, &self.dialect),
+            disposition: compat::upload(disposition, &self.dialect),
             message,
             diagnostics: Vec::new(),
         };
