@@ -175,7 +175,7 @@ from typing import TypeVar
 E = TypeVar("E", bound=IntEnum)
 
 
-def read(kind: type[E], value: int) -> E | int:
+def enum_or_int(kind: type[E], value: int) -> E | int:
     """The member with this value, or the number itself when there is none."""
     try:
         return kind(value)

@@ -82,7 +82,7 @@ def late(flights: pa.Table) -> pa.Table:
         node.connect() as session,
         ThreadPoolExecutor() as threads,
     ):
-        departures = session.subscribe("departures", where="dep_delay >= $1 AS I32", values=[LATE])
+        departures = session.subscribe("departures", where="dep_delay >= $1 AS I32", params=[LATE])
         # Read while the flights are loaded, so that no queue runs over.
         table = threads.submit(departures.to_arrow, wanted, timeout=60)
         with session.open_producer("flights_in") as producer:

@@ -37,7 +37,7 @@ class BoxOffice:
         self.seats.mkdir(exist_ok=True)
         self.holds = session.open_producer("holds")
         self.journal = WriteJournal(folder / "holds.journal")
-        self.journal.compensate("hold", self.free)
+        self.journal.add_compensation("hold", self.free)
         self.journal.resume(self.holds)
 
     def hold(self, seat: str, customer: str) -> Write:

@@ -23,7 +23,7 @@ app = FastAPI(lifespan=lifespan)
 async def sales(item: str = "lamp") -> StreamingResponse:
     async def events() -> AsyncIterator[str]:  # Ends when the visitor leaves.
         subscribe = app.state.session.subscribe
-        async with subscribe("sales", where="item = $1", values=[item]) as feed:
+        async with subscribe("sales", where="item = $1", params=[item]) as feed:
             async for row in feed.rows():
                 yield f"data: {json.dumps(row)}\n\n"
 

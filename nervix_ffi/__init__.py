@@ -19,14 +19,14 @@ from nervix_ffi._data.schema import Field, Schema
 from nervix_ffi._data.values import REDACTED, Redacted, from_datetime, to_datetime
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
-from nervix_ffi._native.deadline import Cancel
+from nervix_ffi._native.deadline import CancelToken
 from nervix_ffi._native.library import Library, library
 from nervix_ffi._results.archives import Upload
 from nervix_ffi._results.clock_events import ClockChanged, ClockEnded, ClockGap, ClockTick, Pacing
-from nervix_ffi._results.contract import Grant, Policy
-from nervix_ffi._results.events import Ended, Event, Gap, Rows
+from nervix_ffi._results.contract import AckPolicy, Grant
+from nervix_ffi._results.events import Event, Gap, Rows, SubscriptionEnded
 from nervix_ffi._results.load import LoadResult, RowRange
-from nervix_ffi._results.outcome import Fingerprint, ImpactReport, Outcome
+from nervix_ffi._results.outcome import ImpactReport, Outcome, PreviewId
 from nervix_ffi._results.plan_step import PlanStep
 from nervix_ffi._results.submission import SubmissionOutcome
 from nervix_ffi._runtime.write_buffer import FailedRows, WriterStats
@@ -62,9 +62,10 @@ from nervix_ffi.errors import (
 
 __all__ = [
     "REDACTED",
+    "AckPolicy",
     "Batch",
     "BatchFailed",
-    "Cancel",
+    "CancelToken",
     "CancelledError",
     "Clock",
     "ClockChanged",
@@ -80,13 +81,11 @@ __all__ = [
     "DataError",
     "DeadlineError",
     "Delivery",
-    "Ended",
     "Error",
     "Event",
     "Execution",
     "FailedRows",
     "Field",
-    "Fingerprint",
     "Gap",
     "Grant",
     "ImpactReport",
@@ -99,7 +98,7 @@ __all__ = [
     "Pacing",
     "Plan",
     "PlanStep",
-    "Policy",
+    "PreviewId",
     "Producer",
     "ReadOptions",
     "Receipt",
@@ -114,6 +113,7 @@ __all__ = [
     "Submission",
     "SubmissionOutcome",
     "Subscription",
+    "SubscriptionEnded",
     "SubscriptionEndedError",
     "Transaction",
     "TransactionError",

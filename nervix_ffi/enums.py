@@ -12,7 +12,7 @@ from typing import TypeVar
 E = TypeVar("E", bound=IntEnum)
 
 
-def read(kind: type[E], value: int) -> E | int:
+def enum_or_int(kind: type[E], value: int) -> E | int:
     """The member with this value, or the number itself when there is none."""
     try:
         return kind(value)
@@ -318,9 +318,9 @@ class TransactionState(NamedEnum):
     EXPIRED = 6
 
 
-class Standing(NamedEnum):
+class TransactionBinding(NamedEnum):
     """What has become of a transaction that the host began."""
 
-    OVER = 0
-    HELD = 1
+    FINISHED = 0
+    ACTIVE = 1
     LOST = 2

@@ -123,7 +123,7 @@ class DeadlineError(Error, TimeoutError):
 
 
 class CancelledError(Error):
-    """A ``Cancel`` ended the call. This is not asyncio's CancelledError.
+    """A ``CancelToken`` ended the call. This is not asyncio's CancelledError.
 
     A command may have happened all the same: run its ``execution`` again to find out.
     """

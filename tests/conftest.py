@@ -34,9 +34,9 @@ if os.environ.get("CI") == "true":
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """``--form nxsm`` has the tests use nodes as older servers are."""
+    """``--protocol nxsm`` has the tests use nodes as older servers are."""
     parser.addoption(
-        "--form",
+        "--protocol",
         choices=("nxsm", "nxel"),
         help="which form of the protocol nodes speak, unless a test says it",
     )
@@ -47,10 +47,10 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell starts background jobs with SIGINT ignored, and child processes would inherit that.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    if form := config.getoption("--form"):
+    if protocol := config.getoption("--protocol"):
         patch = pytest.MonkeyPatch()
         config.add_cleanup(patch.undo)
-        patch.setenv("NERVIX_LOOPBACK_FORM", form)
+        patch.setenv("NERVIX_LOOPBACK_PROTOCOL", protocol)
         translate_graphs(patch)
 
 

@@ -29,7 +29,7 @@ class LoopWithoutReaders(asyncio.SelectorEventLoop):
 
 @pytest.fixture
 def node() -> Iterator[LoopbackNode]:
-    with LoopbackNode(load=SHOP_GRAPH.read_text(encoding="utf-8"), form="nxel") as node:
+    with LoopbackNode(load=SHOP_GRAPH.read_text(encoding="utf-8"), protocol="nxel") as node:
         yield node
 
 
@@ -91,7 +91,7 @@ def test_command_line_uses_utf8(node: LoopbackNode, folder: Path) -> None:
 
     (folder / "sales.csv").write_text("item,cents\nStühle 世界,4200\n", encoding="utf-8")
     nervix("load", "till", folder / "sales.csv")
-    delivery = Path(nervix("take", "ledger", "-n", "1", "-o", folder).strip())
+    delivery = Path(nervix("consume", "ledger", "-n", "1", "-o", folder).strip())
     assert "Stühle 世界" in delivery.read_text(encoding="utf-8")
 
 

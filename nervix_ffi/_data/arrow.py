@@ -81,7 +81,7 @@ class Table:
 
     def to_pandas(self) -> pandas.DataFrame:
         """The rows as a pandas DataFrame. Needs pyarrow. Integers with nulls have a nullable type of pandas, such as Int64."""
-        return frame_of(self.to_arrow())
+        return to_dataframe(self.to_arrow())
 
     def to_polars(self) -> polars.DataFrame:
         """The rows as a polars DataFrame."""
@@ -119,7 +119,7 @@ def schema_pointer(capsule: object) -> CData:
     return ffi.cast("struct ArrowSchema *", _get_pointer(capsule, b"arrow_schema"))
 
 
-def frame_of(table: Any) -> pandas.DataFrame:
+def to_dataframe(table: Any) -> pandas.DataFrame:
     """The DataFrame of a pyarrow table or batch. By itself, pyarrow makes floats of integers with nulls, and changes large ones."""
     import pandas
 

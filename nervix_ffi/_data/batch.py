@@ -64,7 +64,7 @@ class Batch(Table, RowContainer):
         Raises:
             InvalidArgumentError: The data does not match ``schema``.
         """
-        return batch_of(batch_schema(schema), data, cast)
+        return to_batch(batch_schema(schema), data, cast)
 
     def __len__(self) -> int:
         return self._count
@@ -113,7 +113,7 @@ def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Colu
     )
 
 
-def batch_of(schema: Schema, data: BatchData, cast: bool) -> Batch:
+def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
     """Convert Arrow data or dicts to a batch with the schema of a producer or a consumer.
 
     Raises:
@@ -139,4 +139,4 @@ def batch_of(schema: Schema, data: BatchData, cast: bool) -> Batch:
 
 def arrow_schema(schema: Schema) -> pyarrow.Schema:
     """The fields of a schema as pyarrow has them."""
-    return batch_of(batch_schema(schema), [], cast=False).to_arrow().schema
+    return to_batch(batch_schema(schema), [], cast=False).to_arrow().schema

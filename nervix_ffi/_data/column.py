@@ -151,7 +151,7 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
         return Column(field, states, values.cast(FORMATS[kind]), offsets)
     if kind not in (Type.STRING, Type.BYTES):
         raise UnsupportedError(
-            f"column {field.name} is of {field.spelling}, a type that this version cannot read"
+            f"column {field.name} is of {field.type_name}, a type that this version cannot read"
         )
     length = ffi.new("size_t *")
     check(cells.varlen(index, level, NULL, 0, NULL, 0, length))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, stream_of
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.library import ffi, lib
-from nervix_ffi._native.marshal import NULL, Out, check, read_text, results
+from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, read_text
 from nervix_ffi.errors import DataError
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def convert_arrow(
     stream, _owner = stream_of(data)
     check(
         lib.nxx_batch_from_stream(
-            schema._native, stream, *_encode(options), batch.place, report.place
+            schema._native, stream, *_encode(options), batch.address, report.address
         )
     )
     if batch.pointer == NULL:
@@ -44,7 +44,7 @@ def convert_text(
     with ffi.from_buffer("uint8_t[]", block) as data:
         check(
             lib.nxx_batch_from_text(
-                schema._native, data, len(block), *_encode(options), batch.place, report.place
+                schema._native, data, len(block), *_encode(options), batch.address, report.address
             )
         )
     consumed = _read_report(report)
@@ -55,7 +55,7 @@ def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
     """Return the columns of the complete rows in a block, and how much was consumed."""
     report = Out("nxx_text", lib.nxx_text_free)
     with ffi.from_buffer("uint8_t[]", block) as data:
-        check(lib.nxx_infer_columns(data, len(block), *_encode(options), report.place))
+        check(lib.nxx_infer_columns(data, len(block), *_encode(options), report.address))
     return _read_report(report)
 
 
@@ -63,8 +63,8 @@ def format_rows(data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOpt
     """Return rows as CSV without a header, or as JSON Lines."""
     text = Out("nxx_text", lib.nxx_text_free)
     stream, _owner = stream_of(data)
-    check(lib.nxx_text_from_stream(stream, *_encode(options), text.place))
-    return bytes(results(lib.nxx_text_read, text.take(), out="bytes")[0])
+    check(lib.nxx_text_from_stream(stream, *_encode(options), text.address))
+    return bytes(call_with_outputs(lib.nxx_text_read, text.take(), out="bytes")[0])
 
 
 def relocate(error: DataError, file: str | None, row: int, line: int | None = None) -> DataError:

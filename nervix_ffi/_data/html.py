@@ -32,7 +32,7 @@ def show_schema(schema: Schema) -> str:
     """A line for each field, and for each field of the branch's key."""
     rows = [(field.name, str(field)[len(field.name) + 1 :]) for field in schema.fields]
     rows += [
-        (field.name, f"{field.spelling}, key of {schema.branch}") for field in schema.key_fields
+        (field.name, f"{field.type_name}, key of {schema.branch}") for field in schema.key_fields
     ]
     return _table(["field", "type"], rows[:FIELDS], f"{len(rows)} fields")
 

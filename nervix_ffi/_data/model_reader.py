@@ -117,7 +117,7 @@ def _find_converter(hint: Hint, levels: Sequence[Level]) -> Converter:
     choices = {list: None} if len(levels) > 1 else _READ_AS.get(levels[0].type, {int: None})
     if hint.kind not in tuple(choices):
         expected = " or ".join(kind.__name__ for kind in choices)
-        raise TypeError(f"annotate {Field('', tuple(levels)).spelling} as {expected}")
+        raise TypeError(f"annotate {Field('', tuple(levels)).type_name} as {expected}")
     if hint.element is not None and (convert := _find_converter(hint.element, levels[1:])):
         return lambda items: (hint.wrapper or list)(map(convert, items))
     return choices[hint.kind] or hint.wrapper

@@ -70,7 +70,7 @@ class Hint(NamedTuple):
     nullable: bool = False
     redactable: bool = False
     sensitive: bool = False
-    spelling: str = ""
+    type_name: str = ""
 
 
 def is_pydantic(model: type) -> bool:
@@ -166,7 +166,7 @@ def _parse_hint(annotation: Any) -> Hint:
         text = " ".join(note for note in notes if note.isupper())
         marked = any("SENSITIVE" in note or note.lower() == "sensitive" for note in notes)
         return hint._replace(
-            spelling=text.replace("SENSITIVE", "").strip() or hint.spelling,
+            type_name=text.replace("SENSITIVE", "").strip() or hint.type_name,
             sensitive=hint.sensitive or marked,
         )
     if _qualifier(annotation) in ("Required", "NotRequired", "ReadOnly", "Final"):

@@ -8,7 +8,7 @@ from datetime import datetime
 from math import inf
 from typing import Any
 
-from nervix_ffi._data.batch import Batch, batch_of
+from nervix_ffi._data.batch import Batch, to_batch
 from nervix_ffi._data.column import FORMATS
 from nervix_ffi._data.models import as_dict, unwrap
 from nervix_ffi._data.rows import NANOSECONDS, pack_rows
@@ -68,7 +68,7 @@ class RowEncoder:
     def _convert(self, cells: dict[Any, Any]) -> tuple[tuple[Any, ...], int]:
         """Let the conversion table decide about a row that is not plainly valid."""
         try:
-            values = tuple(batch_of(self._schema, [cells], self._cast).rows()[0].values())
+            values = tuple(to_batch(self._schema, [cells], self._cast).rows()[0].values())
         except DataError as error:
             raise DataError(error.reason, column=error.column) from None
         sizes = (

@@ -124,7 +124,7 @@ def pack_rows(
     """Pack dicts or tuples that need no conversion. Raises TypeError for any other."""
     rows, found = tuple(rows), 0
     out = Out("nx_batch_builder", lib.nx_batch_builder_free)
-    check(lib.nx_batch_builder_new(schema._native, len(rows), out.place))
+    check(lib.nx_batch_builder_new(schema._native, len(rows), out.address))
     builder = out.take()
     for index, (field, key) in enumerate(zip(schema.fields, keys)):
         level, scalar = len(field.levels) - 1, field.levels[-1].type
@@ -145,7 +145,7 @@ def pack_rows(
     if found != sum(map(len, rows)) or len(set(keys)) < len(keys):  # Some key may have no field.
         raise TypeError
     out = Out("nx_batch", lib.nx_batch_release)
-    check(lib.nx_batch_builder_finish(builder, out.place))
+    check(lib.nx_batch_builder_finish(builder, out.address))
     return out.take()
 
 

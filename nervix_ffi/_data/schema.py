@@ -15,10 +15,10 @@ from nervix_ffi._data.arrow import (
 )
 from nervix_ffi._data.html import show_schema
 from nervix_ffi._native.library import bundled, ffi, lib
-from nervix_ffi._native.marshal import NULL, Out, check, encode, read_bytes, results
+from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, encode, read_bytes
 from nervix_ffi._plexus.lexer import fold_name, identifier, tokenize
 from nervix_ffi._text import one_line
-from nervix_ffi.enums import Part, Type, read
+from nervix_ffi.enums import Part, Type, enum_or_int
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -51,12 +51,12 @@ class Field(NamedTuple):
         return len(self.levels) > 1
 
     @property
-    def spelling(self) -> str:
+    def type_name(self) -> str:
         """The type as in a statement, for example ``VEC<ARRAY<DATETIME, 2>>``."""
         return _spell(self.levels)
 
     def __str__(self) -> str:
-        return f"{self.name} {self.spelling}{' OPTIONAL' if self.nullable else ''}{' SENSITIVE' if self.sensitive else ''}"
+        return f"{self.name} {self.type_name}{' OPTIONAL' if self.nullable else ''}{' SENSITIVE' if self.sensitive else ''}"
 
 
 def _spell(levels: tuple[Level, ...]) -> str:
@@ -296,7 +296,7 @@ def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
 
 def read_schema(schema: CData, lib: Lib = lib) -> Schema:
     """A copy of a schema of the library."""
-    branch = results(lib.nx_schema_branch, schema, out="text")
+    branch = call_with_outputs(lib.nx_schema_branch, schema, out="text")
     return Schema(
         _read_fields(schema, Part.ROWS, lib),
         _read_fields(schema, Part.BRANCH_KEY, lib),
@@ -307,7 +307,7 @@ def read_schema(schema: CData, lib: Lib = lib) -> Schema:
 def batch_schema(source: SchemaLike) -> Schema:
     """A schema that batches can be built from, without a producer."""
     out = Out("nx_schema", bundled.nx_schema_free)
-    check(bundled.nxx_fields_schema(native_fields(source, bundled), out.place))
+    check(bundled.nxx_fields_schema(native_fields(source, bundled), out.address))
     return own_schema(out.take(), bundled)
 
 
@@ -332,7 +332,7 @@ def _read_fields(schema: CData, part: Part, lib: Lib) -> tuple[Field, ...]:
         levels = []
         for level in range(count[0]):
             check(lib.nx_schema_field_level(schema, part, index, level, kind, elements))
-            levels.append(Level(read(Type, kind[0]), elements[0]))
+            levels.append(Level(enum_or_int(Type, kind[0]), elements[0]))
         fields.append(
             Field(
                 read_bytes(name, length).decode("utf-8", "replace"),

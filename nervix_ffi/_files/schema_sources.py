@@ -68,8 +68,8 @@ def _is_sensitive(hint: Hint) -> bool:
 
 
 def _spell(hint: Hint) -> str:
-    if hint.spelling:
-        return hint.spelling
+    if hint.type_name:
+        return hint.type_name
     if hint.element is not None and not hint.element.nullable:
         return f"VEC<{_spell(hint.element)}>"
     if hint.kind not in tuple(_SPELLINGS):

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
 #: What a timeout of 0 waits, in seconds. The library ends a call whose time is over before it hands out what has arrived.
-SHORTEST_WAIT = 0.01
+MIN_WAIT_S = 0.01
 
 #: How often a wait outside the library checks its cancel token.
 POLL_INTERVAL_S = 0.05
@@ -33,16 +33,16 @@ def _deadline(timeout: float | None, least: float = 0.0) -> float:
     return time.monotonic() + max(timeout, least)
 
 
-class Cancel:
+class CancelToken:
     """Ends the calls that it is given to, from any thread.
 
-    >>> cancel = nervix_ffi.Cancel()
+    >>> cancel = nervix_ffi.CancelToken()
     >>> cancel.trigger()
     >>> session.execute("SHOW CLUSTER STATUS;", cancel=cancel)
     Traceback (most recent call last):
     nervix_ffi.errors.CancelledError: ...
 
-    ``Cancel(timeout=2.5)`` also ends them with DeadlineError 2.5 seconds after it was made, so that several calls share one timeout.
+    ``CancelToken(timeout=2.5)`` also ends them with DeadlineError 2.5 seconds after it was made, so that several calls share one timeout.
     A command that was sent before goes on at the server.
     """
 
@@ -63,16 +63,18 @@ class Cancel:
             lib.nx_cancel_trigger(token)
 
 
-class Limit:
+class Deadline:
     """The deadline of one public call, fixed when the call was made, and its Cancel."""
 
     __slots__ = ("cancel", "deadline")
 
-    def __init__(self, timeout: float | None, cancel: Cancel | None, least: float = 0.0) -> None:
+    def __init__(
+        self, timeout: float | None, cancel: CancelToken | None, least: float = 0.0
+    ) -> None:
         self.cancel = cancel
         self.deadline = _deadline(timeout, least)
         if cancel is not None:
-            if not isinstance(cancel, Cancel):
+            if not isinstance(cancel, CancelToken):
                 raise TypeError(f"cancel must be a nervix_ffi.Cancel, not {type(cancel).__name__}")
             self.deadline = min(self.deadline, cancel._deadline)
 

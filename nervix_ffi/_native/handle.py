@@ -6,18 +6,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from nervix_ffi._native.library import extension, lib
+from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import check
 from nervix_ffi._pickling import refuse_pickling
 from nervix_ffi.errors import CancelledError, ClosedError, Error
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
-    from nervix_ffi._native.deadline import Limit
+    from nervix_ffi._native.deadline import Deadline
     from nervix_ffi._native.log import Log
 
 #: Whether a call can return while it is still pending, to be resumed later.
-SLICES = extension("nxx_cancel_in_slices")
+SLICES = has_extension("nxx_cancel_in_slices")
 
 #: Placeholder for the call's native cancel token in the arguments of ``wait``.
 TOKEN: Final = object()
@@ -74,7 +74,7 @@ class Call:
         self,
         handle: Handle | None,
         function: Callable[..., CData],
-        limit: Limit,
+        limit: Deadline,
         arguments: tuple[object, ...],
         token: CData,
     ) -> None:
@@ -104,7 +104,7 @@ class Call:
                 message = f"the {handle.what} was closed while the call waited: {failure}"
                 raise ClosedError(message) from None
             raise failure
-        return not (SLICES and lib.nxx_cancel_goes_on(self._token))
+        return not (SLICES and lib.nxx_cancel_is_pending(self._token))
 
     def stop(self) -> None:
         """Cancel the call. It still returns a result that has already arrived."""
@@ -112,7 +112,7 @@ class Call:
 
     def abandon(self) -> None:
         """Cancel a pending call and resume it once, so that it writes a result that has arrived."""
-        if SLICES and lib.nxx_cancel_goes_on(self._token):
+        if SLICES and lib.nxx_cancel_is_pending(self._token):
             self.stop()
             with suppress(Error):
                 self.is_over()

@@ -24,7 +24,7 @@ except ImportError as missing:  # pragma: no cover - only in a source tree that 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import Lib
 
-__all__ = ["VARIABLE", "Library", "bundled", "compiled", "extension", "ffi", "lib", "library"]
+__all__ = ["VARIABLE", "Library", "bundled", "compiled", "ffi", "has_extension", "lib", "library"]
 
 #: The environment variable that selects the library that owns sessions.
 VARIABLE = "NERVIX_CLIENT_LIBRARY"
@@ -155,6 +155,6 @@ def library() -> Library:
 
 
 @cache
-def extension(prefix: str) -> bool:
+def has_extension(prefix: str) -> bool:
     """Return whether every function whose name starts with ``prefix`` is available."""
     return not any(name.startswith(prefix) for name in unsupported)

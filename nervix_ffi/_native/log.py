@@ -9,7 +9,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from nervix_ffi._native.library import extension, lib
+from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import Out, read_text
 from nervix_ffi._text import one_line
 
@@ -67,7 +67,7 @@ class Log:
 
 def _drain(session: CData) -> list[Notice]:
     out = Out("nxx_text", lib.nxx_text_free)
-    if not lib.nxx_session_records(session, out.place):
+    if not lib.nxx_session_records(session, out.address):
         return []
     notices = []
     for record in json.loads(read_text(out)):
@@ -90,6 +90,6 @@ def _log_at(unix_millis: int, level: int, message: str) -> None:
         logger.handle(record)
 
 
-def log_of(session: CData) -> Log | None:
+def open_log(session: CData) -> Log | None:
     """Return a session's log, or None if the library keeps none."""
-    return Log(session) if extension("nxx_session_records") else None
+    return Log(session) if has_extension("nxx_session_records") else None

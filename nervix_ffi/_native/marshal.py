@@ -6,9 +6,9 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._native.library import VARIABLE, extension, ffi, lib, library
+from nervix_ffi._native.library import VARIABLE, ffi, has_extension, lib, library
 from nervix_ffi._text import one_line
-from nervix_ffi.enums import OpenRefusal, RestorationCause, read
+from nervix_ffi.enums import OpenRefusal, RestorationCause, enum_or_int
 from nervix_ffi.errors import (
     ERROR_CLASSES,
     ConnectError,
@@ -38,7 +38,7 @@ def unsupported_error(feature: str) -> UnsupportedError:
 
 def require(prefix: str, feature: str) -> None:
     """Raise UnsupportedError for ``feature`` unless the extensions with this prefix exist."""
-    if not extension(prefix):
+    if not has_extension(prefix):
         raise unsupported_error(feature)
 
 
@@ -86,12 +86,12 @@ def _value(places: list[CData], at: int) -> object:
     return places[at][0]
 
 
-def results(function: Callable[..., Any], *arguments: object, out: str) -> Any:
+def call_with_outputs(function: Callable[..., Any], *arguments: object, out: str) -> Any:
     """Call a C function and return its out-parameters, or None if it returns false.
 
     ``out`` lists their types. "text" and "bytes" each stand for a pointer and a length:
 
-        name, generation = results(lib.nx_event_subscription, event, out="text uint64_t")
+        name, generation = call_with_outputs(lib.nx_event_subscription, event, out="text uint64_t")
     """
     types, readers = _places(out)
     places = [ffi.new(c_type) for c_type in types]
@@ -120,32 +120,32 @@ def borrowed(pointer: CData, length: int, owner: CData) -> memoryview:
 class Out:
     """An out-parameter for a new native object. It frees the object unless that is taken."""
 
-    __slots__ = ("_free", "place")
+    __slots__ = ("_free", "address")
 
     def __init__(self, c_type: str, free: Release) -> None:
         self._free = free
-        self.place: CData = ffi.new(f"{c_type} **")
+        self.address: CData = ffi.new(f"{c_type} **")
 
     def __del__(self) -> None:
-        if hasattr(self, "place") and self.place[0] != NULL:  # Ctrl-C may have ended __init__.
-            self._free(self.place[0])
+        if hasattr(self, "address") and self.address[0] != NULL:  # Ctrl-C may have ended __init__.
+            self._free(self.address[0])
 
     @property
     def pointer(self) -> CData:
         """The object. NULL when the library made none, and after ``take``."""
-        pointer: CData = self.place[0]
+        pointer: CData = self.address[0]
         return pointer
 
     def take(self) -> CData:
         """Take the object, which is then freed with its last reference."""
         # In this order, Ctrl-C can at worst leak the object, and never free it twice.
-        pointer, self.place[0] = self.place[0], NULL
+        pointer, self.address[0] = self.address[0], NULL
         return ffi.gc(pointer, self._free)
 
 
 def read_text(out: Out) -> str:
     """Take and decode an nxx_text."""
-    (text,) = results(lib.nxx_text_read, out.take(), out="text")
+    (text,) = call_with_outputs(lib.nxx_text_read, out.take(), out="text")
     return str(text)
 
 
@@ -153,11 +153,11 @@ def read_restoration(
     function: Callable[..., bool], event: CData
 ) -> tuple[RestorationCause | int | None, str | None, float | None]:
     """Return the cause, message and retry delay in seconds of a failed restoration, if known."""
-    found = results(function, event, out="nxx_restoration_cause text uint64_t")
+    found = call_with_outputs(function, event, out="nxx_restoration_cause text uint64_t")
     if found is None:
         return None, None, None
     cause, message, delay_ns = found
-    return read(RestorationCause, cause), message, delay_ns / 1e9
+    return enum_or_int(RestorationCause, cause), message, delay_ns / 1e9
 
 
 def check(error: CData) -> None:
@@ -168,13 +168,13 @@ def check(error: CData) -> None:
 
 def read_error(error: CData, lib: Lib = lib) -> Error:
     """Convert a native error to an exception. ``lib`` is the library that created it."""
-    (message,) = results(lib.nx_error_message, error, out="text")
-    refusal = results(lib.nx_error_open_refusal, error, out="nx_open_refusal")
+    (message,) = call_with_outputs(lib.nx_error_message, error, out="text")
+    refusal = call_with_outputs(lib.nx_error_open_refusal, error, out="nx_open_refusal")
     if refusal is not None and refusal[0] in _NO_CREDIT:
         message += "; pass a smaller credit_bytes to every producer and consumer, or close some"
     failure = ERROR_CLASSES.get(lib.nx_error_kind_of(error), Error)(one_line(message))
-    if isinstance(failure, ConnectError) and extension("nxx_error_unauthenticated"):
+    if isinstance(failure, ConnectError) and has_extension("nxx_error_unauthenticated"):
         failure.unauthenticated = lib.nxx_error_unauthenticated(error)
     if refusal is not None:
-        failure.refusal = read(OpenRefusal, refusal[0])
+        failure.refusal = enum_or_int(OpenRefusal, refusal[0])
     return failure

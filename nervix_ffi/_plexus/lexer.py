@@ -28,7 +28,7 @@ def tokenize(source: str, *, comments: bool = True) -> list[Token]:
     """Split any text into tokens, omitting whitespace."""
     data = source.encode("utf-8", "replace")
     out = Out("nxx_text", lib.nxx_text_free)
-    check(lib.nxx_script_tokenize(data, len(data), out.place))
+    check(lib.nxx_script_tokenize(data, len(data), out.address))
     tokens, end, previous_byte = [], 0, 0
     for kind, start_byte, end_byte in json.loads(read_text(out)):
         start = end + len(data[previous_byte:start_byte].decode())
@@ -49,7 +49,7 @@ def redact(text: str, statement: str = "") -> str:
     """
     data, query = text.encode("utf-8", "replace"), statement.encode("utf-8", "replace")
     out = Out("nxx_text", lib.nxx_text_free)
-    check(lib.nxx_script_redact(data, len(data), query, len(query), out.place))
+    check(lib.nxx_script_redact(data, len(data), query, len(query), out.address))
     return read_text(out)
 
 

@@ -97,7 +97,7 @@ def split(script: str) -> list[Statement]:
     """Split a script into classified statements."""
     data = encode(script, "the script")
     out = Out("nxx_text", lib.nxx_text_free)
-    check(lib.nxx_script_split(data, len(data), out.place))
+    check(lib.nxx_script_split(data, len(data), out.address))
     return [
         Statement(
             data[part["start"] : part["end"]].decode("utf-8") + ";",
@@ -108,16 +108,16 @@ def split(script: str) -> list[Statement]:
     ]
 
 
-def bound(query: str, values: Sequence[object] | None) -> str:
+def bind_params(query: str, params: Sequence[object] | None) -> str:
     """Replace the parameters $1, $2, ... with literals, except in strings and comments."""
     encode(query, "the command")
-    if values is None:
+    if params is None:
         if "$" not in query:
             return query
-        values = ()
-    if isinstance(values, (str, bytes, bytearray, Mapping, set, frozenset)):
+        params = ()
+    if isinstance(params, (str, bytes, bytearray, Mapping, set, frozenset)):
         raise TypeError("values is a list, with one value for $1, one for $2 and so on")
-    parameters = {f"${number}": value for number, value in enumerate(values, 1)}
+    parameters = {f"${number}": value for number, value in enumerate(params, 1)}
     tokens = tokenize(query, comments=False)
     words = ["", *(token.text.upper() for token in tokens), ""]
     parts: list[str] = []
@@ -152,14 +152,14 @@ def state_statement(relay: str, key: Mapping[str, object] | None) -> str:
     if not key:
         return query
     pairs = (f"{identifier(name, 'field')} = ${number}" for number, name in enumerate(key, 1))
-    return bound(f"{query} FOR BRANCH KEY {{ {', '.join(pairs)} }}", list(key.values()))
+    return bind_params(f"{query} FOR BRANCH KEY {{ {', '.join(pairs)} }}", list(key.values()))
 
 
 def subscribe_statement(
     source: str,
     *,
     where: str | None,
-    values: Sequence[object] | None,
+    params: Sequence[object] | None,
     name: str | None,
     delivery: str | None,
     sample_rate: float | Decimal | None,
@@ -175,7 +175,7 @@ def subscribe_statement(
             raise InvalidArgumentError(
                 "source is a whole statement; write where, name, delivery and sample_rate into it"
             )
-        return bound(source, values)
+        return bind_params(source, params)
     relay = identifier(source, "relay")
     if name is None:
         suffix = f"_{uuid.uuid4().hex}"
@@ -188,12 +188,12 @@ def subscribe_statement(
     if sample_rate is not None:
         words.append(f"BATCH SAMPLE RATE {_format_rate(sample_rate)}")
     if where is not None:
-        condition = bound(where, values)
+        condition = bind_params(where, params)
         statements = split(f"WHERE {condition}")
         if len(statements) > 1:
             raise InvalidArgumentError("where must be one condition, without a second statement")
         words.append(statements[0].text.removesuffix(";"))
-    elif values is not None:
+    elif params is not None:
         raise InvalidArgumentError("values needs a where condition with parameters such as $1")
     return " ".join(words) + ";"
 

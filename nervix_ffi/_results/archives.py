@@ -6,8 +6,8 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._native.library import extension, lib
-from nervix_ffi._native.marshal import results
+from nervix_ffi._native.library import has_extension, lib
+from nervix_ffi._native.marshal import call_with_outputs
 from nervix_ffi._partial import partial_result
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class Restore:
 
 
 def _read_details(outcome: CData) -> dict[str, Any]:
-    text = results(lib.nxx_outcome_archive, outcome, out="text")
+    text = call_with_outputs(lib.nxx_outcome_archive, outcome, out="text")
     return json.loads(*text) if text else {}
 
 
@@ -130,11 +130,11 @@ def read_upload(outcome: CData) -> Upload | None:
 
 def read_backup(outcome: CData) -> Backup | None:
     """Read the summary of a completed backup from a native outcome."""
-    values = results(lib.nx_outcome_backup, outcome, out="uint64_t bytes")
+    values = call_with_outputs(lib.nx_outcome_backup, outcome, out="uint64_t bytes")
     if values is None:
         return None
     summary = {"total_bytes": values[0], "digest": values[1].hex()}
-    if not extension("nxx_outcome_archive"):
+    if not has_extension("nxx_outcome_archive"):
         return partial_result(Backup, summary)
     details = _read_details(outcome)
     details["domains"] = tuple(BackupDomain(**domain) for domain in details["domains"])
@@ -143,12 +143,14 @@ def read_backup(outcome: CData) -> Backup | None:
 
 def read_restore(outcome: CData) -> Restore | None:
     """Read the report of a restore from a native outcome."""
-    values = results(lib.nx_outcome_restore, outcome, out="bool uint64_t uint64_t uint64_t bool")
+    values = call_with_outputs(
+        lib.nx_outcome_restore, outcome, out="bool uint64_t uint64_t uint64_t bool"
+    )
     if values is None:
         return None
     names = "dry_run", "domain_count", "resource_versions", "models", "failed"
     summary = dict(zip(names, values, strict=True))
-    if not extension("nxx_outcome_archive"):
+    if not has_extension("nxx_outcome_archive"):
         return partial_result(Restore, summary)
     details = _read_details(outcome)
     details["users"] = details["users"] and RestoredUsers(**details["users"])

@@ -6,8 +6,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import read_restoration, results
-from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, RestorationCause, read
+from nervix_ffi._native.marshal import call_with_outputs, read_restoration
+from nervix_ffi.enums import (
+    ClockEndReason,
+    ClockEventKind,
+    ClockState,
+    RestorationCause,
+    enum_or_int,
+)
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -128,26 +134,30 @@ PACING, TICK = "uint64_t uint64_t int64_t int64_t double", "uint64_t int64_t int
 
 def read_clock_event(event: CData) -> ClockEvent:
     """Copy a native clock event. The caller keeps ownership."""
-    (domain,) = results(lib.nx_clock_event_domain, event, out="text")
-    kind = read(ClockEventKind, lib.nx_clock_event_kind_of(event))
+    (domain,) = call_with_outputs(lib.nx_clock_event_domain, event, out="text")
+    kind = enum_or_int(ClockEventKind, lib.nx_clock_event_kind_of(event))
     if kind == ClockEventKind.ENDED:
         return ClockEnded(
             domain,
-            read(
+            enum_or_int(
                 ClockEndReason,
-                *results(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason"),
+                *call_with_outputs(lib.nx_clock_event_end_reason, event, out="nx_clock_end_reason"),
             ),
         )
     if kind == ClockEventKind.RESTORATION_FAILED:
         return ClockGap(domain, kind, *read_restoration(lib.nxx_clock_event_restoration, event))
     if kind not in (ClockEventKind.STATE, ClockEventKind.TICK):
         return ClockGap(domain, kind)
-    (generation,) = results(lib.nx_clock_event_generation, event, out="uint64_t")
+    (generation,) = call_with_outputs(lib.nx_clock_event_generation, event, out="uint64_t")
     if kind == ClockEventKind.TICK:
-        return ClockTick(domain, generation, *results(lib.nx_clock_event_tick, event, out=TICK))
-    state = read(ClockState, *results(lib.nx_clock_event_state, event, out="nx_clock_state"))
+        return ClockTick(
+            domain, generation, *call_with_outputs(lib.nx_clock_event_tick, event, out=TICK)
+        )
+    state = enum_or_int(
+        ClockState, *call_with_outputs(lib.nx_clock_event_state, event, out="nx_clock_state")
+    )
     pacing = (
-        Pacing(*results(lib.nx_clock_event_paced, event, out=PACING))
+        Pacing(*call_with_outputs(lib.nx_clock_event_paced, event, out=PACING))
         if state == ClockState.PACED
         else None
     )

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import results
-from nervix_ffi.enums import CompletionKind, CompletionStatus, read
+from nervix_ffi._native.marshal import call_with_outputs
+from nervix_ffi.enums import CompletionKind, CompletionStatus, enum_or_int
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -42,7 +42,7 @@ def read_suggestions(suggestions: CData, text: str) -> Suggestions:
     data = text.encode("utf-8")
     items = []
     for index in range(lib.nx_suggestions_count(suggestions)):
-        kind, value, start, end, replacement = results(
+        kind, value, start, end, replacement = call_with_outputs(
             lib.nx_suggestions_at,
             suggestions,
             index,
@@ -50,8 +50,12 @@ def read_suggestions(suggestions: CData, text: str) -> Suggestions:
         )
         # The library counts bytes.
         start, end = (len(data[:offset].decode("utf-8", "ignore")) for offset in (start, end))
-        items.append(Suggestion(read(CompletionKind, kind), value, start, end, replacement))
-    (continuation,) = results(lib.nx_suggestions_continuation, suggestions, out="text") or (None,)
+        items.append(Suggestion(enum_or_int(CompletionKind, kind), value, start, end, replacement))
+    (continuation,) = call_with_outputs(
+        lib.nx_suggestions_continuation, suggestions, out="text"
+    ) or (None,)
     return Suggestions(
-        read(CompletionStatus, lib.nx_suggestions_status(suggestions)), tuple(items), continuation
+        enum_or_int(CompletionStatus, lib.nx_suggestions_status(suggestions)),
+        tuple(items),
+        continuation,
     )

@@ -18,11 +18,11 @@ class Grant:
 
 
 @dataclass(frozen=True)
-class Policy:
+class AckPolicy:
     """How the server handles batches. ``outstanding`` is 1 for SEQUENTIAL; times are in nanoseconds."""
 
     window: AckWindow | int
     outstanding: int
-    ack_timeout: int
+    ack_timeout_ns: int
     retry_backoff: int
     retry_max_backoff: int

@@ -14,12 +14,19 @@ from nervix_ffi._data.column import Cells, Column, dicts, read_column
 from nervix_ffi._data.html import show_rows
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.schema import Schema, read_schema
-from nervix_ffi._native.library import extension, ffi, lib
+from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import Out, borrowed, check, read_restoration, require, results
+from nervix_ffi._native.marshal import (
+    Out,
+    borrowed,
+    call_with_outputs,
+    check,
+    read_restoration,
+    require,
+)
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._text import LONGEST_TEXT, cut, printable_name, printable_text
-from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, read
+from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, enum_or_int
 from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
 
 if TYPE_CHECKING:
@@ -97,12 +104,12 @@ class Gap(Event):
 
 
 @dataclass(eq=False, repr=False)
-class Ended(Event):
+class SubscriptionEnded(Event):
     """The last event: the relay was dropped, for example.
 
     >>> with session.subscribe("sales") as sales:
     ...     event = sales.next()
-    ...     if isinstance(event, nervix_ffi.Ended):
+    ...     if isinstance(event, nervix_ffi.SubscriptionEnded):
     ...         print(event.reason, event.message)
     """
 
@@ -132,7 +139,7 @@ class SchemaCache:
     def read(self, function: Callable[..., CData], owner: CData) -> Schema:
         """The schema that a function of the library gives for an event or a batch."""
         out = Out("nx_schema", lib.nx_schema_free)
-        check(function(owner, out.place))
+        check(function(owner, out.address))
         pointer, last = out.take(), self._last
         if last is None or last[0] != pointer:
             self._last = last = pointer, read_schema(pointer)
@@ -215,7 +222,7 @@ class Rows(Event):
         require("nxx_event_batch", "reading lists or Arrow from an event")
         if part not in self._batches:
             out = Out("nx_batch", lib.nx_batch_release)
-            check(lib.nxx_event_batch(self._event, part, out.place))
+            check(lib.nxx_event_batch(self._event, part, out.address))
             self._batches[part] = out.take()
         return self._batches[part]
 
@@ -239,7 +246,7 @@ class Rows(Event):
 def join_events(events: list[CData]) -> tuple[CData, int]:
     """Join the leading row events that fit one native batch. Return it and their number."""
     out, joined = Out("nx_batch", lib.nx_batch_release), ffi.new("size_t *")
-    check(lib.nxx_events_batch(ffi.new("nx_event *[]", events), len(events), joined, out.place))
+    check(lib.nxx_events_batch(ffi.new("nx_event *[]", events), len(events), joined, out.address))
     return out.take(), joined[0]
 
 
@@ -258,26 +265,32 @@ def events_to_table(events: list[CData]) -> pyarrow.Table:
 
 def read_event(event: CData, schemas: SchemaCache, schema: Schema | None = None) -> Event:
     """Wrap a native event, logging gaps and ends. ``schema`` is the subscription's, if known."""
-    subscription, generation = results(lib.nx_event_subscription, event, out="text uint64_t")
-    kind = read(EventKind, lib.nx_event_kind_of(event))
+    subscription, generation = call_with_outputs(
+        lib.nx_event_subscription, event, out="text uint64_t"
+    )
+    kind = enum_or_int(EventKind, lib.nx_event_kind_of(event))
     count = int(lib.nx_event_row_count(event))
     if kind == EventKind.ROWS:
         return Rows(subscription, generation, count, event, schemas)
-    extended = extension("nxx_event_message")
-    message = results(lib.nxx_event_message, event, out="text")[0] if extended else None
+    extended = has_extension("nxx_event_message")
+    message = call_with_outputs(lib.nxx_event_message, event, out="text")[0] if extended else None
     if kind == EventKind.ENDED:
-        reason = results(lib.nxx_event_end_reason, event, out="nxx_end_reason")
-        ended = Ended(subscription, generation, message, reason and read(EndReason, *reason))
+        reason = call_with_outputs(lib.nxx_event_end_reason, event, out="nxx_end_reason")
+        ended = SubscriptionEnded(
+            subscription, generation, message, reason and enum_or_int(EndReason, *reason)
+        )
         logger.warning("%s", ended._to_error())
         return ended
     gap = Gap(subscription, generation, kind, message, _schema=schema)
     if kind in (EventKind.DELIVERY_LOST, EventKind.ROWS_SKIPPED):
         gap.count = count
     if kind == EventKind.ROWS_SKIPPED and extended:
-        gap.cause = read(SkipCause, *results(lib.nxx_event_skip_cause, event, out="nxx_skip_cause"))
+        gap.cause = enum_or_int(
+            SkipCause, *call_with_outputs(lib.nxx_event_skip_cause, event, out="nxx_skip_cause")
+        )
     if kind == EventKind.RESTORATION_FAILED:
         gap.cause, gap.message, gap.retry_after = read_restoration(lib.nxx_event_restoration, event)
     if kind == EventKind.CONSUMER_OVERFLOW and extended:
-        (gap.count,) = results(lib.nxx_event_dropped, event, out="uint64_t")
+        (gap.count,) = call_with_outputs(lib.nxx_event_dropped, event, out="uint64_t")
     logger.warning("subscription %s: rows may be missing: %s", printable_name(subscription), gap)
     return gap

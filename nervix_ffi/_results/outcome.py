@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, TypeAlias
 from nervix_ffi._data.arrow import Exported, Table
 from nervix_ffi._data.html import show_outcome
 from nervix_ffi._data.schema import Schema, read_schema
-from nervix_ffi._native.library import extension, lib
-from nervix_ffi._native.marshal import Out, check, read_text, results
+from nervix_ffi._native.library import has_extension, lib
+from nervix_ffi._native.marshal import Out, call_with_outputs, check, read_text
 from nervix_ffi._partial import partial_result, reported
 from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._results.archives import (
@@ -26,7 +26,7 @@ from nervix_ffi._results.archives import (
 )
 from nervix_ffi._results.domain import Domain
 from nervix_ffi._text import ELLIPSIS, cut, one_line, printable, printable_text
-from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure, read
+from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure, enum_or_int
 from nervix_ffi.errors import (
     CommandFailed,
     Error,
@@ -55,7 +55,7 @@ class Diagnostic:
     message: str
     span: tuple[int, int] | None = None
 
-    def draw(self, query: str, first_line: int = 1) -> str:
+    def render(self, query: str, first_line: int = 1) -> str:
         """The line of ``query`` that the remark is about, with a mark under the part in question.
 
         ``first_line`` is the number of the first line.
@@ -109,7 +109,7 @@ class OpenedSubscription:
 
 
 @dataclass(frozen=True)
-class Fingerprint:
+class PreviewId:
     """What a transaction held after ``position`` operations. Two that are equal stand for the same operations."""
 
     transaction: str
@@ -122,11 +122,11 @@ class ImpactReport:
     """The typed reply to DESCRIBE TRANSACTION (Client manual, X-4).
 
     Attributes:
-        fingerprint: The preview that the report describes.
+        preview: The preview that the report describes.
         problems: Why the resulting graph would not build. Empty if the report is complete.
     """
 
-    fingerprint: Fingerprint
+    preview: PreviewId
     problems: tuple[str, ...]
 
 
@@ -147,10 +147,10 @@ class TransactionStatus:
 
 
 @dataclass(frozen=True)
-class State:
+class StatePage:
     """A page of a state that a command showed. ``continuation`` asks for the next one, and is empty after the last."""
 
-    parts: tuple[Table, ...]
+    batches: tuple[Table, ...]
     continuation: str
 
 
@@ -166,7 +166,7 @@ class Outcome:
     ``origin`` says whether this run executed the command or recovered what an earlier one did. It is None when no server was asked.
 
     Some fields are there for some commands only: ``subscription``, ``upload``, ``backup``, ``restore`` and ``state``. Of a command
-    in a transaction, ``transaction`` is how that stands, ``fingerprint`` what it holds, and ``statements`` has an outcome for each
+    in a transaction, ``transaction`` is how that stands, ``preview`` what it holds, and ``statements`` has an outcome for each
     statement.
     """
 
@@ -181,7 +181,7 @@ class Outcome:
     already_existed: bool = False
     subscription: OpenedSubscription | None = None
     transaction: TransactionStatus | None = None
-    fingerprint: Fingerprint | None = None
+    preview: PreviewId | None = None
     #: Set for DESCRIBE TRANSACTION.
     impact: ImpactReport | None = None
     upload: Upload | None = None
@@ -189,7 +189,7 @@ class Outcome:
     upload_failure: UploadFailure | int | None = None
     backup: Backup | None = None
     restore: Restore | None = None
-    state: State | None = None
+    state: StatePage | None = None
     #: Set for LIST DOMAINS.
     domains: tuple[Domain, ...] = ()
     #: The line of its script that the command begins in.
@@ -225,7 +225,7 @@ class Outcome:
             if remark.message != self.message:
                 lines.append(printable_text(remark.message))
             if remark.span is not None:
-                lines.append(remark.draw(self.query, self.line))
+                lines.append(remark.render(self.query, self.line))
         if len(remarks) > REMARKS:
             lines.append(f"{ELLIPSIS} and {len(remarks) - REMARKS} more")
         return "\n".join(lines)
@@ -247,18 +247,20 @@ def _redact_failure(disposition: int, message: str, query: str) -> str:
 
 
 def _statement(outcome: CData, index: int, query: str) -> StatementOutcome:
-    disposition, existed, message, count = results(
+    disposition, existed, message, count = call_with_outputs(
         lib.nxx_outcome_statement, outcome, index, out="nx_disposition bool text size_t"
     )
     remarks = (
         _diagnostic(
             query,
-            *results(lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC),
+            *call_with_outputs(
+                lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC
+            ),
         )
         for number in range(count)
     )
     return StatementOutcome(
-        read(Disposition, disposition),
+        enum_or_int(Disposition, disposition),
         existed,
         _redact_failure(disposition, message, query),
         tuple(remarks),
@@ -266,26 +268,26 @@ def _statement(outcome: CData, index: int, query: str) -> StatementOutcome:
 
 
 def _subscription(outcome: CData) -> OpenedSubscription | None:
-    opened = results(lib.nx_outcome_subscription, outcome, out="text uint64_t")
+    opened = call_with_outputs(lib.nx_outcome_subscription, outcome, out="text uint64_t")
     if opened is None:
         return None
     name, generation = opened
     schema = Out("nx_schema", lib.nx_schema_free)
-    check(lib.nx_outcome_schema(outcome, schema.place))
+    check(lib.nx_outcome_schema(outcome, schema.address))
     return OpenedSubscription(name, generation, read_schema(schema.take()))
 
 
 def _read_impact(outcome: CData) -> ImpactReport | None:
-    text = results(lib.nxx_outcome_impact, outcome, out="text")
+    text = call_with_outputs(lib.nxx_outcome_impact, outcome, out="text")
     if text is None:
         return None
     report = json.loads(text[0])
-    preview = Fingerprint(report["transaction"], report["position"], bytes.fromhex(report["basis"]))
+    preview = PreviewId(report["transaction"], report["position"], bytes.fromhex(report["basis"]))
     return ImpactReport(preview, tuple(report["problems"]))
 
 
 def _transaction(outcome: CData, query: str) -> TransactionStatus | None:
-    status = results(
+    status = call_with_outputs(
         lib.nxx_outcome_transaction,
         outcome,
         out="text text nxx_transaction_state uint64_t uint64_t",
@@ -293,7 +295,7 @@ def _transaction(outcome: CData, query: str) -> TransactionStatus | None:
     if status is None:
         return None
     identity, domain, state, accepted, applied = status
-    operation, error = results(
+    operation, error = call_with_outputs(
         lib.nxx_outcome_transaction_failure, outcome, out="uint64_t text"
     ) or (
         None,
@@ -302,7 +304,7 @@ def _transaction(outcome: CData, query: str) -> TransactionStatus | None:
     return TransactionStatus(
         identity,
         domain,
-        read(TransactionState, state),
+        enum_or_int(TransactionState, state),
         accepted,
         applied,
         operation,
@@ -312,25 +314,34 @@ def _transaction(outcome: CData, query: str) -> TransactionStatus | None:
 
 def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
     """A copy of an outcome of the library."""
-    disposition = read(Disposition, lib.nx_outcome_disposition(outcome))
+    disposition = enum_or_int(Disposition, lib.nx_outcome_disposition(outcome))
     # Most have little to say, and are read in one call.
-    plain = extension("nxx_outcome_") and results(
+    plain = has_extension("nxx_outcome_") and call_with_outputs(
         lib.nxx_outcome_plain, outcome, out="text text nxx_origin"
     )
     if plain:
         message, reference, origin = plain
         message = _redact_failure(disposition, message, query)
         return Outcome(
-            disposition, message, reference, redact(query), origin=read(Origin, origin), line=line
+            disposition,
+            message,
+            reference,
+            redact(query),
+            origin=enum_or_int(Origin, origin),
+            line=line,
         )
-    (message,) = results(lib.nx_outcome_message, outcome, out="text")
+    (message,) = call_with_outputs(lib.nx_outcome_message, outcome, out="text")
     message = _redact_failure(disposition, message, query)
-    (reference,) = results(lib.nx_outcome_execution_reference, outcome, out="text") or (None,)
+    (reference,) = call_with_outputs(lib.nx_outcome_execution_reference, outcome, out="text") or (
+        None,
+    )
     remarks = [
-        _diagnostic(query, *results(lib.nx_outcome_diagnostic, outcome, index, out=_DIAGNOSTIC))
+        _diagnostic(
+            query, *call_with_outputs(lib.nx_outcome_diagnostic, outcome, index, out=_DIAGNOSTIC)
+        )
         for index in range(lib.nx_outcome_diagnostic_count(outcome))
     ]
-    if not extension("nxx_outcome_"):
+    if not has_extension("nxx_outcome_"):
         known = {
             "disposition": disposition,
             "message": message,
@@ -342,11 +353,13 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
             "restore": read_restore(outcome),
             "line": line,
         }
-        if extension("nxx_outcome_upload_failure"):
+        if has_extension("nxx_outcome_upload_failure"):
             known["upload_failure"] = _read_upload_failure(outcome)
         return partial_result(Outcome, known)
-    found = results(lib.nxx_outcome_origin, outcome, out="nxx_origin")
-    admission = results(lib.nxx_outcome_admission, outcome, out="uint64_t text uint64_t bytes")
+    found = call_with_outputs(lib.nxx_outcome_origin, outcome, out="nxx_origin")
+    admission = call_with_outputs(
+        lib.nxx_outcome_admission, outcome, out="uint64_t text uint64_t bytes"
+    )
     return Outcome(
         disposition,
         message,
@@ -359,12 +372,12 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
                 for index in range(lib.nxx_outcome_statement_count(outcome))
             ]
         ),
-        origin=None if found is None else read(Origin, found[0]),
+        origin=None if found is None else enum_or_int(Origin, found[0]),
         already_existed=lib.nxx_outcome_already_existed(outcome),
         subscription=_subscription(outcome),
         transaction=_transaction(outcome, query),
         impact=_read_impact(outcome),
-        fingerprint=None if admission is None else Fingerprint(*admission[1:]),
+        preview=None if admission is None else PreviewId(*admission[1:]),
         upload=read_upload(outcome),
         upload_failure=_read_upload_failure(outcome),
         backup=read_backup(outcome),
@@ -376,27 +389,27 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
 
 
 def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
-    found = results(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
-    return None if found is None else read(UploadFailure, found[0])
+    found = call_with_outputs(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
+    return None if found is None else enum_or_int(UploadFailure, found[0])
 
 
 def _read_domains(outcome: CData) -> tuple[Domain, ...]:
     out = Out("nxx_text", lib.nxx_text_free)
-    if not lib.nxx_outcome_domains(outcome, out.place):
+    if not lib.nxx_outcome_domains(outcome, out.address):
         return ()
     return tuple(Domain(**domain) for domain in json.loads(read_text(out)))
 
 
-def _state(outcome: CData) -> State | None:
-    page = results(lib.nxx_outcome_state, outcome, out="size_t text")
+def _state(outcome: CData) -> StatePage | None:
+    page = call_with_outputs(lib.nxx_outcome_state, outcome, out="size_t text")
     if page is None:
         return None
     parts = []
     for part in range(page[0]):
         out = Out("nx_batch", lib.nx_batch_release)
-        check(lib.nxx_outcome_state_part(outcome, part, out.place))
+        check(lib.nxx_outcome_state_part(outcome, part, out.address))
         parts.append(Exported(out.take()))
-    return State(tuple(parts), page[1])
+    return StatePage(tuple(parts), page[1])
 
 
 _UNCERTAIN: dict[int, type[UncertainError]] = {

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._native.library import lib
-from nervix_ffi._native.marshal import results
+from nervix_ffi._native.marshal import call_with_outputs
 from nervix_ffi._text import printable_text
 from nervix_ffi.enums import (
     BatchDefect,
@@ -16,7 +16,7 @@ from nervix_ffi.enums import (
     SubmissionRefusal,
     SubmissionResult,
     SubmissionUncertainty,
-    read,
+    enum_or_int,
 )
 from nervix_ffi.errors import BatchFailed, NotAdmitted, OutcomeUnknown, ProcessingFailed
 
@@ -79,12 +79,12 @@ def read_submission_outcome(outcome: CData) -> SubmissionOutcome:
     """A copy of an outcome of the library."""
 
     def detail(function: Callable[..., CData], kind: type[E], c_type: str) -> E | int:
-        return read(kind, *results(function, outcome, out=c_type))
+        return enum_or_int(kind, *call_with_outputs(function, outcome, out=c_type))
 
-    result = read(SubmissionResult, lib.nx_submission_outcome_result(outcome))
+    result = enum_or_int(SubmissionResult, lib.nx_submission_outcome_result(outcome))
     if result == SubmissionResult.COMPLETED:
         return SubmissionOutcome(result)
-    (message,) = results(lib.nx_submission_outcome_message, outcome, out="text")
+    (message,) = call_with_outputs(lib.nx_submission_outcome_message, outcome, out="text")
     refusal = defect = failure = uncertainty = None
     if result == SubmissionResult.NOT_ADMITTED:
         refusal = detail(

@@ -39,7 +39,14 @@ from nervix_ffi._native.library import (
     unsupported,
 )
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import NULL, Out, check, read_error, results, unsupported_error
+from nervix_ffi._native.marshal import (
+    NULL,
+    Out,
+    call_with_outputs,
+    check,
+    read_error,
+    unsupported_error,
+)
 from nervix_ffi._plexus.statements import split
 from nervix_ffi._results.clock_events import PACING
 from nervix_ffi.enums import ClockEventKind, ClockState, Disposition, ErrorKind
@@ -55,7 +62,7 @@ from nervix_ffi.errors import (
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
-    from nervix_ffi._native.deadline import Limit
+    from nervix_ffi._native.deadline import Deadline
 
 #: The official library refuses a longer deadline.
 MAX_DEADLINE_S = 86_400
@@ -106,13 +113,13 @@ class _Token:
 _tokens: dict[int, _Token] = {}
 
 
-def new_token(limit: Limit) -> CData:
+def new_token(limit: Deadline) -> CData:
     """Create the token for one call. ``run`` enforces a deadline that the library refuses."""
     out, seconds = Out("nx_cancel", _free_token), limit.remaining()
     if seconds > MAX_DEADLINE_S:
-        out.place[0] = official.nx_cancel_new()
+        out.address[0] = official.nx_cancel_new()
     else:
-        check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.place))
+        check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
     _tokens[_address(out.pointer)] = _Token(limit.deadline)
     return out.take()
 
@@ -176,7 +183,7 @@ def _take_worker() -> SimpleQueue[_Job] | None:
 def run(
     call: Callable[[], object],
     cancel: Callable[[], object],
-    limit: Limit,
+    limit: Deadline,
     between: Callable[[], object] | None,
 ) -> None:
     """Make a blocking call, on a worker thread if this thread has anything to do meanwhile."""
@@ -238,7 +245,7 @@ def _close(close: Callable[..., CData], endpoint: CData, token: CData) -> CData:
     ended_by_token = (ErrorKind.CANCELLED, ErrorKind.DEADLINE)
     if error != NULL and official.nx_error_kind_of(error) in ended_by_token:
         fresh = Out("nx_cancel", official.nx_cancel_free)
-        check(official.nx_cancel_with_deadline(round(POLL_INTERVAL_S * 1000), fresh.place))
+        check(official.nx_cancel_with_deadline(round(POLL_INTERVAL_S * 1000), fresh.address))
         official.nx_error_free(close(endpoint, fresh.pointer))
     return error
 
@@ -456,7 +463,7 @@ def nx_session_execute(session: CData, pointer: CData, token: CData, out: CData)
         state.clocks.detach(execution.domain)
     elif execution.kind == "CREATE SUBSCRIPTION" and is_recovery and not completed:
         # The official library sends it again, and the server refuses a name that is in use.
-        (message,) = results(official.nx_outcome_message, out[0], out="text")
+        (message,) = call_with_outputs(official.nx_outcome_message, out[0], out="text")
         raise UncertainError(
             f"the interrupted attempt may have opened the subscription ({message}); "
             "delete the subscription, then run this execution again"
@@ -502,17 +509,19 @@ def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: 
     # nx_producer_submit_ipc would leave these two checks to the server.
     expected = Out("nx_schema", official.nx_schema_free)
     actual = Out("nx_schema", bundled.nx_schema_free)
-    check(official.nx_producer_schema(producer, expected.place))
-    check(bundled.nx_batch_schema(batch, actual.place))
+    check(official.nx_producer_schema(producer, expected.address))
+    check(bundled.nx_batch_schema(batch, actual.address))
     if read_schema(actual.pointer, bundled).fields != read_schema(expected.pointer).fields:
         raise InvalidArgumentError("the batch has another schema; build it with producer.batch()")
-    grant = results(official.nx_producer_grant, producer, out="uint32_t uint64_t uint32_t uint64_t")
+    grant = call_with_outputs(
+        official.nx_producer_grant, producer, out="uint32_t uint64_t uint32_t uint64_t"
+    )
     rows, max_rows = bundled.nx_batch_row_count(batch), grant[2]
     if rows > max_rows:
         raise InvalidArgumentError(
             f"the batch has {rows} rows, and the limit is {max_rows}; split it, or use load()"
         )
-    stream = results(bundled.nx_batch_ipc, batch, out="uint8_t* size_t")
+    stream = call_with_outputs(bundled.nx_batch_ipc, batch, out="uint8_t* size_t")
     return official.nx_producer_submit_ipc(producer, *stream, token, submission)
 
 
@@ -520,9 +529,9 @@ def nx_delivery_batch(delivery: CData, out: CData) -> CData:
     batch = Out("nx_batch", official.nx_batch_release)
     schema = Out("nx_schema", official.nx_schema_free)
     # This also checks the stream against the consumer's schema and the delivery's row count.
-    check(official.nx_delivery_batch(delivery, batch.place))
-    check(official.nx_batch_schema(batch.pointer, schema.place))
-    stream, length = results(official.nx_delivery_ipc, delivery, out="uint8_t* size_t")
+    check(official.nx_delivery_batch(delivery, batch.address))
+    check(official.nx_batch_schema(batch.pointer, schema.address))
+    stream, length = call_with_outputs(official.nx_delivery_ipc, delivery, out="uint8_t* size_t")
     native = _bundled_schema(read_schema(schema.pointer))._native
     return bundled.nxx_batch_from_ipc(native, stream, length, out)
 
@@ -560,7 +569,7 @@ class _Clocks:
 
     def read(self, domain: bytes) -> CData | None:
         out = Out("nx_domain_clock", official.nx_domain_clock_release)
-        check(official.nx_session_domain_clock(self._session, domain, len(domain), out.place))
+        check(official.nx_session_domain_clock(self._session, domain, len(domain), out.address))
         return None if out.pointer == NULL else out.take()
 
     def attachment(self, domain: bytes) -> _Attachment:
@@ -607,7 +616,7 @@ class _Clocks:
         try:
             while True:
                 out = Out("nx_clock_event", official.nx_clock_event_release)
-                check(read(self.token, out.place))
+                check(read(self.token, out.address))
                 with self.changed:
                     self._store(out.take())
                     self.changed.notify_all()
@@ -618,7 +627,7 @@ class _Clocks:
                 self.changed.notify_all()
 
     def _store(self, event: CData) -> None:
-        (domain,) = results(official.nx_clock_event_domain, event, out="bytes")
+        (domain,) = call_with_outputs(official.nx_clock_event_domain, event, out="bytes")
         kind = official.nx_clock_event_kind_of(event)
         if kind == ClockEventKind.TICK and self.read(domain) is None:
             return  # It was detached meanwhile.
@@ -648,11 +657,11 @@ def nxx_session_clock(
         query, attach = b"ATTACH DOMAIN CLOCK;", Out("nx_execution", nx_execution_free)
         outcome = Out("nx_outcome", official.nx_outcome_free)
         nxx_session_prepare_in(
-            session, domain, length, NULL, 0, query, len(query), token, attach.place
+            session, domain, length, NULL, 0, query, len(query), token, attach.address
         )
-        nx_session_execute(session, attach.pointer, token, outcome.place)
+        nx_session_execute(session, attach.pointer, token, outcome.address)
         if clocks.read(domain) is None:  # A refusal as already attached is a success.
-            (message,) = results(official.nx_outcome_message, outcome.pointer, out="text")
+            (message,) = call_with_outputs(official.nx_outcome_message, outcome.pointer, out="text")
             raise RejectedError(f"the clock of {domain.decode()} was not attached: {message}")
     with clocks.changed:
         key, attachment = next(_clock_keys), clocks.attachment(domain)
@@ -685,7 +694,7 @@ def _clock_identity(clock: CData | None) -> object:
         return None
     state = official.nx_domain_clock_state(clock)
     paced = state == ClockState.PACED
-    pacing = results(official.nx_domain_clock_paced, clock, out=PACING) if paced else None
+    pacing = call_with_outputs(official.nx_domain_clock_paced, clock, out=PACING) if paced else None
     return official.nx_domain_clock_generation(clock), state, pacing
 
 
@@ -693,8 +702,10 @@ def nxx_session_sleep_until(
     session: CData, planned: CData, target: int, token: CData, reached: CData
 ) -> CData:
     clocks, identity = _sessions[_address(session)].clocks, _clock_identity(planned)
-    (domain,) = results(official.nx_domain_clock_domain, planned, out="bytes")
-    duration_until = partial(results, official.nx_domain_clock_wall_duration_until, planned)
+    (domain,) = call_with_outputs(official.nx_domain_clock_domain, planned, out="bytes")
+    duration_until = partial(
+        call_with_outputs, official.nx_domain_clock_wall_duration_until, planned
+    )
     with clocks.changed:
         attachment = clocks.attachment(domain)
         interruptions = attachment.interruptions

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch
-    from nervix_ffi._native.deadline import Limit
+    from nervix_ffi._native.deadline import Deadline
 
 __all__ = [
     "BatchReader",
@@ -108,7 +108,7 @@ class BatchReader:
         #: The number of the first row that is not known to have been taken from the source.
         self.position = 0
 
-    def read(self, limit: Limit) -> tuple[int, Batch] | None:
+    def read(self, limit: Deadline) -> tuple[int, Batch] | None:
         """Return the next batch and the number of its first row, or None at the end."""
         limit.check("the load did not finish")
         item = next(self._batches, None)

@@ -60,7 +60,7 @@ class EventQueue:
             rows -= lib.nx_event_row_count(event)
             if rows < 0:
                 rest = Out("nx_event", lib.nx_event_release)
-                check(lib.nxx_event_skip_rows(event, -rows, rest.place))
+                check(lib.nxx_event_skip_rows(event, -rows, rest.address))
                 event = rest.take()
             restored.append(event)
         with self._lock:
@@ -115,8 +115,8 @@ class EventQueue:
 
     def _fetch(self) -> bool:
         incoming = self._incoming
-        if incoming.pointer == NULL and not lib.nxx_subscription_arrived(
-            self._subscription, incoming.place
+        if incoming.pointer == NULL and not lib.nxx_subscription_try_next(
+            self._subscription, incoming.address
         ):
             return False
         self._events.append(incoming.take())

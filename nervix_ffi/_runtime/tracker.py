@@ -160,7 +160,7 @@ class SubmissionTracker:
                     resolved[producer] = _list_resolved(ticket.handle, len(self._credit))
                 if ticket.identity in resolved[producer]:
                     with self.taking(ticket) as out:
-                        check(lib.nx_producer_release(producer, ticket.identity, out.place))
+                        check(lib.nx_producer_release(producer, ticket.identity, out.address))
 
     @contextmanager
     def taking(self, ticket: Ticket) -> Iterator[Out]:

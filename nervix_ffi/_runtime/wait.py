@@ -13,7 +13,7 @@ from nervix_ffi._runtime import adapter as _adapter
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
-    from nervix_ffi._native.deadline import Limit
+    from nervix_ffi._native.deadline import Deadline
 
 SLICE_MS = 50
 NO_DEADLINE_MS = 2**64 - 1
@@ -24,18 +24,18 @@ def milliseconds(seconds: float) -> int:
     return NO_DEADLINE_MS if seconds > 1e9 else math.ceil(seconds * 1000)
 
 
-def _token(limit: Limit) -> CData:
+def _token(limit: Deadline) -> CData:
     if not SLICES:
         return _adapter.new_token(limit)
     out = Out("nx_cancel", lib.nx_cancel_free)
-    check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(limit.remaining()), out.place))
+    check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(limit.remaining()), out.address))
     return out.take()
 
 
 def wait(
     handle: Handle | None,
     function: Callable[..., CData],
-    limit: Limit,
+    limit: Deadline,
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
-from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import Out, check, encode, results
+from nervix_ffi._native.marshal import Out, call_with_outputs, check, encode
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._runtime.attempts import FAILED_ATTEMPTS
 from nervix_ffi._runtime.concurrency import CallbackKindError, call_handler, check_callback
 from nervix_ffi._runtime.wait import wait
 from nervix_ffi._sync.endpoint import Endpoint
 from nervix_ffi._sync.stream import Source, Stream
-from nervix_ffi.enums import Settlement, read
+from nervix_ffi.enums import Settlement, enum_or_int
 from nervix_ffi.errors import (
     CancelledError,
     ClosedError,
@@ -84,7 +84,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
         self._deliveries = Source("nx_delivery", lib.nx_delivery_release)
         self._auto_settle = settle == "auto"
         self._prefetch = prefetch
-        self._stop = Cancel()
+        self._stop = CancelToken()
         super().__init__(session, domain, name, pointer, reopen=reopen)
 
     def _attach(self, handle: Handle) -> None:
@@ -108,7 +108,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
     def __next__(self) -> Delivery:
         while not self._stop.triggered:
             with suppress(InterruptedReadError, CancelledError):
-                if (delivery := self._wait(Limit(None, self._stop))) is not None:
+                if (delivery := self._wait(Deadline(None, self._stop))) is not None:
                     return delivery
         raise StopIteration
 
@@ -168,7 +168,7 @@ class Consumer(Endpoint, Stream["Delivery"]):
         """
         self._stop.trigger()
 
-    def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+    def close(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
         """Close the consumer and end its loops. It is safe to close it again.
 
         Unsettled batches are redelivered, including one that a handler is working on (Client
@@ -181,11 +181,11 @@ class Consumer(Endpoint, Stream["Delivery"]):
         Raises:
             DeadlineError: The timeout expired. Closing continues in the background.
         """
-        limit = Limit(timeout, cancel)
+        limit = Deadline(timeout, cancel)
         self.stop()
         self._close(limit)
 
-    def _wait(self, limit: Limit) -> Delivery | None:
+    def _wait(self, limit: Deadline) -> Delivery | None:
         try:
             while True:
                 handle = self._handle
@@ -245,11 +245,15 @@ class Delivery(Table, RowContainer):
         #: How the end of a block that did not raise settles the delivery.
         self._on_exit: Literal["ack", "retry"] | None = "ack" if consumer._auto_settle else None
         self.settlement: Settlement | int | None = None
-        self.identity: bytes = results(lib.nx_delivery_identity, pointer, out="bytes")[0]
-        self.reference: bytes = results(lib.nx_delivery_reference, pointer, out="bytes")[0]
-        self.source_relay: str = results(lib.nx_delivery_source_relay, pointer, out="text")[0]
-        fingerprint = results(lib.nx_delivery_branch_fingerprint, pointer, out="bytes")
-        self.branch_fingerprint: bytes | None = fingerprint[0] if fingerprint else None
+        self.identity: bytes = call_with_outputs(lib.nx_delivery_identity, pointer, out="bytes")[0]
+        self.reference: bytes = call_with_outputs(lib.nx_delivery_reference, pointer, out="bytes")[
+            0
+        ]
+        self.source_relay: str = call_with_outputs(
+            lib.nx_delivery_source_relay, pointer, out="text"
+        )[0]
+        preview = call_with_outputs(lib.nx_delivery_branch_fingerprint, pointer, out="bytes")
+        self.branch_fingerprint: bytes | None = preview[0] if preview else None
         self.execution_now = int(lib.nx_delivery_execution_now(pointer))
         self._count = int(lib.nx_delivery_members(pointer))
         self._unsettled = True
@@ -311,7 +315,7 @@ class Delivery(Table, RowContainer):
         """
         if self._batch is None:
             out = Out("nx_batch", lib.nx_batch_release)
-            check(lib.nx_delivery_batch(self._handle.pointer, out.place))
+            check(lib.nx_delivery_batch(self._handle.pointer, out.address))
             self._batch = Batch(self.consumer.schema, out.take())
         return self._batch
 
@@ -322,7 +326,7 @@ class Delivery(Table, RowContainer):
         return self.batch().__arrow_c_array__(requested_schema)
 
     def ack(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
     ) -> Settlement | int:
         """Acknowledge the batch and wait for the confirmation (Client manual, consumer rule E-4).
 
@@ -340,11 +344,11 @@ class Delivery(Table, RowContainer):
             UncertainError: The reply was lost. The delivery may be settled.
             DeadlineError: The timeout expired. The delivery may be settled; call again to find out.
         """
-        return self._settle(Limit(timeout, cancel), check, lib.nx_delivery_ack)
+        return self._settle(Deadline(timeout, cancel), check, lib.nx_delivery_ack)
 
     @_prevents_ack
     def retry(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
     ) -> Settlement | int:
         """Request redelivery of the batch after the emitter's backoff.
 
@@ -359,7 +363,7 @@ class Delivery(Table, RowContainer):
         Raises:
             Error: As for ``ack``. The delivery's block will not acknowledge it afterwards.
         """
-        return self._settle(Limit(timeout, cancel), check, lib.nx_delivery_retry)
+        return self._settle(Deadline(timeout, cancel), check, lib.nx_delivery_retry)
 
     @_prevents_ack
     def reject(
@@ -367,7 +371,7 @@ class Delivery(Table, RowContainer):
         reason: str,
         *,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
         check: bool = True,
     ) -> Settlement | int:
         """Reject the batch permanently. Its rows follow the emitter's ON MESSAGE ERROR clause.
@@ -385,7 +389,9 @@ class Delivery(Table, RowContainer):
             Error: As for ``ack``. The delivery's block will not acknowledge it afterwards.
         """
         data = encode(reason, "the reason")
-        return self._settle(Limit(timeout, cancel), check, lib.nx_delivery_reject, data, len(data))
+        return self._settle(
+            Deadline(timeout, cancel), check, lib.nx_delivery_reject, data, len(data)
+        )
 
     def _settle_failure(self, error: Exception, attempt: int, *, reject: bool) -> None:
         """Log a handler's exception, then retry or reject unless the handler already settled."""
@@ -401,7 +407,7 @@ class Delivery(Table, RowContainer):
             logger.warning("%r was not settled, and may be redelivered: %s", self, unconfirmed)
 
     def _settle(
-        self, limit: Limit, check: bool, function: Callable[..., CData], *arguments: object
+        self, limit: Deadline, check: bool, function: Callable[..., CData], *arguments: object
     ) -> Settlement | int:
         out_ptr = ffi.new("nx_settlement *")
         try:
@@ -410,7 +416,7 @@ class Delivery(Table, RowContainer):
             self._unsettled = False
             raise
         self._unsettled = False
-        self.settlement = read(Settlement, int(out_ptr[0]))
+        self.settlement = enum_or_int(Settlement, int(out_ptr[0]))
         if check and self.settlement != Settlement.CONFIRMED:
             raise SettlementFailed(
                 f"{self!r} was not settled: {self.settlement}. "

@@ -9,16 +9,22 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, overload
 
-from nervix_ffi._data.arrow import frame_of, import_pyarrow
+from nervix_ffi._data.arrow import import_pyarrow, to_dataframe
 from nervix_ffi._data.batch import arrow_schema
 from nervix_ffi._data.model_reader import model_reader
 from nervix_ffi._data.models import Model
 from nervix_ffi._data.schema import Schema
-from nervix_ffi._native.deadline import SHORTEST_WAIT, Cancel, Limit
+from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import Out, check, encode
-from nervix_ffi._results.events import Ended, Event, SchemaCache, events_to_table, read_event
+from nervix_ffi._results.events import (
+    Event,
+    SchemaCache,
+    SubscriptionEnded,
+    events_to_table,
+    read_event,
+)
 from nervix_ffi._runtime.concurrency import to_thread
 from nervix_ffi._runtime.event_queue import EventQueue
 from nervix_ffi._sync.stream import CallIterator, Source, Stream, of_session
@@ -71,12 +77,14 @@ class Subscription(Stream[Event]):
         self.schema = schema
         data = encode(name, "the name")
         out = Out("nxx_subscription", lib.nxx_subscription_free)
-        check(lib.nxx_session_subscription(session.pointer, data, len(data), generation, out.place))
+        check(
+            lib.nxx_session_subscription(session.pointer, data, len(data), generation, out.address)
+        )
         self._pointer = out.take()
         self._source = Source("nx_event", lib.nx_event_release)
         self._schemas = SchemaCache()
         self._queue = EventQueue(self._pointer, self._schemas)
-        self._ended: Ended | None = None
+        self._ended: SubscriptionEnded | None = None
         self._close = weakref.finalize(self, lib.nxx_subscription_close, self._pointer)
         self._close.atexit = False
 
@@ -125,7 +133,11 @@ class Subscription(Stream[Event]):
         return CallIterator(partial(self._next_row, model, datetimes and model is None))
 
     def to_arrow(
-        self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
+        self,
+        rows: int | None = None,
+        *,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
     ) -> pyarrow.Table:
         """Collect rows into an Arrow table. Gaps are only logged.
 
@@ -144,7 +156,11 @@ class Subscription(Stream[Event]):
         return result
 
     def to_pandas(
-        self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
+        self,
+        rows: int | None = None,
+        *,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
     ) -> pandas.DataFrame:
         """Collect rows into a pandas DataFrame. Gaps are only logged.
 
@@ -159,11 +175,15 @@ class Subscription(Stream[Event]):
         Raises:
             SubscriptionEndedError: The server ended the subscription, and no rows are left.
         """
-        result: pandas.DataFrame = self._collect(frame_of, rows, timeout, cancel)
+        result: pandas.DataFrame = self._collect(to_dataframe, rows, timeout, cancel)
         return result
 
     def to_polars(
-        self, rows: int | None = None, *, timeout: float | None = None, cancel: Cancel | None = None
+        self,
+        rows: int | None = None,
+        *,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
     ) -> polars.DataFrame:
         """Collect rows into a polars DataFrame. Gaps are only logged.
 
@@ -187,7 +207,7 @@ class Subscription(Stream[Event]):
         while (row := self._queue.pop_row(model, datetimes)) is None:
             if self._can_fetch() and self._queue.decode(model, datetimes):
                 continue
-            if (event := self._next(Limit(None, None))) is None:
+            if (event := self._next(Deadline(None, None))) is None:
                 self._raise_if_ended()
                 break
             if lib.nx_event_kind_of(event) == EventKind.ROWS:
@@ -201,13 +221,13 @@ class Subscription(Stream[Event]):
         convert: Callable[[Any], Any],
         rows: int | None,
         timeout: float | None,
-        cancel: Cancel | None,
+        cancel: CancelToken | None,
     ) -> Any:
         if rows is None and timeout is None:
             raise InvalidArgumentError("pass rows, timeout, or both, so that collecting can stop")
         import_pyarrow()
         events: list[CData] = []
-        unread, limit = 0, Limit(timeout, cancel, SHORTEST_WAIT)
+        unread, limit = 0, Deadline(timeout, cancel, MIN_WAIT_S)
         try:
             with suppress(DeadlineError):
                 while rows is None or unread < rows:
@@ -229,13 +249,13 @@ class Subscription(Stream[Event]):
         finally:
             self._queue.put_back(events, unread)
 
-    def _wait(self, limit: Limit) -> Event | None:
+    def _wait(self, limit: Deadline) -> Event | None:
         if (event := self._next(limit)) is None:
             self._raise_if_ended()
             return None
         return self._read(event)
 
-    def _next(self, limit: Limit) -> CData | None:
+    def _next(self, limit: Deadline) -> CData | None:
         event = self._queue.pop_event(fetch=self._can_fetch() and not limit.is_over)
         if event is None or self._session.closed:
             call = of_session(self._session, lib.nxx_subscription_next, self._pointer)
@@ -257,7 +277,7 @@ class Subscription(Stream[Event]):
 
     def _read(self, pointer: CData) -> Event:
         event = read_event(pointer, self._schemas, self.schema)
-        if isinstance(event, Ended):
+        if isinstance(event, SubscriptionEnded):
             self._ended = event
         return event
 

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from nervix_ffi._native.deadline import Cancel
+from nervix_ffi._native.deadline import CancelToken
 from nervix_ffi._native.library import lib
-from nervix_ffi._plexus.statements import bound
-from nervix_ffi._results.outcome import Fingerprint, Outcome, TransactionStatus
-from nervix_ffi.enums import Standing
+from nervix_ffi._plexus.statements import bind_params
+from nervix_ffi._results.outcome import Outcome, PreviewId, TransactionStatus
+from nervix_ffi.enums import TransactionBinding
 from nervix_ffi.errors import Error, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class Transaction:
     """
 
     def __init__(
-        self, session: Session, domain: str, timeout: float | None, cancel: Cancel | None
+        self, session: Session, domain: str, timeout: float | None, cancel: CancelToken | None
     ) -> None:
         self._session = session
         self._timeout, self._cancel = timeout, cancel
@@ -51,7 +51,7 @@ class Transaction:
         #: The status after the latest command, or None before BEGIN.
         self.status: TransactionStatus | None = None
         #: The preview from the latest append or inspection, for ``commit(expected=...)``.
-        self.fingerprint: Fingerprint | None = None
+        self.preview: PreviewId | None = None
 
     def __repr__(self) -> str:
         return (
@@ -60,12 +60,12 @@ class Transaction:
 
     def _standing(self) -> int:
         """Whether the session holds the transaction, lost it, or ended it."""
-        return int(lib.nxx_execution_standing(self._begin._pointer))
+        return int(lib.nxx_execution_binding(self._begin._pointer))
 
     @property
     def finished(self) -> bool:
         """Whether it was committed, reverted or taken over, or has failed or expired."""
-        return self.status is not None and self._standing() != Standing.HELD
+        return self.status is not None and self._standing() != TransactionBinding.ACTIVE
 
     def __enter__(self) -> Transaction:
         try:
@@ -80,14 +80,14 @@ class Transaction:
             if kind is not None:
                 with suppress(Error):
                     self.revert(timeout=REVERT_TIMEOUT)
-            elif self._standing() != Standing.OVER and not self._reverting:
+            elif self._standing() != TransactionBinding.FINISHED and not self._reverting:
                 # If the transaction was lost, the commit raises the reason.
                 self.commit(timeout=self._timeout, cancel=self._cancel)
         finally:
             # The session recovers an uncertain COMMIT, and reverts anything else still open.
             lib.nxx_execution_abandon(self._begin._pointer)
 
-    def begin(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> Outcome:
+    def begin(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> Outcome:
         """Begin the transaction and return the outcome. Entering a ``with`` block does this.
 
         Args:
@@ -104,17 +104,17 @@ class Transaction:
     def execute(
         self,
         query: str,
-        values: Sequence[object] | None = None,
+        params: Sequence[object] | None = None,
         *,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
         check: bool = True,
     ) -> Outcome:
         """Append one or more statements.
 
         Args:
             query: The statements. They may refer to models that are appended later.
-            values: The parameters ``$1``, ``$2`` and so on.
+            params: The parameters ``$1``, ``$2`` and so on.
             timeout: Seconds to wait, or None for no limit.
             cancel: Interrupts the call.
             check: If False, return a refusal instead of raising it.
@@ -126,10 +126,12 @@ class Transaction:
             CommandFailed: A statement was refused. Earlier ones stay in the transaction.
             UncertainError: It may have been appended. Rerun ``error.execution`` before committing.
         """
-        return self._prepare(bound(query, values)).run(timeout=timeout, cancel=cancel, check=check)
+        return self._prepare(bind_params(query, params)).run(
+            timeout=timeout, cancel=cancel, check=check
+        )
 
-    def preview(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> str:
-        """Return the server's impact report as text, and refresh ``fingerprint``.
+    def describe(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> str:
+        """Return the server's impact report as text, and refresh ``preview``.
 
         Args:
             timeout: Seconds to wait, or None for no limit.
@@ -140,14 +142,14 @@ class Transaction:
     def commit(
         self,
         *,
-        expected: Fingerprint | None = None,
+        expected: PreviewId | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Outcome:
         """Commit the transaction and return the outcome.
 
         Args:
-            expected: The ``fingerprint`` that was reviewed. Defaults to the latest one.
+            expected: The ``preview`` that was reviewed. Defaults to the latest one.
             timeout: Seconds to wait, or None for no limit.
             cancel: Interrupts the call.
 
@@ -158,7 +160,7 @@ class Transaction:
         """
         return self._prepare("COMMIT;", expected).run(timeout=timeout, cancel=cancel)
 
-    def revert(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> Outcome:
+    def revert(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> Outcome:
         """Discard the transaction and return the outcome.
 
         Args:
@@ -168,25 +170,23 @@ class Transaction:
         self._reverting = True
         return self._prepare("REVERT;").run(timeout=timeout, cancel=cancel)
 
-    def _prepare(
-        self, query: str, fingerprint: Fingerprint | None = None, line: int = 1
-    ) -> Execution:
+    def _prepare(self, query: str, preview: PreviewId | None = None, line: int = 1) -> Execution:
         if self.status is None:
             raise InvalidArgumentError(
                 "the transaction has not begun: use it in a with block, or call begin()"
             )
-        if fingerprint is None:
+        if preview is None:
             execution = self._session._prepare(query, self.domain, self.status.id, line)
         else:
-            execution = self._session.prepare(query, fingerprint=fingerprint)
+            execution = self._session.prepare(query, preview=preview)
         execution._on_outcome = self._learn
         return execution
 
     def _learn(self, outcome: Outcome) -> None:
         self.status = outcome.transaction or self.status
-        self.fingerprint = outcome.fingerprint or self.fingerprint
+        self.preview = outcome.preview or self.preview
         if outcome.impact is not None and self.status is not None:
             # Only an inspection of this transaction at its current position counts (X-4).
-            preview = outcome.impact.fingerprint
+            preview = outcome.impact.preview
             if (preview.transaction, preview.position) == (self.status.id, self.status.accepted):
-                self.fingerprint = preview
+                self.preview = preview

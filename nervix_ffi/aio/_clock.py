@@ -8,10 +8,10 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.values import from_datetime, to_datetime
-from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib, library
-from nervix_ffi._native.marshal import NULL, Out, check, encode, results
+from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, encode
 from nervix_ffi._results.clock_events import (
     PACING,
     TICK,
@@ -23,7 +23,7 @@ from nervix_ffi._results.clock_events import (
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._stream import Source, Stream, of_session
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.enums import ClockState, read
+from nervix_ffi.enums import ClockState, enum_or_int
 from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -75,13 +75,13 @@ class ClockReading:
         self._session = session
         self._pointer = pointer
         self._read_at = time.time_ns()
-        self.domain: str = results(lib.nx_domain_clock_domain, pointer, out="text")[0]
+        self.domain: str = call_with_outputs(lib.nx_domain_clock_domain, pointer, out="text")[0]
         self.generation = int(lib.nx_domain_clock_generation(pointer))
-        self.state = read(ClockState, lib.nx_domain_clock_state(pointer))
+        self.state = enum_or_int(ClockState, lib.nx_domain_clock_state(pointer))
         self.pacing: Pacing | None = None
         if self.state == ClockState.PACED:
-            self.pacing = Pacing(*results(lib.nx_domain_clock_paced, pointer, out=PACING))
-        tick = results(lib.nx_domain_clock_tick, pointer, out=TICK)
+            self.pacing = Pacing(*call_with_outputs(lib.nx_domain_clock_paced, pointer, out=PACING))
+        tick = call_with_outputs(lib.nx_domain_clock_tick, pointer, out=TICK)
         self.tick = ClockTick(self.domain, self.generation, *tick) if tick else None
 
     def __repr__(self) -> str:
@@ -102,7 +102,7 @@ class ClockReading:
         Raises:
             TypeMismatchError: The clock is stopped or not installed.
         """
-        (logical,) = results(
+        (logical,) = call_with_outputs(
             lib.nx_domain_clock_logical_time_at, self._pointer, _or_now(utc), out="int64_t"
         )
         return int(logical)
@@ -123,7 +123,7 @@ class ClockReading:
             TypeMismatchError: The clock is stopped or not installed.
         """
         timestamps = _or_now(utc), _nanoseconds(target)
-        (duration,) = results(
+        (duration,) = call_with_outputs(
             lib.nx_domain_clock_wall_duration_until, self._pointer, *timestamps, out="uint64_t"
         )
         return int(duration)
@@ -142,7 +142,7 @@ class ClockReading:
             TypeMismatchError: The clock is stopped or not installed.
         """
         now, out = _or_now(utc), "bool int64_t int64_t"
-        has_window, earliest, latest = results(
+        has_window, earliest, latest = call_with_outputs(
             lib.nx_domain_clock_admission_window, self._pointer, now, out=out
         )
         return (earliest, latest) if has_window else None
@@ -161,11 +161,17 @@ class ClockReading:
             TypeMismatchError: The clock is stopped or not installed.
         """
         timestamps = _or_now(utc), _nanoseconds(event)
-        (admitted,) = results(lib.nx_domain_clock_admits, self._pointer, *timestamps, out="bool")
+        (admitted,) = call_with_outputs(
+            lib.nx_domain_clock_admits, self._pointer, *timestamps, out="bool"
+        )
         return bool(admitted)
 
     async def sleep_until(
-        self, target: int | datetime, *, timeout: float | None = None, cancel: Cancel | None = None
+        self,
+        target: int | datetime,
+        *,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
     ) -> bool:
         """Sleep until a domain time, as long as this reading stays valid.
 
@@ -187,7 +193,7 @@ class ClockReading:
         if 0 < timestamp < _MIN_PLAUSIBLE_NS < self.logical_time_at():
             raise InvalidArgumentError(f"{timestamp} is in January 1970; {_TIMESTAMP_HINT}")
         call = self._pointer, timestamp, TOKEN, reached
-        await wait(self._session, lib.nxx_session_sleep_until, Limit(timeout, cancel), *call)
+        await wait(self._session, lib.nxx_session_sleep_until, Deadline(timeout, cancel), *call)
         return bool(reached[0])
 
 
@@ -195,7 +201,7 @@ def read_clock(session: Handle, domain: str) -> ClockReading | None:
     """Return the current reading of a domain's clock, or None if it is not attached."""
     name = encode(domain, "the domain")
     out = Out("nx_domain_clock", lib.nx_domain_clock_release)
-    check(lib.nx_session_domain_clock(session.pointer, name, len(name), out.place))
+    check(lib.nx_session_domain_clock(session.pointer, name, len(name), out.address))
     return None if out.pointer == NULL else ClockReading(session, out.take())
 
 
@@ -248,7 +254,11 @@ class Clock(Stream[ClockEvent]):
         return reading
 
     async def sleep_until(
-        self, target: int | datetime, *, timeout: float | None = None, cancel: Cancel | None = None
+        self,
+        target: int | datetime,
+        *,
+        timeout: float | None = None,
+        cancel: CancelToken | None = None,
     ) -> bool:
         """Sleep until a domain time, using the current reading.
 
@@ -267,7 +277,9 @@ class Clock(Stream[ClockEvent]):
         """
         return await self.read().sleep_until(target, timeout=timeout, cancel=cancel)
 
-    async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+    async def close(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> None:
         """Detach the clock, which ends every Clock of this domain in the session. Idempotent.
 
         Args:
@@ -296,7 +308,7 @@ class Clock(Stream[ClockEvent]):
         if library().bundled and self._is_attached():
             lib.nxx_execution_abandon(self._detach._pointer)
 
-    async def _wait(self, limit: Limit) -> ClockEvent | None:
+    async def _wait(self, limit: Deadline) -> ClockEvent | None:
         event = await self._events.next(
             of_session(self._session._handle, lib.nxx_clock_next, self._pointer), limit
         )

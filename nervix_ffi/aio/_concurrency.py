@@ -18,7 +18,7 @@ from nervix_ffi._data.arrow import import_pyarrow, is_arrow
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.models import as_dict
 from nervix_ffi._data.rows import snapshot
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, Limit
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
 from nervix_ffi._runtime import concurrency as blocking
 
 __all__ = [
@@ -143,7 +143,7 @@ class BatchReader:
         else:
             self._batches = split(source)
 
-    async def read(self, limit: Limit) -> tuple[int, Batch] | None:
+    async def read(self, limit: Deadline) -> tuple[int, Batch] | None:
         """Return the next batch and the number of its first row, or None at the end."""
         limit.check("the load did not finish")
         reading = self._reading = asyncio.create_task(self._catch_exit(self._read))

@@ -6,16 +6,16 @@ import threading
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, Limit
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import Out, check, encode, results
-from nervix_ffi._results.contract import Grant, Policy
+from nervix_ffi._native.marshal import Out, call_with_outputs, check, encode
+from nervix_ffi._results.contract import AckPolicy, Grant
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._concurrency import sleep
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason, read
+from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason, enum_or_int
 from nervix_ffi.errors import (
     ClosedError,
     ConnectError,
@@ -78,7 +78,7 @@ class Endpoint:
             else None
         )
         schema = Out("nx_schema", lib.nx_schema_free)
-        check(self._function("schema")(pointer, schema.place))
+        check(self._function("schema")(pointer, schema.address))
         self.schema: Schema = own_schema(schema.take())
         self._attach(Handle(self._kind, pointer, session.log))
 
@@ -86,14 +86,16 @@ class Endpoint:
         pointer = handle.pointer
         self.generation = int(self._function("generation")(pointer))
         self.grant = Grant(
-            *results(self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t")
+            *call_with_outputs(
+                self._function("grant"), pointer, out="uint32_t uint64_t uint32_t uint64_t"
+            )
         )
-        window, *numbers = results(
+        window, *numbers = call_with_outputs(
             self._function("policy"),
             pointer,
             out="nx_ack_window uint64_t uint64_t uint64_t uint64_t",
         )
-        self.policy = Policy(read(AckWindow, window), *numbers)
+        self.policy = AckPolicy(enum_or_int(AckWindow, window), *numbers)
         self._handle = handle
 
     @classmethod
@@ -105,14 +107,14 @@ class Endpoint:
         fields: SchemaLike,
         batches: int,
         size: int,
-        limit: Limit,
+        limit: Deadline,
     ) -> CData:
         """Open the native endpoint. The server refuses unless it has exactly these fields."""
         scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
         wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
         out = Out(f"nx_{cls._kind}", cls._function("free"))
         try:
-            await wait(session, getattr(lib, cls._opens), limit, *wanted, TOKEN, out.place)
+            await wait(session, getattr(lib, cls._opens), limit, *wanted, TOKEN, out.address)
             return out.take()
         finally:
             del out  # Frees an endpoint that opened just as the call was interrupted.
@@ -125,11 +127,11 @@ class Endpoint:
     def state(self) -> EndpointState | int:
         """Whether the endpoint is attached, reconnecting, ended or closed."""
         try:
-            return read(EndpointState, self._function("state")(self._handle.pointer))
+            return enum_or_int(EndpointState, self._function("state")(self._handle.pointer))
         except ClosedError:
             return EndpointState.CLOSED
 
-    async def _close(self, limit: Limit) -> None:
+    async def _close(self, limit: Deadline) -> None:
         """Close the endpoint. If the wait ends early, closing continues in the background."""
         if self._reopener is not None:
             self._reopener.session.close()
@@ -147,7 +149,7 @@ class Endpoint:
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
-    async def _ensure_open(self, limit: Limit) -> None:
+    async def _ensure_open(self, limit: Deadline) -> None:
         """Reopen an ended endpoint, or raise, as the next call on it would."""
         handle = self._handle
         if self.state == EndpointState.REOPEN_REQUIRED:
@@ -155,16 +157,18 @@ class Endpoint:
             await self._reopen_or_raise(handle, error, limit)
 
     async def _reopen_or_raise(
-        self, ended: Handle, error: ReopenRequiredError, limit: Limit
+        self, ended: Handle, error: ReopenRequiredError, limit: Deadline
     ) -> None:
         """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
-        reason, refusal = results(
+        reason, refusal = call_with_outputs(
             self._function("reopen_reason"), ended.pointer, out="nx_reopen_reason nx_open_refusal"
         ) or (0, 0)
         if not reason:
             raise ClosedError(f"the {self._kind} was closed") from error
-        error.reason = read(ReopenReason, reason)
-        error.refusal = read(OpenRefusal, refusal) if reason == ReopenReason.REFUSED else None
+        error.reason = enum_or_int(ReopenReason, reason)
+        error.refusal = (
+            enum_or_int(OpenRefusal, refusal) if reason == ReopenReason.REFUSED else None
+        )
         if self._reopener is None or reason not in _RESTARTS:
             raise error
         session, lock = self._reopener
@@ -182,7 +186,7 @@ class Endpoint:
             finally:
                 lock.release()
 
-    async def _reopen(self, session: Handle, limit: Limit) -> str | None:
+    async def _reopen(self, session: Handle, limit: Deadline) -> str | None:
         """Make one attempt to reopen. Return the obstacle if a later attempt may succeed."""
         credit = self.grant.batches, self.grant.bytes
         try:
@@ -202,7 +206,7 @@ class Endpoint:
         logger.info("reopened %r", self)
         return None
 
-    async def _pause(self, session: Handle, seconds: float, limit: Limit) -> None:
+    async def _pause(self, session: Handle, seconds: float, limit: Deadline) -> None:
         for _ in range(round(seconds / POLL_INTERVAL_S)):
             await sleep(min(POLL_INTERVAL_S, limit.remaining()))
             if session.closed:

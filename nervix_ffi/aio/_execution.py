@@ -7,13 +7,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
-from nervix_ffi._native.marshal import Out, require, results
+from nervix_ffi._native.marshal import Out, call_with_outputs, require
 from nervix_ffi._plexus.lexer import redact
-from nervix_ffi._results.outcome import Fingerprint, Outcome, Progress, failure_of, read_outcome
+from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, failure_of, read_outcome
 from nervix_ffi._runtime.concurrency import call_back, check_callback
 from nervix_ffi.aio._wait import wait
 
@@ -51,25 +51,27 @@ class Execution:
     @property
     def reference(self) -> str:
         """The identifier under which the cluster stores the command's outcome."""
-        return str(results(lib.nx_execution_reference, self._pointer, out="text")[0])
+        return str(call_with_outputs(lib.nx_execution_reference, self._pointer, out="text")[0])
 
     @property
     def position(self) -> int | None:
         """The number of earlier operations in its transaction. None if unsent or outside one."""
-        found = results(lib.nxx_execution_position, self._pointer, out="uint64_t")
+        found = call_with_outputs(lib.nxx_execution_position, self._pointer, out="uint64_t")
         return found[0] if found else None
 
     @property
-    def fingerprint(self) -> Fingerprint | None:
+    def preview(self) -> PreviewId | None:
         """The preview that a COMMIT expects, or None for any other command."""
-        found = results(lib.nxx_execution_preview, self._pointer, out="text uint64_t bytes")
-        return Fingerprint(*found) if found else None
+        found = call_with_outputs(
+            lib.nxx_execution_preview, self._pointer, out="text uint64_t bytes"
+        )
+        return PreviewId(*found) if found else None
 
     async def run(
         self,
         *,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
         check: bool = True,
         progress: Progress | None = None,
     ) -> Outcome:
@@ -103,10 +105,10 @@ class Execution:
             await wait(
                 self._session,
                 lib.nx_session_execute,
-                Limit(timeout, cancel),
+                Deadline(timeout, cancel),
                 self._pointer,
                 TOKEN,
-                out.place,
+                out.address,
                 between=report,
             )
             if report is not None:
@@ -126,7 +128,7 @@ class Execution:
             raise
 
     def _report(self, progress: Progress) -> None:
-        moved = results(
+        moved = call_with_outputs(
             lib.nxx_session_progress, self._session.pointer, self._pointer, out="uint64_t uint64_t"
         )
         if moved is not None:

@@ -9,10 +9,10 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from nervix_ffi._data.batch import Batch, BatchData, batch_of
+from nervix_ffi._data.batch import Batch, BatchData, to_batch
 from nervix_ffi._files.batches import count_rows, iter_batches
 from nervix_ffi._files.options import ReadOptions
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, SHORTEST_WAIT, Cancel, Limit
+from nervix_ffi._native.deadline import MIN_WAIT_S, POLL_INTERVAL_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
@@ -38,7 +38,7 @@ from nervix_ffi.aio._concurrency import (
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.aio._writer import Writer
-from nervix_ffi.enums import Admission, EndpointState, read
+from nervix_ffi.enums import Admission, EndpointState, enum_or_int
 from nervix_ffi.errors import (
     CancelledError,
     ClosedError,
@@ -96,7 +96,7 @@ class Producer(Endpoint):
         *,
         cast: bool = False,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Submission:
         """Send one batch without waiting for its outcome.
 
@@ -119,12 +119,12 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         batch = await convert(partial(self.batch, cast=cast), data)
-        ticket, limit = Ticket(), Limit(timeout, cancel, SHORTEST_WAIT)
+        ticket, limit = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
         await self._submit(ticket, batch, limit)
         return Submission(self, ticket)
 
     async def submit_ipc(
-        self, ipc: object, *, timeout: float | None = None, cancel: Cancel | None = None
+        self, ipc: object, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> Submission:
         """Like ``submit``, but send an Arrow IPC stream unchanged. The server validates it.
 
@@ -138,7 +138,7 @@ class Producer(Endpoint):
         """
         await asyncio.sleep(0)  # A loop of submits must let other tasks run.
         with ffi.from_buffer("uint8_t[]", ipc) as data:
-            ticket, limit = Ticket(), Limit(timeout, cancel, SHORTEST_WAIT)
+            ticket, limit = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
             await self._submit(ticket, data, limit)
         return Submission(self, ticket)
 
@@ -149,7 +149,7 @@ class Producer(Endpoint):
         cast: bool = False,
         check: bool = True,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> SubmissionOutcome:
         """Send one batch and wait until the graph has processed it.
 
@@ -168,7 +168,7 @@ class Producer(Endpoint):
             BatchFailed: The batch was refused, failed, or has an unknown outcome.
             DeadlineError: If ``error.submission`` is set, the batch is in flight. Do not resend it.
         """
-        limit = Limit(timeout, cancel)
+        limit = Deadline(timeout, cancel)
         submission = await self.submit(data, cast=cast, timeout=timeout, cancel=cancel)
         return await submission.result(timeout=limit.remaining(), cancel=cancel, check=check)
 
@@ -227,7 +227,7 @@ class Producer(Endpoint):
         cast: bool = True,
         progress: Callable[[int, int | None], object] | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
         **options: Unpack[ReadOptions],
     ) -> LoadResult:
         """Send all rows of a source in batches, and wait for their outcomes.
@@ -267,7 +267,7 @@ class Producer(Endpoint):
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        limit = Limit(timeout, cancel)
+        limit = Deadline(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
         total = await _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
@@ -306,7 +306,7 @@ class Producer(Endpoint):
         cast: bool = True,
         progress: Callable[[int, int | None], object] | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
         **options: Unpack[ReadOptions],
     ) -> int:
         """Do a dry run of ``load``: read and convert every row, and send nothing.
@@ -332,7 +332,7 @@ class Producer(Endpoint):
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
         """
-        limit, rows = Limit(timeout, cancel), 0
+        limit, rows = Deadline(timeout, cancel), 0
         _, skipped = plan_load(skip, None, ())
         total = await _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
@@ -346,7 +346,7 @@ class Producer(Endpoint):
         return rows
 
     async def _interrupt_load(
-        self, error: BaseException, result: LoadResult, reader: BatchReader, limit: Limit
+        self, error: BaseException, result: LoadResult, reader: BatchReader, limit: Deadline
     ) -> None:
         """Stop reading, wait briefly for the batches in flight, and give the error the result."""
         result.interrupted = True
@@ -354,8 +354,8 @@ class Producer(Endpoint):
         seconds = EXIT_FLUSH_TIMEOUT_S
         if isinstance(error, InvalidArgumentError):
             # The caller will fix the value and resume, which needs every outcome.
-            seconds = max(seconds, min(self.policy.ack_timeout / 1e9, limit.remaining()))
-        flush = Limit(seconds, None if limit.is_over else limit.cancel)
+            seconds = max(seconds, min(self.policy.ack_timeout_ns / 1e9, limit.remaining()))
+        flush = Deadline(seconds, None if limit.is_over else limit.cancel)
         try:
             await reader.close()
             with suppress(Error):
@@ -388,9 +388,11 @@ class Producer(Endpoint):
         Raises:
             InvalidArgumentError: The data does not match ``schema``.
         """
-        return batch_of(self.schema, data, cast)
+        return to_batch(self.schema, data, cast)
 
-    async def flush(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+    async def flush(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> None:
         """Wait for the outcome of every batch submitted and every row written so far.
 
         Args:
@@ -401,13 +403,15 @@ class Producer(Endpoint):
             BatchFailed: Batches failed, and neither ``result`` nor an earlier flush reported them.
             DeadlineError: The timeout expired. The batches stay in flight.
         """
-        limit = Limit(timeout, cancel, SHORTEST_WAIT)
+        limit = Deadline(timeout, cancel, MIN_WAIT_S)
         for writer in self._writers.copy():
             await writer._drain(limit)
         await self._drain(self._tracker.in_flight(), limit)
         self._raise_failures()
 
-    async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+    async def close(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> None:
         """Flush and close the producer (Client manual, P-8). It is safe to close it again.
 
         If the wait ends early, closing continues in the background and batches that the ingestor
@@ -421,7 +425,7 @@ class Producer(Endpoint):
             BatchFailed: Batches failed, and neither ``result`` nor a flush reported them.
             DeadlineError: The timeout expired.
         """
-        limit = Limit(timeout, cancel)
+        limit = Deadline(timeout, cancel)
         try:
             for writer in self._writers.copy():
                 await writer._close(limit)
@@ -448,9 +452,9 @@ class Producer(Endpoint):
     @property
     def admission(self) -> Admission | int:
         """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
-        return read(Admission, lib.nx_producer_admission(self._handle.pointer))
+        return enum_or_int(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    async def _submit(self, ticket: Ticket, data: Batch | CData, limit: Limit) -> None:
+    async def _submit(self, ticket: Ticket, data: Batch | CData, limit: Deadline) -> None:
         """Submit a batch or an IPC buffer, waiting for credit and reopening if necessary."""
         function: Callable[..., CData]
         batch: tuple[object, ...]
@@ -474,7 +478,7 @@ class Producer(Endpoint):
             except ReopenRequiredError as error:
                 await self._reopen_or_raise(handle, error, limit)
 
-    async def _reserve(self, ticket: Ticket, size: int, limit: Limit) -> None:
+    async def _reserve(self, ticket: Ticket, size: int, limit: Deadline) -> None:
         """Wait for credit. The first caller in line takes outcomes while the others sleep."""
         tracker = self._tracker
         if tracker.reserve(ticket, size, self.grant):
@@ -499,22 +503,22 @@ class Producer(Endpoint):
             seconds, interval = min(interval, limit.remaining()), min(2 * interval, POLL_INTERVAL_S)
             if in_flight := tracker.in_flight():
                 with suppress(DeadlineError, CancelledError):
-                    await self._wait_for(in_flight[0], Limit(seconds, limit.cancel))
+                    await self._wait_for(in_flight[0], Deadline(seconds, limit.cancel))
             elif tracker.reserve(ticket, size, self.grant):
                 return
             else:  # Other submits hold the credit while they wait for the connection.
                 await sleep(seconds)
 
-    async def _wait_for(self, ticket: Ticket, limit: Limit) -> SubmissionOutcome:
+    async def _wait_for(self, ticket: Ticket, limit: Deadline) -> SubmissionOutcome:
         while ticket.outcome is None:
             with self._tracker.taking(ticket) as out:
-                arguments = ticket.identity, TOKEN, out.place
+                arguments = ticket.identity, TOKEN, out.address
                 await wait(ticket.handle, lib.nx_producer_rejoin, limit, *arguments)
             if ticket.outcome is None:  # Another task took it and is about to record it.
                 await sleep(MIN_POLL_INTERVAL_S)
         return ticket.outcome
 
-    async def _drain(self, tickets: list[Ticket], limit: Limit) -> None:
+    async def _drain(self, tickets: list[Ticket], limit: Deadline) -> None:
         self._tracker.collect()
         for ticket in tickets:
             if ticket.submitted:
@@ -522,7 +526,7 @@ class Producer(Endpoint):
 
     async def _abort(self, seconds: float) -> None:
         """Flush briefly, close and log what is left, while another exception propagates."""
-        limit = Limit(seconds, None)
+        limit = Deadline(seconds, None)
         try:
             for writer in self._writers.copy():
                 await writer._abort(limit)
@@ -531,7 +535,7 @@ class Producer(Endpoint):
         finally:
             try:
                 with suppress(Error):
-                    await self._close(Limit(0, None))
+                    await self._close(Deadline(0, None))
             finally:
                 self._tracker.log_unfinished("was closed with unfinished batches")
                 self._tracker.stop_timer()
@@ -606,7 +610,7 @@ class Submission:
         self.producer._tracker.ignore(self._ticket)
 
     async def result(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
     ) -> SubmissionOutcome:
         """Wait for the outcome (Client manual, P-7).
 
@@ -623,7 +627,7 @@ class Submission:
             DeadlineError: The timeout expired. Call ``result`` again; do not resend the batch.
         """
         try:
-            limit = Limit(timeout, cancel, SHORTEST_WAIT)
+            limit = Deadline(timeout, cancel, MIN_WAIT_S)
             outcome = await self.producer._wait_for(self._ticket, limit)
             self.ignore_failure()
             if check and not outcome.completed:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._partial import reported
@@ -47,12 +47,12 @@ async def run_statements(
     session: Session,
     statements: list[Statement],
     domain: str | None,
-    cancel: Cancel | None,
-    report: Callable[[Outcome], object] | None = None,
+    cancel: CancelToken | None,
+    on_outcome: Callable[[Outcome], object] | None = None,
 ) -> list[Outcome]:
     """Run statements in order. On failure, revert any transaction that they began."""
-    if report is not None:
-        check_callback(report, "report")
+    if on_outcome is not None:
+        check_callback(on_outcome, "on_outcome")
     outcomes, begun = [], None
     try:
         for statement in statements:
@@ -61,8 +61,8 @@ async def run_statements(
             if statement.kind in BOUNDARIES:
                 begun = execution if statement.kind == "BEGIN" else None
             outcomes.append(await execution.run(cancel=cancel))
-            if report is not None:
-                await call_back(report, outcomes[-1])
+            if on_outcome is not None:
+                await call_back(on_outcome, outcomes[-1])
     except BaseException as failure:
         if isinstance(failure, CommandFailed):
             failure.preceding = _list_effects(statements, outcomes)
@@ -152,7 +152,7 @@ class Plan:
         """The statements that the server can only validate during ``apply``."""
         return tuple(step.statement for step in self.steps if not step.checked)
 
-    async def _check(self, limit: Limit) -> None:
+    async def _check(self, limit: Deadline) -> None:
         self._own = await self._session._another(limit)
         status = await self._domain_status(limit)
         await self._predict(dict(status), limit)
@@ -174,7 +174,7 @@ class Plan:
                 await self._inspect(transaction, limit)
             self._prepared = first
 
-    async def _predict(self, status: dict[str, str], limit: Limit) -> None:
+    async def _predict(self, status: dict[str, str], limit: Deadline) -> None:
         """Work out the action of each statement, updating ``status`` as the script would."""
         dropped: set[tuple[str | None, str, str]] = set()
         for stage in self._stages:
@@ -206,7 +206,7 @@ class Plan:
                     step = await self._compare(step, outline, limit)
                 self._steps[stage].append(step)
 
-    async def _compare(self, step: PlanStep, outline: Outline, limit: Limit) -> PlanStep:
+    async def _compare(self, step: PlanStep, outline: Outline, limit: Deadline) -> PlanStep:
         """Mark a CREATE IF NOT EXISTS as unchanged if the server has its model."""
         kind, name = outline.head.kind, outline.tokens[outline.name_index].text
         read = "DESCRIBE" if kind == "resource" else "SHOW CREATE"
@@ -254,11 +254,11 @@ class Plan:
                 checkable.setdefault(domain, []).append(stage)
         return checkable
 
-    async def _domain_status(self, limit: Limit) -> dict[str, str]:
+    async def _domain_status(self, limit: Deadline) -> dict[str, str]:
         domains = await self._session.domains(timeout=limit.remaining(), cancel=limit.cancel)
         return {domain.name: domain.status for domain in domains}
 
-    async def _begin(self, stage: Stage, limit: Limit) -> Transaction:
+    async def _begin(self, stage: Stage, limit: Deadline) -> Transaction:
         assert self._own is not None
         if self._transaction is not None and not self._transaction.finished:
             await self._transaction.revert(timeout=limit.remaining(), cancel=limit.cancel)
@@ -266,12 +266,12 @@ class Plan:
         await self._transaction.begin(timeout=limit.remaining(), cancel=limit.cancel)
         return self._transaction
 
-    async def _append(self, transaction: Transaction, stage: Stage, limit: Limit) -> None:
+    async def _append(self, transaction: Transaction, stage: Stage, limit: Deadline) -> None:
         for statement in stage.statements:
             execution = transaction._prepare(statement.text, line=statement.line)
             await execution.run(timeout=limit.remaining(), cancel=limit.cancel)
 
-    async def _inspect(self, transaction: Transaction, limit: Limit) -> Outcome:
+    async def _inspect(self, transaction: Transaction, limit: Deadline) -> Outcome:
         """Refresh the transaction's preview, and raise if its graph does not build."""
         outcome = await transaction.execute(
             "DESCRIBE TRANSACTION;", timeout=limit.remaining(), cancel=limit.cancel
@@ -288,8 +288,8 @@ class Plan:
     async def apply(
         self,
         *,
-        report: Callable[[Outcome], object] | None = None,
-        cancel: Cancel | None = None,
+        on_outcome: Callable[[Outcome], object] | None = None,
+        cancel: CancelToken | None = None,
     ) -> list[Outcome]:
         """Run the script in order, skipping a START or STOP that is redundant.
 
@@ -298,7 +298,7 @@ class Plan:
         exception, that information is logged as a warning.
 
         Args:
-            report: Called with each outcome as soon as it is known.
+            on_outcome: Called with each outcome as soon as it is known.
             cancel: Interrupts the call.
 
         Returns:
@@ -311,41 +311,41 @@ class Plan:
             CommandFailed: The server refused a statement.
             ClosedError: The plan was already applied or closed.
         """
-        if report is not None:
-            check_callback(report, "report")
+        if on_outcome is not None:
+            check_callback(on_outcome, "on_outcome")
         if self._finished:
             raise ClosedError("the plan was already applied or closed; plan again")
         self._finished = True
-        limit, outcomes = Limit(None, cancel), []
+        limit, outcomes = Deadline(None, cancel), []
         try:
             await self._require_current(limit)
             for stage in self._stages:
                 run = self._commit if stage.transactional else self._run
                 outcomes.append(await run(stage, limit))
-                if report is not None:
-                    await call_back(report, outcomes[-1])
+                if on_outcome is not None:
+                    await call_back(on_outcome, outcomes[-1])
         except BaseException as error:
             await self._report_partial(error)
             raise
         return outcomes
 
-    async def _require_current(self, limit: Limit) -> None:
+    async def _require_current(self, limit: Deadline) -> None:
         """Refuse an expired or stale plan before a STOP or an upload can take effect."""
         if self._prepared is None or self._transaction is None:
             return
-        reviewed = self._transaction.fingerprint
+        reviewed = self._transaction.preview
         try:
             outcome = await self._inspect(self._transaction, limit)
         except CommandFailed as error:
             message = f"{error.outcome.message}; plan again"
             raise TransactionError(replace(error.outcome, message=message)) from error
-        if self._transaction.finished or self._transaction.fingerprint != reviewed:
+        if self._transaction.finished or self._transaction.preview != reviewed:
             message = "the plan has expired, or the domain changed after it was made; plan again"
             raise TransactionError(
                 replace(outcome, disposition=Disposition.PREVIEW_STALE, message=message)
             )
 
-    async def _commit(self, stage: Stage, limit: Limit) -> Outcome:
+    async def _commit(self, stage: Stage, limit: Deadline) -> Outcome:
         transaction = self._transaction
         if transaction is None or stage is not self._prepared:
             transaction = await self._begin(stage, limit)
@@ -355,9 +355,7 @@ class Plan:
             await self._inspect(transaction, limit)
         steps, count = self._steps[stage], None
         try:
-            outcome = await transaction.commit(
-                expected=transaction.fingerprint, cancel=limit.cancel
-            )
+            outcome = await transaction.commit(expected=transaction.preview, cancel=limit.cancel)
         except BaseException:
             # A failed commit may have applied its first operations.
             count = transaction.status.applied if transaction.status else 0
@@ -369,7 +367,7 @@ class Plan:
                 logger.warning("%s", step.warning)
         return replace(outcome, line=stage.statements[0].line)
 
-    async def _run(self, stage: Stage, limit: Limit) -> Outcome:
+    async def _run(self, stage: Stage, limit: Deadline) -> Outcome:
         (statement,) = stage.statements
         verb = Outline(statement.text).head.verb
         if verb in _STATUS_AFTER and stage.domain is not None:
@@ -394,7 +392,7 @@ class Plan:
         }
         try:
             with suppress(Error):
-                current = await self._domain_status(Limit(REVERT_TIMEOUT, None))
+                current = await self._domain_status(Deadline(REVERT_TIMEOUT, None))
                 status = {name: current[name] for name in status if name in current}
         finally:
             if isinstance(error, CommandFailed):
@@ -408,7 +406,7 @@ class Plan:
         if self._own is not None and not self._own.closed:
             try:
                 if self._transaction is not None and not self._transaction.finished:
-                    limit = Limit(REVERT_TIMEOUT, None)
+                    limit = Deadline(REVERT_TIMEOUT, None)
                     if self._transaction.status is None:  # Recover an interrupted BEGIN.
                         await self._transaction.begin(timeout=limit.remaining())
                     await self._transaction.revert(timeout=limit.remaining())

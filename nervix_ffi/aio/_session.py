@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._data.schema import SchemaLike
-from nervix_ffi._native.deadline import SHORTEST_WAIT, Cancel, Limit
+from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import extension, ffi, lib, library
-from nervix_ffi._native.log import Notice, log_of
+from nervix_ffi._native.library import ffi, has_extension, lib, library
+from nervix_ffi._native.log import Notice, open_log
 from nervix_ffi._native.marshal import NULL, Out, check, encode, optional, read_text, require
 from nervix_ffi._plexus.lexer import fold_name, identifier
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
-    bound,
+    bind_params,
     naming_file,
     read_script,
     split,
@@ -33,7 +33,7 @@ from nervix_ffi._results.clock_events import ClockEvent, read_clock_event
 from nervix_ffi._results.completion import Suggestions, read_suggestions
 from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, SchemaCache, read_event
-from nervix_ffi._results.outcome import Fingerprint, Outcome, Progress
+from nervix_ffi._results.outcome import Outcome, PreviewId, Progress
 from nervix_ffi._results.snapshot import Snapshot, keywords_for, parse_kind
 from nervix_ffi._runtime.settings import Settings, read_settings
 from nervix_ffi._text import printable_name
@@ -86,7 +86,7 @@ async def connect(
     keepalive_interval: float | None = None,
     keepalive_timeout: float | None = None,
     timeout: float | None = None,
-    cancel: Cancel | None = None,
+    cancel: CancelToken | None = None,
 ) -> Session:
     """Open a session with a Nervix cluster (guide: "Connections and TLS").
 
@@ -128,7 +128,7 @@ async def connect(
         server, domain=domain, username=username, password=password, ca_file=ca_file, **timeouts
     )
     try:
-        return await _connect(settings, Limit(timeout, cancel))
+        return await _connect(settings, Deadline(timeout, cancel))
     except (InvalidArgumentError, ConnectError) as error:
         if not settings.variables:
             raise
@@ -139,13 +139,13 @@ async def connect(
         raise explained from error
 
 
-async def _connect(settings: Settings, limit: Limit) -> Session:
+async def _connect(settings: Settings, limit: Deadline) -> Session:
     options, out = settings.options(), Out("nx_session", lib.nx_session_free)
     function, extra = (
         (lib.nx_session_connect, []) if options is None else (lib.nxx_session_connect, [options])
     )
     try:
-        await wait(None, function, limit, *settings.arguments(), *extra, TOKEN, out.place)
+        await wait(None, function, limit, *settings.arguments(), *extra, TOKEN, out.address)
         return Session(out.take(), settings)
     finally:
         del out  # Frees a session that opened just as the call was interrupted.
@@ -166,7 +166,7 @@ class Session:
     """
 
     def __init__(self, pointer: CData, settings: Settings) -> None:
-        self._handle = Handle("session", pointer, log_of(pointer))
+        self._handle = Handle("session", pointer, open_log(pointer))
         self._settings = settings
         self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
         self._last_status: dict[str, Any] = {"counts": {}}
@@ -184,7 +184,7 @@ class Session:
     def __repr__(self) -> str:
         if self.closed:
             return f"<Session {self._settings.servers[0]} closed>"
-        if not extension("nxx_session_status"):
+        if not has_extension("nxx_session_status"):
             return f"<Session {self._settings.servers[0]}>"
         connection = "" if self.connection == "online" else f" {self.connection}"
         user = (
@@ -248,7 +248,7 @@ class Session:
         return list(iter(self._pop_notice, None))
 
     async def next_notice(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> Notice:
         """Wait for a server notice (guide: "Logging and metrics").
 
@@ -263,7 +263,7 @@ class Session:
             DeadlineError: None arrived in time.
             ClosedError: The session is closed, and all its notices have been read.
         """
-        limit = Limit(timeout, cancel)
+        limit = Deadline(timeout, cancel)
         while (notice := self._pop_notice()) is None:
             if self.closed:
                 raise ClosedError("the session was closed")
@@ -286,19 +286,19 @@ class Session:
         require("nxx_session_status", "the connection status")
         self._handle.read_log()
         out = Out("nxx_text", lib.nxx_text_free)
-        check(lib.nxx_session_status(self._handle.pointer, out.place))
+        check(lib.nxx_session_status(self._handle.pointer, out.address))
         status: dict[str, Any] = json.loads(read_text(out))
         status["counts"]["notices_dropped"] = log.notices_dropped if log else 0
         self._last_status = status
         return status
 
-    async def _another(self, limit: Limit, domain: str | None = None) -> Session:
+    async def _another(self, limit: Deadline, domain: str | None = None) -> Session:
         """Open another session with the same settings, optionally in another domain."""
         return await _connect(
             self._settings if domain is None else replace(self._settings, domain=domain), limit
         )
 
-    async def _for_domain(self, domain: str, limit: Limit) -> Session:
+    async def _for_domain(self, domain: str, limit: Deadline) -> Session:
         """Return a session that can address a domain. Another library needs it to be selected."""
         if library().bundled or domain == self.domain:
             return self
@@ -311,11 +311,11 @@ class Session:
     async def execute(
         self,
         query: str,
-        values: Sequence[object] | None = None,
+        params: Sequence[object] | None = None,
         *,
         domain: str | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
         check: bool = True,
         progress: Progress | None = None,
     ) -> Outcome:
@@ -323,7 +323,7 @@ class Session:
 
         Args:
             query: The statement.
-            values: The parameters ``$1``, ``$2`` and so on. They are safe from injection.
+            params: The parameters ``$1``, ``$2`` and so on. They are safe from injection.
             domain: The domain for this command. Defaults to the session's.
             timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: A token that ends the wait.
@@ -339,32 +339,32 @@ class Session:
             UncertainError: The command may have run. Recover its outcome with
                 ``error.execution.run()``, as after DeadlineError, CancelledError or Ctrl-C.
         """
-        return await self._prepare(bound(query, values), domain).run(
+        return await self._prepare(bind_params(query, params), domain).run(
             timeout=timeout, cancel=cancel, check=check, progress=progress
         )
 
     def prepare(
         self,
         query: str,
-        values: Sequence[object] | None = None,
+        params: Sequence[object] | None = None,
         *,
         domain: str | None = None,
         reference: str | None = None,
         position: int | None = None,
-        fingerprint: Fingerprint | None = None,
+        preview: PreviewId | None = None,
     ) -> Execution:
         """Create a command without sending it (Client manual, B-1).
 
         To recover a command of an earlier session, select its domain and pass the ``query``,
-        ``reference``, ``position`` and ``fingerprint`` of its execution.
+        ``reference``, ``position`` and ``preview`` of its execution.
 
         Args:
             query: The statement.
-            values: The parameters ``$1``, ``$2`` and so on. They are safe from injection.
+            params: The parameters ``$1``, ``$2`` and so on. They are safe from injection.
             domain: The domain for this command. Defaults to the session's.
             reference: The earlier command's reference.
             position: Its position in a transaction, if it had one.
-            fingerprint: The preview that it expected, if it was a COMMIT.
+            preview: The preview that it expected, if it was a COMMIT.
 
         Returns:
             An execution, which is safe to run repeatedly.
@@ -373,27 +373,29 @@ class Session:
             InvalidArgumentError: The values do not match the parameters, or ``domain`` was
                 combined with the arguments for recovery.
         """
-        query = bound(query, values)
-        if reference is None and position is None and fingerprint is None:
+        query = bind_params(query, params)
+        if reference is None and position is None and preview is None:
             return self._prepare(query, domain)
         if domain is not None:
             raise InvalidArgumentError(
                 "select the domain of the earlier command with use(), and leave out domain="
             )
-        require("nxx_session_prepare", "a command with a reference, a position or a fingerprint")
+        require("nxx_session_prepare", "a command with a reference, a position or a preview")
         data = encode(query, "the command")
         place = NULL if position is None else ffi.new("uint64_t *", position)
         expected: tuple[CData | bytes, int, int, CData | bytes, int] = (NULL, 0, 0, NULL, 0)
-        if fingerprint is not None:
+        if preview is not None:
             transaction, digest = (
-                encode(fingerprint.transaction, "the transaction"),
-                fingerprint.digest,
+                encode(preview.transaction, "the transaction"),
+                preview.digest,
             )
-            expected = (transaction, len(transaction), fingerprint.position, digest, len(digest))
+            expected = (transaction, len(transaction), preview.position, digest, len(digest))
         known = (*optional(reference, "the reference"), place, *expected)
         out = Out("nx_execution", lib.nx_execution_free)
         check(
-            lib.nxx_session_prepare(self._handle.pointer, data, len(data), *known, NULL, out.place)
+            lib.nxx_session_prepare(
+                self._handle.pointer, data, len(data), *known, NULL, out.address
+            )
         )
         return Execution(self._handle, query, out.take())
 
@@ -404,7 +406,7 @@ class Session:
         data = encode(query, "the command")
         out = Out("nx_execution", lib.nx_execution_free)
         if domain is None:
-            check(lib.nx_session_prepare(self._handle.pointer, data, len(data), NULL, out.place))
+            check(lib.nx_session_prepare(self._handle.pointer, data, len(data), NULL, out.address))
         else:
             scope = (
                 *optional(fold_name(domain, "domain"), "the domain"),
@@ -412,13 +414,13 @@ class Session:
             )
             check(
                 lib.nxx_session_prepare_in(
-                    self._handle.pointer, *scope, data, len(data), NULL, out.place
+                    self._handle.pointer, *scope, data, len(data), NULL, out.address
                 )
             )
         return Execution(self._handle, query, out.take(), line)
 
     async def use(
-        self, domain: str, *, timeout: float | None = None, cancel: Cancel | None = None
+        self, domain: str, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> Outcome:
         """Select the domain of later commands, for all tasks.
 
@@ -439,7 +441,7 @@ class Session:
         domain: str | None = None,
         *,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Transaction:
         """Create a transaction, which begins when its block is entered (Client manual, X-1).
 
@@ -459,15 +461,15 @@ class Session:
         script: str | os.PathLike[str],
         *,
         domain: str | None = None,
-        report: Callable[[Outcome], object] | None = None,
-        cancel: Cancel | None = None,
+        on_outcome: Callable[[Outcome], object] | None = None,
+        cancel: CancelToken | None = None,
     ) -> list[Outcome]:
         """Run statements one by one, exactly as written. See the guide "Deploy a graph".
 
         Args:
             script: A file of statements, or their text.
             domain: The domain until the first USE. Defaults to the selected one.
-            report: Called with each outcome as soon as it is known.
+            on_outcome: Called with each outcome as soon as it is known.
             cancel: Interrupts the call.
 
         Returns:
@@ -478,7 +480,9 @@ class Session:
                 ``error.preceding`` lists the statements that stay in effect.
         """
         with naming_file(script):
-            return await run_statements(self, split(read_script(script)), domain, cancel, report)
+            return await run_statements(
+                self, split(read_script(script)), domain, cancel, on_outcome
+            )
 
     @opens
     async def plan(
@@ -487,7 +491,7 @@ class Session:
         *,
         domain: str | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Plan:
         """Check a script on the server without changing anything. See the guide "Deploy a graph".
 
@@ -510,14 +514,14 @@ class Session:
         plan = Plan(self, split(read_script(script)), domain)
         try:
             with naming_file(script):
-                await plan._check(Limit(timeout, cancel))
+                await plan._check(Deadline(timeout, cancel))
         except BaseException:
             await plan.close()
             raise
         return plan
 
     async def domains(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> list[Domain]:
         """List the domains of the cluster.
 
@@ -534,17 +538,17 @@ class Session:
         require("nxx_outcome_domains", "domains()")
         return list((await self.execute("LIST DOMAINS;", timeout=timeout, cancel=cancel)).domains)
 
-    async def names(
+    async def list_names(
         self,
         kind: str = "relay",
         *,
         domain: str | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> list[str]:
         """List a domain's committed models of one kind, using a short-lived second connection.
 
-        >>> await session.names("ingestor")
+        >>> await session.list_names("ingestor")
         ['till']
 
         Args:
@@ -560,8 +564,8 @@ class Session:
             InvalidArgumentError: The kind is unknown, or no domain is selected.
             RejectedError: The domain does not exist.
         """
-        kind, limit = parse_kind(kind), Limit(timeout, cancel)
-        if extension("nxx_session_snapshot") or kind == "resource":
+        kind, limit = parse_kind(kind), Deadline(timeout, cancel)
+        if has_extension("nxx_session_snapshot") or kind == "resource":
             entities = (await self._snapshot(domain, limit)).entities
             return sorted(name for name, its_kind in entities if its_kind == kind)
         # The official library has no snapshots, but it can complete SHOW CREATE.
@@ -571,7 +575,7 @@ class Session:
                     return names
         return []
 
-    async def _snapshot(self, domain: str | None, limit: Limit) -> Snapshot:
+    async def _snapshot(self, domain: str | None, limit: Deadline) -> Snapshot:
         """Fetch a snapshot on a separate session, because no request stops further ones."""
         require("nxx_session_snapshot", "listing a domain's contents")
         name, out = (
@@ -583,25 +587,25 @@ class Session:
         self._handle.pointer  # noqa: B018 - Raises ClosedError.
         async with await _connect(replace(self._settings, servers=servers), limit) as other:
             await wait(
-                other._handle, lib.nxx_session_snapshot, limit, name, len(name), TOKEN, out.place
+                other._handle, lib.nxx_session_snapshot, limit, name, len(name), TOKEN, out.address
             )
         return Snapshot.from_json(read_text(out))
 
-    async def _complete_all(self, text: str, limit: Limit) -> list[str]:
+    async def _complete_all(self, text: str, limit: Deadline) -> list[str]:
         """Collect all pages of completions, starting over after a stale page."""
-        values: list[str] = []
+        params: list[str] = []
         continuation, restarts = None, 0
         suggest = partial(self.suggest, text, page_size=100, cancel=limit.cancel)
         while True:
             page = await suggest(continuation=continuation, timeout=limit.remaining())
             if page.status == CompletionStatus.STALE_CONTEXT and restarts < MAX_RESTARTS:
-                values, continuation, restarts = [], None, restarts + 1
+                params, continuation, restarts = [], None, restarts + 1
                 continue
             if page.status != CompletionStatus.READY:
                 raise RejectedError(f"cannot list the names in {self.domain}: {page.status}")
-            values += (item.value for item in page.items)
+            params += (item.value for item in page.items)
             if (continuation := page.continuation) is None:
-                return values
+                return params
 
     def _domain_of(self, domain: str | None) -> str:
         """Return the given domain, or else the selected one."""
@@ -618,13 +622,13 @@ class Session:
         source: str,
         *,
         where: str | None = None,
-        values: Sequence[object] | None = None,
+        params: Sequence[object] | None = None,
         name: str | None = None,
         delivery: Literal["BLOCKING", "DROPPING"] | None = None,
         sample_rate: float | Decimal | None = None,
         domain: str | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Subscription:
         """Subscribe to the rows that pass through a relay from now on (guide: "Subscriptions").
 
@@ -634,7 +638,7 @@ class Session:
         Args:
             source: The relay's name, or a whole CREATE SUBSCRIPTION statement.
             where: A Plexus condition, such as ``"item = $1 AND cents > $2"``.
-            values: The parameters of ``where``. They are safe from injection.
+            params: The parameters of ``where``. They are safe from injection.
             name: The subscription's name on the server. Defaults to a unique one.
             delivery: How the server treats a slow connection. "BLOCKING", the default, applies
                 backpressure to the relay. "DROPPING" drops rows and reports a gap.
@@ -652,7 +656,7 @@ class Session:
         statement = subscribe_statement(
             source,
             where=where,
-            values=values,
+            params=params,
             name=name,
             delivery=delivery,
             sample_rate=sample_rate,
@@ -684,7 +688,7 @@ class Session:
         return Subscription(self._handle, opened.name, opened.generation, opened.schema)
 
     async def next_event(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> Event:
         """Wait for an event of any subscription that has no Subscription object.
 
@@ -701,7 +705,7 @@ class Session:
             DeadlineError: No event arrived in time.
         """
         call = partial(wait, self._handle, lib.nx_session_next_event)
-        event = await self._events.next(call, Limit(timeout, cancel, SHORTEST_WAIT))
+        event = await self._events.next(call, Deadline(timeout, cancel, MIN_WAIT_S))
         return read_event(event, SchemaCache())  # The next event may be of another subscription.
 
     # Clocks
@@ -712,7 +716,7 @@ class Session:
         domain: str | None = None,
         *,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Clock:
         """Attach a domain's clock (Client manual, K-1).
 
@@ -727,13 +731,13 @@ class Session:
         Raises:
             RejectedError: The domain does not exist, or a transaction is open.
         """
-        name, limit = self._domain_of(domain), Limit(timeout, cancel)
+        name, limit = self._domain_of(domain), Deadline(timeout, cancel)
         data = encode(name, "the domain")
         owner = await self._for_domain(name, limit)
         out = Out("nxx_clock", lib.nxx_clock_free)
         try:
             await wait(
-                owner._handle, lib.nxx_session_clock, limit, data, len(data), TOKEN, out.place
+                owner._handle, lib.nxx_session_clock, limit, data, len(data), TOKEN, out.address
             )
         except BaseException:
             if out.pointer != NULL and library().bundled:  # It succeeded as it was interrupted.
@@ -758,7 +762,7 @@ class Session:
         return reading
 
     async def next_clock_event(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> ClockEvent:
         """Wait for an event of any attached clock that has no Clock object (Client manual, B-9).
 
@@ -774,7 +778,7 @@ class Session:
         """
         call = partial(wait, self._handle, lib.nx_session_next_clock_event)
         return read_clock_event(
-            await self._clock_events.next(call, Limit(timeout, cancel, SHORTEST_WAIT))
+            await self._clock_events.next(call, Deadline(timeout, cancel, MIN_WAIT_S))
         )
 
     # Producers and consumers
@@ -790,7 +794,7 @@ class Session:
         credit_bytes: int = DEFAULT_BYTES,
         reopen: bool = False,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Producer:
         """Open a producer, which sends batches to an ingestor (guide: "Producers").
 
@@ -812,7 +816,7 @@ class Session:
         Raises:
             RejectedError: The server refused, for example during a transaction. See ``refusal``.
         """
-        place, limit = self._domain_of(domain), Limit(timeout, cancel)
+        place, limit = self._domain_of(domain), Deadline(timeout, cancel)
         ingestor = fold_name(ingestor, "ingestor")
         fields = (
             await self._fields("INGESTOR", ingestor, place, limit) if fields is None else fields
@@ -835,7 +839,7 @@ class Session:
         prefetch: bool = False,
         reopen: bool = False,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Consumer:
         """Open a consumer, which receives batches from an emitter (guide: "Consumers").
 
@@ -866,7 +870,7 @@ class Session:
             raise InvalidArgumentError(f"prefetch must be True or False, not {prefetch!r}")
         if prefetch:
             require("nxx_consumer_set_prefetch", "prefetch")
-        place, limit = self._domain_of(domain), Limit(timeout, cancel)
+        place, limit = self._domain_of(domain), Deadline(timeout, cancel)
         emitter = fold_name(emitter, "emitter")
         fields = await self._fields("EMITTER", emitter, place, limit) if fields is None else fields
         pointer = await Consumer._open(
@@ -876,7 +880,7 @@ class Session:
             self._handle, place, emitter, pointer, settle=settle, prefetch=prefetch, reopen=reopen
         )
 
-    async def _fields(self, kind: str, name: str, domain: str, limit: Limit) -> str:
+    async def _fields(self, kind: str, name: str, domain: str, limit: Deadline) -> str:
         """Look up the current fields of an ingestor or emitter, or raise RejectedError."""
         try:
             reply = await self._show(f"{kind} {identifier(name, kind.lower())}", domain, limit)
@@ -898,7 +902,7 @@ class Session:
                 raise
         raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")
 
-    async def _show(self, what: str, domain: str, limit: Limit) -> str:
+    async def _show(self, what: str, domain: str, limit: Deadline) -> str:
         """Return the reply to SHOW CREATE."""
         session = await self._for_domain(domain, limit)
         outcome = await session.execute(
@@ -906,14 +910,14 @@ class Session:
         )
         return outcome.message
 
-    async def state(
+    async def relay_state(
         self,
         relay: str,
         *,
         key: Mapping[str, object] | None = None,
         domain: str | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> pyarrow.Table:
         """Read the materialized state of a relay, in pages of the server's default size.
 
@@ -931,8 +935,8 @@ class Session:
             CommandFailed: The relay keeps no state, or the state kept changing between pages.
             RejectedError: The server is an older one that reports state only as text.
         """
-        require("nxx_outcome_state", "state()")
-        arrow, limit = import_pyarrow(), Limit(timeout, cancel)
+        require("nxx_outcome_state", "relay_state()")
+        arrow, limit = import_pyarrow(), Deadline(timeout, cancel)
         parts: list[pyarrow.RecordBatch] = []
         query, after, changes, page_rows = state_statement(relay, key), "", 0, 1
         while True:
@@ -953,13 +957,13 @@ class Session:
                 raise RejectedError(
                     f"the server shows the state of a relay only as text: {outcome.message}"
                 )
-            page = [part.to_arrow() for part in outcome.state.parts]
+            page = [part.to_arrow() for part in outcome.state.batches]
             parts += page
             if not outcome.state.continuation:
                 return arrow.Table.from_batches(parts) if parts else arrow.table({})
             # AFTER needs a LIMIT, and the size of an earlier page is known to be allowed.
             page_rows = max(page_rows, sum(part.num_rows for part in page))
-            after = bound(" LIMIT $1 AFTER $2", [page_rows, outcome.state.continuation])
+            after = bind_params(" LIMIT $1 AFTER $2", [page_rows, outcome.state.continuation])
 
     # Completion
 
@@ -971,7 +975,7 @@ class Session:
         page_size: int = 20,
         continuation: str | None = None,
         timeout: float | None = None,
-        cancel: Cancel | None = None,
+        cancel: CancelToken | None = None,
     ) -> Suggestions:
         """Request completions for a partial command.
 
@@ -1006,9 +1010,9 @@ class Session:
         await wait(
             self._handle,
             lib.nx_session_suggest,
-            Limit(timeout, cancel),
+            Deadline(timeout, cancel),
             *arguments,
             TOKEN,
-            out.place,
+            out.address,
         )
         return read_suggestions(out.take(), text)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
-from nervix_ffi._native.deadline import SHORTEST_WAIT, Cancel, Limit
+from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.marshal import NULL, Out, Release
 from nervix_ffi.aio._wait import wait
@@ -33,7 +33,7 @@ class Source:
     async def next(
         self,
         call: Callable[..., Awaitable[None]],
-        limit: Limit,
+        limit: Deadline,
     ) -> Any:
         """Wait for an object with ``call``, a partial ``wait``. Return None at the end."""
         try:
@@ -42,7 +42,7 @@ class Source:
             out = self._new()
         try:
             if out.pointer == NULL:
-                await call(limit, TOKEN, out.place)
+                await call(limit, TOKEN, out.address)
             await asyncio.sleep(0)  # A loop over what has arrived lets other tasks run.
             return None if out.pointer == NULL else out.take()
         except BaseException:
@@ -79,19 +79,21 @@ class Stream(Generic[Item]):
     #: Why there is no next item, and what to do.
     _over: ClassVar[str]
 
-    async def _wait(self, limit: Limit) -> Item | None:
+    async def _wait(self, limit: Deadline) -> Item | None:
         """The next item, None when there will be no more."""
         raise NotImplementedError
 
     def __aiter__(self) -> AsyncIterator[Item]:
-        return CallIterator(partial(self._wait, Limit(None, None)))
+        return CallIterator(partial(self._wait, Deadline(None, None)))
 
-    async def next(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> Item:
+    async def next(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> Item:
         """Waits for the next one. ``timeout`` is in seconds; 0 takes what has arrived.
 
         Raises DeadlineError when the time is over, and ClosedError when there will be no more.
         """
-        item = await self._wait(Limit(timeout, cancel, SHORTEST_WAIT))
+        item = await self._wait(Deadline(timeout, cancel, MIN_WAIT_S))
         if item is None:
             raise ClosedError(self._over)
         return item

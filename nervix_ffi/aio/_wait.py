@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from nervix_ffi._ffi import CData
-    from nervix_ffi._native.deadline import Limit
+    from nervix_ffi._native.deadline import Deadline
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -42,7 +42,7 @@ class _Waker:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         require("nxx_waker_", "asyncio")
         descriptor, out = ffi.new("int32_t *"), Out("nxx_waker", lib.nxx_waker_free)
-        check(lib.nxx_waker_new(descriptor, out.place))
+        check(lib.nxx_waker_new(descriptor, out.address))
         self._pointer = out.take()
         self._keys, self._ready_keys = count(1), ffi.new("uint64_t[]", MAX_WOKEN)
         self._asleep: dict[int, asyncio.Future[None]] = {}
@@ -51,11 +51,13 @@ class _Waker:
         except NotImplementedError:  # The default loop on Windows cannot watch a descriptor.
             Thread(target=self._watch, args=(descriptor[0], ref(loop)), daemon=True).start()
 
-    def token(self, limit: Limit) -> tuple[int, CData]:
+    def token(self, limit: Deadline) -> tuple[int, CData]:
         """Return the key and the token for a new call."""
         key, out = next(self._keys), Out("nx_cancel", lib.nx_cancel_free)
         check(
-            lib.nxx_cancel_woken_by(self._pointer, key, milliseconds(limit.remaining()), out.place)
+            lib.nxx_cancel_woken_by(
+                self._pointer, key, milliseconds(limit.remaining()), out.address
+            )
         )
         return key, out.take()
 
@@ -101,7 +103,7 @@ _WAKERS: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waker] = WeakKeyDictionar
 async def wait(
     handle: Handle | None,
     function: Callable[..., CData],
-    limit: Limit,
+    limit: Deadline,
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:

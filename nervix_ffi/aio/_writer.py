@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.row_encoder import RowEncoder
-from nervix_ffi._native.deadline import POLL_INTERVAL_S, Cancel, Limit
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, CancelToken, Deadline
 from nervix_ffi._native.log import logger
 from nervix_ffi._results.submission import SubmissionOutcome, failure_of
 from nervix_ffi._runtime.tracker import EXIT_FLUSH_TIMEOUT_S, exit_flush_timeout
@@ -87,7 +87,7 @@ class Writer:
         self._buffer = WriteBuffer(printable_name(f"{producer.domain}.{producer.name}"))
         # Two workers, because a submit can wait for a long time while outcomes keep arriving.
         self._sender, self._reporter = Worker("nervix-writer-send"), Worker("nervix-writer-report")
-        self._aborted = Cancel()
+        self._aborted = CancelToken()
         #: Shared by the rows of the open batch.
         self._receipt: Receipt
         self._finalizer = weakref.finalize(self, self._buffer.log_unfinished, "was discarded")
@@ -102,10 +102,10 @@ class Writer:
         if kind is None:
             await self.close()
         else:
-            await self._abort(Limit(EXIT_FLUSH_TIMEOUT_S, None))
+            await self._abort(Deadline(EXIT_FLUSH_TIMEOUT_S, None))
 
     async def write(
-        self, row: RowLike, *, timeout: float | None = None, cancel: Cancel | None = None
+        self, row: RowLike, *, timeout: float | None = None, cancel: CancelToken | None = None
     ) -> Receipt:
         """Validate a row and copy it to the buffer. This waits only while the buffer is full.
 
@@ -137,11 +137,13 @@ class Writer:
                         buffer.seal()
                     return self._receipt
                 buffer.seal()
-            limit = limit or Limit(timeout, cancel)
+            limit = limit or Deadline(timeout, cancel)
             if receipt := await self._start_batch(values, size, limit):
                 return receipt
 
-    async def flush(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+    async def flush(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> None:
         """Send the buffered rows now, and wait until every row written so far is reported.
 
         Args:
@@ -153,10 +155,12 @@ class Writer:
                 reported them. They are in its ``failed_rows``.
             DeadlineError: The timeout expired. The rows stay buffered or in flight.
         """
-        await self._drain(Limit(timeout, cancel))
+        await self._drain(Deadline(timeout, cancel))
         self._buffer.raise_failures()
 
-    async def close(self, *, timeout: float | None = None, cancel: Cancel | None = None) -> None:
+    async def close(
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None
+    ) -> None:
         """Flush and close the writer, but not its producer. It is safe to close it again.
 
         If the wait ends early, buffered rows are reported as not admitted, and rows in flight as
@@ -170,12 +174,12 @@ class Writer:
             BatchFailed: Rows were not completed, as in ``flush``.
             DeadlineError: The timeout expired.
         """
-        limit = Limit(timeout, cancel)
+        limit = Deadline(timeout, cancel)
         self._check_can_wait()
         try:
             await self._close(limit)
         except BaseException as error:
-            await self._abort(Limit(min(exit_flush_timeout(error), limit.remaining()), None))
+            await self._abort(Deadline(min(exit_flush_timeout(error), limit.remaining()), None))
             raise
         self.producer._writers.discard(self)
         self._buffer.raise_failures()
@@ -197,7 +201,7 @@ class Writer:
         # on_failure may write, but cannot wait: no room is freed until it returns.
         return len(self._buffer.unsent) < self._max_unsent or self._reporter.is_current()
 
-    async def _start_batch(self, values: Any, size: int, limit: Limit) -> Receipt | None:
+    async def _start_batch(self, values: Any, size: int, limit: Deadline) -> Receipt | None:
         """Start a batch with the row. Return None if another task got there first."""
         if size > self._batch_bytes:
             self._check_size(values)
@@ -225,18 +229,18 @@ class Writer:
             buffer.waiters.wake()
             return self._receipt
 
-    async def _drain(self, limit: Limit) -> None:
+    async def _drain(self, limit: Deadline) -> None:
         with self._buffer.lock:
             self._buffer.seal()
             chunks = [*self._buffer.sent, *self._buffer.unsent]
         for chunk in chunks:
             await self._wait_for(chunk, limit)
 
-    async def _close(self, limit: Limit) -> None:
+    async def _close(self, limit: Deadline) -> None:
         self._buffer.refuse_writes(ClosedError("the writer was closed"))
         await self._drain(limit)
 
-    async def _abort(self, limit: Limit) -> None:
+    async def _abort(self, limit: Deadline) -> None:
         """Flush briefly and report what is left, while another exception propagates."""
         try:
             with suppress(Error):
@@ -244,17 +248,17 @@ class Writer:
         finally:
             self._aborted.trigger()
             with suppress(Error):  # Only a slow on_failure can delay this.
-                await self._drain(Limit(EXIT_FLUSH_TIMEOUT_S, None))
+                await self._drain(Deadline(EXIT_FLUSH_TIMEOUT_S, None))
             self.producer._writers.discard(self)
             if self._finalizer.detach():
                 self._buffer.log_unfinished("was closed")
 
-    async def _wait_for(self, chunk: Chunk, limit: Limit) -> None:
+    async def _wait_for(self, chunk: Chunk, limit: Deadline) -> None:
         consequence = "the rows are still buffered or in flight; do not write them again"
         await self._wait_until(lambda: not chunk.rows, chunk.waiters, limit, consequence)
 
     async def _wait_until(
-        self, ready: Callable[[], object], waiters: Waiters, limit: Limit, consequence: str
+        self, ready: Callable[[], object], waiters: Waiters, limit: Deadline, consequence: str
     ) -> None:
         while not ready():
             self._check_can_wait()
@@ -304,7 +308,7 @@ class Writer:
             if buffer.open is chunk:
                 buffer.open = None
         try:
-            limit = Limit(None, self._aborted)
+            limit = Deadline(None, self._aborted)
             limit.check("the writer was closed")
             await self.producer._submit(ticket, self._encoder.batch(chunk.rows), limit)
         except Exception as error:
@@ -322,7 +326,7 @@ class Writer:
     async def _report_outcomes(self) -> None:
         sent = self._buffer.sent
         while await self._has_work(self._reporter, sent):
-            oldest, limit = sent[0], Limit(OVERTAKE_INTERVAL_S, self._aborted)
+            oldest, limit = sent[0], Deadline(OVERTAKE_INTERVAL_S, self._aborted)
             try:
                 await self.producer._wait_for(oldest.ticket, limit)
             except Error as error:
@@ -391,7 +395,7 @@ class Receipt:
         return self._chunk.outcome
 
     async def result(
-        self, *, timeout: float | None = None, cancel: Cancel | None = None, check: bool = True
+        self, *, timeout: float | None = None, cancel: CancelToken | None = None, check: bool = True
     ) -> SubmissionOutcome:
         """Wait for the outcome. The writer reports a failure too, because rows share batches.
 
@@ -407,7 +411,7 @@ class Receipt:
             BatchFailed: The row was refused, failed, or has an unknown outcome.
             DeadlineError: The timeout expired. Call ``result`` again; do not write the row again.
         """
-        limit = Limit(timeout, cancel)
+        limit = Deadline(timeout, cancel)
         while (outcome := self.outcome) is None:
             await self._writer._wait_for(self._chunk, limit)
         if check and not outcome.completed:

@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 import click
 
 from nervix_ffi import errors
-from nervix_ffi._native.library import extension
+from nervix_ffi._native.library import has_extension
 from nervix_ffi._runtime.settings import DEFAULT_USER, read_settings
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.enums import SubmissionResult
@@ -25,7 +25,7 @@ COMMANDS = {
     "Rows": {
         "watch": ("watch", "Show the rows of a relay as they come, or write them to a file."),
         "load": ("load", "Send files to an ingestor: CSV, JSON Lines, Parquet or Arrow."),
-        "take": ("consume", "Receive the rows of an emitter into files, and acknowledge them."),
+        "consume": ("consume", "Receive the rows of an emitter into files, and acknowledge them."),
     },
     "Graphs": {
         "run": ("scripts", "Run files of statements."),
@@ -242,7 +242,7 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
         raise
     # An empty --domain selects none, to resume a command that was sent without one.
     wants_domain = session.domain is None and (needs_domain or given.get("domain") != "")
-    if wants_domain and extension("nxx_outcome_domains"):
+    if wants_domain and has_extension("nxx_outcome_domains"):
         names = [domain.name for domain in session.domains()]
         if len(names) == 1:
             session.use(names[0])

@@ -17,7 +17,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeE
 from nervix_ffi._native.library import library
 from nervix_ffi._partial import reported
 from nervix_ffi._plexus.lexer import identifier
-from nervix_ffi._plexus.statements import bound
+from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi.cli._app import as_json, connects, opened, with_reference
 from nervix_ffi.cli._output import err, out, print_json, say, show_outcome, table_of
@@ -76,7 +76,7 @@ def upload(
     given: dict[str, Any], resource: str, folder: str, reference: str | None, json: bool
 ) -> None:
     """Upload FOLDER as a new version of RESOURCE."""
-    query = bound(f"UPLOAD RESOURCE {identifier(resource, 'resource')} VERSION $1;", [folder])
+    query = bind_params(f"UPLOAD RESOURCE {identifier(resource, 'resource')} VERSION $1;", [folder])
     _show(_transfer(given, f"Uploading {folder}", query, reference), json)
 
 
@@ -108,7 +108,7 @@ def backup(
     scope = "CLUSTER" if cluster else "DOMAIN"
     template = f"BACKUP {scope} TO $1{' WITHOUT RESOURCES' * without_resources};"
     if file != "-":
-        query = bound(template, [file])
+        query = bind_params(template, [file])
         _show(
             _transfer(given, f"Saving to {file}", query, reference, needs_domain=not cluster), json
         )
@@ -118,7 +118,7 @@ def backup(
     # A download can restart, and its digest is checked at the end, so it cannot be streamed.
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "backup")
-        query = bound(template, [str(path)])
+        query = bind_params(template, [str(path)])
         outcome = _transfer(
             given, "Saving", query, None, needs_domain=not cluster, can_resume=False
         )
@@ -182,5 +182,5 @@ def restore(
         "WITHOUT STATE" * without_state,
         "WITHOUT SOURCE OFFSETS" * without_source_offsets,
     )
-    query = bound(f"RESTORE {' '.join(filter(None, clauses))};", [file])
+    query = bind_params(f"RESTORE {' '.join(filter(None, clauses))};", [file])
     _show(_transfer(given, f"Restoring {file}", query, reference, needs_domain=False), json)

@@ -1,4 +1,4 @@
-"""``nervix take``: write the deliveries of an emitter to files."""
+"""``nervix consume``: write the deliveries of an emitter to files."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
 )
 @as_json
 @connects
-def take(
+def consume(
     given: dict[str, Any],
     emitter: str,
     output: str | None,

@@ -9,7 +9,7 @@ import click
 from rich.text import Text
 from rich.tree import Tree
 
-from nervix_ffi._native.deadline import Limit
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._results.snapshot import Edge, Node, Snapshot
 from nervix_ffi._text import printable
 from nervix_ffi.cli._app import as_json, connects, opened
@@ -100,7 +100,7 @@ def graph(given: dict[str, Any], syntax: str | None, output: str | None, json: b
     if output and not (syntax := syntax or _SUFFIXES.get(Path(output).suffix.lower())):
         raise click.UsageError("Name a .mmd or .dot file, or pass --format.")
     with opened(given) as session:
-        snapshot = session._snapshot(None, Limit(None, None))
+        snapshot = session._snapshot(None, Deadline(None, None))
     if json:
         nodes, edges = _read_graph(snapshot)
         print_json({"nodes": [n._asdict() for n in nodes], "edges": [e._asdict() for e in edges]})

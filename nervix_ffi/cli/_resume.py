@@ -15,7 +15,7 @@ import click
 from nervix_ffi._native.library import library
 from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._plexus.statements import split
-from nervix_ffi._results.outcome import Fingerprint
+from nervix_ffi._results.outcome import PreviewId
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.session import Session
 from nervix_ffi.cli._app import is_uncertain
@@ -30,8 +30,8 @@ def prepare(session: Session, query: str, token: str | None) -> Execution:
     try:
         reference, sent_at, previewed_at, basis, transaction = token.split(":", 4)
         position = int(sent_at) if sent_at else None
-        preview = Fingerprint(transaction, int(previewed_at), bytes.fromhex(basis))
-        return session.prepare(query, reference=reference, position=position, fingerprint=preview)
+        preview = PreviewId(transaction, int(previewed_at), bytes.fromhex(basis))
+        return session.prepare(query, reference=reference, position=position, preview=preview)
     except (ValueError, OverflowError):
         raise click.UsageError("Pass --reference exactly as it was printed.") from None
 
@@ -53,7 +53,7 @@ def resumable(session: Session) -> Iterator[None]:
 
 def _print_hint(execution: Execution, domain: str | None) -> None:
     token, position, query = execution.reference, execution.position, redact(execution.query)
-    if preview := execution.fingerprint:
+    if preview := execution.preview:
         token += f":{'' if position is None else position}:{preview.position}"
         token += f":{preview.digest.hex()}:{preview.transaction}"
     elif position is not None or split(execution.query)[0].kind == "BEGIN":

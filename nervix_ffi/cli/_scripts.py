@@ -52,7 +52,7 @@ def run_script(
         raise click.UsageError("--reference needs exactly the statement that was interrupted.")
     with opened(given, needs_domain=False) as session, resumable(session):
         if reference is None:
-            session.run_script(script + "\n", report=report)
+            session.run_script(script + "\n", on_outcome=report)
         else:
             report(prepare(session, split(script)[0].text, reference).run())
 
@@ -133,4 +133,4 @@ def apply(given: dict[str, Any], files: tuple[Any, ...], yes: bool, json: bool) 
             click.confirm("Apply this?", abort=True, err=True)
         elif drops and not yes:
             fail("\n".join(("Nothing was changed. Pass --yes to confirm:", *drops)), FAILED)
-        changes.apply(report=_print_outcome if json else show_outcome)
+        changes.apply(on_outcome=_print_outcome if json else show_outcome)

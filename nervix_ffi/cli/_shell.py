@@ -20,7 +20,7 @@ from prompt_toolkit.patch_stdout import patch_stdout
 from rich.text import Text
 
 from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
-from nervix_ffi._native.deadline import Limit
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._plexus.lexer import identifier, redact, tokenize
 from nervix_ffi._results.snapshot import keywords_for
 from nervix_ffi.cli._app import UNKNOWN, opened, status_of
@@ -80,7 +80,7 @@ class _Completer(Completer):
         text = document.text_before_cursor
         with suppress(Error):
             if text.startswith("\\d "):
-                entities = self._session._snapshot(None, Limit(2, None)).entities
+                entities = self._session._snapshot(None, Deadline(2, None)).entities
                 names = sorted({name for name, _ in entities if name.startswith(text[3:].lower())})
                 yield from (Completion(name, start_position=3 - len(text)) for name in names)
                 return
@@ -187,7 +187,7 @@ class Shell:
         elif text.startswith("\\"):
             say(f"There is no {name}. \\? shows what there is.", "red")
         elif text:
-            self._session.run_script(text + "\n", report=self._show)
+            self._session.run_script(text + "\n", on_outcome=self._show)
 
     def _show(self, outcome: Outcome) -> None:
         show_outcome(outcome)
@@ -219,7 +219,7 @@ class Shell:
             say(f"There is no domain {name!r}. Domains: {', '.join(names) or 'none'}.", "red")
 
     def _describe(self, name: str) -> None:
-        name, found = name.lower(), self._session._snapshot(None, Limit(None, None)).entities
+        name, found = name.lower(), self._session._snapshot(None, Deadline(None, None)).entities
         if not name:
             out.print(table_of(["name", "kind"], found))
         elif name not in dict(found):
@@ -238,7 +238,7 @@ class Shell:
                 show_outcome(outcome)
 
     def _draw(self, _: str) -> None:
-        out.print(render_tree(self._session._snapshot(None, Limit(None, None))))
+        out.print(render_tree(self._session._snapshot(None, Deadline(None, None))))
 
     def _watch(self, what: str) -> None:
         relay, _, condition = what.partition(" ")
@@ -249,7 +249,7 @@ class Shell:
             follow(rows, Screen(rows.schema.names))
 
     def _run_file(self, path: str) -> None:
-        self._session.run_script(Path(path).expanduser(), report=self._show)
+        self._session.run_script(Path(path).expanduser(), on_outcome=self._show)
 
     def _ask_again(self, _: str) -> None:
         if self._doubt is None:

@@ -15,7 +15,7 @@ import click
 from rich.live import Live
 from rich.text import Text
 
-from nervix_ffi import DeadlineError, Ended, Event, Gap, Rows, Schema, Subscription
+from nervix_ffi import DeadlineError, Event, Gap, Rows, Schema, Subscription, SubscriptionEnded
 from nervix_ffi._data.convert import format_rows
 from nervix_ffi._files.options import FORMATS
 from nervix_ffi._files.paths import detect_format
@@ -137,7 +137,7 @@ def follow(
     with live if show_count else nullcontext():
         try:
             for event in _events(subscription, stop):
-                if isinstance(event, Ended):
+                if isinstance(event, SubscriptionEnded):
                     fail(f"The subscription has ended: {event.message or event.reason}", FAILED)
                 elif isinstance(event, Gap):
                     missing = (missing or 0) + (event.count or 0)
@@ -225,13 +225,13 @@ def watch(
                 missing = follow(rows, writer, count, show_count=path is not None, stop=stop)
     if missing is not None:
         lacks = f"lacks at least {count_of(missing, 'row')}" if missing else "may lack rows"
-        fail(f"The output {lacks}. To receive every row, use nervix take on an emitter.", FAILED)
+        fail(f"The output {lacks}. To receive every row, use nervix consume on an emitter.", FAILED)
 
 
 def _warn_about_redaction(schema: Schema) -> None:
     if names := ", ".join(field.name for field in schema.fields if field.sensitive):
         message = (
             f"Warning: SENSITIVE fields are not recorded, so a load cannot restore them: {names}. "
-            "To keep their values, use nervix take on an emitter."
+            "To keep their values, use nervix consume on an emitter."
         )
         err.print(Text(printable(message), style="yellow"), soft_wrap=True)

@@ -65,7 +65,7 @@ def expect_error(kind: type[E], call: Callable[..., object], *args: object, **kw
 
 def expect_cancelled(wait: Callable[..., object]) -> None:
     """Check that another thread can cancel a blocked call."""
-    token = nervix_ffi.Cancel()
+    token = nervix_ffi.CancelToken()
     timer = threading.Timer(SHORT_WAIT_SECONDS, token.trigger)
     timer.start()
     expect_error(nervix_ffi.CancelledError, wait, cancel=token)

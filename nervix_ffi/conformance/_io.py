@@ -105,13 +105,13 @@ class _Endpoints:
             f"max={consumer.grant.max_batch_rows}/{consumer.grant.max_batch_bytes}"
         )
         for field in consumer.schema.fields:
-            yield f"OUTPUT FIELD {format_field(field, field.spelling)}"
+            yield f"OUTPUT FIELD {format_field(field, field.type_name)}"
         yield (
             f"PRODUCER generation={producer.generation} state={format_enum(producer.state)} "
             f"admission={format_enum(producer.admission)} {_format_policy(producer)}"
         )
         for field in producer.schema.fields:
-            yield f"INPUT FIELD {format_field(field, field.spelling)}"
+            yield f"INPUT FIELD {format_field(field, field.type_name)}"
 
     def report_wrong_schema(self) -> Report:
         batch = Batch.from_data(self.consumer.schema, [_plain_row(9) | {"echo": 9}])
@@ -191,7 +191,7 @@ def _format_policy(endpoint: Producer | Consumer) -> str:
     policy, grant = endpoint.policy, endpoint.grant
     return (
         f"window={format_enum(policy.window)}/{policy.outstanding} "
-        f"ack_timeout={policy.ack_timeout} credit={grant.batches}/{grant.bytes}"
+        f"ack_timeout={policy.ack_timeout_ns} credit={grant.batches}/{grant.bytes}"
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import threading
 
-from nervix_ffi import Cancel, CancelledError, Rows, Schema, Session
+from nervix_ffi import CancelledError, CancelToken, Rows, Schema, Session
 from nervix_ffi.conformance._checks import (
     TIMEOUT_SECONDS,
     ProbeFailed,
@@ -98,7 +98,7 @@ def _check_frames(events: list[Rows]) -> None:
 def _check_cancellation(session: Session) -> None:
     expect_cancelled(session.next_event)
     expect_deadline(session.next_event)
-    token = Cancel()
+    token = CancelToken()
     token.trigger()
     execution = session.prepare("SHOW CLUSTER STATUS;")
     error = expect_error(CancelledError, execution.run, cancel=token)

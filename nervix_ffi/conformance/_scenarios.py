@@ -34,7 +34,7 @@ def run_scenario(name: str, protocol: str) -> Report:
     """Run a probe on a new loopback node."""
     graph = SCENARIOS / f"{name}{GRAPH_SUFFIXES[protocol]}"
     with LoopbackNode(
-        user=SETTINGS["USERNAME"], password=SETTINGS["PASSWORD"], load=graph, form=protocol
+        user=SETTINGS["USERNAME"], password=SETTINGS["PASSWORD"], load=graph, protocol=protocol
     ) as node:
         yield from drive_scenario(name, node, node.uri)
 

@@ -167,7 +167,7 @@ def main() -> int:
         choose_files(options)
         with contextlib.ExitStack() as stack:
             if options.node:
-                node = stack.enter_context(LoopbackNode(load=GRAPH, form="nxel"))
+                node = stack.enter_context(LoopbackNode(load=GRAPH, protocol="nxel"))
                 options.server, options.username, options.password = node.uri, "default", "unused"
             return Simulation(options).run()
     except KeyboardInterrupt:

@@ -148,7 +148,7 @@ class Simulation:
         #: The first exception of a background thread.
         self.thread_error: BaseException | None = None
         #: These cancel the main thread's and the consumers' waits, respectively.
-        self.cancel, self.stop_consumers = nervix_ffi.Cancel(), nervix_ffi.Cancel()
+        self.cancel, self.stop_consumers = nervix_ffi.CancelToken(), nervix_ffi.CancelToken()
 
     def run(self) -> int:
         """Run the simulation and return its exit status."""
@@ -197,7 +197,7 @@ class Simulation:
         thread.start()
         return thread
 
-    def _cancel(self, token: nervix_ffi.Cancel) -> None:
+    def _cancel(self, token: nervix_ffi.CancelToken) -> None:
         with self.changed:
             token.trigger()
             self.changed.notify_all()
@@ -632,7 +632,7 @@ class Simulation:
     def _finish(self, consumers: list[threading.Thread]) -> int:
         """Await outcomes and notices, print the summary, and return the exit status."""
         signal.signal(signal.SIGINT, signal.default_int_handler)  # Ctrl-C ends the program now.
-        self.cancel, deadline = nervix_ffi.Cancel(), time.monotonic() + self.options.deadline
+        self.cancel, deadline = nervix_ffi.CancelToken(), time.monotonic() + self.options.deadline
         self._wait(lambda: not self.outstanding, self.options.deadline)
         outstanding, missing = len(self.outstanding), self.notices - self.effects.applied
         if missing:

@@ -24,7 +24,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from nervix_ffi._data.convert import convert_arrow
 from nervix_ffi._data.schema import Schema, SchemaLike
 from nervix_ffi._files.options import ReadOptions, to_core_options
-from nervix_ffi._native.deadline import Limit
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._results.load import LoadResult, Resend
 from nervix_ffi._sync.producer import Producer
 from nervix_ffi._sync.session import _connect, connect
@@ -197,13 +197,13 @@ class NervixDatasink(Datasink[None]):
     @contextmanager
     def _open_producer(self, task: int, fields: Schema | None) -> Iterator[Producer]:
         """Open a producer on the task's server, or on the next one that has credit left."""
-        limit, servers = Limit(self._credit_timeout, None), self._settings.servers
+        limit, servers = Deadline(self._credit_timeout, None), self._settings.servers
         backoff = _MIN_BACKOFF_S
         for turn in count(task):
             first = turn % len(servers)
             settings = replace(self._settings, servers=servers[first:] + servers[:first])
             try:
-                with _connect(settings, Limit(None, None)) as session:
+                with _connect(settings, Deadline(None, None)) as session:
                     producer = session.open_producer(
                         self._ingestor, fields, credit_bytes=self._credit_bytes
                     )

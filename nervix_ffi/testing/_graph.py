@@ -9,7 +9,7 @@ from itertools import groupby, pairwise
 from pathlib import Path
 
 from nervix_ffi._plexus.outline import PROCESSORS, WIRE_SCHEMAS, Head, Outline, Stage, group_stages
-from nervix_ffi._plexus.statements import Statement, bound, is_script, read_script, split
+from nervix_ffi._plexus.statements import Statement, bind_params, is_script, read_script, split
 from nervix_ffi.errors import InvalidArgumentError
 
 #: The domain of a graph that names none.
@@ -132,7 +132,7 @@ class IsolatedGraph:
         sibling = Path(self.file).parent / path
         if path.exists() or not sibling.exists():
             return outline.text
-        return outline.replace(index, bound("$1", [str(sibling)]))
+        return outline.replace(index, bind_params("$1", [str(sibling)]))
 
     def _add_models(self, stage: Stage) -> None:
         domain = self.select_domain()

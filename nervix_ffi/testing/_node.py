@@ -16,7 +16,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from nervix_ffi._data.batch import BatchData, batch_of
+from nervix_ffi._data.batch import BatchData, to_batch
 from nervix_ffi._data.schema import batch_schema
 from nervix_ffi._platform import NODE_FILE, OWN_PROCESS_GROUP
 from nervix_ffi._plexus.lexer import redact
@@ -87,7 +87,7 @@ class LoopbackNode:
         load: A graph file or its text. Connector ingestors become client ingestors, and a
             PartialGraphWarning names what does not run. See the guide "Testing".
         start: Whether to start the graph if it has no START.
-        form: The protocol version, ``"nxel"`` or the older ``"nxsm"``, or one for each node.
+        protocol: The protocol version, ``"nxel"`` or the older ``"nxsm"``, or one for each node.
         options: Extra command-line arguments for the node.
         timeout: Seconds to wait for the node to start.
 
@@ -105,7 +105,7 @@ class LoopbackNode:
         tls_key: str | os.PathLike[str] | None = None,
         load: str | os.PathLike[str] | None = None,
         start: bool = False,
-        form: str | Sequence[str] | None = None,
+        protocol: str | Sequence[str] | None = None,
         options: Sequence[str] = (),
         timeout: float = 10.0,
     ) -> None:
@@ -128,9 +128,9 @@ class LoopbackNode:
         for option, file in (("--tls-cert", tls_cert), ("--tls-key", tls_key)):
             if file is not None:
                 command += [option, os.fspath(file)]
-        form = form or os.environ.get("NERVIX_LOOPBACK_FORM")
-        if form is not None:
-            command += ["--form", form if isinstance(form, str) else ",".join(form)]
+        protocol = protocol or os.environ.get("NERVIX_LOOPBACK_PROTOCOL")
+        if protocol is not None:
+            command += ["--protocol", protocol if isinstance(protocol, str) else ",".join(protocol)]
         try:
             graph = None if load is None else IsolatedGraph(load, loopback=True, start=start)
         except (OSError, ValueError) as error:
@@ -278,7 +278,7 @@ class LoopbackNode:
         )
         schema = batch_schema(self._request("GET", action)["fields"])
         return self._request(
-            "POST", action, batch_of(schema, data, cast).ipc, "application/vnd.apache.arrow.stream"
+            "POST", action, to_batch(schema, data, cast).ipc, "application/vnd.apache.arrow.stream"
         )
 
     def control(self, action: str, /, **body: object) -> dict[str, Any]:
@@ -315,7 +315,7 @@ class LoopbackNode:
         found: list[dict[str, Any]] = self._request("GET", "batches")["batches"]
         return found
 
-    def journal(self, since: int = 0) -> dict[str, Any]:
+    def trace(self, since: int = 0) -> dict[str, Any]:
         """Return the trace ``entries`` from number ``since``, and the ``next`` number."""
         return self._request("GET", f"journal?since={since}")
 

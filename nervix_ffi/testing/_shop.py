@@ -50,7 +50,9 @@ class DemoShop(LoopbackNode):
         self._seller = threading.Thread(
             target=self._sell, args=(interval, dict(prices)), name="nervix-demo-shop", daemon=True
         )
-        super().__init__(load=SHOP_GRAPH, form="nxel", options=["--listen", f"127.0.0.1:{port}"])
+        super().__init__(
+            load=SHOP_GRAPH, protocol="nxel", options=["--listen", f"127.0.0.1:{port}"]
+        )
         self._seller.start()
 
     def stop(self) -> None:

@@ -13,10 +13,10 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 from nervix_ffi._data.batch import BatchData
-from nervix_ffi._native.deadline import Limit
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import require
-from nervix_ffi._plexus.statements import bound, split
+from nervix_ffi._plexus.statements import bind_params, split
 from nervix_ffi._runtime.concurrency import call_back, check_callback
 from nervix_ffi._sync.producer import Producer
 from nervix_ffi._sync.session import Session
@@ -90,13 +90,13 @@ class WriteRejected(_Verdict):
 
 
 class WriteUndetermined(_Verdict):
-    """The write may have been accepted. Check, then call ``WriteJournal.settle``.
+    """The write may have been accepted. Check, then call ``WriteJournal.resolve``.
 
     The attributes are those of ``WriteRejected``.
     """
 
     error_class = "undetermined"
-    _message = "write {} may have been accepted ({}): {}. Check, then call journal.settle"
+    _message = "write {} may have been accepted ({}): {}. Check, then call journal.resolve"
 
 
 class Write:
@@ -237,7 +237,7 @@ class WriteJournal:
         """
         if self._file.closed:
             return
-        limit = Limit(timeout, None)
+        limit = Deadline(timeout, None)
         self._stop(self._report, limit)  # First, because handlers may submit writes.
         self._sender.closing.trigger()
         self._stop(self._sender.reopen_producers, limit)
@@ -246,7 +246,7 @@ class WriteJournal:
         self._release(self._file.process)
         self._file.close()
 
-    def _stop(self, task: Callable[[], None], limit: Limit) -> None:
+    def _stop(self, task: Callable[[], None], limit: Deadline) -> None:
         # An unanswered command is retried back to back, so wait only for the current attempts.
         def attempts() -> set[tuple[str, int]]:
             return set(self._file.select("batch_id, attempts", IN_FLIGHT))
@@ -277,7 +277,7 @@ class WriteJournal:
         Args:
             producer: A blocking producer.
             rows: Anything that ``Producer.submit`` accepts.
-            kind: Selects the handler registered with ``compensate``.
+            kind: Selects the handler registered with ``add_compensation``.
             note: Text to store with the write, such as an order ID.
             idempotent: Whether to resend the batch if its outcome is lost (Client manual, P-5).
             expires_at: The deadline. It has an effect only with ``deadlines_enforced``.
@@ -295,7 +295,7 @@ class WriteJournal:
             JournalError: The batch could not be recorded, and was not sent.
         """
         _require_blocking(producer, Producer)
-        limit = Limit(timeout, None)
+        limit = Deadline(timeout, None)
         batch, grant = producer.batch(rows, cast=cast), producer.grant
         data = bytes(batch.ipc)
         if len(batch) > grant.max_batch_rows or len(data) > grant.max_batch_bytes:
@@ -308,7 +308,7 @@ class WriteJournal:
         if producer.state == EndpointState.CLOSED:
             raise ClosedError("the producer is closed; open a new one")
         with suppress(DeadlineError):  # With reopen=True, the batch waits in the journal.
-            producer._ensure_open(Limit(0, None))
+            producer._ensure_open(Deadline(0, None))
         write, destination = Write(self, uuid.uuid4().hex), name_destination(producer)
         self._add(
             write,
@@ -348,7 +348,7 @@ class WriteJournal:
             session: A blocking session. The command runs in its selected domain.
             statement: One statement. It never joins a transaction.
             values: The parameters ``$1``, ``$2`` and so on.
-            kind: Selects the handler registered with ``compensate``.
+            kind: Selects the handler registered with ``add_compensation``.
             note: Text to store with the write.
             timeout: Seconds to wait. After that, the command continues in the background.
 
@@ -363,7 +363,7 @@ class WriteJournal:
         """
         _require_blocking(session, Session)
         require("nxx_session_prepare", "journalling a command")
-        limit, query = Limit(timeout, None), bound(statement, values)
+        limit, query = Deadline(timeout, None), bind_params(statement, values)
         statements = split(query)
         if len(statements) != 1 or statements[0].kind not in ("", "DOMAIN", "COMMAND", "READ"):
             raise InvalidArgumentError(
@@ -458,7 +458,7 @@ class WriteJournal:
         self._listeners.append(listener)
         self._file.wake()
 
-    def compensate(self, kind: str, handler: Callable[[Write], object]) -> None:
+    def add_compensation(self, kind: str, handler: Callable[[Write], object]) -> None:
         """Register the handler that compensates for a rejected write.
 
         The handler runs at most once per write. If it raises, or the process exits while it
@@ -484,10 +484,10 @@ class WriteJournal:
         return self._writes("state IN ('waiting', 'sent')")
 
     def undetermined(self) -> list[Write]:
-        """Return the writes that may have been accepted and need ``settle``, oldest first."""
+        """Return the writes that may have been accepted and need ``resolve``, oldest first."""
         return self._writes("state = 'undetermined'")
 
-    def settle(self, write: Write, *, accepted: bool, reason: str = "settled manually") -> None:
+    def resolve(self, write: Write, *, accepted: bool, reason: str = "settled manually") -> None:
         """Set the verdict of an undetermined or waiting write.
 
         Args:
@@ -514,7 +514,7 @@ class WriteJournal:
         """Return the writes whose compensation started but did not finish, oldest first."""
         return self._writes("state = 'rejected' AND compensation = 'unfinished'")
 
-    def compensated(self, write: Write) -> None:
+    def mark_compensated(self, write: Write) -> None:
         """Remove ``write`` from ``unfinished`` after compensating it manually."""
         self._file.change(
             "compensation = 'done'",
@@ -522,7 +522,7 @@ class WriteJournal:
             id=write.batch_id,
         )
 
-    def forget(self, before: datetime) -> None:
+    def prune(self, before: datetime) -> None:
         """Delete accepted writes recorded earlier than ``before``. By default all are kept."""
         self._file.remove("state = 'accepted' AND written_at < :before", before=before.timestamp())
 
@@ -623,9 +623,9 @@ def _require_blocking(target: object, *classes: type) -> None:
 
 
 _SECTIONS = {
-    "state = 'undetermined'": "may have been accepted: check, then call journal.settle",
+    "state = 'undetermined'": "may have been accepted: check, then call journal.resolve",
     "state = 'rejected' AND compensation = 'unfinished'": (
-        "not compensated: compensate manually, then call journal.compensated"
+        "not compensated: compensate manually, then call journal.mark_compensated"
     ),
     "state = 'waiting'": "queued",
     "state = 'sent'": "in flight",

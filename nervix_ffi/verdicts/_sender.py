@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple
 from weakref import WeakSet
 
-from nervix_ffi._native.deadline import Cancel, Limit
+from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.log import logger
 from nervix_ffi._sync.producer import Producer, Submission
 from nervix_ffi._sync.session import Session
@@ -88,7 +88,7 @@ class Sender:
         self.stalled: dict[str, float] = {}
         #: The submission and size in bytes of each batch in flight.
         self.submissions: dict[str, tuple[Submission, int]] = {}
-        self.closing = Cancel()
+        self.closing = CancelToken()
         self._ended: WeakSet[Producer] = WeakSet()
         #: Kept until they are on disk, which can take a while if the disk is full.
         self._batch_results: dict[str, Result] = {}
@@ -135,7 +135,7 @@ class Sender:
         for target in self.targets.copy().values():
             if isinstance(target, Producer) and target not in self._ended:
                 try:
-                    target._ensure_open(Limit(_REOPEN_SECONDS, self.closing))
+                    target._ensure_open(Deadline(_REOPEN_SECONDS, self.closing))
                 except ReopenRequiredError as error:
                     self._ended.add(target)
                     logger.warning("the journal needs a new producer for %r: %s", target, error)
@@ -217,7 +217,7 @@ class Sender:
             if state == "undetermined":
                 logger.warning(
                     "write %s to %s is undetermined (%s: %s); "
-                    "check whether it took effect, then call journal.settle",
+                    "check whether it took effect, then call journal.resolve",
                     batch_id,
                     destination,
                     *results[batch_id],

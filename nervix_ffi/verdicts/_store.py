@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, fields
 from queue import Empty, SimpleQueue
 from typing import IO, Any, TypeVar
 
-from nervix_ffi._native.deadline import Limit
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._platform import register_at_fork, try_lock
 from nervix_ffi.errors import ClosedError, Error
 
@@ -222,7 +222,7 @@ class JournalFile:
 
     def until(self, condition: Callable[[], T], timeout: float | None = None) -> T:
         """Wait up to ``timeout`` seconds for ``condition``, and return its last result."""
-        limit = Limit(timeout, None)
+        limit = Deadline(timeout, None)
         while True:
             waiter: SimpleQueue[None] = SimpleQueue()
             try:

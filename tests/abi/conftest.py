@@ -15,7 +15,7 @@ import nervix_ffi
 from nervix_ffi import *
 from nervix_ffi.enums import *
 from nervix_ffi.errors import *
-from nervix_ffi._sync.endpoint import Grant, Policy
+from nervix_ffi._sync.endpoint import Grant, AckPolicy
 from nervix_ffi._results.clock_events import Pacing
 
 fake = ctypes.CDLL(nervix_ffi.library().path)

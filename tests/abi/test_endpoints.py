@@ -46,7 +46,7 @@ def test_what_an_open_established_is_there(with_fake: Run) -> None:
         + """
 for endpoint in (session.open_producer("in", FIELDS), session.open_consumer("out", FIELDS, domain="lab")):
     assert (endpoint.domain, endpoint.generation, endpoint.state) == ("lab", 1, EndpointState.ACTIVE)
-    assert endpoint.grant == Grant(2, 8192, 16, 4096) and endpoint.policy == Policy(AckWindow.PARALLEL, 8, 60, 1, 2)
+    assert endpoint.grant == Grant(2, 8192, 16, 4096) and endpoint.policy == AckPolicy(AckWindow.PARALLEL, 8, 60, 1, 2)
     assert endpoint.schema.names == ("id", "name", "secret")
     endpoint.close()
     assert endpoint.state is EndpointState.CLOSED and "CLOSED" in repr(endpoint)
@@ -163,7 +163,7 @@ import pickle
 def told(failure):
     assert failure.submission.producer is producer
     return failure.submission.identity
-over = Cancel()
+over = CancelToken()
 over.trigger()
 assert raises(InvalidArgumentError, lambda: producer.send([{"id": -1}])).submission is None
 assert raises(CancelledError, lambda: producer.send(ROWS, cancel=over)).submission is None

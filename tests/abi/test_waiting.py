@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nervix_ffi import Cancel, InvalidArgumentError
+from nervix_ffi import CancelToken, InvalidArgumentError
 
 Run = Callable[[str], subprocess.CompletedProcess[str]]
 
@@ -16,13 +16,13 @@ Run = Callable[[str], subprocess.CompletedProcess[str]]
 @pytest.mark.parametrize("timeout", [-1, float("nan"), float("-inf")])
 def test_a_timeout_that_is_no_time_is_refused(timeout: float) -> None:
     with pytest.raises(InvalidArgumentError, match="seconds"):
-        Cancel(timeout)
+        CancelToken(timeout)
 
 
 @pytest.mark.parametrize("timeout", ["5", b"5", [], object()])
 def test_a_timeout_that_is_no_number_is_named(timeout: Any) -> None:
     with pytest.raises(TypeError, match="timeout is a number of seconds or None, not "):
-        Cancel(timeout)
+        CancelToken(timeout)
 
 
 def test_arguments_of_a_wrong_type_are_named(with_fake: Run) -> None:
@@ -55,7 +55,7 @@ def test_a_cancel_ends_every_call_it_was_given_to_and_sticks(with_fake: Run) -> 
     with_fake(
         """
         session = connect("http://fake")
-        cancel, ended = Cancel(), []
+        cancel, ended = CancelToken(), []
         def waits(call):
             try:
                 call()
@@ -83,7 +83,7 @@ def test_a_command_with_a_triggered_token_ends_cancelled_and_names_its_reference
 ) -> None:
     with_fake(
         """
-        cancel = Cancel()
+        cancel = CancelToken()
         cancel.trigger()
         with connect("http://fake") as session:
             try:
@@ -99,8 +99,8 @@ def test_the_earlier_of_timeout_and_token_ends_a_call(with_fake: Run) -> None:
     with_fake(
         """
         with connect("http://fake") as session:
-            for arguments in ({"timeout": 0}, {"timeout": 0.05}, {"cancel": Cancel(0.05)}, {"timeout": 60, "cancel": Cancel(0.05)},
-                              {"timeout": 0.05, "cancel": Cancel(60)}):
+            for arguments in ({"timeout": 0}, {"timeout": 0.05}, {"cancel": CancelToken(0.05)}, {"timeout": 60, "cancel": CancelToken(0.05)},
+                              {"timeout": 0.05, "cancel": CancelToken(60)}):
                 for call in (session.next_event, lambda **given: session.execute("wait", **given)):
                     try:
                         call(**arguments)

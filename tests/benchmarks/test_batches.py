@@ -20,7 +20,7 @@ from tests.benchmarks.client_alone import protocol_echo
 from tests.benchmarks.conftest import timed
 from tests.benchmarks.flight import keeper
 from tests.benchmarks.jetstream import jetstream
-from tests.support import PATIENCE
+from tests.support import TIMEOUT_S
 
 #: The schema of the probe's `io` scenario without its sensitive field, which would need to be leaked.
 WIDE = (
@@ -61,8 +61,8 @@ class Way(NamedTuple):
 
     def submit(self, count: int) -> None:
         for _ in range(count):
-            self.producer.submit(self.batch, timeout=PATIENCE)
-        self.producer.flush(timeout=PATIENCE)
+            self.producer.submit(self.batch, timeout=TIMEOUT_S)
+        self.producer.flush(timeout=TIMEOUT_S)
 
     def consume(self, wanted: int) -> int:
         """Take so many rows as Arrow, and wait for the confirmation of each acknowledgement."""
@@ -82,10 +82,10 @@ def way_through(uri: str, name: str, rows: int, under_way: int) -> Iterator[Way]
     credit: dict[str, Any] = {
         "credit_batches": under_way,
         "credit_bytes": 32 << 20,
-        "timeout": PATIENCE,
+        "timeout": TIMEOUT_S,
     }
     with (
-        nervix_ffi.connect(uri, domain="lab", timeout=PATIENCE) as session,
+        nervix_ffi.connect(uri, domain="lab", timeout=TIMEOUT_S) as session,
         session.open_producer("feed", fields, **credit) as feed,
         session.open_consumer("taken", fields, prefetch=True, **credit) as taken,
     ):
@@ -149,8 +149,8 @@ def test_a_delivery_to_pyarrow(compare: Callable[..., None], name: str) -> None:
     with way_through_node(name, 10_000, under_way=1) as way:
 
         def sample(prepare: Callable[[nervix_ffi.Delivery], Callable[[], object]]) -> float:
-            way.producer.submit(way.batch, timeout=PATIENCE)
-            with way.consumer.next(timeout=PATIENCE) as delivery:
+            way.producer.submit(way.batch, timeout=TIMEOUT_S)
+            with way.consumer.next(timeout=TIMEOUT_S) as delivery:
                 return timed(prepare(delivery))()
 
         def opened(delivery: nervix_ffi.Delivery) -> Callable[[], object]:

@@ -14,7 +14,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.conftest import timed
 from tests.benchmarks.echo import echo
-from tests.support import GRAPH, PATIENCE, connect
+from tests.support import GRAPH, TIMEOUT_S, connect
 
 SUBSCRIPTIONS = 1000
 
@@ -26,7 +26,7 @@ def command(session: nervix_ffi.Session) -> Callable[[], object]:
 def test_a_command(compare: Callable[..., None]) -> None:
     with (
         LoopbackNode() as node,
-        nervix_ffi.connect(node.uri, timeout=PATIENCE) as session,
+        nervix_ffi.connect(node.uri, timeout=TIMEOUT_S) as session,
         echo() as say,
     ):
         ours, theirs = timed(command(session), calls=100), timed(lambda: say(b"x" * 160), calls=100)

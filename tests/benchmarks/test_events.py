@@ -25,7 +25,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.columns import Columns
 from tests.benchmarks.conftest import timed
 from tests.conformance.probes import golden
-from tests.support import PATIENCE, counts
+from tests.support import TIMEOUT_S, counts
 
 #: Events a sample, and rows an event. A session drops what is more than 32 MiB of unread events.
 EVENTS, BATCH = 30, 256
@@ -62,7 +62,7 @@ class Source(NamedTuple):
     ) -> tuple[nervix_ffi.Rows, Callable[[], object]]:
         """An event with these rows, and what has the node send it so many times. It is made only once, as the data of a peer is."""
         self.node.control("publish", domain="conformance", relay=self.relay, rows=rows)
-        event = self.subscription.next(timeout=PATIENCE)
+        event = self.subscription.next(timeout=TIMEOUT_S)
         assert isinstance(event, Rows)
         frame = base64.b64encode(event.frame).decode("ascii")
         session = counts(self.node)["sessions"]["list"][0]["id"]
@@ -76,7 +76,7 @@ class Source(NamedTuple):
         )
 
     def take(self) -> list[Rows]:
-        events = [self.subscription.next(timeout=PATIENCE) for _ in range(EVENTS)]
+        events = [self.subscription.next(timeout=TIMEOUT_S) for _ in range(EVENTS)]
         return [event for event in events if isinstance(event, Rows)]
 
 
@@ -87,7 +87,7 @@ def source(request: pytest.FixtureRequest) -> Iterator[Source]:
     relay, rows = ("typed_rows", wide_rows()) if wide else ("narrow_rows", narrow_rows())
     with (
         LoopbackNode(load=load) as node,
-        nervix_ffi.connect(node.uri, domain="conformance", timeout=PATIENCE) as session,
+        nervix_ffi.connect(node.uri, domain="conformance", timeout=TIMEOUT_S) as session,
         session.subscribe(relay, delivery="BLOCKING") as subscription,
     ):
         yield Source(request.param, node, relay, rows, subscription)
@@ -171,7 +171,9 @@ def test_from_the_socket_to_pyarrow(compare: Callable[..., None], source: Source
         began, publishing = time.process_time(), time.thread_time()
         send()
         began += time.thread_time() - publishing
-        assert len(source.subscription.to_arrow(EVENTS * BATCH, timeout=PATIENCE)) == EVENTS * BATCH
+        assert (
+            len(source.subscription.to_arrow(EVENTS * BATCH, timeout=TIMEOUT_S)) == EVENTS * BATCH
+        )
         return (time.process_time() - began) / EVENTS
 
     def theirs() -> float:

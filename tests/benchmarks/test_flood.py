@@ -13,7 +13,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.conftest import timed
-from tests.support import DOMAIN, GRAPH, PATIENCE, connect, counts, reading
+from tests.support import DOMAIN, GRAPH, TIMEOUT_S, connect, counts, reading
 
 #: Bytes of a frame, by what it is called.
 SIZES = {"64 KiB": 64 << 10, "4 MiB": (4 << 20) - 4096, "tiny": 256}
@@ -30,12 +30,12 @@ def test_a_reply_behind_a_flood(compare: Callable[..., None], size: str, percent
         node.control(
             "publish", domain=DOMAIN, relay="readings", rows=[reading(1, "x" * (SIZES[size] - 248))]
         )
-        event = subscription.next(timeout=PATIENCE)
+        event = subscription.next(timeout=TIMEOUT_S)
         assert isinstance(event, nervix_ffi.Rows)
         frame = base64.b64encode(event.frame).decode("ascii")
         number = counts(node)["sessions"]["list"][0]["id"]
         quiet = timed(
-            lambda: session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE),
+            lambda: session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S),
             calls=200,
             percentile=percentile,
         )
@@ -47,7 +47,7 @@ def test_a_reply_behind_a_flood(compare: Callable[..., None], size: str, percent
             finally:
                 assert node.control("flood_end", session=number)["sent"][0] > 20
                 session.execute(
-                    "SHOW CLUSTER STATUS;", timeout=PATIENCE
+                    "SHOW CLUSTER STATUS;", timeout=TIMEOUT_S
                 )  # Behind the last frame of the flood.
 
         what = f"a command behind a flood of {size} frames, {'median' if percentile == 50 else '99th percentile'}"

@@ -16,7 +16,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
 from tests.benchmarks.conftest import timed
-from tests.support import PATIENCE, connect
+from tests.support import TIMEOUT_S, connect
 from tests.support.endpoints import GRAPH, producer, rows
 
 WRITES = 100_000
@@ -72,10 +72,10 @@ def test_a_write(
 ) -> None:
     with WriteJournal(tmp_path / "journal") as journal:
         calls: dict[str, Callable[[], object]] = {
-            "send": lambda: quick.send(rows(1), timeout=PATIENCE),
+            "send": lambda: quick.send(rows(1), timeout=TIMEOUT_S),
             "a journalled write": lambda: journal.submit(quick, rows(1)),
             "a journalled write with its verdict": lambda: journal.submit(quick, rows(1)).wait(
-                timeout=PATIENCE
+                timeout=TIMEOUT_S
             ),
         }
         compare(

@@ -9,7 +9,7 @@ import pytest
 
 from tests.benchmarks.conftest import timed
 from tests.benchmarks.jetstream import jetstream
-from tests.support import PATIENCE, node_with
+from tests.support import TIMEOUT_S, node_with
 from tests.support.endpoints import emitter, ingestor
 
 LINGER_S = 0.005
@@ -45,7 +45,7 @@ def writer(session):
 def write_all(writer, events):
     for event in events:
         writer.write(event)
-    writer.flush(timeout=PATIENCE)
+    writer.flush(timeout=TIMEOUT_S)
 
 
 def test_write_until_confirmed(compare, writer, events):
@@ -55,7 +55,7 @@ def test_write_until_confirmed(compare, writer, events):
     def produce():
         for event in events:
             producer.produce("visits", json.dumps(event))
-        assert producer.flush(PATIENCE) == 0
+        assert producer.flush(TIMEOUT_S) == 0
 
     compare(
         "write(row), until all are confirmed",
@@ -70,7 +70,7 @@ def test_write_consume_and_acknowledge(compare, session, events, tmp_path):
     def round_trip():
         writing, remaining = pool.submit(write_all, writer, events), len(events)
         while remaining:
-            with consumer.next(timeout=PATIENCE) as delivery:
+            with consumer.next(timeout=TIMEOUT_S) as delivery:
                 remaining -= len(delivery.rows())
         writing.result()
 
@@ -111,7 +111,7 @@ def test_memory_is_flat(compare, writer, events):
             for event in events:
                 writer.write(event)
             sizes.append(process.memory_info().rss)
-        writer.flush(timeout=PATIENCE)
+        writer.flush(timeout=TIMEOUT_S)
         assert writer.stats().completed == 10_000_000
         return max(sizes) - max(sizes[:20])
 

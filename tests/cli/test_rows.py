@@ -158,7 +158,7 @@ def test_a_delivery_that_comes_again_replaces_its_file(
 ) -> None:
     # The file is there, and its acknowledgement never arrives.
     node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when="before")
-    taker = started("take", "ledger", "-o", tmp_path / "ledger", "-n", 3)
+    taker = started("consume", "ledger", "-o", tmp_path / "ledger", "-n", 3)
     for cents in (2000, 3000):
         done = nervix("load", "till", "-", input=json.dumps({"item": "lamp", "cents": cents}))
         assert done.returncode == 0
@@ -234,7 +234,7 @@ def test_a_gap_fails_a_recording(node: LoopbackNode, started: Started) -> None:
 
 
 def test_csv_through_standard_input_and_output(nervix: Nervix, started: Started) -> None:
-    taker = started("take", "ledger", "-o", "-", "-f", "csv", "-n", 1)
+    taker = started("consume", "ledger", "-o", "-", "-f", "csv", "-n", 1)
     load = "load", "till", "-", "-f", "csv", "--rename", "Price=cents", "--ignore-extra", "--json"
     done = nervix(*load, "--dry-run", input="ITEM,Price,x\ndesk,3000,\n")
     assert json.loads(done.stdout)["valid_rows"] == 1

@@ -28,7 +28,7 @@ ROWS = [
 
 @pytest.fixture
 def loopback_graph(monkeypatch: pytest.MonkeyPatch) -> str:
-    monkeypatch.delenv("NERVIX_LOOPBACK_FORM", raising=False)  # The graph has nxel syntax.
+    monkeypatch.delenv("NERVIX_LOOPBACK_PROTOCOL", raising=False)  # The graph has nxel syntax.
     return f"""
         BEGIN;
         CREATE SCHEMA sale (
@@ -48,7 +48,7 @@ def session(loopback_session: Session) -> Session:
 
 def test_catalog(session: Session) -> None:
     assert (session.domain, "running") in [(each.name, each.status) for each in session.domains()]
-    assert session.names("ingestor") == ["till"]
+    assert session.list_names("ingestor") == ["till"]
     assert "sales" in [item.value for item in session.suggest("SHOW CREATE RELAY ").items]
 
 
@@ -69,7 +69,7 @@ def test_bound_filter_selects_rows(session: Session) -> None:
     with session.open_producer("till") as till:
         for row in ROWS:
             where, values = "item = $1 AND cents = $2", [row["item"], row["cents"]]
-            with session.subscribe("sales", where=where, values=values) as sales:
+            with session.subscribe("sales", where=where, params=values) as sales:
                 till.send(ROWS, timeout=TIMEOUT_SECONDS)
                 assert sales.next(timeout=TIMEOUT_SECONDS).rows() == [row]
 

@@ -16,7 +16,7 @@ def test_filter_table(root: Path) -> None:
     section = page.partition("## Filters")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| `(.+)` \| `(.+)` \| `(.+)` \|$", section, re.MULTILINE)
     assert rows
-    with LoopbackNode(load="CREATE DOMAIN d;", form="nxel") as node, node.connect() as session:
+    with LoopbackNode(load="CREATE DOMAIN d;", protocol="nxel") as node, node.connect() as session:
         session.execute("USE d;")
         for number, (field, refused, accepted) in enumerate(rows):
             session.execute(f"CREATE SCHEMA s{number} ({field});")

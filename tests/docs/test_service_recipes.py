@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-from tests.support import PATIENCE, node_with, sent, wait
+from tests.support import TIMEOUT_S, node_with, sent, wait
 from tests.support.endpoints import answer, execute
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
@@ -59,11 +59,11 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
         wait(node, held=1)  # The handler is waiting for its outcome.
         worker.terminate()
         node.control("release")
-        assert (worker.stdout.read(), worker.wait(PATIENCE)) == ("awarded 5\n", 0)
+        assert (worker.stdout.read(), worker.wait(TIMEOUT_S)) == ("awarded 5\n", 0)
     with run_python(node, "worker.py") as worker:
         sell_and_wait(6)
         worker.terminate()  # While it is idle.
-        assert (worker.stdout.read(), worker.wait(PATIENCE)) == ("", 0)
+        assert (worker.stdout.read(), worker.wait(TIMEOUT_S)) == ("", 0)
 
 
 def test_web_handler_survives_faults(node: LoopbackNode) -> None:
@@ -71,7 +71,7 @@ def test_web_handler_survives_faults(node: LoopbackNode) -> None:
         body = json.dumps({"item": "lamp", "cents": cents}).encode()
         request = urllib.request.Request(f"{url}/sales", body, {"Content-Type": "application/json"})
         try:
-            response = urllib.request.urlopen(request, timeout=PATIENCE)
+            response = urllib.request.urlopen(request, timeout=TIMEOUT_S)
         except urllib.error.HTTPError as error:
             response = error
         with response:

@@ -11,7 +11,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi import Rows
 from nervix_ffi.testing import LoopbackNode
-from tests.support import GRAPH, PATIENCE, Running, connect, counts, publish, seeds, wait
+from tests.support import GRAPH, TIMEOUT_S, Running, connect, counts, publish, seeds, wait
 
 STEPS = 60
 
@@ -79,9 +79,9 @@ def follow(subscription: nervix_ffi.Subscription, last: int, stopped: threading.
     seen: list[int] = []
     gap = True
     while not seen or seen[-1] != last:
-        event = subscription.next(timeout=PATIENCE)
+        event = subscription.next(timeout=TIMEOUT_S)
         if not isinstance(event, Rows):
-            assert not isinstance(event, nervix_ffi.Ended)
+            assert not isinstance(event, nervix_ffi.SubscriptionEnded)
             gap = True
             continue
         for number in event.column("id").to_list():
@@ -111,7 +111,7 @@ def test_whatever_goes_wrong_nothing_happens_twice_and_no_gap_is_silent(
             for step in range(STEPS):
                 disturb(node, dice, names)
                 publish(node, step)
-                outcome = session.execute(f"CREATE SCHEMA made{step} (id U32);", timeout=PATIENCE)
+                outcome = session.execute(f"CREATE SCHEMA made{step} (id U32);", timeout=TIMEOUT_S)
                 assert outcome.completed
                 references.append(outcome.reference)
             node.control("clear")

@@ -34,7 +34,7 @@ from nervix_ffi.enums import (
     SubmissionUncertainty,
 )
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, connect, counts, wait
+from tests.support import DOMAIN, TIMEOUT_S, connect, counts, wait
 from tests.support.endpoints import GRAPH, answer, consumer, describe, ids, ingestor, producer, rows
 
 #: What a wait for something that must not come may take.
@@ -60,7 +60,7 @@ class Machine(RuleBasedStateMachine):
 
     def noticed(self) -> None:
         """A command is answered by a session that is open, whatever became of the one before."""
-        assert self.shaken.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert self.shaken.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
     def stop(self) -> None:
         self.shaken.close()
@@ -120,7 +120,7 @@ class ProducerMachine(Machine):
         held = self.held()
         full = len(held) >= CREDIT
         try:
-            handle = self.producer.submit(rows(*chosen), timeout=MOMENT if full else PATIENCE)
+            handle = self.producer.submit(rows(*chosen), timeout=MOMENT if full else TIMEOUT_S)
         except nervix_ffi.DeadlineError:
             assert full, "credit leaked"
             return None
@@ -147,12 +147,12 @@ class ProducerMachine(Machine):
     @rule()
     def submit_to_what_is_closed(self) -> None:
         with pytest.raises(nervix_ffi.ClosedError):
-            self.producer.submit(rows(next(self.numbers)), timeout=PATIENCE)
+            self.producer.submit(rows(next(self.numbers)), timeout=TIMEOUT_S)
 
     @rule(one=submissions)
     def take(self, one: Submitted) -> None:
         # An outcome that is not there yet may arrive while it is looked for.
-        patience = PATIENCE if one.handle.done() else 0
+        patience = TIMEOUT_S if one.handle.done() else 0
         try:
             outcome = one.handle.result(timeout=patience, check=False)
         except nervix_ffi.DeadlineError:
@@ -255,8 +255,8 @@ class ProducerMachine(Machine):
         settled = self.acknowledged if accept else self.rejected
         # Told before it is settled: the outcome may be there at once.
         settled |= set(ids(delivery))
-        delivery.ack(timeout=PATIENCE, check=False) if accept else delivery.reject(
-            "no", timeout=PATIENCE, check=False
+        delivery.ack(timeout=TIMEOUT_S, check=False) if accept else delivery.reject(
+            "no", timeout=TIMEOUT_S, check=False
         )
 
     @precondition(lambda self: not self.closed)
@@ -295,21 +295,21 @@ class ProducerMachine(Machine):
             while not all(one.handle.done() for one in self.all):
                 self.process(True, 8)
             for one in self.all:
-                self.took(one, one.handle.result(timeout=PATIENCE, check=False))
-                assert one.handle.result(timeout=PATIENCE, check=False) is one.outcome
+                self.took(one, one.handle.result(timeout=TIMEOUT_S, check=False))
+                assert one.handle.result(timeout=TIMEOUT_S, check=False) is one.outcome
             # All credit is back: as many batches as were granted fit at once.
             if not self.closed:
                 last = [
-                    self.producer.submit(rows(next(self.numbers)), timeout=PATIENCE)
+                    self.producer.submit(rows(next(self.numbers)), timeout=TIMEOUT_S)
                     for _ in range(CREDIT)
                 ]
                 while not all(one.done() for one in last):
                     self.process(True, 8)
                 for one in last:
-                    assert one.result(timeout=PATIENCE).completed
+                    assert one.result(timeout=TIMEOUT_S).completed
             assert self.producer.pending() == []
             self.nothing_is_sent_again_that_must_not_be()
-            self.producer.close(timeout=PATIENCE)
+            self.producer.close(timeout=TIMEOUT_S)
             wait(self.node, producers=0, outstanding_batches=0)
         finally:
             self.stop()
@@ -398,7 +398,7 @@ class ConsumerMachine(Machine):
         for _ in range(count):
             number = next(self.numbers)
             received = counts(self.node)["batches"]["received"]
-            self.feed.submit(rows(number), timeout=PATIENCE)
+            self.feed.submit(rows(number), timeout=TIMEOUT_S)
             wait(self.node, batches=received + 1)
             self.batches[number] = Fed(number)
 
@@ -418,14 +418,14 @@ class ConsumerMachine(Machine):
         moment = 0.5 if self.interrupted else MOMENT
         if self.interrupted:
             with contextlib.suppress(nervix_ffi.InterruptedReadError):
-                self.revoked.append(self.consumer.next(timeout=PATIENCE))
+                self.revoked.append(self.consumer.next(timeout=TIMEOUT_S))
                 assert self.kept, "a delivery came before the interruption was told"
                 with pytest.raises(nervix_ffi.InterruptedReadError):
-                    self.consumer.next(timeout=PATIENCE)
+                    self.consumer.next(timeout=TIMEOUT_S)
             self.interrupted = self.quietly = self.kept = False
         possible = bool(self.available()) and len(self.unsettled()) < CREDIT
         try:
-            delivery = self.consumer.next(timeout=PATIENCE if possible else moment)
+            delivery = self.consumer.next(timeout=TIMEOUT_S if possible else moment)
         except nervix_ffi.DeadlineError:
             assert not possible
             self.parked = True
@@ -464,7 +464,7 @@ class ConsumerMachine(Machine):
         before = counts(self.node)["frames"]["in"].get("SettleEmitterBatchRequest", 0)
         arguments = ["because"] if how == "reject" else []
         try:
-            settlement = getattr(delivery, how)(*arguments, timeout=PATIENCE, check=False)
+            settlement = getattr(delivery, how)(*arguments, timeout=TIMEOUT_S, check=False)
         except nervix_ffi.RejectedError:
             assert delivery in self.revoked
             assert (
@@ -495,7 +495,7 @@ class ConsumerMachine(Machine):
             "cut", direction="in", kind="SettleEmitterBatchRequest", when=when, how="abort"
         )
         with pytest.raises(nervix_ffi.UncertainError):
-            delivery.ack(timeout=PATIENCE)
+            delivery.ack(timeout=TIMEOUT_S)
         self.noticed()
         if when == "after":
             one.attempt, one.settled = None, True
@@ -536,10 +536,10 @@ class ConsumerMachine(Machine):
 
     @rule()
     def close_and_open_another(self) -> None:
-        self.consumer.close(timeout=PATIENCE)
+        self.consumer.close(timeout=TIMEOUT_S)
         assert self.consumer.state is EndpointState.CLOSED
         with pytest.raises(nervix_ffi.ClosedError):
-            self.consumer.next(timeout=PATIENCE)
+            self.consumer.next(timeout=TIMEOUT_S)
         self.lost()
         self.interrupted = self.quietly = False
         self.consumer = consumer(self.shaken, credit_batches=CREDIT)
@@ -552,7 +552,7 @@ class ConsumerMachine(Machine):
         self.released.append(delivery)
         delivery.close()
         with pytest.raises(nervix_ffi.ClosedError):
-            delivery.ack(timeout=PATIENCE)
+            delivery.ack(timeout=TIMEOUT_S)
 
     @invariant()
     def the_handle_lives(self) -> None:
@@ -570,13 +570,13 @@ class ConsumerMachine(Machine):
                 for _ in range(CREDIT):
                     delivery = self.read_one()
                     if delivery is not None and delivery not in self.stale:
-                        assert delivery.ack(timeout=PATIENCE) is Settlement.CONFIRMED
+                        assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
                         one = self.batches[ids(delivery)[0]]
                         one.attempt, one.settled = None, True
                 self.let_attempts_time_out()
             assert self.read_one() is None
             assert describe(self.node, "EMITTER out")["retained batches"] == "0"
-            self.consumer.close(timeout=PATIENCE)
+            self.consumer.close(timeout=TIMEOUT_S)
             wait(self.node, consumers=0, parked_reads=0)
         finally:
             for one in self.unsettled():

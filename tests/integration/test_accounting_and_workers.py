@@ -15,7 +15,7 @@ import nervix_ffi
 from nervix_ffi._runtime import tracker as _tracker
 from nervix_ffi.enums import EndpointState, ReopenReason, Settlement
 from nervix_ffi.errors import ReopenRequiredError
-from tests.support import DOMAIN, PATIENCE, node_with, sent, wait
+from tests.support import DOMAIN, TIMEOUT_S, node_with, sent, wait
 from tests.support.both_apis import both_apis
 from tests.support.endpoints import GRAPH, answer, execute, ids, rows
 
@@ -31,7 +31,7 @@ def set_exit_flush(monkeypatch, producer, seconds):
 
 
 def eventually(condition):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.005)
@@ -44,7 +44,7 @@ def reports(caplog):
 
 
 def decisions(node):
-    return [entry["decision"] for entry in node.journal()["entries"] if entry["what"] == "settled"]
+    return [entry["decision"] for entry in node.trace()["entries"] if entry["what"] == "settled"]
 
 
 def spans(ranges):
@@ -57,7 +57,7 @@ async def test_block_that_raises_flushes(node, api, monkeypatch):
     async with api.connect(node.uri, domain=DOMAIN) as session:
         with suppress(KeyError):
             async with session.open_producer("quick") as producer:
-                set_exit_flush(monkeypatch, producer, PATIENCE)
+                set_exit_flush(monkeypatch, producer, TIMEOUT_S)
                 submission = await producer.submit(rows(1))
                 raise KeyError
         assert submission.outcome.completed
@@ -111,7 +111,7 @@ async def test_slow_batch_does_not_hold_up_other_credit(node, api):
         api.connect(node.uri, domain=DOMAIN) as session,
         session.open_producer("quick", credit_batches=2) as producer,
     ):
-        first, *_ = [await producer.submit(rows(n), timeout=PATIENCE) for n in range(6)]
+        first, *_ = [await producer.submit(rows(n), timeout=TIMEOUT_S) for n in range(6)]
         assert not first.done()
         node.control("release")
 
@@ -131,7 +131,7 @@ async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, err
         api.connect(node.uri, domain=DOMAIN) as session,
         session.open_producer("quick") as producer,
     ):
-        set_exit_flush(monkeypatch, producer, PATIENCE)
+        set_exit_flush(monkeypatch, producer, TIMEOUT_S)
         with pytest.raises(error_class) as caught:
             await producer.load(source())
         first = pickle.loads(pickle.dumps(caught.value.load_result))
@@ -146,13 +146,13 @@ async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, err
             assert refused == second
             third = await producer.load(TABLES, resume=second, resend=resend, ordered=True)
             assert (third.rows, third.completed) == (10, True)
-            received = await quiet.to_arrow(8, timeout=PATIENCE)
+            received = await quiet.to_arrow(8, timeout=TIMEOUT_S)
         assert received["id"].to_pylist() == [0, 1, 8, 9, 2, 3, 4, 5]
 
 
 @both_apis
 async def test_load_result_reflects_late_outcomes(node, api, monkeypatch):
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
 
     def source():
         yield from TABLES[:2]
@@ -180,7 +180,7 @@ async def test_ordered_load_keeps_order_when_busy(node, api):
     async with api.connect(node.uri, domain=DOMAIN) as session, session.subscribe("quiet") as quiet:
         async with session.open_producer("quick") as producer:
             await producer.load(TABLES, ordered=True)
-        received = await quiet.to_arrow(10, timeout=PATIENCE)
+        received = await quiet.to_arrow(10, timeout=TIMEOUT_S)
     assert received["id"].to_pylist() == [*range(10)]
 
 
@@ -206,7 +206,7 @@ async def test_loop_awaits_acks_and_prefetches_on_request(node, api, caplog, pre
 @pytest.mark.rule("B-15")
 @both_apis
 async def test_failed_retry_or_reject_never_becomes_an_ack(node, api):
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     cancel.trigger()
     failures = [
         methodcaller("retry", cancel=cancel),
@@ -222,7 +222,7 @@ async def test_failed_retry_or_reject_never_becomes_an_ack(node, api):
     ):
         node.publish("watched", rows(1))
         for fail in failures:
-            async with await consumer.next(timeout=PATIENCE) as delivery:
+            async with await consumer.next(timeout=TIMEOUT_S) as delivery:
                 with pytest.raises((nervix_ffi.Error, TypeError)):
                     await fail(delivery)
     assert set(decisions(node)) == {"Retry"}
@@ -271,7 +271,7 @@ async def test_reopen_waits_for_start_and_checks_fields(node, api):
         with pytest.raises(nervix_ffi.DeadlineError):
             await producer.submit(rows(0), timeout=0.1)
         execute(node, "START;")
-        await producer.submit(rows(1), timeout=PATIENCE)
+        await producer.submit(rows(1), timeout=TIMEOUT_S)
         async for delivery in consumer:
             async with delivery:
                 assert ids(delivery) == [1]

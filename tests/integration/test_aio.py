@@ -14,7 +14,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, node_with, publish
+from tests.support import DOMAIN, TIMEOUT_S, node_with, publish
 from tests.support.endpoints import BOTH, rows
 
 node = node_with(BOTH)
@@ -26,8 +26,8 @@ def awaited(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     @wraps(test)
     def run(node: LoopbackNode) -> None:
         async def main() -> None:
-            async with aio.connect(node.uri, domain=DOMAIN, timeout=PATIENCE) as session:
-                await asyncio.wait_for(test(node, session), PATIENCE)
+            async with aio.connect(node.uri, domain=DOMAIN, timeout=TIMEOUT_S) as session:
+                await asyncio.wait_for(test(node, session), TIMEOUT_S)
 
         asyncio.run(main())
 
@@ -65,13 +65,13 @@ async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(
                 with suppress(asyncio.CancelledError):
                     await task
             event, delivery = [await task if not task.cancelled() else None for task in tasks]
-            event = event or await readings.next(timeout=PATIENCE)
-            delivery = delivery or await out.next(timeout=PATIENCE)
+            event = event or await readings.next(timeout=TIMEOUT_S)
+            delivery = delivery or await out.next(timeout=TIMEOUT_S)
             assert [row["id"] for row in event.rows()] == [number]
             assert [row["id"] for row in delivery.rows()] == [number]
             await give_up(submission.result())
             await delivery.ack()
-            assert (await submission.result(timeout=PATIENCE)).completed
+            assert (await submission.result(timeout=TIMEOUT_S)).completed
 
 
 @awaited
@@ -85,7 +85,7 @@ async def test_a_cancelled_command_can_be_run_again(
     with pytest.raises(asyncio.CancelledError) as caught:
         await task
     node.control("release")
-    again = await caught.value.execution.run(timeout=PATIENCE)  # type: ignore[attr-defined]
+    again = await caught.value.execution.run(timeout=TIMEOUT_S)  # type: ignore[attr-defined]
     assert again.completed
     assert node.counts()["executed"][again.reference] == 1
 
@@ -101,9 +101,9 @@ async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(
     with pytest.raises(nervix_ffi.DeadlineError):
         await producer.submit(rows(3), timeout=0.02)
     async with session.open_consumer("out", settle="auto") as out:
-        async with await out.next(timeout=PATIENCE):
+        async with await out.next(timeout=TIMEOUT_S):
             pass
-        await producer.close(timeout=PATIENCE)
+        await producer.close(timeout=TIMEOUT_S)
     assert node.counts()["batches"]["received"] == 1
 
 
@@ -139,7 +139,7 @@ async def test_a_loop_over_what_has_arrived_lets_other_tasks_run(
             publish(node, number)
         working = asyncio.ensure_future(work())
         for _ in range(20):
-            await readings.next(timeout=PATIENCE)
+            await readings.next(timeout=TIMEOUT_S)
         working.cancel()
     assert turns >= 20
 
@@ -164,7 +164,7 @@ async def test_a_consumer_runs_a_coroutine_function(
 
 @awaited
 async def test_a_clock_is_followed(node: LoopbackNode, session: aio.Session) -> None:
-    async with session.attach_clock(timeout=PATIENCE) as clock:
+    async with session.attach_clock(timeout=TIMEOUT_S) as clock:
         assert clock.read() is not None
 
 

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from nervix_ffi import aio
-from tests.support import DOMAIN, PATIENCE, node_with
+from tests.support import DOMAIN, TIMEOUT_S, node_with
 from tests.support.endpoints import GRAPH, ids, rows
 
 node = node_with(GRAPH)
@@ -25,7 +25,7 @@ def run(node, scenario):
         ):
 
             async def receive(count):
-                return (await subscription.to_arrow(count, timeout=PATIENCE))["id"].to_pylist()
+                return (await subscription.to_arrow(count, timeout=TIMEOUT_S))["id"].to_pylist()
 
             await scenario(session, producer, receive)
 
@@ -38,7 +38,7 @@ def test_blocking_sources_are_read_off_the_loop(node):
 
         def source():
             loop.call_soon_threadsafe((loop_ran := threading.Event()).set)
-            assert loop_ran.wait(PATIENCE)
+            assert loop_ran.wait(TIMEOUT_S)
             yield from rows(1)
 
         assert (await producer.load(source())).rows == 1
@@ -48,7 +48,7 @@ def test_blocking_sources_are_read_off_the_loop(node):
 
 
 def test_cancelled_load_of_a_stalled_source_resumes(node, monkeypatch):
-    monkeypatch.setattr("nervix_ffi.aio._producer.EXIT_FLUSH_TIMEOUT_S", PATIENCE)
+    monkeypatch.setattr("nervix_ffi.aio._producer.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
 
     async def source(stall):
         table = pa.Table.from_pylist(rows(2, 3))
@@ -130,7 +130,7 @@ def test_wrong_kind_of_handler_or_source_is_refused(node):
         for handler in (coroutine, partial(coroutine), lambda _: coroutine(), *never_run):
             with pytest.raises(TypeError):
                 consumer.run(handler, on_error="reject", max_attempts=1)
-        with consumer.next(timeout=PATIENCE) as delivery:
+        with consumer.next(timeout=TIMEOUT_S) as delivery:
             assert ids(delivery) == [1]
         with session.open_producer("quick") as producer:
             with pytest.raises(TypeError):

@@ -16,7 +16,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import GIVES_UP, PATIENCE, Running, connect, counts, executed, full_disk, wait
+from tests.support import GIVES_UP, TIMEOUT_S, Running, connect, counts, executed, full_disk, wait
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -38,8 +38,8 @@ def session(node: LoopbackNode, tmp_path: Path) -> Iterator[nervix_ffi.Session]:
     tree.mkdir()
     (tree / "data").write_bytes(os.urandom(700_000))
     with connect(node) as opened:
-        opened.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
-        opened.execute(f"UPLOAD RESOURCE prices VERSION '{tree}';", timeout=PATIENCE)
+        opened.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
+        opened.execute(f"UPLOAD RESOURCE prices VERSION '{tree}';", timeout=TIMEOUT_S)
         yield opened
 
 
@@ -52,12 +52,12 @@ def archive(session: nervix_ffi.Session, tmp_path: Path) -> Path:
 
 
 def backup(session: nervix_ffi.Session, path: Path, **options: Any) -> nervix_ffi.Outcome:
-    options.setdefault("timeout", PATIENCE)
+    options.setdefault("timeout", TIMEOUT_S)
     return session.execute(f"BACKUP DOMAIN lab TO '{path}';", **options)
 
 
 def restore(session: nervix_ffi.Session, path: Path, **options: Any) -> nervix_ffi.Outcome:
-    options.setdefault("timeout", PATIENCE)
+    options.setdefault("timeout", TIMEOUT_S)
     return session.execute(RESTORED.format(path), **options)
 
 
@@ -121,7 +121,7 @@ def test_an_archive_that_is_not_given_leaves_the_earlier_file(
     assert target.read_text() == "an earlier backup"
     assert caught.value.execution is not None
     # The refusal is forgotten here, so the same execution fetches what the node still has.
-    assert caught.value.execution.run(timeout=PATIENCE).backup is not None
+    assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None
     assert only(target.parent, target)
 
 
@@ -168,7 +168,7 @@ def test_another_session_fetches_the_backup_into_another_file(
         again = other.prepare(
             f"BACKUP DOMAIN lab TO '{elsewhere}';", reference=caught.value.reference
         )
-        assert again.run(timeout=PATIENCE).backup is not None
+        assert again.run(timeout=TIMEOUT_S).backup is not None
     assert elsewhere.exists()
     assert executed(node, caught.value.reference) == 1
 
@@ -199,7 +199,7 @@ def test_a_full_disk_leaves_the_earlier_file_and_the_backup_can_be_fetched_later
         backup(session, target)
     assert target.read_text() == "an earlier backup"
     assert caught.value.execution is not None
-    assert caught.value.execution.run(timeout=PATIENCE).backup is not None
+    assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None
     assert executed(node, caught.value.execution.reference) == 1
     assert only(target.parent, target)
 
@@ -227,9 +227,9 @@ def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
         return call.result()
 
     with connect(cluster) as session:
-        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         upload = session.prepare(f"UPLOAD RESOURCE prices VERSION '{path.parent / 'tree'}';")
-        uploaded = disturbed("UploadResource", lambda: upload.run(timeout=PATIENCE))
+        uploaded = disturbed("UploadResource", lambda: upload.run(timeout=TIMEOUT_S))
         assert uploaded.upload == nervix_ffi.Upload(version=1)
         for how in ("reset", "abort", "close"):
             cluster.control("call", kind="DownloadBackup", how=how, bytes=chance.randrange(size))
@@ -256,7 +256,7 @@ def test_ctrl_c_ends_a_download_and_the_execution_fetches_it_later(
         backup(session, target)
     sending.result()
     assert target.read_text() == "an earlier backup"
-    assert caught.value.execution.run(timeout=PATIENCE).backup is not None  # type: ignore[attr-defined]
+    assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None  # type: ignore[attr-defined]
     assert only(target.parent, target)
 
 
@@ -281,18 +281,18 @@ def test_a_restore_brings_a_domain_back_under_another_name(
         "STOPPED",
     )
     assert {step.outcome for step in report.steps} == {"APPLIED"}
-    assert "copy: stopped" in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
+    assert "copy: stopped" in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
 
 
 @pytest.mark.rule("RP-4")
 def test_a_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -> None:
     outcome = session.execute(
-        f"RESTORE DOMAIN lab AS copy FROM '{archive}' DRY RUN;", timeout=PATIENCE
+        f"RESTORE DOMAIN lab AS copy FROM '{archive}' DRY RUN;", timeout=TIMEOUT_S
     )
     assert outcome.restore is not None
     assert outcome.restore.dry_run
     assert {step.outcome for step in outcome.restore.steps} == {"PLANNED"}
-    assert "copy" not in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
+    assert "copy" not in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
 
 
 @pytest.mark.rule("RP-4", "N-10")
@@ -364,7 +364,7 @@ def test_an_archive_that_changes_while_it_is_sent_is_not_restored(
 ) -> None:
     # More than the transport takes at once.
     (tmp_path / "tree" / "more").write_bytes(os.urandom(20_000_000))
-    session.execute(f"UPLOAD RESOURCE prices VERSION '{tmp_path / 'tree'}';", timeout=PATIENCE)
+    session.execute(f"UPLOAD RESOURCE prices VERSION '{tmp_path / 'tree'}';", timeout=TIMEOUT_S)
     archive = tmp_path / "large.backup"
     backup(session, archive)
     node.control("call", kind="RestoreBackup", hold=True, frames=1)
@@ -376,7 +376,7 @@ def test_an_archive_that_changes_while_it_is_sent_is_not_restored(
     node.control("release")
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="changed while it was sent"):
         call.result()
-    assert "copy" not in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
+    assert "copy" not in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
 
 
 @pytest.mark.rule("RP-1")

@@ -12,7 +12,7 @@ import nervix_ffi
 from nervix_ffi import Rows
 from nervix_ffi.enums import Part
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, connect, next_event
+from tests.support import DOMAIN, TIMEOUT_S, connect, next_event
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("each_api")
 def usable(session: nervix_ffi.Session) -> Iterator[nervix_ffi.Session]:
     """A session that must still work when the test is over."""
     yield session
-    assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+    assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def rows(node: LoopbackNode, usable: nervix_ffi.Session) -> Iterator[Rows]:
 )
 def test_a_server_that_is_no_origin(server: str) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError) as caught:
-        nervix_ffi.connect(server, timeout=PATIENCE)
+        nervix_ffi.connect(server, timeout=TIMEOUT_S)
     assert isinstance(caught.value, ValueError)
     assert "hunter2" not in str(caught.value)
 
@@ -67,7 +67,7 @@ def test_a_server_that_is_no_origin(server: str) -> None:
 @pytest.mark.rule("T-2")
 def test_an_origin_may_end_in_a_slash(node: LoopbackNode) -> None:
     with connect(node, f"{node.uri}/") as session:
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("T-4")
@@ -80,13 +80,13 @@ def test_a_port_where_nobody_listens() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
     with pytest.raises(nervix_ffi.ConnectError) as caught:
-        nervix_ffi.connect(f"http://127.0.0.1:{port}", timeout=PATIENCE)
+        nervix_ffi.connect(f"http://127.0.0.1:{port}", timeout=TIMEOUT_S)
     assert str(port) in str(caught.value)
 
 
 def test_a_name_that_is_no_host() -> None:
     with pytest.raises(nervix_ffi.ConnectError):
-        nervix_ffi.connect("http://no-such-host.invalid:47391", timeout=PATIENCE)
+        nervix_ffi.connect("http://no-such-host.invalid:47391", timeout=TIMEOUT_S)
 
 
 def test_a_peer_that_speaks_something_else() -> None:
@@ -101,7 +101,7 @@ def test_a_peer_that_speaks_something_else() -> None:
 
         served = Running(answer)
         with pytest.raises(nervix_ffi.ConnectError):
-            nervix_ffi.connect(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=PATIENCE)
+            nervix_ffi.connect(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=TIMEOUT_S)
         served.result()
 
 
@@ -110,7 +110,7 @@ def test_a_domain_that_is_no_name_fails_where_it_is_used_or_before(
     node: LoopbackNode, domain: str
 ) -> None:
     with pytest.raises(nervix_ffi.Error):
-        connect(node, domain=domain).execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
+        connect(node, domain=domain).execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
 
 
 # ---- commands
@@ -130,7 +130,7 @@ def test_a_syntax_error_is_drawn_under_the_statement(
     usable: nervix_ffi.Session, text: str, span: tuple[int, int]
 ) -> None:
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
-        usable.execute(text, timeout=PATIENCE)
+        usable.execute(text, timeout=TIMEOUT_S)
     (diagnostic,) = caught.value.outcome.diagnostics
     assert diagnostic.message
     assert diagnostic.span == span
@@ -145,12 +145,12 @@ def test_a_syntax_error_is_drawn_under_the_statement(
 @pytest.mark.parametrize("text", ["SHOW CREATE RELAY \udcff;", "\ud800"])
 def test_text_without_utf_8(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
-        usable.execute(text, timeout=PATIENCE)
+        usable.execute(text, timeout=TIMEOUT_S)
 
 
 def test_an_empty_command(usable: nervix_ffi.Session) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
-        usable.execute("", timeout=PATIENCE)
+        usable.execute("", timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("B-4")
@@ -159,14 +159,14 @@ def test_an_empty_command(usable: nervix_ffi.Session) -> None:
 )
 def test_a_nul_in_a_name(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises((nervix_ffi.CommandFailed, nervix_ffi.InvalidArgumentError)):
-        usable.execute(text, timeout=PATIENCE)
+        usable.execute(text, timeout=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("text", [" ", ";", "// nothing", "x" * 100_000, "'unended"])
 @pytest.mark.blocking_only
 def test_text_that_is_no_statement(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises((nervix_ffi.CommandFailed, nervix_ffi.InvalidArgumentError)):
-        usable.execute(text, timeout=PATIENCE)
+        usable.execute(text, timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("F-6")
@@ -176,7 +176,7 @@ def test_a_command_too_large_for_a_frame_is_refused_and_not_sent(
     from tests.support import counts, sent
 
     with pytest.raises(nervix_ffi.InvalidArgumentError):
-        usable.execute(f"CREATE SCHEMA s (id U32); // {'x' * (5 << 20)}", timeout=PATIENCE)
+        usable.execute(f"CREATE SCHEMA s (id U32); // {'x' * (5 << 20)}", timeout=TIMEOUT_S)
     assert sent(node, "CommandRequest") == 0
     assert counts(node)["sessions"]["opened"] == 1
 
@@ -214,20 +214,20 @@ def test_connect_options_out_of_range(node: LoopbackNode, options: dict[str, Any
 
 
 def test_a_token_that_was_triggered_already(usable: nervix_ffi.Session) -> None:
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     cancel.trigger()
     execution = usable.prepare("SHOW CLUSTER STATUS;")
     for _ in range(2):
         with pytest.raises(nervix_ffi.CancelledError) as caught:
             execution.run(cancel=cancel)
         assert caught.value.reference == execution.reference
-    assert execution.run(timeout=PATIENCE).completed
+    assert execution.run(timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.CancelledError):
         usable.next_event(cancel=cancel)
 
 
 def test_a_token_whose_time_is_over(node: LoopbackNode, usable: nervix_ffi.Session) -> None:
-    cancel = nervix_ffi.Cancel(timeout=0)
+    cancel = nervix_ffi.CancelToken(timeout=0)
     for _ in range(2):
         with pytest.raises(nervix_ffi.DeadlineError) as caught:
             usable.execute("SHOW CLUSTER STATUS;", cancel=cancel)
@@ -269,8 +269,8 @@ def test_a_closed_session(node: LoopbackNode) -> None:
         lambda: session.execute("SHOW CLUSTER STATUS;"),
         lambda: session.prepare("SHOW CLUSTER STATUS;"),
         lambda: execution.run(),
-        lambda: session.next_event(timeout=PATIENCE),
-        lambda: subscription.next(timeout=PATIENCE),
+        lambda: session.next_event(timeout=TIMEOUT_S),
+        lambda: subscription.next(timeout=TIMEOUT_S),
         lambda: session.suggest("SHOW "),
         lambda: session.subscribe("readings"),
     ):
@@ -287,4 +287,4 @@ def test_a_closed_subscription(usable: nervix_ffi.Session) -> None:
     subscription.close()
     assert list(subscription) == []
     with pytest.raises(nervix_ffi.ClosedError):
-        subscription.next(timeout=PATIENCE)
+        subscription.next(timeout=TIMEOUT_S)

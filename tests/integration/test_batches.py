@@ -17,7 +17,7 @@ import nervix_ffi
 from nervix_ffi import Schema
 from nervix_ffi.enums import CellState
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, connect, counts, node_with, sent
+from tests.support import DOMAIN, TIMEOUT_S, connect, counts, node_with, sent
 from tests.support.endpoints import GRAPH, consumer, execute, ids, producer, rows
 from tests.support.plexus import for_protocol
 from tests.support.values import Case, Field, cases, from_arrow, from_python, without_payload
@@ -32,7 +32,7 @@ def lab() -> Iterator[tuple[LoopbackNode, nervix_ffi.Session]]:
     """One node and session for every example."""
     with (
         LoopbackNode(load="CREATE UNPACED DOMAIN lab; USE lab; START;") as node,
-        nervix_ffi.connect(node.uri, domain="lab", timeout=PATIENCE) as session,
+        nervix_ffi.connect(node.uri, domain="lab", timeout=TIMEOUT_S) as session,
     ):
         yield node, session
 
@@ -59,11 +59,11 @@ def way(
         f"CREATE CLIENT CONSUMER EMITTER e{number} FROM r{number} TO SCHEMA s{number} {mode} {taken} BATCH MAX MESSAGES {size}"
         " MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
     ):
-        session.execute(for_protocol(statement), timeout=PATIENCE)
+        session.execute(for_protocol(statement), timeout=TIMEOUT_S)
     return (
-        session.open_producer(f"i{number}", spelled, credit_bytes=1 << 20, timeout=PATIENCE),
+        session.open_producer(f"i{number}", spelled, credit_bytes=1 << 20, timeout=TIMEOUT_S),
         session.open_consumer(
-            f"e{number}", Schema(spelled), credit_bytes=1 << 20, timeout=PATIENCE
+            f"e{number}", Schema(spelled), credit_bytes=1 << 20, timeout=TIMEOUT_S
         ),
     )
 
@@ -134,18 +134,18 @@ def stream_of(batch: pa.RecordBatch) -> bytes:
 
 
 WAYS: dict[str, Callable[[nervix_ffi.Producer, Case], nervix_ffi.Submission]] = {
-    "rows": lambda feed, case: feed.submit(python_of(case), timeout=PATIENCE),
-    "arrow": lambda feed, case: feed.submit(arrow_of(case), timeout=PATIENCE),
-    "table": lambda feed, case: feed.submit(pa.table(arrow_of(case)), timeout=PATIENCE),
+    "rows": lambda feed, case: feed.submit(python_of(case), timeout=TIMEOUT_S),
+    "arrow": lambda feed, case: feed.submit(arrow_of(case), timeout=TIMEOUT_S),
+    "table": lambda feed, case: feed.submit(pa.table(arrow_of(case)), timeout=TIMEOUT_S),
     "slice": lambda feed, case: feed.submit(
         pa.Table.from_batches([arrow_of(case)] * 3)
         .combine_chunks()
         .to_batches()[0]
         .slice(len(case.rows), len(case.rows)),
-        timeout=PATIENCE,
+        timeout=TIMEOUT_S,
     ),
-    "batch": lambda feed, case: feed.submit(feed.batch(arrow_of(case)), timeout=PATIENCE),
-    "ipc": lambda feed, case: feed.submit_ipc(stream_of(arrow_of(case)), timeout=PATIENCE),
+    "batch": lambda feed, case: feed.submit(feed.batch(arrow_of(case)), timeout=TIMEOUT_S),
+    "ipc": lambda feed, case: feed.submit_ipc(stream_of(arrow_of(case)), timeout=TIMEOUT_S),
 }
 
 
@@ -168,7 +168,7 @@ def test_what_is_submitted_is_what_is_delivered(
     feed, taking = way(session, case.fields, 16)
     with feed, taking:
         submission = WAYS[name](feed, case)
-        delivery = taking.next(timeout=PATIENCE)
+        delivery = taking.next(timeout=TIMEOUT_S)
         with delivery:
             lossy = name == "rows"  # Python's floats keep no payload of a NaN.
             columns = [[row[field.name] for row in case.rows] for field in case.fields]
@@ -211,8 +211,8 @@ def test_what_is_submitted_is_what_is_delivered(
                 assert [from_python(field.kind, value) for value in column.to_list()] == plain[
                     index
                 ]
-            delivery.ack(timeout=PATIENCE)
-        assert submission.result(timeout=PATIENCE).completed
+            delivery.ack(timeout=TIMEOUT_S)
+        assert submission.result(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("P-3", "EC-3")
@@ -220,16 +220,16 @@ def test_a_batch_without_rows_completes_and_a_batch_of_the_most_rows_is_cut_up(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     feed, taking = producer(session, "held"), consumer(session)
-    assert feed.send([], timeout=PATIENCE).completed
-    submission = feed.submit(rows(*range(100)), timeout=PATIENCE)
+    assert feed.send([], timeout=TIMEOUT_S).completed
+    submission = feed.submit(rows(*range(100)), timeout=TIMEOUT_S)
     found: list[Any] = []
     while len(found) < 100:
-        delivery = taking.next(timeout=PATIENCE)
+        delivery = taking.next(timeout=TIMEOUT_S)
         assert len(delivery) <= 16
         found += ids(delivery)
-        delivery.ack(timeout=PATIENCE)
+        delivery.ack(timeout=TIMEOUT_S)
     assert found == list(range(100))
-    assert submission.result(timeout=PATIENCE).completed
+    assert submission.result(timeout=TIMEOUT_S).completed
 
 
 def buffers(column: pa.Array) -> list[pa.Buffer]:
@@ -256,8 +256,8 @@ def test_reading_a_delivery_as_arrow_copies_nothing(
     _, session = lab
     feed, taking = way(session, case.fields, 16)
     with feed, taking:
-        feed.submit(arrow_of(case), timeout=PATIENCE)
-        delivery = taking.next(timeout=PATIENCE)
+        feed.submit(arrow_of(case), timeout=TIMEOUT_S)
+        delivery = taking.next(timeout=TIMEOUT_S)
         stream = pa.py_buffer(delivery.batch().ipc)
         inside = range(stream.address, stream.address + stream.size + 1)
         batches = [delivery.to_arrow(), pa.record_batch(delivery), delivery.batch().to_arrow()]
@@ -267,7 +267,7 @@ def test_reading_a_delivery_as_arrow_copies_nothing(
                     assert buffer.address in inside
                     assert buffer.address + buffer.size in inside
                     assert buffer.address % 8 == 0
-        delivery.ack(timeout=PATIENCE)
+        delivery.ack(timeout=TIMEOUT_S)
         delivery.close()
         expected = canonical(case, arrow_of(case))
         del stream, delivery
@@ -279,10 +279,10 @@ def test_references_are_not_shared_out_again(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     feed, taking = producer(session, "held"), consumer(session)
-    feed.submit(rows(1), timeout=PATIENCE)
-    delivery = taking.next(timeout=PATIENCE)
+    feed.submit(rows(1), timeout=TIMEOUT_S)
+    delivery = taking.next(timeout=TIMEOUT_S)
     assert delivery.batch() is delivery.batch()
-    delivery.ack(timeout=PATIENCE)
+    delivery.ack(timeout=TIMEOUT_S)
 
 
 # ---- batches that are none: refused before anything is sent
@@ -303,12 +303,12 @@ def wide(node: LoopbackNode, session: nervix_ffi.Session) -> Iterator[nervix_ffi
         " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO all INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
         " ON GENERAL ERROR LOG;",
     ):
-        session.execute(for_protocol(statement), timeout=PATIENCE)
-    made = session.open_producer("wide", EVERYTHING, timeout=PATIENCE)
+        session.execute(for_protocol(statement), timeout=TIMEOUT_S)
+    made = session.open_producer("wide", EVERYTHING, timeout=TIMEOUT_S)
     yield made
     assert counts(node)["batches"]["received"] == 0
     assert made.pending() == []
-    assert made.send(table(), timeout=PATIENCE).completed
+    assert made.send(table(), timeout=TIMEOUT_S).completed
 
 
 def arrow_schema() -> pa.Schema:
@@ -365,7 +365,7 @@ BAD_ARROW: dict[str, tuple[Callable[[], Any], str]] = {
 def test_arrow_of_another_schema_is_refused_by_name(wide: nervix_ffi.Producer, name: str) -> None:
     make, field = BAD_ARROW[name]
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=field):
-        wide.submit(make(), timeout=PATIENCE)
+        wide.submit(make(), timeout=TIMEOUT_S)
     wide.batch(table())
 
 
@@ -373,7 +373,7 @@ def test_arrow_of_another_schema_is_refused_by_name(wide: nervix_ffi.Producer, n
 def test_too_many_rows_are_none(wide: nervix_ffi.Producer) -> None:
     many = table().take([0] * 65_537)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"65,?536"):
-        wide.submit(many, timeout=PATIENCE)
+        wide.submit(many, timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("P-3")
@@ -383,7 +383,7 @@ def test_a_batch_of_another_endpoint(
     other = producer(session)
     for batch in (other.batch(rows(1)), other.batch([])):
         with pytest.raises(nervix_ffi.InvalidArgumentError):
-            wide.submit(batch, timeout=PATIENCE)
+            wide.submit(batch, timeout=TIMEOUT_S)
 
 
 # ---- fields
@@ -405,23 +405,23 @@ def test_fields_that_a_frame_holds_and_fields_that_it_does_not(
         " UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
         " ON GENERAL ERROR LOG;",
     )
-    opened = session.open_producer("deep", f"nested {deep(16)}", timeout=PATIENCE)
+    opened = session.open_producer("deep", f"nested {deep(16)}", timeout=TIMEOUT_S)
     assert len(opened.schema.fields[0].levels) == 17
     value: Any = 7
     for _ in range(16):
         value = [value]
     assert opened.batch([{"nested": value}]).rows() == [{"nested": value}]
-    assert opened.send([{"nested": value}], timeout=PATIENCE).completed
+    assert opened.send([{"nested": value}], timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.RejectedError) as caught:
-        session.open_producer("deep", f"nested {deep(28)}", timeout=PATIENCE)
+        session.open_producer("deep", f"nested {deep(28)}", timeout=TIMEOUT_S)
     assert caught.value.refusal is nervix_ffi.enums.OpenRefusal.SCHEMA_MISMATCH
     opens = sent(node, "OpenIngestorRequest"), sent(node, "OpenEmitterRequest")
     for levels in (29, 32, 33):
         for call in (session.open_producer, session.open_consumer):
             with pytest.raises(nervix_ffi.InvalidArgumentError):
-                call("deep", f"nested {deep(levels)}", timeout=PATIENCE)
+                call("deep", f"nested {deep(levels)}", timeout=TIMEOUT_S)
     assert (sent(node, "OpenIngestorRequest"), sent(node, "OpenEmitterRequest")) == opens
-    assert opened.send([{"nested": value}], timeout=PATIENCE).completed
+    assert opened.send([{"nested": value}], timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("B-12")
@@ -442,7 +442,7 @@ def test_fields_that_a_frame_holds_and_fields_that_it_does_not(
 def test_fields_that_are_none(node: LoopbackNode, session: nervix_ffi.Session, fields: str) -> None:
     for call in (session.open_producer, session.open_consumer):
         with pytest.raises(nervix_ffi.InvalidArgumentError):
-            call("quick", fields, timeout=PATIENCE)
+            call("quick", fields, timeout=TIMEOUT_S)
     assert sent(node, "OpenIngestorRequest") == sent(node, "OpenEmitterRequest") == 0
 
 
@@ -457,20 +457,20 @@ def test_a_fork_while_endpoints_are_open(node: LoopbackNode) -> None:
     """The child's copies are closed at once, and let go of nothing; the parent's go on; the child may open its own."""
     session = connect(node)
     feed, taking, followed = producer(session, "held"), consumer(session), producer(session)
-    submission = feed.submit(rows(1), timeout=PATIENCE)
-    delivery = taking.next(timeout=PATIENCE)
+    submission = feed.submit(rows(1), timeout=TIMEOUT_S)
+    delivery = taking.next(timeout=TIMEOUT_S)
     batch = delivery.batch()
     child = os.fork()
     if child == 0:
         status = 1
         try:
             for call in (
-                lambda: feed.submit(rows(2), timeout=PATIENCE),
-                lambda: submission.result(timeout=PATIENCE),
-                lambda: taking.next(timeout=PATIENCE),
-                lambda: delivery.ack(timeout=PATIENCE),
+                lambda: feed.submit(rows(2), timeout=TIMEOUT_S),
+                lambda: submission.result(timeout=TIMEOUT_S),
+                lambda: taking.next(timeout=TIMEOUT_S),
+                lambda: delivery.ack(timeout=TIMEOUT_S),
                 lambda: session.domain_clock("lab"),
-                lambda: followed.close(timeout=PATIENCE),
+                lambda: followed.close(timeout=TIMEOUT_S),
             ):
                 try:
                     call()
@@ -480,15 +480,15 @@ def test_a_fork_while_endpoints_are_open(node: LoopbackNode) -> None:
             assert batch.rows() == rows(1)
             delivery.close()
             with (
-                nervix_ffi.connect(node.uri, domain=DOMAIN, timeout=PATIENCE) as own,
+                nervix_ffi.connect(node.uri, domain=DOMAIN, timeout=TIMEOUT_S) as own,
                 producer(own) as made,
             ):
-                status = 0 if made.send(rows(3), timeout=PATIENCE).completed else 3
+                status = 0 if made.send(rows(3), timeout=TIMEOUT_S).completed else 3
         finally:
             os._exit(status)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     assert delivery.rows() == rows(1)
-    delivery.ack(timeout=PATIENCE)
-    assert submission.result(timeout=PATIENCE).completed
-    assert followed.send(rows(4), timeout=PATIENCE).completed
+    delivery.ack(timeout=TIMEOUT_S)
+    assert submission.result(timeout=TIMEOUT_S).completed
+    assert followed.send(rows(4), timeout=TIMEOUT_S).completed
     session.close()

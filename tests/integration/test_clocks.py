@@ -22,7 +22,7 @@ from nervix_ffi.enums import ClockEndReason, ClockEventKind, ClockState, EventKi
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -62,7 +62,7 @@ def node() -> Iterator[LoopbackNode]:
 @pytest.fixture
 def clock(session: nervix_ffi.Session) -> nervix_ffi.Clock:
     """The followed clock of the domain, its first tick unread."""
-    return session.attach_clock(timeout=PATIENCE)
+    return session.attach_clock(timeout=TIMEOUT_S)
 
 
 def advance(node: LoopbackNode, by: str) -> int:
@@ -73,7 +73,7 @@ def advance(node: LoopbackNode, by: str) -> int:
 
 def event_of(source: nervix_ffi.Clock, kind: type[ClockEvent]) -> Any:
     """The next event, which must be of this kind."""
-    event = source.next(timeout=PATIENCE)
+    event = source.next(timeout=TIMEOUT_S)
     assert isinstance(event, kind), event
     return event
 
@@ -81,7 +81,7 @@ def event_of(source: nervix_ffi.Clock, kind: type[ClockEvent]) -> Any:
 def until_changed(source: nervix_ffi.Clock) -> ClockChanged:
     """The next change, whatever ticks come before it."""
     while True:
-        event = source.next(timeout=PATIENCE)
+        event = source.next(timeout=TIMEOUT_S)
         if isinstance(event, ClockChanged):
             return event
         assert isinstance(event, ClockTick), event
@@ -102,7 +102,7 @@ def test_an_attached_clock_is_read_before_any_event(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     assert session.domain_clock() is None
-    clock = session.attach_clock(timeout=PATIENCE)
+    clock = session.attach_clock(timeout=TIMEOUT_S)
     now = clock.read()
     anchor = now.pacing.utc_anchor if now.pacing else 0
     assert (now.domain, now.generation, now.state) == (DOMAIN, 1, ClockState.PACED)
@@ -118,7 +118,7 @@ def test_clocks_of_several_domains(node: LoopbackNode, session: nervix_ffi.Sessi
     execute(node, "CREATE UNPACED DOMAIN free;", domain="free")
     execute(node, "START;", domain="free")
     lab, idle, free = (
-        session.attach_clock(name, timeout=PATIENCE) for name in (DOMAIN, "idle", "free")
+        session.attach_clock(name, timeout=TIMEOUT_S) for name in (DOMAIN, "idle", "free")
     )
     assert (idle.read().state, idle.read().generation) == (ClockState.STOPPED, 0)
     unpaced = free.read()
@@ -138,15 +138,15 @@ def test_clocks_of_several_domains(node: LoopbackNode, session: nervix_ffi.Sessi
 def test_a_clock_is_attached_once_and_detached_once(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    session.execute("ATTACH DOMAIN CLOCK;", timeout=PATIENCE)
+    session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.CommandFailed):
-        session.execute("ATTACH DOMAIN CLOCK;", timeout=PATIENCE)
+        session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
     assert session.domain_clock() is not None
     assert counts(node)["clocks"] == 1
-    session.execute("DETACH DOMAIN CLOCK;", timeout=PATIENCE)
+    session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
     assert session.domain_clock() is None
     with pytest.raises(nervix_ffi.CommandFailed):
-        session.execute("DETACH DOMAIN CLOCK;", timeout=PATIENCE)
+        session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
     assert counts(node)["clocks"] == 0
     with pytest.raises(nervix_ffi.DeadlineError):
         session.next_clock_event(timeout=0.05)
@@ -165,15 +165,15 @@ def test_a_refused_attach_follows_nothing(
         **({"domain": DOMAIN} if with_ == "DomainNotFound" else {}),
     )
     with pytest.raises(nervix_ffi.CommandFailed, match="that is why"):
-        session.execute("ATTACH DOMAIN CLOCK;", timeout=PATIENCE)
+        session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
     assert session.domain_clock() is None
-    assert session.attach_clock(timeout=PATIENCE).read().generation == 1
+    assert session.attach_clock(timeout=TIMEOUT_S).read().generation == 1
 
 
 @pytest.mark.rule("K-1")
 def test_an_attach_to_no_domain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with pytest.raises(nervix_ffi.RejectedError, match="nowhere"):
-        session.attach_clock("nowhere", timeout=PATIENCE)
+        session.attach_clock("nowhere", timeout=TIMEOUT_S)
     assert session.domain == DOMAIN
     for name in ("", "no name", "\0"):
         with pytest.raises(nervix_ffi.Error):
@@ -186,12 +186,12 @@ def test_a_clock_that_is_not_attached_there_is_followed_no_longer(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock, with_: str
 ) -> None:
     answer(node, "DetachDomainClockRequest", with_, domain=DOMAIN)
-    session.execute("DETACH DOMAIN CLOCK;", timeout=PATIENCE, check=False)
+    session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_S, check=False)
     assert session.domain_clock() is None
     with pytest.raises(nervix_ffi.ClosedError):
         clock.read()
     node.control("clock_frame", what="state", domain=DOMAIN, generation=2, state="stopped")
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     assert session.domain_clock() is None, "frames of a clock that is not followed are ignored"
 
 
@@ -201,9 +201,9 @@ def test_a_failed_detach_follows_on(
 ) -> None:
     answer(node, "DetachDomainClockRequest", "RequestFailed")
     with pytest.raises(nervix_ffi.CommandFailed):
-        clock.close(timeout=PATIENCE)
+        clock.close(timeout=TIMEOUT_S)
     assert clock.read().generation == 1
-    clock.close(timeout=PATIENCE)
+    clock.close(timeout=TIMEOUT_S)
     assert session.domain_clock() is None
 
 
@@ -216,9 +216,9 @@ def test_an_attach_that_was_given_up_is_found_by_the_next(
     with pytest.raises(nervix_ffi.DeadlineError):
         attach.run(timeout=0.1)
     node.control("release")
-    outcome = attach.run(timeout=PATIENCE, check=False)
+    outcome = attach.run(timeout=TIMEOUT_S, check=False)
     assert outcome.completed or session.domain_clock() is not None
-    assert session.attach_clock(timeout=PATIENCE).read().generation == 1
+    assert session.attach_clock(timeout=TIMEOUT_S).read().generation == 1
 
 
 @pytest.mark.rule("K-1", "K-5")
@@ -227,7 +227,7 @@ def test_an_attach_whose_session_is_lost_is_sent_again(
     node: LoopbackNode, session: nervix_ffi.Session, when: str
 ) -> None:
     node.control("cut", direction="in", kind="AttachDomainClockRequest", when=when, how="abort")
-    assert session.attach_clock(timeout=PATIENCE).read().generation == 1
+    assert session.attach_clock(timeout=TIMEOUT_S).read().generation == 1
     assert counts(node)["clocks"] == 1
 
 
@@ -242,7 +242,7 @@ def test_the_end_of_a_domain_is_the_end_of_its_clock(
     assert session.domain_clock() is None
     with pytest.raises(nervix_ffi.ClosedError):
         clock.read()
-    clock.close(timeout=PATIENCE)
+    clock.close(timeout=TIMEOUT_S)
     assert sent(node, "DetachDomainClockRequest") == 0
 
 
@@ -266,7 +266,7 @@ def test_ticks_and_generations(
     # What a reader does not read is coalesced to the newest.
     for _ in range(5):
         advance(node, "1s")
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     newest = event_of(clock, ClockTick)
     assert (newest.id, newest.logical_boundary) == (102, ORIGIN + 101 * PERIOD)
     execute(node, "STOP;")
@@ -296,7 +296,7 @@ def test_ticks_are_held_to_their_clock(
         node.control("clock_frame", domain=DOMAIN, **fields)
 
     def settled() -> None:
-        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
 
     assert event_of(clock, ClockTick).id == 1
     frame(what="tick", generation=1, tick_id=5)
@@ -331,7 +331,7 @@ def test_frames_about_other_domains_are_ignored(
     node.control("clock_frame", what="state", domain="idle", generation=9, state="stopped")
     node.control("clock_frame", what="tick", domain="idle", generation=9, tick_id=1)
     node.control("clock_frame", what="ended", domain="idle")
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     assert session.domain_clock("idle") is None
     with pytest.raises(nervix_ffi.DeadlineError):
         session.next_clock_event(timeout=0.05)
@@ -350,7 +350,7 @@ def test_a_clock_that_is_not_installed_has_no_time(
         now.admission_window,
         lambda: now.admits(0),
         lambda: now.wall_duration_until(0),
-        lambda: now.sleep_until(0, timeout=PATIENCE),
+        lambda: now.sleep_until(0, timeout=TIMEOUT_S),
     ]
     for call in calls:
         with pytest.raises(nervix_ffi.errors.TypeMismatchError):
@@ -393,7 +393,7 @@ def test_a_refused_restoration_is_reported_and_repeated(
     assert None not in (failed.cause, failed.message, failed.retry_after)
     event: ClockEvent = failed
     while is_gap(event, ClockEventKind.RESTORATION_FAILED):
-        event = clock.next(timeout=PATIENCE)
+        event = clock.next(timeout=TIMEOUT_S)
     assert isinstance(event, ClockChanged)
     assert sent(node, "AttachDomainClockRequest") == 4
 
@@ -421,7 +421,7 @@ def test_an_attachment_that_the_session_holds_already_is_kept(
     node.control("cut")
     event_of(clock, ClockGap)
     wait(node, frames={"out": {"DomainClockAttachOutcome": 2}})
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     assert (clock.read().generation, clock.read().tick) == (1, None)
     node.control("clock_frame", what="tick", domain=DOMAIN, generation=1, tick_id=3)
     assert event_of(clock, ClockTick).id == 3
@@ -436,14 +436,14 @@ def test_a_redirect_moves_the_attachment_without_a_gap() -> None:
         LoopbackNode(3, load=GRAPH, options=["--frozen-time"]) as cluster,
         connect(cluster, cluster.followers[0]) as session,
     ):
-        clock = session.attach_clock(timeout=PATIENCE)
+        clock = session.attach_clock(timeout=TIMEOUT_S)
         assert event_of(clock, ClockTick).id == 1
         advance(cluster, "50ms")
         assert event_of(clock, ClockTick).id == 2
-        session.execute("CREATE SCHEMA made (n U8);", timeout=PATIENCE)
+        session.execute("CREATE SCHEMA made (n U8);", timeout=TIMEOUT_S)
         assert clock.read().tick.id == 2  # type: ignore[union-attr]
         advance(cluster, "50ms")
-        event = clock.next(timeout=PATIENCE)
+        event = clock.next(timeout=TIMEOUT_S)
         assert isinstance(event, ClockTick), event
         assert event.id == 3
         wait(cluster, clocks={"exactly": 1})
@@ -551,7 +551,7 @@ SERIAL = itertools.count(2)
 def free() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
     """One node and followed clock for every example."""
     with LoopbackNode(load=GRAPH, options=["--frozen-time"]) as node, connect(node) as session:
-        yield node, session.attach_clock(timeout=PATIENCE)
+        yield node, session.attach_clock(timeout=TIMEOUT_S)
 
 
 @pytest.mark.blocking_only
@@ -668,8 +668,8 @@ def test_what_is_no_instant_is_refused_at_once(clock: nervix_ffi.Clock, value: A
     calls: list[Callable[[], object]] = [
         lambda: now.wall_duration_until(value),
         lambda: now.admits(value),
-        lambda: now.sleep_until(value, timeout=PATIENCE),
-        lambda: clock.sleep_until(value, timeout=PATIENCE),
+        lambda: now.sleep_until(value, timeout=TIMEOUT_S),
+        lambda: clock.sleep_until(value, timeout=TIMEOUT_S),
     ]
     if value is not None:
         calls += [
@@ -688,7 +688,7 @@ def test_an_instant_may_be_a_datetime_or_any_whole_number(clock: nervix_ffi.Cloc
     now = clock.read()
     day = datetime(2030, 1, 1, tzinfo=timezone.utc)
     assert now.logical_time_at(day) == now.logical_time_at(nervix_ffi.from_datetime(day))
-    assert now.sleep_until(datetime(2000, 1, 1, tzinfo=timezone.utc), timeout=PATIENCE)
+    assert now.sleep_until(datetime(2000, 1, 1, tzinfo=timezone.utc), timeout=TIMEOUT_S)
     instant = numpy.int64(LAST)
     assert now.admits(instant) == now.admits(LAST)
     assert now.wall_duration_until(numpy.int32(0), utc=numpy.int64(0)) == now.wall_duration_until(
@@ -703,7 +703,7 @@ def running_clock(
     session: nervix_ffi.Session, node: LoopbackNode
 ) -> tuple[nervix_ffi.Clock, nervix_ffi.ClockReading]:
     """A clock that runs by this machine's time, at a hundred times its speed."""
-    clock = session.attach_clock(timeout=PATIENCE)
+    clock = session.attach_clock(timeout=TIMEOUT_S)
     node.control(
         "clock_frame",
         what="state",
@@ -727,12 +727,12 @@ def test_a_sleep_ends_when_its_time_has_come(
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + 20 * SECOND
     assert repr(now).startswith(f"<ClockReading {DOMAIN} generation=7 PACED 1970-01-01 00:")
-    assert now.sleep_until(target, timeout=PATIENCE)
+    assert now.sleep_until(target, timeout=TIMEOUT_S)
     assert now.logical_time_at() >= target
-    assert clock.sleep_until(target, timeout=PATIENCE), "what is past needs no sleep"
+    assert clock.sleep_until(target, timeout=TIMEOUT_S), "what is past needs no sleep"
     with pytest.raises(nervix_ffi.DeadlineError):
         now.sleep_until(now.logical_time_at() + 3600 * SECOND, timeout=0.05)
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     cancel.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
         now.sleep_until(now.logical_time_at() + 3600 * SECOND, cancel=cancel)
@@ -768,7 +768,7 @@ ENDS: dict[str, Callable[[LoopbackNode, nervix_ffi.Session], object]] = {
         "clock_frame", what="ended", domain=DOMAIN
     ),
     "a lost session": lambda node, _: node.control("cut", how="abort"),
-    "a detach": lambda _, session: session.execute("DETACH DOMAIN CLOCK;", timeout=PATIENCE),
+    "a detach": lambda _, session: session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_S),
 }
 
 
@@ -780,10 +780,10 @@ def test_a_sleep_ends_with_the_clock_that_it_is_by(
 ) -> None:
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + FAR
-    asleep = [Running(lambda: now.sleep_until(target, timeout=PATIENCE)) for _ in range(sleepers)]
+    asleep = [Running(lambda: now.sleep_until(target, timeout=TIMEOUT_S)) for _ in range(sleepers)]
     ENDS[how](node, session)
     assert [one.result() for one in asleep] == [False] * sleepers
-    assert not now.sleep_until(target, timeout=PATIENCE) or how == "a lost session"
+    assert not now.sleep_until(target, timeout=TIMEOUT_S) or how == "a lost session"
     del clock
 
 
@@ -792,13 +792,13 @@ def test_what_a_sleeper_reads_is_kept_for_the_readers(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     clock, now = running_clock(session, node)
-    asleep = Running(lambda: now.sleep_until(now.logical_time_at() + FAR, timeout=PATIENCE))
+    asleep = Running(lambda: now.sleep_until(now.logical_time_at() + FAR, timeout=TIMEOUT_S))
     node.control("clock_frame", what="tick", domain=DOMAIN, generation=7, tick_id=4)
     node.control("clock_frame", what="state", domain=DOMAIN, generation=9, state="stopped")
     assert not asleep.result()
-    event = clock.next(timeout=PATIENCE)
+    event = clock.next(timeout=TIMEOUT_S)
     while isinstance(event, ClockTick):
-        event = clock.next(timeout=PATIENCE)
+        event = clock.next(timeout=TIMEOUT_S)
     assert event == ClockChanged(DOMAIN, 9, ClockState.STOPPED, None)
 
 
@@ -807,9 +807,9 @@ def test_a_closed_session_ends_sleeps_and_reads(node: LoopbackNode) -> None:
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + FAR
     waiting: list[Running[Any]] = [
-        Running(lambda: now.sleep_until(target, timeout=PATIENCE)),
-        Running(lambda: clock.next(timeout=PATIENCE)),
-        Running(lambda: session.next_clock_event(timeout=PATIENCE)),
+        Running(lambda: now.sleep_until(target, timeout=TIMEOUT_S)),
+        Running(lambda: clock.next(timeout=TIMEOUT_S)),
+        Running(lambda: session.next_clock_event(timeout=TIMEOUT_S)),
     ]
     session.close()
     for one in waiting:
@@ -879,7 +879,7 @@ def test_an_attach_that_is_given_up_leaves_the_selected_domain(
         session.attach_clock("idle", timeout=timeout)
     # The library has it as the session does.
     assert session.domain == DOMAIN
-    assert f"domain: {DOMAIN}\n" in session.execute("DESCRIBE DOMAIN;", timeout=PATIENCE).message
+    assert f"domain: {DOMAIN}\n" in session.execute("DESCRIBE DOMAIN;", timeout=TIMEOUT_S).message
 
 
 @pytest.mark.rule("L-1", "K-1")
@@ -888,10 +888,10 @@ def test_a_clock_of_another_domain_moves_no_command_of_another_thread(
 ) -> None:
     def attach() -> None:
         for _ in range(30):
-            session.attach_clock("idle", timeout=PATIENCE).close(timeout=PATIENCE)
+            session.attach_clock("idle", timeout=TIMEOUT_S).close(timeout=TIMEOUT_S)
 
     attaching = Running(attach)
     for number in range(60):
-        assert session.execute(f"CREATE SCHEMA here{number} (id U32);", timeout=PATIENCE).completed
+        assert session.execute(f"CREATE SCHEMA here{number} (id U32);", timeout=TIMEOUT_S).completed
         execute(node, f"SHOW CREATE SCHEMA here{number};")
     attaching.result()

@@ -13,8 +13,8 @@ from nervix_ffi.enums import Disposition, Origin
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     GIVES_UP,
-    PATIENCE,
     SILENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -30,7 +30,7 @@ CREATE = "CREATE SCHEMA made (id U32);"
 
 def recover(node: LoopbackNode, session: nervix_ffi.Session) -> nervix_ffi.Outcome:
     """Runs CREATE under whatever is armed, and checks that it completed and was carried out exactly once."""
-    outcome = session.execute(CREATE, timeout=PATIENCE)
+    outcome = session.execute(CREATE, timeout=TIMEOUT_S)
     assert outcome.completed
     assert executed(node, outcome.reference) == 1
     return outcome
@@ -85,7 +85,7 @@ def test_a_session_cut_around_a_command_costs_nothing(
     node.control("cut", direction=direction, when=when, kind=kind, how=how)
     outcome = recover(node, session)
     assert outcome.origin == origin
-    assert session.execute("SHOW CREATE SCHEMA made;", timeout=PATIENCE).completed
+    assert session.execute("SHOW CREATE SCHEMA made;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("E-2", "D-6")
@@ -106,7 +106,7 @@ def test_an_uncertain_command_names_its_reference_and_runs_again(node: LoopbackN
         node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
         node.control("accept", mode="refuse")
         with pytest.raises(nervix_ffi.UncertainError) as caught:
-            session.execute(CREATE, timeout=PATIENCE)
+            session.execute(CREATE, timeout=TIMEOUT_S)
         reference = caught.value.reference
         assert reference is not None
         assert reference in str(caught.value)
@@ -115,7 +115,7 @@ def test_an_uncertain_command_names_its_reference_and_runs_again(node: LoopbackN
         node.control("accept", mode="accept")
         execution = caught.value.execution
         assert execution is not None
-        outcome = execution.run(timeout=PATIENCE)
+        outcome = execution.run(timeout=TIMEOUT_S)
         assert (outcome.completed, outcome.reference, outcome.origin) == (
             True,
             reference,
@@ -135,7 +135,7 @@ def test_a_command_that_is_no_longer_waited_for_still_happens_once(
         with pytest.raises(nervix_ffi.DeadlineError) as caught:
             execution.run(timeout=0.5)
     else:
-        cancel = nervix_ffi.Cancel()
+        cancel = nervix_ffi.CancelToken()
         call = Running(lambda: execution.run(cancel=cancel))
         wait(node, held=1)
         cancel.trigger()
@@ -145,9 +145,9 @@ def test_a_command_that_is_no_longer_waited_for_still_happens_once(
     assert caught.value.execution is execution
     # It did happen, and giving up the wait took nothing back.
     with connect(node) as other:
-        assert "made" in other.execute("SHOW CREATE SCHEMA made;", timeout=PATIENCE).message
+        assert "made" in other.execute("SHOW CREATE SCHEMA made;", timeout=TIMEOUT_S).message
     node.control("release")
-    assert execution.run(timeout=PATIENCE).completed
+    assert execution.run(timeout=TIMEOUT_S).completed
     assert executed(node, execution.reference) == 1
 
 
@@ -162,7 +162,7 @@ def test_a_reply_that_comes_after_its_caller_left_completes_no_other_request(
     for _ in range(5):
         assert (
             "CREATE RELAY readings"
-            in session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+            in session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).message
         )
     assert counts(node)["sessions"]["opened"] == 1
 
@@ -172,13 +172,13 @@ def test_an_execution_with_an_outcome_gives_an_equal_one_again(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     execution = session.prepare(CREATE)
-    first = execution.run(timeout=PATIENCE)
-    second = execution.run(timeout=PATIENCE)
+    first = execution.run(timeout=TIMEOUT_S)
+    second = execution.run(timeout=TIMEOUT_S)
     for name in ("disposition", "message", "reference", "diagnostics", "already_existed"):
         assert getattr(first, name) == getattr(second, name)
     assert executed(node, first.reference) == 1
     execution = session.prepare("CREATE RELAY;")
-    failed = [execution.run(timeout=PATIENCE, check=False) for _ in range(2)]
+    failed = [execution.run(timeout=TIMEOUT_S, check=False) for _ in range(2)]
     assert failed[0].disposition == failed[1].disposition == Disposition.FAILED
     assert failed[0].diagnostics == failed[1].diagnostics
 
@@ -198,12 +198,12 @@ def test_a_command_that_the_server_calls_malformed_is_not_sent_again(
         message="malformed",
     )
     with pytest.raises(nervix_ffi.UncertainError) as caught:
-        session.execute(CREATE, timeout=PATIENCE)
+        session.execute(CREATE, timeout=TIMEOUT_S)
     # The node ended the call in place of the frame, and saw no other.
     assert sent(node, "CommandRequest") == 0
     assert executed(node, caught.value.reference) == 0
     # The session is over, the object is not.
-    assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+    assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("T-6")
@@ -255,11 +255,11 @@ def test_an_outcome_that_stays_unknown_is_uncertain_and_never_a_failure(node: Lo
     node.control("disposition", disposition="OutcomeUnknown", count=1000)
     with connect(node, retry_timeout=GIVES_UP) as session:
         with pytest.raises(nervix_ffi.UncertainError) as caught:
-            session.execute(CREATE, timeout=PATIENCE)
+            session.execute(CREATE, timeout=TIMEOUT_S)
         node.control("clear")
         execution = caught.value.execution
         assert execution is not None
-        assert execution.run(timeout=PATIENCE).completed
+        assert execution.run(timeout=TIMEOUT_S).completed
 
 
 FINAL: list[tuple[str, dict[str, Any], Disposition]] = [
@@ -286,11 +286,11 @@ def test_a_final_disposition_is_reported_as_it_is_and_not_repeated(
 ) -> None:
     node.control("disposition", disposition=name, message="as told", **details)
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
-        session.execute(CREATE, timeout=PATIENCE)
+        session.execute(CREATE, timeout=TIMEOUT_S)
     assert caught.value.outcome.disposition == disposition
     assert caught.value.outcome.message == "as told"
     assert sent(node, "CommandRequest") == 1
-    outcome = session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
+    outcome = session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
     assert outcome.completed
 
 
@@ -304,7 +304,7 @@ def test_a_reference_that_expired_says_nothing_of_the_command(node: LoopbackNode
             execution.run(timeout=0.5)
         node.control("expire", reference=execution.reference)
         with pytest.raises(nervix_ffi.errors.ReferenceExpired, match="may have happened") as caught:
-            execution.run(timeout=PATIENCE)
+            execution.run(timeout=TIMEOUT_S)
         assert isinstance(caught.value, nervix_ffi.UncertainError)
         assert caught.value.outcome is not None
         assert caught.value.outcome.disposition == Disposition.EXECUTION_REFERENCE_EXPIRED
@@ -314,8 +314,8 @@ def test_a_reference_that_expired_says_nothing_of_the_command(node: LoopbackNode
 
 @pytest.mark.rule("E-6")
 def test_a_completed_command_that_changed_nothing_says_so(session: nervix_ffi.Session) -> None:
-    first = session.execute(CREATE, timeout=PATIENCE)
-    again = session.execute("CREATE IF NOT EXISTS SCHEMA made (id U32);", timeout=PATIENCE)
+    first = session.execute(CREATE, timeout=TIMEOUT_S)
+    again = session.execute("CREATE IF NOT EXISTS SCHEMA made (id U32);", timeout=TIMEOUT_S)
     assert (first.already_existed, again.already_existed) == (False, True)
 
 
@@ -331,9 +331,9 @@ def test_a_request_rejected_as_defective_is_not_sent_again(
 ) -> None:
     node.control("reject", reason=reason, message="no such thing")
     with pytest.raises(nervix_ffi.RejectedError, match="no such thing"):
-        session.execute(CREATE, timeout=PATIENCE)
+        session.execute(CREATE, timeout=TIMEOUT_S)
     assert sent(node, "CommandRequest") == 1
-    assert session.execute(CREATE, timeout=PATIENCE).completed
+    assert session.execute(CREATE, timeout=TIMEOUT_S).completed
     assert counts(node)["sessions"]["opened"] == 1
 
 
@@ -353,11 +353,11 @@ def test_a_command_whose_reply_was_too_large_is_uncertain(
 ) -> None:
     node.control("reject", reason="ReplyTooLarge")
     with pytest.raises(nervix_ffi.UncertainError) as caught:
-        session.execute(CREATE, timeout=PATIENCE)
+        session.execute(CREATE, timeout=TIMEOUT_S)
     execution = caught.value.execution
     assert execution is not None
     assert caught.value.reference == execution.reference
-    assert execution.run(timeout=PATIENCE).completed
+    assert execution.run(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("C-8")
@@ -365,7 +365,7 @@ def test_a_command_whose_reply_was_too_large_is_uncertain(
 def test_other_requests_are_rejected_alike(
     node: LoopbackNode, session: nervix_ffi.Session, kind: str
 ) -> None:
-    session.execute("CREATE SUBSCRIPTION here TO readings;", timeout=PATIENCE)
+    session.execute("CREATE SUBSCRIPTION here TO readings;", timeout=TIMEOUT_S)
     statement = {
         "SubscribeRequest": "CREATE SUBSCRIPTION other TO readings;",
         "ListDomainsRequest": "LIST DOMAINS;",
@@ -373,8 +373,8 @@ def test_other_requests_are_rejected_alike(
     }[kind]
     node.control("reject", kind=kind, reason="UnsupportedValue")
     with pytest.raises(nervix_ffi.RejectedError):
-        session.execute(statement, timeout=PATIENCE)
-    assert session.execute(statement, timeout=PATIENCE).completed
+        session.execute(statement, timeout=TIMEOUT_S)
+    assert session.execute(statement, timeout=TIMEOUT_S).completed
 
 
 # ---- several callers
@@ -385,8 +385,8 @@ def test_commands_of_several_threads_each_get_their_own_answer(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     def create(number: int) -> str:
-        session.execute(f"CREATE SCHEMA s{number} (id U32);", timeout=PATIENCE)
-        return session.execute(f"SHOW CREATE SCHEMA s{number};", timeout=PATIENCE).message
+        session.execute(f"CREATE SCHEMA s{number} (id U32);", timeout=TIMEOUT_S)
+        return session.execute(f"SHOW CREATE SCHEMA s{number};", timeout=TIMEOUT_S).message
 
     calls = [Running(lambda number=number: create(number)) for number in range(16)]  # type: ignore[misc]
     for number, call in enumerate(calls):

@@ -8,7 +8,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import InvalidArgumentError, RejectedError
-from nervix_ffi._native.deadline import Limit
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._results.domain import Domain
 from nervix_ffi.testing import LoopbackNode
 
@@ -39,30 +39,34 @@ def test_domains_are_listed_with_their_status_and_clock(node: LoopbackNode) -> N
 
 def test_names_are_of_the_domain_and_the_kind_that_one_says(node: LoopbackNode) -> None:
     with nervix_ffi.connect(node.uri, domain="trial") as session:
-        assert session.names() == []
-        assert session.names(domain="shop") == session.names("relays", domain="shop") == ["sales"]
-        assert session.names("Schema", domain="shop") == ["sale"]
-        assert session.names("branches") == []
+        assert session.list_names() == []
+        assert (
+            session.list_names(domain="shop")
+            == session.list_names("relays", domain="shop")
+            == ["sales"]
+        )
+        assert session.list_names("Schema", domain="shop") == ["sale"]
+        assert session.list_names("branches") == []
         assert session.domain == "trial"
-        assert session.names("window processors") == []
+        assert session.list_names("window processors") == []
         session.execute("CREATE RESOURCE prices;")
-        assert session.names("resource") == ["prices"]
+        assert session.list_names("resource") == ["prices"]
         with pytest.raises(InvalidArgumentError):
-            session.names("rely")
+            session.list_names("rely")
 
 
 def test_names_need_an_existing_domain(node: LoopbackNode) -> None:
     with nervix_ffi.connect(node.uri) as session:
         with pytest.raises(InvalidArgumentError):
-            session.names()
+            session.list_names()
         with pytest.raises(RejectedError):
-            session.names(domain="shopp")
+            session.list_names(domain="shopp")
 
 
 def test_lost_snapshot_is_requested_again(node: LoopbackNode) -> None:
     node.control("cut", direction="out", kind="DomainSnapshotObserved", when="before")
     with nervix_ffi.connect(node.uri) as session:
-        assert session.names(domain="SHOP") == ["sales"]
+        assert session.list_names(domain="SHOP") == ["sales"]
 
 
 def test_names_that_change_between_two_pages_are_read_anew(
@@ -80,7 +84,7 @@ def test_names_that_change_between_two_pages_are_read_anew(
             return page
 
         monkeypatch.setattr(session, "suggest", change)
-        assert session._complete_all("SHOW CREATE SCHEMA ", Limit(None, None)) == [
+        assert session._complete_all("SHOW CREATE SCHEMA ", Deadline(None, None)) == [
             "s0",
             *(f"s{number}" for number in range(100, 250)),
         ]

@@ -10,7 +10,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import PATIENCE, SILENCE, connect, counts, expect_line, finish, python, wait
+from tests.support import SILENCE, TIMEOUT_S, connect, counts, expect_line, finish, python, wait
 
 pytestmark = [pytest.mark.rule("X-7"), pytest.mark.usefixtures("each_api")]
 
@@ -29,13 +29,13 @@ def test_close(node: LoopbackNode) -> None:
 
 def test_the_end_of_a_with_block_and_of_the_object_inside_it(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings"):
-        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     ended(node)
 
 
 def test_garbage_collection(node: LoopbackNode) -> None:
     session = connect(node)
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     subscription = session.subscribe("readings")
     del session, subscription
     gc.collect()
@@ -93,7 +93,7 @@ def test_a_signal_that_ends_the_process(node: LoopbackNode, number: signal.Signa
 @pytest.mark.rule("F-8")
 def test_a_violation(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("corrupt", what="identifier", kind="CommandOutcome")
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     ended(node)
 
 
@@ -102,7 +102,7 @@ def test_a_violation(node: LoopbackNode, session: nervix_ffi.Session) -> None:
 def test_a_request_that_outlived_its_timeout(node: LoopbackNode) -> None:
     with connect(node, request_timeout=SILENCE) as session:
         node.control("drop_reply")
-        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
         ended(node)
 
 
@@ -110,13 +110,13 @@ def test_a_connect_that_was_given_up(node: LoopbackNode) -> None:
     # The node keeps its first frame back, so the session is open there and not yet here.
     node.control("cut", direction="out", when="before", kind="LeadershipObserved", how="reset")
     with pytest.raises(nervix_ffi.Error):
-        connect(node, timeout=PATIENCE)
+        connect(node, timeout=TIMEOUT_S)
     ended(node, how="server")
 
 
 def test_a_redirect(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.followers[0]) as session:
-        session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+        session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         ended(cluster)
     ended(cluster, 2)
 
@@ -125,9 +125,9 @@ def test_a_session_freed_while_a_call_waits_in_it(node: LoopbackNode) -> None:
     from tests.support import Running
 
     session = connect(node)
-    waiting = Running(lambda: session.next_event(timeout=PATIENCE))
+    waiting = Running(lambda: session.next_event(timeout=TIMEOUT_S))
     node.control("delay", when="after")
-    command = Running(lambda: session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE))
+    command = Running(lambda: session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S))
     wait(node, held=1)
     session.close()
     with pytest.raises(nervix_ffi.ClosedError):

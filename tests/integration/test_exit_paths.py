@@ -20,7 +20,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi._native.handle import Call
 from nervix_ffi.errors import InterruptedReadError
-from tests.support import DOMAIN, PATIENCE, Running, connect, executed, node_with, wait
+from tests.support import DOMAIN, TIMEOUT_S, Running, connect, executed, node_with, wait
 from tests.support.endpoints import FIELDS, GRAPH, consumer, ids, producer, resends, rows
 
 CREATE = "CREATE SCHEMA extra (id U64);"
@@ -55,7 +55,7 @@ def session(each_api, node):
     """A session that must be usable after the test, and must hold nothing on the node."""
     with connect(node) as opened:
         yield opened
-        opened.execute("DESCRIBE DOMAIN;", timeout=PATIENCE)  # A transaction would refuse it.
+        opened.execute("DESCRIBE DOMAIN;", timeout=TIMEOUT_S)  # A transaction would refuse it.
         counts = wait(node, sessions={"exactly": 1}, outstanding_batches=0, **NOTHING_OPEN)
         assert counts["violations"] == {}
         assert [one for one in node.transactions() if one["state"].lower() == "open"] == []
@@ -65,7 +65,7 @@ def session(each_api, node):
 @pytest.fixture
 def leave(each_api, way, node, session, monkeypatch):
     """Make a call and leave it. Return its exception, or its result if it recovered."""
-    token, waiting = nervix_ffi.Cancel(), threading.Event()
+    token, waiting = nervix_ffi.CancelToken(), threading.Event()
     results, interrupters = [], []
     for module in ("_tracker", "producer", "aio.producer"):
         monkeypatch.setattr(sys.modules[f"nervix_ffi.{module}"], "EXIT_FLUSH_TIMEOUT_S", 0)
@@ -87,7 +87,7 @@ def leave(each_api, way, node, session, monkeypatch):
 
     def interrupt(ready):
         ready()
-        assert way == "lost connection" or waiting.wait(PATIENCE)
+        assert way == "lost connection" or waiting.wait(TIMEOUT_S)
         if way == "token":
             token.trigger()
         elif way == "lost connection":
@@ -100,7 +100,7 @@ def leave(each_api, way, node, session, monkeypatch):
 
     def run(call, ready=None, **counts):
         ready = ready or partial(wait, node, **(counts or {"held": 1}))
-        options = {"timeout": 0.05 if way == "timeout" else PATIENCE, "cancel": token}
+        options = {"timeout": 0.05 if way == "timeout" else TIMEOUT_S, "cancel": token}
         monkeypatch.setattr(Call, "is_over", notice_waiting)
         try:
             if way != "timeout":
@@ -157,7 +157,7 @@ def test_connect(node, leave, way):
         result.close()
     for peer in peers:
         with peer, suppress(ConnectionResetError):
-            peer.settimeout(PATIENCE)
+            peer.settimeout(TIMEOUT_S)
             while peer.recv(4096):  # The client must hang up.
                 pass
 
@@ -172,7 +172,7 @@ def test_plan(node, session, leave, way, nth, monkeypatch):
         return close(plan)
 
     monkeypatch.setattr(nervix_ffi.Plan, "close", release_and_close)
-    monkeypatch.setattr(sys.modules[nervix_ffi.Plan.__module__], "REVERT_TIMEOUT", PATIENCE)
+    monkeypatch.setattr(sys.modules[nervix_ffi.Plan.__module__], "REVERT_TIMEOUT", TIMEOUT_S)
     node.control("delay", nth=nth)
     result = leave(partial(session.plan, CREATE))
     if way == "lost connection":
@@ -186,15 +186,15 @@ def test_open(node, session, leave, way, resource):
     result = leave(partial(open_resource, session))
     if way == "lost connection":
         result.__exit__(InjectedError, None, None)  # The open was retried.
-    session.execute("DESCRIBE DOMAIN;", timeout=PATIENCE)
+    session.execute("DESCRIBE DOMAIN;", timeout=TIMEOUT_S)
     wait(node, sessions={"exactly": 1}, **NOTHING_OPEN)
-    open_resource(session, timeout=PATIENCE).__exit__(InjectedError, None, None)
+    open_resource(session, timeout=TIMEOUT_S).__exit__(InjectedError, None, None)
 
 
 def test_execute(node, session, leave, way):
     node.control("delay")
     result = leave(partial(session.execute, CREATE))
-    outcome = result if way == "lost connection" else result.execution.run(timeout=PATIENCE)
+    outcome = result if way == "lost connection" else result.execution.run(timeout=TIMEOUT_S)
     assert outcome.completed
     assert executed(node, outcome.reference) == 1
 
@@ -205,9 +205,9 @@ def test_submit_without_credit(node, session, leave, way):
         first = sender.submit(rows(1))
         second = leave(partial(sender.submit, rows(2)))
         lost = way == "lost connection"
-        assert first.result(timeout=PATIENCE, check=False).completed != lost
+        assert first.result(timeout=TIMEOUT_S, check=False).completed != lost
         if lost:
-            assert second.result(timeout=PATIENCE).completed
+            assert second.result(timeout=TIMEOUT_S).completed
     assert len(node.batches()) == 1 + lost
 
 
@@ -224,8 +224,8 @@ def test_wait_for_outcome(node, session, leave, way, call, caplog):
         assert any(getattr(record, "unknown", 0) == 1 for record in caplog.records)
         return
     else:
-        assert submission.result(timeout=PATIENCE).completed
-    sender.close(timeout=PATIENCE)
+        assert submission.result(timeout=TIMEOUT_S).completed
+    sender.close(timeout=TIMEOUT_S)
 
 
 def test_read_event(node, session, leave, way):
@@ -235,7 +235,7 @@ def test_read_event(node, session, leave, way):
             assert isinstance(result, nervix_ffi.Gap)
             wait(node, frames={"out": {"SubscribeOutcome": 2}})
         node.publish("quiet", rows(1), domain=DOMAIN)
-        assert subscription.next(timeout=PATIENCE).rows() == rows(1)
+        assert subscription.next(timeout=TIMEOUT_S).rows() == rows(1)
 
 
 def test_read_delivery(node, session, leave, way):
@@ -244,7 +244,7 @@ def test_read_delivery(node, session, leave, way):
         node.publish("watched", rows(1), domain=DOMAIN)
         error = leave(receiver.next)
         assert isinstance(error, InterruptedReadError) == (way == "lost connection")
-        with receiver.next(timeout=PATIENCE) as delivery:
+        with receiver.next(timeout=TIMEOUT_S) as delivery:
             assert ids(delivery) == [1]
 
 
@@ -253,22 +253,22 @@ def test_settle(node, session, leave, way, decision):
     node.control("delay", kind="SettleEmitterBatchRequest")
     with consumer(session) as receiver:
         node.publish("watched", rows(1), domain=DOMAIN)
-        delivery = receiver.next(timeout=PATIENCE)
+        delivery = receiver.next(timeout=TIMEOUT_S)
         error = leave(getattr(delivery, decision))
         assert delivery.settlement is None
         if way == "lost connection":
             assert isinstance(error, nervix_ffi.UncertainError)
         else:
-            getattr(delivery, decision)(timeout=PATIENCE, check=False)
-    settled = [entry for entry in node.journal()["entries"] if entry["what"] == "settled"]
+            getattr(delivery, decision)(timeout=TIMEOUT_S, check=False)
+    settled = [entry for entry in node.trace()["entries"] if entry["what"] == "settled"]
     assert {entry["decision"].lower() for entry in settled} == {decision}
 
 
 @pytest.mark.parametrize("resource", [name for name, row in RESOURCES.items() if row[2]])
 def test_close(node, session, leave, resource):
     open_resource, _, request = RESOURCES[resource]
-    opened = open_resource(session, timeout=PATIENCE)
+    opened = open_resource(session, timeout=TIMEOUT_S)
     node.control("delay", kind=f"{request}Request", when="before")
     leave(opened.close)
-    opened.close(timeout=PATIENCE)
+    opened.close(timeout=TIMEOUT_S)
     wait(node, **NOTHING_OPEN)

@@ -49,9 +49,9 @@ def test_heads_do_not_depend_on_names(head: str) -> None:
 
 def test_connector_ingestor_takes_a_producer() -> None:
     with pytest.warns(PartialGraphWarning) as caught:
-        node = LoopbackNode(load=GRAPH, start=True, form="nxel")
+        node = LoopbackNode(load=GRAPH, start=True, protocol="nxel")
     with node:
-        assert node.journal()["entries"] == []
+        assert node.trace()["entries"] == []
         with node.connect() as session, session.open_producer("inbox") as inbox:
             letters = session.subscribe("letters")
             inbox.send([{"body": "hi"}])
@@ -85,7 +85,7 @@ def test_server_keeps_processors_but_nothing_external() -> None:
 )
 def test_mistakes_are_errors_not_omissions(right: str, wrong: str) -> None:
     with pytest.raises(LoopbackError):
-        LoopbackNode(load=GRAPH.replace(right, wrong), form="nxel")
+        LoopbackNode(load=GRAPH.replace(right, wrong), protocol="nxel")
 
 
 def test_file_without_a_domain_loads_with_its_upload(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import PATIENCE, connect, counts, node_with
+from tests.support import TIMEOUT_S, connect, counts, node_with
 from tests.support.endpoints import BOTH, answer, producer, resends, rows
 
 pytestmark = pytest.mark.usefixtures("each_api")
@@ -58,7 +58,7 @@ def test_rows_are_collected_as_a_frame(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick, session.subscribe("quiet") as quiet:
         for collect in (quiet.to_pandas, quiet.to_polars):
             quick.submit(ROWS[:2])
-            assert list(collect(2, timeout=PATIENCE)["id"]) == [0, 1]
+            assert list(collect(2, timeout=TIMEOUT_S)["id"]) == [0, 1]
 
 
 def test_the_rows_arrive_as_they_were(node: LoopbackNode, tmp_path: Path) -> None:
@@ -69,7 +69,7 @@ def test_the_rows_arrive_as_they_were(node: LoopbackNode, tmp_path: Path) -> Non
     ):
         for name, path in files(tmp_path).items():
             assert quick.load(path).completed
-            arrived = quiet.to_arrow(len(ROWS), timeout=PATIENCE)
+            arrived = quiet.to_arrow(len(ROWS), timeout=TIMEOUT_S)
             assert arrived.sort_by("id").to_pylist() == ROWS, name
 
 
@@ -130,9 +130,9 @@ def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(
             quick.load(path)
         path.write_text("".join(lines))
         skip = caught.value.load_result.resume_offset
-        arrived = quiet.to_arrow(skip, timeout=PATIENCE)["id"].to_pylist()
+        arrived = quiet.to_arrow(skip, timeout=TIMEOUT_S)["id"].to_pylist()
         assert quick.load(path, skip=skip).rows == 40_000 - skip < 40_000
-        arrived += quiet.to_arrow(40_000 - skip, timeout=PATIENCE)["id"].to_pylist()
+        arrived += quiet.to_arrow(40_000 - skip, timeout=TIMEOUT_S)["id"].to_pylist()
         assert sorted(arrived) == [*range(40_000)]
 
 

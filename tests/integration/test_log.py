@@ -8,7 +8,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import PATIENCE, connect, publish, reopened
+from tests.support import TIMEOUT_S, connect, publish, reopened
 from tests.support.endpoints import BOTH, consumer, producer, rows
 
 pytestmark = pytest.mark.usefixtures("each_api")
@@ -20,11 +20,11 @@ def test_a_lost_connection_and_its_return_are_logged(
     caplog.set_level(logging.INFO, "nervix_ffi")
     with connect(node) as session, session.subscribe("readings") as readings:
         node.control("cut")
-        assert isinstance(readings.next(timeout=PATIENCE), nervix_ffi.Gap)
+        assert isinstance(readings.next(timeout=TIMEOUT_S), nervix_ffi.Gap)
         reopened(node)
         publish(node, 1)
-        assert readings.next(timeout=PATIENCE).rows()
-        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+        assert readings.next(timeout=TIMEOUT_S).rows()
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     said = [(record.levelname, record.getMessage()) for record in caplog.records]
     assert said[0] == ("INFO", f"connected to {node.uri}")
     lost, gap, back, again = said[1:5]
@@ -53,7 +53,7 @@ def test_what_the_server_says_is_logged_and_kept(
 ) -> None:
     with connect(node) as session:
         node.control("notice", level="Warning", message="emitter out: publish failed")
-        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
         assert [str(notice) for notice in session.notices()] == [
             "warning: emitter out: publish failed"
         ]
@@ -77,12 +77,12 @@ def test_a_session_shows_where_it_is_connected_and_as_whom() -> None:
 def test_numbers_count_what_a_session_did() -> None:
     with LoopbackNode(load=BOTH) as node, connect(node) as session:
         with consumer(session) as out, producer(session, "held") as held:
-            submission = held.submit(rows(1, 2), timeout=PATIENCE)
-            out.next(timeout=PATIENCE).ack()
-            submission.result(timeout=PATIENCE)
+            submission = held.submit(rows(1, 2), timeout=TIMEOUT_S)
+            out.next(timeout=TIMEOUT_S).ack()
+            submission.result(timeout=TIMEOUT_S)
         with session.subscribe("readings") as readings:
             publish(node, 1, 2, 3)
-            readings.next(timeout=PATIENCE)
+            readings.next(timeout=TIMEOUT_S)
         numbers = session.stats()
     wanted = {
         "connections": 1,

@@ -116,19 +116,19 @@ def test_a_cluster_is_upgraded_node_by_node_while_a_session_lives() -> None:
         return session.execute(f"SHOW CREATE {kind} by_bed;", timeout=30).message.split()[1]
 
     with (
-        LoopbackNode(3, load=GRAPH, form=["nxsm", "nxel", "nxsm"]) as node,
+        LoopbackNode(3, load=GRAPH, protocol=["nxsm", "nxel", "nxsm"]) as node,
         node.connect(timeout=30) as session,
     ):
         assert word(session, "BRANCH") == "BRANCH"
         for name in node.nodes:
             node.control("node", node=name, state="stopped")
-            node.control("node", node=name, state="running", form="nxel")
+            node.control("node", node=name, state="running", protocol="nxel")
         assert word(session, "PARAMETRIZER") == "PARAMETRIZER"
 
 
 def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
     with LoopbackNode(3) as node, nervix_ffi.connect(node.leader, timeout=30) as session:
-        start = node.journal()["next"]
+        start = node.trace()["next"]
         to = list(node.nodes)[1]
         node.control(
             "leader", leader=to, direction="in", kind="CommandRequest", when="after", nth=2
@@ -137,7 +137,7 @@ def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
             session.execute(f"CREATE UNPACED DOMAIN d{number};", timeout=30).reference
             for number in range(3)
         ]
-        journal = node.journal(start)
+        journal = node.trace(start)
         told = [
             (entry["what"], entry["session"], entry.get("reference"), entry.get("when"))
             for entry in journal["entries"]
@@ -374,7 +374,7 @@ def test_lists_read_the_same_as_python_values_and_as_arrow(
     node: LoopbackNode, session: Session
 ) -> None:
     with session.subscribe("plants") as subscription:
-        assert [field.spelling for field in subscription.schema.fields][3:7] == [
+        assert [field.type_name for field in subscription.schema.fields][3:7] == [
             "VEC<STRING>",
             "ARRAY<I16, 2, 2>",
             "VEC<ARRAY<DATETIME, 2>>",

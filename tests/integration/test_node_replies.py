@@ -7,7 +7,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.enums import Disposition, TransactionState
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE
+from tests.support import DOMAIN, TIMEOUT_S
 
 MODE = "MODE ACK SEQUENTIAL ACK TIMEOUT 9s RETRY POLICY BACKOFF 1s MAX 2s"
 SCHEMA = "CREATE SCHEMA sale (\n  item STRING,\n  cents I64 OPTIONAL\n);"
@@ -62,7 +62,7 @@ def test_rows_flow_after_replacing_a_model_in_use(shop: nervix_ffi.Session, name
         with shop.open_consumer("ledger") as consumer, shop.open_producer("till") as producer:
             submission = producer.submit([{"item": "tea", "cents": 1}])
             next(consumer).ack()
-            submission.result(timeout=PATIENCE)
+            submission.result(timeout=TIMEOUT_S)
         with shop.transaction() as tx:
             tx.execute(f"DROP {name}; {MODELS[name]}")
 

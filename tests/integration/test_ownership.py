@@ -13,7 +13,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, node_with, sent
+from tests.support import DOMAIN, TIMEOUT_S, node_with, sent
 from tests.support.both_apis import both_apis
 from tests.support.endpoints import FIELDS, GRAPH, consumer, producer, rows
 
@@ -35,7 +35,7 @@ async def test_immediate_retry_keeps_its_resource(api: Any, node: LoopbackNode, 
             node.control("delay", kind=REQUESTS[kind], millis=millis + 1)
             with suppress(nervix_ffi.DeadlineError):
                 await (await call(timeout=0.002)).close()
-            async with call(timeout=PATIENCE):
+            async with call(timeout=TIMEOUT_S):
                 await session.domains()
                 assert node.counts()["subscriptions"] + node.counts()["clocks"] == 1
 
@@ -62,7 +62,7 @@ def test_refused_duplicate_keeps_the_first_subscription(node, session):
         with pytest.raises(nervix_ffi.CommandFailed):
             session.subscribe("quiet", name="mine")
         node.publish("quiet", rows(1))
-        assert first.next(timeout=PATIENCE).rows() == rows(1)
+        assert first.next(timeout=TIMEOUT_S).rows() == rows(1)
 
 
 @pytest.mark.usefixtures("each_api")
@@ -88,8 +88,8 @@ def test_blocking_api_refuses_asyncio_arguments(node, session):
             partial(session.execute, create, progress=callback),
             partial(session.execute, create, cancel=asyncio.Event()),
             partial(session.execute, create, cancel=threading.Event()),
-            partial(session.run_script, create, report=callback),
-            partial(plan.apply, report=callback),
+            partial(session.run_script, create, on_outcome=callback),
+            partial(plan.apply, on_outcome=callback),
             partial(sender.load, rows(1), progress=callback),
             partial(sender.validate, rows(1), progress=callback),
             partial(sender.writer, on_failure=callback),

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from nervix_ffi import CommandFailed, InvalidArgumentError, RejectedError, Session
 from nervix_ffi._plexus.lexer import tokenize
-from nervix_ffi._plexus.statements import bound
+from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi.enums import OpenRefusal
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
@@ -55,14 +55,14 @@ def client(server: LoopbackNode) -> Iterator[Session]:
 @example(-0.0)
 @example(1.7976931348623157e308)
 def test_float_is_exact(value: float) -> None:
-    literal = bound("$1", [value]).strip("()")
+    literal = bind_params("$1", [value]).strip("()")
     assert [part.isdecimal() for part in literal.lstrip("-").split(".")] == [True, True]
     assert float(literal).hex() == value.hex()
 
 
 @given(STRINGS)
 def test_string_is_one_token(value: str) -> None:
-    assert [token.kind for token in tokenize(bound("$1;", [value]))] == ["string", "symbol"]
+    assert [token.kind for token in tokenize(bind_params("$1;", [value]))] == ["string", "symbol"]
 
 
 @settings(max_examples=100, deadline=None)
@@ -77,7 +77,7 @@ def test_round_trip(server: LoopbackNode, client: Session, case: tuple[str, Any]
         where, values = f"v = $1 AS {kind}", [value]
     else:
         where, values = "v = $1 AND v IN $2", [value, [value]]
-    with client.subscribe(f"r_{kind}", where=f"n = 1 OR {where} // end", values=values) as rows:
+    with client.subscribe(f"r_{kind}", where=f"n = 1 OR {where} // end", params=values) as rows:
         server.publish(f"r_{kind}", [{"n": n, "v": value} for n in (0, 1)], domain="shop")
         assert next(rows.rows())["n"] == 0
 
@@ -85,7 +85,7 @@ def test_round_trip(server: LoopbackNode, client: Session, case: tuple[str, Any]
 def test_clauses_get_bare_literals() -> None:
     values = [datetime(2030, 1, 1, tzinfo=timezone.utc), -7]
     expected = "AT '2030-01-01T00:00:00.000000000Z' { a = -7 } '$1' // $3"
-    assert bound("AT $1 { a = $2 } '$1' // $3", values) == expected
+    assert bind_params("AT $1 { a = $2 } '$1' // $3", values) == expected
 
 
 @pytest.mark.parametrize(
@@ -98,24 +98,24 @@ def test_clauses_get_bare_literals() -> None:
 )
 def test_inexact_value_is_refused(value: object) -> None:
     with pytest.raises(InvalidArgumentError, match=r"\$2"):
-        bound("$1 $2", [1, value])
+        bind_params("$1 $2", [1, value])
 
 
 @pytest.mark.parametrize(("query", "values"), [("$1", None), ("$0", [1]), ("$1 '$2'", [1, 2])])
 def test_parameters_must_match_values(query: str, values: list[int] | None) -> None:
     with pytest.raises(InvalidArgumentError):
-        bound(query, values)
+        bind_params(query, values)
 
 
 @pytest.mark.parametrize(
     "call",
     [
         Session.use,
-        Session.state,
+        Session.relay_state,
         Session.subscribe,
         Session.open_producer,
         Session.open_consumer,
-        lambda session, text: session.state("sales", key={text: 1}),
+        lambda session, text: session.relay_state("sales", key={text: 1}),
         lambda session, text: session.subscribe("sales", name=text),
         lambda session, text: session.subscribe("sales", delivery=text),
         lambda session, text: session.subscribe("sales", sample_rate=text),

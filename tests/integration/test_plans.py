@@ -118,9 +118,9 @@ def test_failed_apply_reports_its_effects(session: Session) -> None:
 def test_cancelled_apply_logs_its_effects(
     session: Session, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     with session.plan(f"STOP; {SCHEMA} START;") as plan, pytest.raises(nervix_ffi.CancelledError):
-        plan.apply(report=lambda _: cancel.trigger(), cancel=cancel)
+        plan.apply(on_outcome=lambda _: cancel.trigger(), cancel=cancel)
     assert [statement.text for statement in plan.applied] == ["STOP;"]
     assert f"{DOMAIN} is stopped" in caplog.text
 

@@ -51,7 +51,7 @@ def test_the_fixture_is_a_running_node(tmp_path: Path, root: Path) -> None:
 
 
 def test_server_subset_runs_on_a_separate_node(root: Path) -> None:
-    with LoopbackNode(password="secret", form="nxel") as node, node.connect() as session:
+    with LoopbackNode(password="secret", protocol="nxel") as node, node.connect() as session:
         url = node.uri.replace("http://", "nervix://default:secret@")
         options = ["-m", "real_server", "-p", "no:cacheprovider", f"--nervix-server={url}"]
         done = subprocess.run(

@@ -24,7 +24,7 @@ from nervix_ffi.enums import (
 )
 from nervix_ffi.errors import NotAdmitted, OutcomeUnknown, ProcessingFailed
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, Running, connect, counts, node_with, sent, wait
+from tests.support import DOMAIN, TIMEOUT_S, Running, connect, counts, node_with, sent, wait
 from tests.support.endpoints import (
     FIELDS,
     GRAPH,
@@ -72,14 +72,14 @@ def until(condition: Callable[[], bool], session: nervix_ffi.Session) -> None:
     for _ in range(1000):
         if condition():
             return
-        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     raise AssertionError("it never came true")
 
 
 def lose(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     """Cut the session, and wait until the client knows: what is asked of it from then on goes to the next one."""
     with consumer(session) as watching:
-        told = Running(lambda: watching.next(timeout=PATIENCE))
+        told = Running(lambda: watching.next(timeout=TIMEOUT_S))
         wait(node, parked_reads=1)
         node.control("cut")
         with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -97,7 +97,7 @@ def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Sessio
         batches=7, bytes=3 * MIB, max_batch_rows=65_536, max_batch_bytes=3 * MIB
     )
     second = 1_000_000_000
-    assert made.policy == nervix_ffi.Policy(
+    assert made.policy == nervix_ffi.AckPolicy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 60 * second, second // 100, second // 25
     )
     assert (made.state, made.admission) == (EndpointState.ACTIVE, Admission.OPEN)
@@ -123,7 +123,7 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(
         name: str = "quick", fields: str = FIELDS, domain: str = DOMAIN, **options: Any
     ) -> Any:
         with pytest.raises(nervix_ffi.RejectedError) as caught:
-            session.open_producer(name, fields, domain=domain, timeout=PATIENCE, **options)
+            session.open_producer(name, fields, domain=domain, timeout=TIMEOUT_S, **options)
         assert isinstance(caught.value, nervix_ffi.RejectedError)
         return caught.value.refusal
 
@@ -157,14 +157,14 @@ def test_sessions_and_nodes_share_their_credit(
     many = [producer(session, credit_batches=1, credit_bytes=1024) for _ in range(32)]
     assert refused(session) is OpenRefusal.TOO_MANY_ENDPOINTS
     for one in many:
-        one.close(timeout=PATIENCE)
+        one.close(timeout=TIMEOUT_S)
     big = producer(session, credit_bytes=32 * MIB)
     assert refused(session) is OpenRefusal.SESSION_CAPACITY_EXHAUSTED
     others = [connect(node) for _ in range(4)]
     more = [producer(other, credit_bytes=32 * MIB) for other in others[:3]]
     assert refused(others[3]) is OpenRefusal.NODE_CAPACITY_EXHAUSTED
     # What is closed gives its credit back.
-    big.close(timeout=PATIENCE)
+    big.close(timeout=TIMEOUT_S)
     producer(session, credit_bytes=1024)
     del more
     for other in others:
@@ -189,7 +189,7 @@ def test_every_other_refusal_reaches_its_caller(
     with pytest.raises(nervix_ffi.RejectedError) as caught:
         producer(session)
     assert caught.value.refusal is refusal
-    assert producer(session).send(rows(1), timeout=PATIENCE).completed
+    assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("P-1", "P-4")
@@ -209,7 +209,7 @@ def test_an_open_that_nobody_waits_for_is_let_go_of(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     opening = Running(lambda: session.open_producer("quick", FIELDS, cancel=cancel))
     wait(node, held=1)
     cancel.trigger()
@@ -217,7 +217,7 @@ def test_an_open_that_nobody_waits_for_is_let_go_of(
         opening.result()
     node.control("release")
     wait(node, producers=0)
-    assert producer(session).send(rows(1), timeout=PATIENCE).completed
+    assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("P-2")
@@ -243,7 +243,7 @@ def test_frames_about_other_producers_are_ignored(
         {"what": "ended", "reason": "EndpointRemoved"},
     ):
         node.control("producer_frame", producer=987_654, **what)
-    assert quick.send(rows(1), timeout=PATIENCE).completed
+    assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert (quick.state, quick.admission) == (EndpointState.ACTIVE, Admission.OPEN)
 
 
@@ -254,16 +254,16 @@ def test_frames_about_other_producers_are_ignored(
 def test_a_batch_completes_when_the_graph_is_through_with_it(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1, 2), timeout=PATIENCE)
+    submission = held.submit(rows(1, 2), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     assert not submission.done()
     assert submission.outcome is None
     with consumer(session) as taking:
-        delivery = taking.next(timeout=PATIENCE)
+        delivery = taking.next(timeout=TIMEOUT_S)
         assert ids(delivery) == [1, 2]
         assert not submission.done(), "delivered is not processed"
-        delivery.ack(timeout=PATIENCE)
-        outcome = submission.result(timeout=PATIENCE)
+        delivery.ack(timeout=TIMEOUT_S)
+        outcome = submission.result(timeout=TIMEOUT_S)
     assert outcome == nervix_ffi.SubmissionOutcome(SubmissionResult.COMPLETED)
     assert held.pending() == []
 
@@ -295,7 +295,7 @@ def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
 ) -> None:
     answer(node, "SubmitBatchRequest", name, message="that is why")
     expected = OUTCOMES[name]
-    submission = quick.submit(rows(1), timeout=PATIENCE)
+    submission = quick.submit(rows(1), timeout=TIMEOUT_S)
     kind, field = {
         BatchDefect: (NotAdmitted, "defect"),
         SubmissionRefusal: (NotAdmitted, "refusal"),
@@ -303,7 +303,7 @@ def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
         SubmissionUncertainty: (OutcomeUnknown, "uncertainty"),
     }[type(expected)]
     with pytest.raises(kind, match="that is why") as caught:
-        submission.result(timeout=PATIENCE)
+        submission.result(timeout=TIMEOUT_S)
     outcome = caught.value.outcome
     assert getattr(outcome, field) is expected
     assert outcome.message == "that is why"
@@ -315,7 +315,7 @@ def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
         == 1
     )
     # Its credit is back, and the producer goes on.
-    assert quick.send(rows(2), timeout=PATIENCE).completed
+    assert quick.send(rows(2), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 2,
         "resent": 0,
@@ -337,7 +337,7 @@ def stream(batch: pa.RecordBatch, batches: int = 1, **options: Any) -> bytes:
 SCHEMA = pa.schema([pa.field("id", pa.uint64(), nullable=False), pa.field("note", pa.string())])
 
 
-def batch_of(count: int) -> pa.RecordBatch:
+def to_batch(count: int) -> pa.RecordBatch:
     return pa.record_batch(
         [pa.array(range(count), pa.uint64()), pa.array(["x"] * count)], schema=SCHEMA
     )
@@ -362,34 +362,34 @@ def dictionary() -> bytes:
 #: Streams that a host may write itself, and what the server finds wrong with them.
 DEFECTS: dict[str, tuple[Callable[[], bytes], BatchDefect]] = {
     "no stream at all": (lambda: b"nothing", BatchDefect.MALFORMED),
-    "cut short": (lambda: stream(batch_of(3))[:-9], BatchDefect.MALFORMED),
-    "something behind the end": (lambda: stream(batch_of(3)) + b"\0", BatchDefect.MALFORMED),
-    "no batch": (lambda: stream(batch_of(3), 0), BatchDefect.NOT_ONE_BATCH),
-    "two batches": (lambda: stream(batch_of(3), 2), BatchDefect.NOT_ONE_BATCH),
+    "cut short": (lambda: stream(to_batch(3))[:-9], BatchDefect.MALFORMED),
+    "something behind the end": (lambda: stream(to_batch(3)) + b"\0", BatchDefect.MALFORMED),
+    "no batch": (lambda: stream(to_batch(3), 0), BatchDefect.NOT_ONE_BATCH),
+    "two batches": (lambda: stream(to_batch(3), 2), BatchDefect.NOT_ONE_BATCH),
     "a dictionary": (dictionary, BatchDefect.UNEXPECTED_MESSAGE),
-    "compressed": (lambda: stream(batch_of(2000), compression="lz4"), BatchDefect.COMPRESSED),
+    "compressed": (lambda: stream(to_batch(2000), compression="lz4"), BatchDefect.COMPRESSED),
     "another type": (
         lambda: stream(
-            batch_of(1).cast(
+            to_batch(1).cast(
                 pa.schema([pa.field("id", pa.int64(), nullable=False), SCHEMA.field("note")])
             )
         ),
         BatchDefect.SCHEMA_MISMATCH,
     ),
     "another name": (
-        lambda: stream(batch_of(1).rename_columns(["id", "noted"])),
+        lambda: stream(to_batch(1).rename_columns(["id", "noted"])),
         BatchDefect.SCHEMA_MISMATCH,
     ),
     "a nullable key": (
         lambda: stream(
-            batch_of(1).cast(pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))
+            to_batch(1).cast(pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))
         ),
         BatchDefect.SCHEMA_MISMATCH,
     ),
     "field metadata": (
         lambda: stream(
             pa.RecordBatch.from_arrays(
-                batch_of(1).columns,
+                to_batch(1).columns,
                 schema=pa.schema(
                     [SCHEMA.field("id").with_metadata({"a": "b"}), SCHEMA.field("note")]
                 ),
@@ -397,7 +397,7 @@ DEFECTS: dict[str, tuple[Callable[[], bytes], BatchDefect]] = {
         ),
         BatchDefect.SCHEMA_MISMATCH,
     ),
-    "too many rows": (lambda: stream(batch_of(65_537)), BatchDefect.TOO_MANY_ROWS),
+    "too many rows": (lambda: stream(to_batch(65_537)), BatchDefect.TOO_MANY_ROWS),
     "no text": (broken_text, BatchDefect.INVALID_DATA),
 }
 
@@ -409,12 +409,12 @@ def test_a_stream_of_the_host_is_judged_by_the_server(
 ) -> None:
     make, defect = DEFECTS[name]
     data = bytearray(make())
-    submission = quick.submit_ipc(data, timeout=PATIENCE)
+    submission = quick.submit_ipc(data, timeout=TIMEOUT_S)
     data[:] = bytes(len(data))  # The buffer is the host's again.
-    outcome = submission.result(timeout=PATIENCE, check=False)
+    outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert (outcome.refusal, outcome.defect) == (SubmissionRefusal.INVALID_BATCH, defect), outcome
-    again = quick.submit_ipc(stream(batch_of(3)), timeout=PATIENCE)
-    assert again.result(timeout=PATIENCE).completed
+    again = quick.submit_ipc(stream(to_batch(3)), timeout=TIMEOUT_S)
+    assert again.result(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("P-5", "EC-4")
@@ -422,10 +422,10 @@ def test_a_rejection_fails_the_batch(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
 ) -> None:
     with consumer(session) as taking:
-        submission = held.submit(rows(1), timeout=PATIENCE)
-        taking.next(timeout=PATIENCE).reject("not like this", timeout=PATIENCE)
+        submission = held.submit(rows(1), timeout=TIMEOUT_S)
+        taking.next(timeout=TIMEOUT_S).reject("not like this", timeout=TIMEOUT_S)
         with pytest.raises(ProcessingFailed) as caught:
-            submission.result(timeout=PATIENCE)
+            submission.result(timeout=TIMEOUT_S)
     assert caught.value.outcome.failure is ProcessingFailure.REJECTED
     assert "may have had effects" in str(caught.value)
 
@@ -435,13 +435,13 @@ def test_a_batch_that_nobody_acknowledges_times_out(
     node: LoopbackNode, held: nervix_ffi.Producer
 ) -> None:
     node.control("clock", frozen=True)
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("clock", advance="59s")
     assert counts(node)["outstanding_batches"] == 1
     node.control("clock", advance="2s")
     assert (
-        submission.result(timeout=PATIENCE, check=False).failure is ProcessingFailure.ACK_TIMED_OUT
+        submission.result(timeout=TIMEOUT_S, check=False).failure is ProcessingFailure.ACK_TIMED_OUT
     )
 
 
@@ -450,7 +450,7 @@ def test_a_busy_ingestor_gets_the_batch_again_and_the_host_hears_nothing(
     node: LoopbackNode, quick: nervix_ffi.Producer
 ) -> None:
     answer(node, "SubmitBatchRequest", "Busy", count=4, domain=DOMAIN, ingestor="quick")
-    assert quick.send(rows(1), timeout=PATIENCE).completed
+    assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 5,
         "resent": 4,
@@ -466,16 +466,16 @@ def test_batches_keep_their_order_where_one_at_a_time_is_outstanding(
     """One that is sent again would come behind those that were sent since: there are none."""
     feeding, taking = producer(session, "held", credit_batches=1), consumer(session)
     answer(node, "SubmitBatchRequest", "Busy", count=3, domain=DOMAIN, ingestor="held")
-    first = feeding.submit(rows(1), timeout=PATIENCE)
-    second = Running(lambda: feeding.submit(rows(2), timeout=PATIENCE))
-    delivery = taking.next(timeout=PATIENCE)
+    first = feeding.submit(rows(1), timeout=TIMEOUT_S)
+    second = Running(lambda: feeding.submit(rows(2), timeout=TIMEOUT_S))
+    delivery = taking.next(timeout=TIMEOUT_S)
     assert ids(delivery) == [1]
-    delivery.ack(timeout=PATIENCE)
-    assert first.result(timeout=PATIENCE).completed
-    delivery = taking.next(timeout=PATIENCE)
+    delivery.ack(timeout=TIMEOUT_S)
+    assert first.result(timeout=TIMEOUT_S).completed
+    delivery = taking.next(timeout=TIMEOUT_S)
     assert ids(delivery) == [2]
-    delivery.ack(timeout=PATIENCE)
-    assert second.result().result(timeout=PATIENCE).completed
+    delivery.ack(timeout=TIMEOUT_S)
+    assert second.result().result(timeout=TIMEOUT_S).completed
     assert resends(node) == 0
 
 
@@ -485,11 +485,11 @@ def test_the_window_of_an_ingestor_makes_it_busy_until_there_is_room(
 ) -> None:
     execute(node, "STOP;", ingestor("narrow", "watched", window="SEQUENTIAL"), "START;")
     feeding = producer(session, "narrow")
-    submissions = [feeding.submit(rows(number), timeout=PATIENCE) for number in range(3)]
+    submissions = [feeding.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
     with consumer(session) as taking:
         for _ in submissions:
-            taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
-    assert [one.result(timeout=PATIENCE).completed for one in submissions] == [True] * 3
+            taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+    assert [one.result(timeout=TIMEOUT_S).completed for one in submissions] == [True] * 3
     assert resends(node) == 0
 
 
@@ -499,8 +499,8 @@ def test_a_rejected_submission_was_not_admitted(
 ) -> None:
     node.control("reject", kind="SubmitBatchRequest", reason="InvalidRequest")
     with pytest.raises(NotAdmitted):
-        quick.send(rows(1), timeout=PATIENCE)
-    assert quick.send(rows(2), timeout=PATIENCE).completed
+        quick.send(rows(1), timeout=TIMEOUT_S)
+    assert quick.send(rows(2), timeout=TIMEOUT_S).completed
     assert sent(node, "SubmitBatchRequest") == 2
 
 
@@ -509,17 +509,17 @@ def test_an_outcome_waits_for_whoever_asks_again(
     node: LoopbackNode, quick: nervix_ffi.Producer
 ) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after")
-    submission = quick.submit(rows(1), timeout=PATIENCE)
+    submission = quick.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, held=1)
     with pytest.raises(nervix_ffi.DeadlineError):
         submission.result(timeout=0.05)
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     cancel.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
         submission.result(cancel=cancel)
     assert quick.pending() == [submission]
     node.control("release")
-    assert submission.result(timeout=PATIENCE).completed
+    assert submission.result(timeout=TIMEOUT_S).completed
     assert counts(node)["frames"]["in"].get("CancelRequest", 0) == 0
 
 
@@ -531,8 +531,8 @@ def test_credit_bounds_what_is_under_way(node: LoopbackNode, session: nervix_ffi
     node.control("delay", kind="SubmitBatchRequest", when="after", count=2)
     narrow = producer(session, credit_batches=2)
     first, second = (
-        narrow.submit(rows(1), timeout=PATIENCE),
-        narrow.submit(rows(2), timeout=PATIENCE),
+        narrow.submit(rows(1), timeout=TIMEOUT_S),
+        narrow.submit(rows(2), timeout=TIMEOUT_S),
     )
     with pytest.raises(
         nervix_ffi.DeadlineError,
@@ -541,11 +541,11 @@ def test_credit_bounds_what_is_under_way(node: LoopbackNode, session: nervix_ffi
         narrow.submit(rows(3), timeout=0.05)
     assert caught.value.submission is None
     wait(node, batches={"exactly": 2})
-    waiting = Running(lambda: narrow.submit(rows(3), timeout=PATIENCE))
+    waiting = Running(lambda: narrow.submit(rows(3), timeout=TIMEOUT_S))
     node.control("release")
-    assert waiting.result().result(timeout=PATIENCE).completed
+    assert waiting.result().result(timeout=TIMEOUT_S).completed
     assert first.result().completed
-    assert second.result(timeout=PATIENCE).completed
+    assert second.result(timeout=TIMEOUT_S).completed
     assert narrow.pending() == []
     assert counts(node)["batches"]["received"] == 3
 
@@ -556,18 +556,18 @@ def test_a_loop_that_asks_for_no_outcome_goes_on_and_its_end_tells_of_every_fail
 ) -> None:
     with producer(session, credit_batches=4) as narrow:
         for number in range(50):
-            narrow.submit(rows(number), timeout=PATIENCE)
+            narrow.submit(rows(number), timeout=TIMEOUT_S)
     assert (narrow.pending(), counts(node)["batches"]["received"]) == ([], 50)
     answer(node, "SubmitBatchRequest", "AckTimedOut")
     with pytest.raises(ProcessingFailed), producer(session) as other:
-        submission = other.submit(rows(50), timeout=PATIENCE)
+        submission = other.submit(rows(50), timeout=TIMEOUT_S)
     assert submission.result(check=False).failure is ProcessingFailure.ACK_TIMED_OUT
     answer(node, "SubmitBatchRequest", "AckTimedOut", count=200)
     other = producer(session, credit_batches=2)
-    sent = [other.submit(rows(number), timeout=PATIENCE) for number in range(51, 251)]
+    sent = [other.submit(rows(number), timeout=TIMEOUT_S) for number in range(51, 251)]
     assert not any(submission.result(check=False).completed for submission in (sent[1], sent[-1]))
     with pytest.raises(ProcessingFailed, match="198 batches failed") as caught:
-        other.close(timeout=PATIENCE)
+        other.close(timeout=TIMEOUT_S)
     assert (caught.value.count, caught.value.submissions[:2]) == (198, (sent[0], sent[2]))
     assert len(caught.value.submissions) <= 100
     assert not sent[0].result(check=False).completed, "it can still be looked at"
@@ -577,8 +577,8 @@ def test_a_loop_that_asks_for_no_outcome_goes_on_and_its_end_tells_of_every_fail
 def test_threads_that_wait_for_one_outcome_all_get_it(session: nervix_ffi.Session) -> None:
     with producer(session) as one:
         for number in range(30):
-            submission = one.submit(rows(number), timeout=PATIENCE)
-            waiting = [Running(partial(submission.result, timeout=PATIENCE)) for _ in range(4)]
+            submission = one.submit(rows(number), timeout=TIMEOUT_S)
+            waiting = [Running(partial(submission.result, timeout=TIMEOUT_S)) for _ in range(4)]
             assert {thread.result().completed for thread in waiting} == {True}
 
 
@@ -591,7 +591,7 @@ def test_threads_that_submit_at_once_make_room_for_each_other(
 
         def submit() -> None:
             for _ in range(20):
-                narrow.submit(batch, timeout=PATIENCE)
+                narrow.submit(batch, timeout=TIMEOUT_S)
 
         for thread in [Running(submit) for _ in range(4)]:
             thread.result()
@@ -604,14 +604,14 @@ def test_bytes_are_credit_too(node: LoopbackNode, session: nervix_ffi.Session) -
     batch = roomy.batch([{"id": 1, "note": "x" * 4000}])
     size = len(batch.ipc)
     narrow = producer(session, credit_batches=10, credit_bytes=2 * size + 1)
-    held_back = [narrow.submit(batch, timeout=PATIENCE), narrow.submit(batch, timeout=PATIENCE)]
+    held_back = [narrow.submit(batch, timeout=TIMEOUT_S), narrow.submit(batch, timeout=TIMEOUT_S)]
     with pytest.raises(nervix_ffi.DeadlineError, match="hold all the credit"):
         narrow.submit(batch, timeout=0.05)
     wait(node, batches={"exactly": 2})
     node.control("release")
     for one in held_back:
-        assert one.result(timeout=PATIENCE).completed
-    assert narrow.submit(batch, timeout=PATIENCE).result(timeout=PATIENCE).completed
+        assert one.result(timeout=TIMEOUT_S).completed
+    assert narrow.submit(batch, timeout=TIMEOUT_S).result(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("P-4", "P-8")
@@ -622,7 +622,7 @@ def test_credit_that_was_exceeded_ends_the_producer(
     node.control("end_producer", reason="ProtocolViolated")
     until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        quick.send(rows(1), timeout=PATIENCE)
+        quick.send(rows(1), timeout=TIMEOUT_S)
     assert caught.value.reason is ReopenReason.PROTOCOL_VIOLATED
 
 
@@ -638,9 +638,9 @@ def test_a_batch_above_the_limits_is_not_sent(
             small.submit_ipc(data)
     roomy = producer(session)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"65,?536"):
-        roomy.submit(batch_of(65_537))
+        roomy.submit(to_batch(65_537))
     assert sent(node, "SubmitBatchRequest") == 0
-    assert roomy.submit(batch_of(65_536)).result(timeout=PATIENCE).completed
+    assert roomy.submit(to_batch(65_536)).result(timeout=TIMEOUT_S).completed
 
 
 ONCE: dict[str, Callable[[pa.RecordBatch], Any]] = {
@@ -655,17 +655,17 @@ ONCE: dict[str, Callable[[pa.RecordBatch], Any]] = {
 def test_data_that_can_be_read_only_once_is_made_a_batch_first(
     quick: nervix_ffi.Producer, name: str
 ) -> None:
-    data = ONCE[name](batch_of(3))
+    data = ONCE[name](to_batch(3))
     batch = quick.batch(data)
     assert batch.column("id").to_list() == [0, 1, 2]
     for call in (quick.submit, quick.send, quick.batch):
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="was read before"):
             call(data)
     for _ in range(2):
-        assert quick.send(batch, timeout=PATIENCE).completed
+        assert quick.send(batch, timeout=TIMEOUT_S).completed
     # An empty batch is one that was asked for.
-    for empty in ([], pa.table(batch_of(0)), batch_of(0)):
-        assert quick.send(empty, timeout=PATIENCE).completed
+    for empty in ([], pa.table(to_batch(0)), to_batch(0)):
+        assert quick.send(empty, timeout=TIMEOUT_S).completed
 
 
 # ---- suspension
@@ -677,12 +677,12 @@ def test_nothing_new_is_sent_while_admission_is_suspended(
 ) -> None:
     suspended(node)
     until(lambda: quick.admission is Admission.SUSPENDED, session)
-    kept = [quick.submit(rows(number), timeout=PATIENCE) for number in range(3)]
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+    kept = [quick.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     assert sent(node, "SubmitBatchRequest") == 0
     assert [one.done() for one in kept] == [False] * 3
     resumed(node)
-    assert [one.result(timeout=PATIENCE).completed for one in kept] == [True] * 3
+    assert [one.result(timeout=TIMEOUT_S).completed for one in kept] == [True] * 3
     assert quick.admission is Admission.OPEN
 
 
@@ -691,8 +691,8 @@ def test_a_batch_that_met_the_suspension_is_sent_again_when_it_is_over(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
     answer(node, "SubmitBatchRequest", "Suspended", domain=DOMAIN, ingestor="quick")
-    submission = quick.submit(rows(1), timeout=PATIENCE)
-    assert submission.result(timeout=PATIENCE).completed
+    submission = quick.submit(rows(1), timeout=TIMEOUT_S)
+    assert submission.result(timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 2,
         "resent": 1,
@@ -705,12 +705,12 @@ def test_a_batch_that_met_the_suspension_is_sent_again_when_it_is_over(
 def test_outcomes_arrive_during_a_suspension(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     suspended(node, "held")
     with consumer(session) as taking:
-        taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
-    assert submission.result(timeout=PATIENCE).completed
+        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+    assert submission.result(timeout=TIMEOUT_S).completed
 
 
 # ---- ends and restorations
@@ -720,23 +720,23 @@ def test_outcomes_arrive_during_a_suspension(
 def test_a_lost_session_leaves_sent_batches_unknown_and_sends_them_no_more(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("cut", how="abort")
-    outcome = submission.result(timeout=PATIENCE, check=False)
+    outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert (outcome.result, outcome.uncertainty) == (
         SubmissionResult.OUTCOME_UNKNOWN,
         SubmissionUncertainty.SESSION_LOST,
     )
     assert outcome.message
-    again = held.submit(rows(2), timeout=PATIENCE)
+    again = held.submit(rows(2), timeout=TIMEOUT_S)
     assert (held.state, held.admission) == (EndpointState.ACTIVE, Admission.OPEN)
     with consumer(session) as taking:
         for expected in ([1], [2]):  # It was processed after all.
-            delivery = taking.next(timeout=PATIENCE)
+            delivery = taking.next(timeout=TIMEOUT_S)
             assert ids(delivery) == expected
-            delivery.ack(timeout=PATIENCE)
-    assert again.result(timeout=PATIENCE).completed
+            delivery.ack(timeout=TIMEOUT_S)
+    assert again.result(timeout=TIMEOUT_S).completed
     assert (resends(node), counts(node)["batches"]["received"]) == (0, 2)
 
 
@@ -746,15 +746,15 @@ def test_a_lost_session_leaves_kept_batches_not_admitted(
 ) -> None:
     suspended(node)
     until(lambda: quick.admission is Admission.SUSPENDED, session)
-    kept = quick.submit(rows(1), timeout=PATIENCE)
+    kept = quick.submit(rows(1), timeout=TIMEOUT_S)
     node.control("cut")
-    outcome = kept.result(timeout=PATIENCE, check=False)
+    outcome = kept.result(timeout=TIMEOUT_S, check=False)
     assert (outcome.result, outcome.refusal) == (
         SubmissionResult.NOT_ADMITTED,
         SubmissionRefusal.PRODUCER_ENDED,
     )
     resumed(node)
-    assert quick.send(rows(1), timeout=PATIENCE).completed
+    assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 1,
         "resent": 0,
@@ -769,18 +769,18 @@ def test_a_batch_that_is_cut_off_is_never_sent_again(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer, when: str
 ) -> None:
     node.control("cut", direction="in", kind="SubmitBatchRequest", when=when, how="abort")
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     with pytest.raises(OutcomeUnknown) as caught:
-        submission.result(timeout=PATIENCE)
+        submission.result(timeout=TIMEOUT_S)
     assert caught.value.outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
-    again = held.submit(rows(2), timeout=PATIENCE)
+    again = held.submit(rows(2), timeout=TIMEOUT_S)
     taken: list[Any] = []
     with consumer(session) as taking:
         while 2 not in taken:
-            delivery = taking.next(timeout=PATIENCE)
+            delivery = taking.next(timeout=TIMEOUT_S)
             taken += ids(delivery)
-            delivery.ack(timeout=PATIENCE)
-    assert again.result(timeout=PATIENCE).completed
+            delivery.ack(timeout=TIMEOUT_S)
+    assert again.result(timeout=TIMEOUT_S).completed
     assert taken == ([1, 2] if when == "after" else [2])
     assert counts(node)["batches"] == {
         "received": len(taken),
@@ -819,15 +819,15 @@ def test_a_producer_is_not_restored_on_another_contract(
     wait(node, sessions_ended=1)
     until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        quick.send(rows(1), timeout=PATIENCE)
+        quick.send(rows(1), timeout=TIMEOUT_S)
     assert caught.value.reason is reason
     assert (quick.state, caught.value.refusal) == (EndpointState.REOPEN_REQUIRED, None)
     # What was attached under another contract is let go of.
     wait(node, producers=0)
     assert sent(node, "SubmitBatchRequest") == 0
     assert quick.pending() == []
-    quick.close(timeout=PATIENCE)
-    assert producer(session).send(rows(1), timeout=PATIENCE).completed
+    quick.close(timeout=TIMEOUT_S)
+    assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("P-8", "B-16")
@@ -855,7 +855,7 @@ def test_a_restoration_that_is_refused_for_good_ends_the_handle(
     wait(node, sessions_ended=1)
     until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        quick.send(rows(1), timeout=PATIENCE)
+        quick.send(rows(1), timeout=TIMEOUT_S)
     assert (caught.value.reason, caught.value.refusal) == (reason, refusal)
 
 
@@ -878,7 +878,7 @@ def test_a_restoration_that_is_refused_for_now_is_tried_again(
     wait(node, frames={"in": {"OpenIngestorRequest": 5}})
     until(lambda: quick.state is EndpointState.ACTIVE, session)
     assert quick.admission is Admission.OPEN
-    assert quick.send(rows(1), timeout=PATIENCE).completed
+    assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert sent(node, "OpenIngestorRequest") == 5
 
 
@@ -887,20 +887,20 @@ def test_a_restoration_that_is_refused_for_now_is_tried_again(
 def test_a_producer_that_was_ended_is_opened_again_where_it_is_the_same(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer, reason: str
 ) -> None:
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("end_producer", reason=reason)
-    outcome = submission.result(timeout=PATIENCE, check=False)
+    outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert outcome.result is SubmissionResult.OUTCOME_UNKNOWN
     assert outcome.uncertainty in (
         SubmissionUncertainty.INTERRUPTED,
         SubmissionUncertainty.OWNER_LOST,
     )
-    second = held.submit(rows(2), timeout=PATIENCE)
+    second = held.submit(rows(2), timeout=TIMEOUT_S)
     with consumer(session) as taking:
         for _ in range(2):
-            taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
-    assert second.result(timeout=PATIENCE).completed
+            taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+    assert second.result(timeout=TIMEOUT_S).completed
     assert (sent(node, "OpenIngestorRequest"), resends(node)) == (2, 0)
     assert counts(node)["sessions"]["opened"] == 1
 
@@ -925,16 +925,16 @@ def test_the_graph_ends_a_producer_for_good(
     statements: list[str],
     reason: ReopenReason,
 ) -> None:
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     execute(node, *statements)
     until(lambda: held.state is EndpointState.REOPEN_REQUIRED, session)
-    outcome = submission.result(timeout=PATIENCE, check=False)
+    outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert outcome.uncertainty is SubmissionUncertainty.INTERRUPTED
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        held.submit(rows(2), timeout=PATIENCE)
+        held.submit(rows(2), timeout=TIMEOUT_S)
     assert caught.value.reason is reason
-    held.close(timeout=PATIENCE)
+    held.close(timeout=TIMEOUT_S)
     assert sent(node, "SubmitBatchRequest") == 1
 
 
@@ -948,7 +948,7 @@ def test_a_new_generation_is_not_the_old_one(
     execute(node, "STOP;", "START;")
     node.control("accept", mode="accept")
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        quick.submit(rows(1), timeout=PATIENCE)
+        quick.submit(rows(1), timeout=TIMEOUT_S)
     assert caught.value.reason is ReopenReason.GENERATION_CHANGED
     assert producer(session).generation == 2
 
@@ -962,7 +962,7 @@ def test_submitting_waits_for_the_restoration_under_its_own_time(
     assert quick.state is EndpointState.INTERRUPTED
     with pytest.raises(nervix_ffi.DeadlineError):
         quick.submit(rows(1), timeout=0.1)
-    waiting = Running(lambda: quick.send(rows(2), timeout=PATIENCE))
+    waiting = Running(lambda: quick.send(rows(2), timeout=TIMEOUT_S))
     node.control("accept", mode="accept")
     assert waiting.result().completed
     assert counts(node)["batches"] == {
@@ -977,41 +977,41 @@ def test_submitting_waits_for_the_restoration_under_its_own_time(
 def test_a_close_waits_for_every_outcome(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     with pytest.raises(nervix_ffi.DeadlineError):
         held.close(timeout=0.05)
     with pytest.raises(nervix_ffi.ClosedError):
-        held.submit(rows(2), timeout=PATIENCE)
-    closing = Running(lambda: held.close(timeout=PATIENCE))
+        held.submit(rows(2), timeout=TIMEOUT_S)
+    closing = Running(lambda: held.close(timeout=TIMEOUT_S))
     with consumer(session) as taking:
-        taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
+        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     closing.result()
-    assert submission.result(timeout=PATIENCE).completed
+    assert submission.result(timeout=TIMEOUT_S).completed
     assert (held.state, sent(node, "CloseIngestorRequest"), counts(node)["producers"]) == (
         EndpointState.CLOSED,
         1,
         0,
     )
-    held.close(timeout=PATIENCE)
+    held.close(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("P-8", "C-6")
 def test_a_close_that_the_node_has_no_room_for_is_asked_again(
     node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("reject", kind="CloseIngestorRequest", reason="TooManyRequestsInFlight", count=2)
     with pytest.raises(nervix_ffi.DeadlineError):
         held.close(timeout=0)
-    closing = Running(lambda: held.close(timeout=PATIENCE))
+    closing = Running(lambda: held.close(timeout=TIMEOUT_S))
     wait(node, frames={"in": {"CloseIngestorRequest": 3}})
     assert not submission.done()
     with consumer(session) as taking:
-        taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
+        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     closing.result()
-    assert submission.result(timeout=PATIENCE).completed
+    assert submission.result(timeout=TIMEOUT_S).completed
     wait(node, producers=0)
 
 
@@ -1027,13 +1027,13 @@ def test_a_close_that_nobody_waits_for_goes_on(
         with contextlib.suppress(nervix_ffi.DeadlineError):  # Unless it is through already.
             quick.close(timeout=0)
     else:
-        cancel = nervix_ffi.Cancel()
+        cancel = nervix_ffi.CancelToken()
         cancel.trigger()
         with contextlib.suppress(nervix_ffi.CancelledError):
             quick.close(cancel=cancel)
     assert quick.state is EndpointState.CLOSED
     wait(node, producers=0)
-    quick.close(timeout=PATIENCE)
+    quick.close(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("P-8")
@@ -1044,8 +1044,8 @@ def test_closing_wins_over_a_restoration(
     lose(node, session)
     wait(node, held=1)
     assert quick.state is EndpointState.RESTORING
-    waiting = Running(lambda: quick.submit(rows(1), timeout=PATIENCE))
-    quick.close(timeout=PATIENCE)
+    waiting = Running(lambda: quick.submit(rows(1), timeout=TIMEOUT_S))
+    quick.close(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.ClosedError):
         waiting.result()
     node.control("release")
@@ -1057,17 +1057,17 @@ def test_closing_wins_over_a_restoration(
 def test_a_lost_session_closes_a_producer_that_was_closing(
     node: LoopbackNode, held: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=PATIENCE)
+    submission = held.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     with pytest.raises(nervix_ffi.DeadlineError):
         held.close(timeout=0)
-    closing = Running(lambda: held.close(timeout=PATIENCE))
+    closing = Running(lambda: held.close(timeout=TIMEOUT_S))
     wait(node, frames={"in": {"CloseIngestorRequest": 1}})
     node.control("cut", how="abort")
     with pytest.raises(OutcomeUnknown):
         closing.result()
     assert (
-        submission.result(timeout=PATIENCE, check=False).uncertainty
+        submission.result(timeout=TIMEOUT_S, check=False).uncertainty
         is SubmissionUncertainty.SESSION_LOST
     )
     assert held.state is EndpointState.CLOSED
@@ -1078,8 +1078,8 @@ def test_a_producer_outlives_its_session_object(node: LoopbackNode) -> None:
     session = connect(node)
     made = producer(session)
     session.close()
-    assert made.send(rows(1), timeout=PATIENCE).completed
-    made.close(timeout=PATIENCE)
+    assert made.send(rows(1), timeout=TIMEOUT_S).completed
+    made.close(timeout=TIMEOUT_S)
     del made
     wait(node, sessions=0, producers=0)
 
@@ -1088,18 +1088,18 @@ def test_a_producer_outlives_its_session_object(node: LoopbackNode) -> None:
 def test_producers_stay_where_they_were_opened_when_commands_move() -> None:
     with LoopbackNode(3, load=GRAPH) as cluster, connect(cluster, cluster.followers[0]) as session:
         made = producer(session, "held")
-        submission = made.submit(rows(1), timeout=PATIENCE)
+        submission = made.submit(rows(1), timeout=TIMEOUT_S)
         wait(cluster, outstanding_batches=1)
         session.execute(
-            "CREATE SCHEMA other (n U8);", timeout=PATIENCE
+            "CREATE SCHEMA other (n U8);", timeout=TIMEOUT_S
         )  # Redirected to the leader.
         assert not submission.done()
-        second = made.submit(rows(2), timeout=PATIENCE)
+        second = made.submit(rows(2), timeout=TIMEOUT_S)
         with consumer(session) as taking:
             for _ in range(2):
-                taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
-        assert submission.result(timeout=PATIENCE).completed
-        assert second.result(timeout=PATIENCE).completed
+                taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+        assert submission.result(timeout=TIMEOUT_S).completed
+        assert second.result(timeout=TIMEOUT_S).completed
         assert sent(cluster, "OpenIngestorRequest") == 1
         assert resends(cluster) == 0
 
@@ -1109,16 +1109,16 @@ def test_what_endpoints_hold_is_nothing_when_all_is_settled(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     feeding, taking = producer(session, "held"), consumer(session)
-    submissions = [feeding.submit(rows(number), timeout=PATIENCE) for number in range(8)]
+    submissions = [feeding.submit(rows(number), timeout=TIMEOUT_S) for number in range(8)]
     wait(node, outstanding_batches=8)
     assert describe(node, "INGESTOR held")["outstanding batches"] == "8"
     assert describe(node, "EMITTER out")["consumers"] == "1"
     for _ in submissions:
-        taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
+        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     for one in submissions:
-        one.result(timeout=PATIENCE)
-    feeding.close(timeout=PATIENCE)
-    taking.close(timeout=PATIENCE)
+        one.result(timeout=TIMEOUT_S)
+    feeding.close(timeout=TIMEOUT_S)
+    taking.close(timeout=TIMEOUT_S)
     said = describe(node, "INGESTOR held")
     assert (said["producers"], said["outstanding batches"], said["outstanding bytes"]) == (
         "0",
@@ -1134,8 +1134,8 @@ def test_a_detached_emitter_completes_the_batch_at_once(
 ) -> None:
     detached = emitter("later", "quiet").replace("TO SCHEMA", "DETACHED TO SCHEMA")
     execute(node, "STOP;", detached, "START;")
-    assert producer(session).send(rows(1), timeout=PATIENCE).completed
+    assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
     with consumer(session, "later") as taking:
-        delivery = taking.next(timeout=PATIENCE)
+        delivery = taking.next(timeout=TIMEOUT_S)
         assert ids(delivery) == [1]
-        delivery.ack(timeout=PATIENCE)
+        delivery.ack(timeout=TIMEOUT_S)

@@ -14,7 +14,7 @@ import nervix_ffi
 from nervix_ffi import REDACTED, Rows
 from nervix_ffi.enums import CellState, Part, Type
 from nervix_ffi.testing import LoopbackNode
-from tests.support import PATIENCE, next_event
+from tests.support import TIMEOUT_S, next_event
 from tests.support.plexus import for_protocol
 from tests.support.values import (
     Case,
@@ -35,7 +35,7 @@ def lab() -> Iterator[tuple[LoopbackNode, nervix_ffi.Session]]:
     """One node and session for every example."""
     with (
         LoopbackNode(load="CREATE UNPACED DOMAIN lab; USE lab; START;") as node,
-        nervix_ffi.connect(node.uri, domain="lab", timeout=PATIENCE) as session,
+        nervix_ffi.connect(node.uri, domain="lab", timeout=TIMEOUT_S) as session,
     ):
         yield node, session
 
@@ -133,18 +133,18 @@ def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case
     number = next(SERIAL)
     session.execute(
         f"CREATE SCHEMA s{number} ({', '.join(field.plexus() for field in case.fields)});",
-        timeout=PATIENCE,
+        timeout=TIMEOUT_S,
     )
     branching = "UNBRANCHED"
     if case.key:
         keys = [field.plexus() for name in case.key for field in case.fields if field.name == name]
-        session.execute(f"CREATE SCHEMA k{number} ({', '.join(keys)});", timeout=PATIENCE)
+        session.execute(f"CREATE SCHEMA k{number} ({', '.join(keys)});", timeout=TIMEOUT_S)
         session.execute(
             for_protocol(f"CREATE PARAMETRIZER b{number} SCHEMA k{number} TTL 1m;"),
-            timeout=PATIENCE,
+            timeout=TIMEOUT_S,
         )
         branching = f"BRANCHED BY b{number}"
-    session.execute(f"CREATE RELAY r{number} SCHEMA s{number} {branching};", timeout=PATIENCE)
+    session.execute(f"CREATE RELAY r{number} SCHEMA s{number} {branching};", timeout=TIMEOUT_S)
     with session.subscribe(f"r{number}") as subscription:
         for described, field in zip(subscription.schema.fields, case.fields, strict=True):
             assert [(level.type, level.length) for level in described.levels] == levels(field.kind)
@@ -184,9 +184,9 @@ def test_an_arrow_batch_that_is_published_comes_back_as_it_was(
     fields = [field._replace(sensitive=False) for field in case.fields]
     session.execute(
         f"CREATE SCHEMA s{number} ({', '.join(field.plexus() for field in fields)});",
-        timeout=PATIENCE,
+        timeout=TIMEOUT_S,
     )
-    session.execute(f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;", timeout=PATIENCE)
+    session.execute(f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;", timeout=TIMEOUT_S)
     source = session.subscribe(f"r{number}", name="first")
     node.control(
         "publish",

@@ -14,7 +14,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.enums import Origin, Type
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, SILENCE, Running, connect, counts, publish, wait
+from tests.support import DOMAIN, SILENCE, TIMEOUT_S, Running, connect, counts, publish, wait
 from tests.support.endpoints import BOTH, rows
 from tests.support.plexus import for_protocol
 
@@ -26,13 +26,13 @@ FORMS = ("nxsm", "nxel")
 @pytest.fixture
 def newer() -> Iterator[LoopbackNode]:
     """A node as newer servers are, with relays and endpoints."""
-    with LoopbackNode(load=BOTH, form="nxel") as node:
+    with LoopbackNode(load=BOTH, protocol="nxel") as node:
         yield node
 
 
 @pytest.mark.rule("F-10")
 @pytest.mark.parametrize(
-    ("form", "limits", "why"),
+    ("protocol", "limits", "why"),
     [
         ("nxsm", "all", "between two"),
         ("nxel", "none", "announces no limits"),
@@ -43,16 +43,19 @@ def newer() -> Iterator[LoopbackNode]:
     ],
 )
 def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(
-    form: str, limits: str, why: str
+    protocol: str, limits: str, why: str
 ) -> None:
-    with LoopbackNode(load=for_protocol(BOTH, form), form=form) as node:
+    with LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node:
         node.control("opening", limits=limits, count=1000)
         with pytest.raises(nervix_ffi.ConnectError, match=why):
             connect(node, timeout=1)
-    with LoopbackNode(load=for_protocol(BOTH, form), form=form) as node, connect(node) as session:
+    with (
+        LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node,
+        connect(node) as session,
+    ):
         node.control("opening", limits=limits, count=1)
         node.control("cut")
-        assert session.execute("LIST DOMAINS;", timeout=PATIENCE).completed
+        assert session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("C-12", "T-8")
@@ -61,7 +64,7 @@ def test_a_command_that_takes_long_is_waited_for_while_the_server_reports_progre
 ) -> None:
     with connect(newer, request_timeout=SILENCE) as session:
         newer.control("delay", when="before")
-        call = Running(lambda: session.execute("CREATE SCHEMA late (id U8);", timeout=PATIENCE))
+        call = Running(lambda: session.execute("CREATE SCHEMA late (id U8);", timeout=TIMEOUT_S))
         wait(newer, held=1)
         wait(
             newer, frames={"out": {"RequestProgress": 8}}
@@ -79,7 +82,7 @@ def test_a_duration_arrives_as_it_was_sent(newer: LoopbackNode) -> None:
         )
         trips = session.subscribe("trips")
         newer.publish("trips", [{"took": timedelta(minutes=3)}, {"took": 5}], domain=DOMAIN)
-        event = trips.next(timeout=PATIENCE)
+        event = trips.next(timeout=TIMEOUT_S)
         assert event.schema.fields[0].levels[0].type is Type.DURATION
         assert event.rows() == [{"took": 180 * 10**9}, {"took": 5}]
         assert event.rows(datetimes=True)[0] == {"took": timedelta(minutes=3)}
@@ -88,18 +91,18 @@ def test_a_duration_arrives_as_it_was_sent(newer: LoopbackNode) -> None:
 @pytest.mark.rule("S-7")
 def test_a_subscription_whose_relay_changed_during_an_outage_ends_and_says_why() -> None:
     graph = "CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA s ({}); CREATE RELAY readings SCHEMA s UNBRANCHED; START;"
-    with LoopbackNode(load=graph.format("id U32"), form="nxel") as node:
+    with LoopbackNode(load=graph.format("id U32"), protocol="nxel") as node:
         port, session = node.uri.rpartition(":")[2], connect(node)
         readings = session.subscribe("readings")
     with (
         session,
         LoopbackNode(
-            load=graph.format("id U64"), form="nxel", options=["--listen", f"127.0.0.1:{port}"]
+            load=graph.format("id U64"), protocol="nxel", options=["--listen", f"127.0.0.1:{port}"]
         ),
     ):
-        events = [readings.next(timeout=PATIENCE) for _ in range(2)]
+        events = [readings.next(timeout=TIMEOUT_S) for _ in range(2)]
         assert isinstance(events[0], nervix_ffi.Gap)
-        assert isinstance(events[1], nervix_ffi.Ended)
+        assert isinstance(events[1], nervix_ffi.SubscriptionEnded)
         assert "changed" in str(events[1]).lower()
 
 
@@ -108,7 +111,7 @@ def test_a_notice_says_what_it_is_about(newer: LoopbackNode) -> None:
     with connect(newer) as session:
         about = {"kind": "Runtime", "class": "Codec", "model_kind": "Ingestor", "model": "held"}
         newer.control("notice", level="Error", message="no such column", **about)
-        session.execute("LIST DOMAINS;", timeout=PATIENCE)
+        session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
         (notice,) = session.notices()
         assert (notice.kind, notice.error_class, notice.node_kind, notice.node) == (
             "runtime",
@@ -129,26 +132,29 @@ START;
 """
 
 
-@pytest.mark.parametrize("form", FORMS)
-def test_the_state_of_a_relay_is_a_table(form: str) -> None:
-    with LoopbackNode(load=for_protocol(STATE, form), form=form) as node, connect(node) as session:
-        if form == "nxsm":
+@pytest.mark.parametrize("protocol", FORMS)
+def test_the_state_of_a_relay_is_a_table(protocol: str) -> None:
+    with (
+        LoopbackNode(load=for_protocol(STATE, protocol), protocol=protocol) as node,
+        connect(node) as session,
+    ):
+        if protocol == "nxsm":
             with pytest.raises(nervix_ffi.RejectedError, match="only as text"):
-                session.state("prices")
+                session.relay_state("prices")
             return
-        assert session.state("prices").num_rows == 0
+        assert session.relay_state("prices").num_rows == 0
         node.publish(
             "prices",
             [{"desk": f"desk {number}", "amount": number} for number in range(1100)],
             domain=DOMAIN,
         )
-        table = session.state("prices")
+        table = session.relay_state("prices")
         assert sorted(table["amount"].to_pylist()) == list(range(1100)), (
             "more rows than one page has"
         )
-        assert session.state("prices", key={"desk": "desk 7"})["amount"].to_pylist() == [7]
+        assert session.relay_state("prices", key={"desk": "desk 7"})["amount"].to_pylist() == [7]
         with pytest.raises(nervix_ffi.CommandFailed):
-            session.state("plain")
+            session.relay_state("plain")
 
 
 # ---- an upgrade
@@ -161,7 +167,7 @@ def test_what_began_on_a_server_of_one_form_ends_on_one_of_the_other(
 ) -> None:
     first, then = forms
     with (
-        LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster,
+        LoopbackNode(nodes=3, load=BOTH, protocol=[first, then, then]) as cluster,
         connect(cluster, cluster.uris) as session,
     ):
         old, new, _ = cluster.nodes
@@ -172,12 +178,12 @@ def test_what_began_on_a_server_of_one_form_ends_on_one_of_the_other(
 
         cluster.control("leader", leader=old)
         moved("CommandRequest")
-        assert session.execute("CREATE SCHEMA late (id U8);", timeout=PATIENCE).completed
+        assert session.execute("CREATE SCHEMA late (id U8);", timeout=TIMEOUT_S).completed
         cluster.control("leader", leader=old)
-        with session.transaction(timeout=PATIENCE) as transaction:
+        with session.transaction(timeout=TIMEOUT_S) as transaction:
             transaction.execute("CREATE SCHEMA later (id U8);")
             moved("CommandRequest")
-        assert "later" in session.execute("SHOW CREATE SCHEMA later;", timeout=PATIENCE).message
+        assert "later" in session.execute("SHOW CREATE SCHEMA later;", timeout=TIMEOUT_S).message
 
 
 @pytest.mark.rule("F-10", "U-5", "RP-5")
@@ -193,13 +199,13 @@ def test_an_archive_that_a_server_of_one_form_took_is_answered_for_by_one_of_the
         "RestoreBackup": f"RESTORE DOMAIN lab AS copy FROM '{backup}';",
     }
     with (
-        LoopbackNode(nodes=3, load=BOTH, form=[first, then, then]) as cluster,
+        LoopbackNode(nodes=3, load=BOTH, protocol=[first, then, then]) as cluster,
         connect(cluster, cluster.uris) as session,
     ):
-        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
-        session.execute(f"BACKUP DOMAIN lab TO '{backup}';", timeout=PATIENCE)
+        session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
+        session.execute(f"BACKUP DOMAIN lab TO '{backup}';", timeout=TIMEOUT_S)
         cluster.control("call", kind=kind, hold=True, execute=True)
-        call = Running(lambda: session.execute(statements[kind], timeout=PATIENCE))
+        call = Running(lambda: session.execute(statements[kind], timeout=TIMEOUT_S))
         wait(cluster, held=1)
         cluster.control("leader", leader="node-2")
         cluster.control("node", node="node-1", state="stopped")
@@ -250,7 +256,7 @@ class Traffic:
             execution = self.session.prepare(f"CREATE SCHEMA {thread}{number} (id U8);")
             while True:
                 try:
-                    outcome = execution.run(timeout=PATIENCE)
+                    outcome = execution.run(timeout=TIMEOUT_S)
                     break
                 except nervix_ffi.CommandFailed:
                     raise
@@ -261,18 +267,18 @@ class Traffic:
             self.commands += 1
 
     def produce(self, name: str) -> None:
-        producer = opened(lambda: self.session.open_producer(name, timeout=PATIENCE))
+        producer = opened(lambda: self.session.open_producer(name, timeout=TIMEOUT_S))
         while not self.over.is_set():
             try:
-                self.submissions.append(producer.submit(rows(1, 2), timeout=PATIENCE))
+                self.submissions.append(producer.submit(rows(1, 2), timeout=TIMEOUT_S))
                 time.sleep(0.005)
             except nervix_ffi.ReopenRequiredError:
-                producer = opened(lambda: self.session.open_producer(name, timeout=PATIENCE))
+                producer = opened(lambda: self.session.open_producer(name, timeout=TIMEOUT_S))
 
     def consume(self) -> None:
         while not self.drained.is_set():
             try:
-                consumer = opened(lambda: self.session.open_consumer("out", timeout=PATIENCE))
+                consumer = opened(lambda: self.session.open_consumer("out", timeout=TIMEOUT_S))
                 while not self.drained.is_set():
                     try:
                         with consumer.next(timeout=0.2):
@@ -283,7 +289,7 @@ class Traffic:
                 continue
 
     def watch(self) -> None:
-        with self.session.subscribe("readings", timeout=PATIENCE) as readings:
+        with self.session.subscribe("readings", timeout=TIMEOUT_S) as readings:
             while not self.over.is_set():
                 try:
                     self.gaps += isinstance(readings.next(timeout=0.2), nervix_ffi.Gap)
@@ -291,7 +297,7 @@ class Traffic:
                     continue
 
     def follow(self) -> None:
-        with self.session.attach_clock(timeout=PATIENCE) as clock:
+        with self.session.attach_clock(timeout=TIMEOUT_S) as clock:
             while not self.over.is_set():
                 clock.read()
                 self.ticks += 1
@@ -301,7 +307,7 @@ class Traffic:
 @pytest.mark.rule("B-1", "F-10", "N-1")
 def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything() -> None:
     with (
-        LoopbackNode(nodes=3, load=for_protocol(BOTH, "nxsm"), form="nxsm") as cluster,
+        LoopbackNode(nodes=3, load=for_protocol(BOTH, "nxsm"), protocol="nxsm") as cluster,
         connect(cluster, cluster.uris) as session,
     ):
         traffic = Traffic(session)
@@ -314,11 +320,11 @@ def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything()
             other = next(one for one in names if one != name)
             cluster.control("leader", leader=other)
             cluster.control("node", node=name, state="stopped")
-            cluster.control("node", node=name, state="running", form="nxel")
+            cluster.control("node", node=name, state="running", protocol="nxel")
             cluster.control(
                 "leader", leader=name
             )  # So that the session moves to the new form, too.
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + TIMEOUT_S
             while traffic.commands < before + 20 and time.monotonic() < deadline:
                 publish(cluster, 1)
                 time.sleep(0.02)
@@ -327,7 +333,7 @@ def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything()
         for thread in threads:
             thread.result()
         outcomes = [
-            submission.result(timeout=PATIENCE, check=False) for submission in traffic.submissions
+            submission.result(timeout=TIMEOUT_S, check=False) for submission in traffic.submissions
         ]
         traffic.drained.set()
         for thread in consumers:

@@ -13,7 +13,7 @@ import pytest
 from nervix_ffi import DeadlineError, SubscriptionEndedError, aio
 from nervix_ffi.enums import EndReason
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE, publish, reopened, wait
+from tests.support import DOMAIN, TIMEOUT_S, publish, reopened, wait
 from tests.support.both_apis import both_apis
 
 
@@ -34,9 +34,9 @@ async def test_mixed_reads_lose_nothing(api: Any, node: LoopbackNode, seed: int)
                 if len(ids) == total or chance.random() < 0.2:
                     break
             if len(ids) < total and chance.random() < 0.5:
-                ids += (await readings.next(timeout=PATIENCE)).column("id").to_list()
+                ids += (await readings.next(timeout=TIMEOUT_S)).column("id").to_list()
             if len(ids) < total and chance.random() < 0.5:
-                ids += (await readings.to_arrow(1, timeout=PATIENCE))["id"].to_pylist()
+                ids += (await readings.to_arrow(1, timeout=TIMEOUT_S))["id"].to_pylist()
     assert ids == list(range(total))
 
 
@@ -54,7 +54,7 @@ async def test_ended_subscription_raises(api: Any, node: LoopbackNode, method: s
                 sizes.append(len(event.rows()))
         else:
             for _ in range(2):
-                result = await getattr(readings, method)(timeout=PATIENCE)
+                result = await getattr(readings, method)(timeout=TIMEOUT_S)
                 sizes.append(len(result.to_pandas() if method == "next" else result))
 
     async with (
@@ -77,7 +77,7 @@ async def test_gap_is_an_empty_table(api: Any, node: LoopbackNode) -> None:
         session.subscribe("readings") as readings,
     ):
         node.control("cut")
-        gap = await readings.next(timeout=PATIENCE)
+        gap = await readings.next(timeout=TIMEOUT_S)
         assert gap.is_lower_bound
         assert gap.to_pandas().shape == (0, 3)
 
@@ -85,7 +85,7 @@ async def test_gap_is_an_empty_table(api: Any, node: LoopbackNode) -> None:
 def test_tables_split_at_schema_change() -> None:
     graph = "CREATE UNPACED DOMAIN d; USE d; CREATE SCHEMA s (x I64);"
     graph += "CREATE RELAY r SCHEMA s UNBRANCHED; START;"
-    with LoopbackNode(load=graph, form="nxsm") as node, node.connect() as session:
+    with LoopbackNode(load=graph, protocol="nxsm") as node, node.connect() as session:
         subscription = session.subscribe("r")
         node.publish("r", [{"x": 0}, {"x": 1}])
         next(subscription.rows())
@@ -136,4 +136,4 @@ async def test_next_notice(api: Any, node: LoopbackNode) -> None:
         with pytest.raises(DeadlineError):
             await session.next_notice(timeout=0)
         node.control("notice", level="Warning", message="disk is full")
-        assert (await session.next_notice(timeout=PATIENCE)).message == "disk is full"
+        assert (await session.next_notice(timeout=TIMEOUT_S)).message == "disk is full"

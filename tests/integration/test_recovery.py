@@ -19,8 +19,8 @@ from nervix_ffi.testing import LoopbackNode
 from tests.conformance.wire import reader
 from tests.support import (
     DOMAIN,
-    PATIENCE,
     SILENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -46,9 +46,9 @@ node = node_with(BOTH)
 
 def take(taking: nervix_ffi.Consumer) -> list[Any]:
     """The ids of the next delivery, which is acknowledged."""
-    delivery = taking.next(timeout=PATIENCE)
+    delivery = taking.next(timeout=TIMEOUT_S)
     found = ids(delivery)
-    delivery.ack(timeout=PATIENCE)
+    delivery.ack(timeout=TIMEOUT_S)
     return found
 
 
@@ -108,14 +108,14 @@ def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(
         door.shut()
         assert is_gap(next_event(kept), EventKind.INTERRUPTED)
         with pytest.raises(InterruptedReadError):
-            taking.next(timeout=PATIENCE)
+            taking.next(timeout=TIMEOUT_S)
         calls: dict[str, Callable[[], object]] = {
             "events": lambda: row_ids(next_event(kept)),
-            "command": lambda: session.execute(CREATE, timeout=PATIENCE).completed,
+            "command": lambda: session.execute(CREATE, timeout=TIMEOUT_S).completed,
             "delivery": lambda: take(taking),
         }
         call = Running(calls[waits])
-        door.wait_for(attempts, PATIENCE)
+        door.wait_for(attempts, TIMEOUT_S)
         took = door.turned_away[attempts - 1] - since
         door.open()
         wait(
@@ -127,7 +127,7 @@ def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(
         publish(node, 1)
         if waits == "delivery":
             with producer(session, "held") as giving:
-                giving.submit(rows(7), timeout=PATIENCE)
+                giving.submit(rows(7), timeout=TIMEOUT_S)
                 assert call.result() == [7]
         else:
             assert call.result() == ([1] if waits == "events" else True)
@@ -172,7 +172,7 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
 ) -> None:
     refusals = 3
     with connect(node) as session:
-        clock = session.attach_clock(timeout=PATIENCE)
+        clock = session.attach_clock(timeout=TIMEOUT_S)
         kept = session.subscribe("readings")
         taking, giving = consumer(session), producer(session)
         node.control("refuse_subscribe", count=refusals, message="not now")
@@ -182,14 +182,14 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
         # Read as they come: those that nobody reads are told as one.
         events = Running(lambda: [next_event(kept) for _ in range(1 + refusals)])
         clock_events = Running(
-            lambda: [clock.next(timeout=PATIENCE) for _ in range(1 + refusals + 1)]
+            lambda: [clock.next(timeout=TIMEOUT_S) for _ in range(1 + refusals + 1)]
         )
         node.control("cut", how="abort")
         with pytest.raises(InterruptedReadError):
-            taking.next(timeout=PATIENCE)
+            taking.next(timeout=TIMEOUT_S)
         delivery = Running(lambda: take(taking))
-        submission = giving.submit(rows(1), timeout=PATIENCE)
-        assert submission.result(timeout=PATIENCE).completed
+        submission = giving.submit(rows(1), timeout=TIMEOUT_S)
+        assert submission.result(timeout=TIMEOUT_S).completed
         gap, *failures = events.result()
         assert is_gap(gap, EventKind.INTERRUPTED)
         assert [event.kind for event in failures] == [EventKind.RESTORATION_FAILED] * refusals
@@ -204,7 +204,7 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
         publish(node, 2)
         assert row_ids(next_event(kept)) == [2]
         with producer(session, "held") as held:
-            held.submit(rows(3), timeout=PATIENCE)
+            held.submit(rows(3), timeout=TIMEOUT_S)
             assert delivery.result() == [3]
         found = counts(node)
         assert found["sessions"]["opened"] == 2
@@ -221,7 +221,7 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
 @pytest.mark.blocking_only
 @pytest.mark.rule("T-8", "EC-2", "S-9")
 @pytest.mark.parametrize(
-    ("form", "alive"),
+    ("protocol", "alive"),
     [
         # Each of them is asked after a silence of a request timeout, and is the only thing that is asked.
         ("nxsm", {"in": {"ListDomainsRequest": 4}}),
@@ -230,18 +230,18 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
     ],
 )
 def test_what_is_idle_outlives_several_request_timeouts_on_one_session(
-    form: str, alive: dict[str, dict[str, int]]
+    protocol: str, alive: dict[str, dict[str, int]]
 ) -> None:
     with (
-        LoopbackNode(load=for_protocol(BOTH, form), form=form) as node,
+        LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node,
         connect(node, request_timeout=SILENCE) as session,
     ):
-        clock = session.attach_clock(timeout=PATIENCE)
+        clock = session.attach_clock(timeout=TIMEOUT_S)
         kept = session.subscribe("readings")
         held = producer(session, "held")
         taking, idle = consumer(session), consumer(session)
         reading = Running(lambda: next_event(kept))
-        delivery = Running(lambda: taking.next(timeout=PATIENCE))
+        delivery = Running(lambda: taking.next(timeout=TIMEOUT_S))
         wait(node, parked_reads=1)
         wait(node, frames=alive)
         found = counts(node)
@@ -254,11 +254,11 @@ def test_what_is_idle_outlives_several_request_timeouts_on_one_session(
         ) == (1, 1, 1, 2)
         publish(node, 1)
         assert row_ids(reading.result()) == [1]
-        submission = held.submit(rows(2), timeout=PATIENCE)
+        submission = held.submit(rows(2), timeout=TIMEOUT_S)
         taken = delivery.result()
         assert ids(taken) == [2]
-        taken.ack(timeout=PATIENCE)
-        assert submission.result(timeout=PATIENCE).completed
+        taken.ack(timeout=TIMEOUT_S)
+        assert submission.result(timeout=TIMEOUT_S).completed
         assert (clock.read().domain, idle.state) == (DOMAIN, EndpointState.ACTIVE)
         assert counts(node)["sessions"]["opened"] == 1
 
@@ -273,11 +273,11 @@ def subscribed(session: nervix_ffi.Session) -> Callable[[], None]:
 
 
 def following(session: nervix_ffi.Session) -> Callable[[], None]:
-    clock = session.attach_clock(timeout=PATIENCE)
+    clock = session.attach_clock(timeout=TIMEOUT_S)
 
     def gap() -> None:
-        assert is_gap(clock.next(timeout=PATIENCE), ClockEventKind.INTERRUPTED)
-        assert isinstance(clock.next(timeout=PATIENCE), ClockChanged)
+        assert is_gap(clock.next(timeout=TIMEOUT_S), ClockEventKind.INTERRUPTED)
+        assert isinstance(clock.next(timeout=TIMEOUT_S), ClockChanged)
 
     return gap
 
@@ -287,7 +287,7 @@ def consuming(session: nervix_ffi.Session) -> Callable[[], None]:
 
     def gap() -> None:
         with pytest.raises(InterruptedReadError):
-            taking.next(timeout=PATIENCE)
+            taking.next(timeout=TIMEOUT_S)
         while taking.state != EndpointState.ACTIVE:
             session.domains()
 
@@ -299,7 +299,9 @@ def producing(session: nervix_ffi.Session) -> Callable[[], None]:
 
     def gap() -> None:
         assert giving.pending() == []
-        assert any(giving.send(rows(n), timeout=PATIENCE, check=False).completed for n in range(20))
+        assert any(
+            giving.send(rows(n), timeout=TIMEOUT_S, check=False).completed for n in range(20)
+        )
 
     return gap
 
@@ -323,7 +325,7 @@ def test_dead_idle_connection_is_replaced(
         expect_recovery = thing(session)
         opened, current = counts(node)["sessions"]["opened"], tap.connections[-1]
         tap.black_hole()
-        assert current.client_closed.wait(PATIENCE), "the client kept the dead connection"
+        assert current.client_closed.wait(TIMEOUT_S), "the client kept the dead connection"
         expect_recovery()
         wait(node, sessions_opened=opened + 1)
         assert resends(node) == 0
@@ -345,17 +347,17 @@ def test_whatever_is_in_flight_on_such_a_connection_is_told_or_goes_on(node: Loo
     with Tap(node.uri) as tap, connect(node, tap.uri, request_timeout=SILENCE) as session:
         held = producer(session, "held")
         taking = consumer(session)
-        submission = held.submit(rows(1), timeout=PATIENCE)
-        delivery = taking.next(timeout=PATIENCE)
+        submission = held.submit(rows(1), timeout=TIMEOUT_S)
+        delivery = taking.next(timeout=TIMEOUT_S)
         with session.transaction(DOMAIN) as transaction:
-            transaction.execute(CREATE, timeout=PATIENCE)
+            transaction.execute(CREATE, timeout=TIMEOUT_S)
             tap.black_hole()
-            settling = Running(lambda: delivery.ack(timeout=PATIENCE))
-            outcome = transaction.execute("CREATE SCHEMA more (id U32);", timeout=PATIENCE)
+            settling = Running(lambda: delivery.ack(timeout=TIMEOUT_S))
+            outcome = transaction.execute("CREATE SCHEMA more (id U32);", timeout=TIMEOUT_S)
             assert (outcome.completed, executed(node, outcome.reference)) == (True, 1)
             with pytest.raises((nervix_ffi.UncertainError, nervix_ffi.RejectedError)):
                 settling.result()
-            told = submission.result(timeout=PATIENCE, check=False)
+            told = submission.result(timeout=TIMEOUT_S, check=False)
             assert told.uncertainty is SubmissionUncertainty.SESSION_LOST
         assert (resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})
 
@@ -365,16 +367,16 @@ def test_whatever_is_in_flight_on_such_a_connection_is_told_or_goes_on(node: Loo
 def test_a_batch_that_is_never_answered_is_the_hosts_to_wait_for(node: LoopbackNode) -> None:
     node.control("drop_reply", kind="SubmitBatchRequest")
     with connect(node, request_timeout=SILENCE) as session, producer(session) as giving:
-        submission = giving.submit(rows(1), timeout=PATIENCE)
+        submission = giving.submit(rows(1), timeout=TIMEOUT_S)
         wait(node, frames={"in": {"ListDomainsRequest": 3}})
         with pytest.raises(nervix_ffi.DeadlineError):
             submission.result(timeout=0.1)
         # It may yet come, and it holds its credit until then; nothing is sent again and no session is given up for it.
         assert [one.done() for one in giving.pending()] == [False]
-        assert giving.send(rows(2), timeout=PATIENCE).completed
+        assert giving.send(rows(2), timeout=TIMEOUT_S).completed
         assert (counts(node)["sessions"]["opened"], resends(node)) == (1, 0)
         node.control("cut", how="abort")
-        told = submission.result(timeout=PATIENCE, check=False)
+        told = submission.result(timeout=TIMEOUT_S, check=False)
         assert told.uncertainty is SubmissionUncertainty.SESSION_LOST
 
 
@@ -409,33 +411,33 @@ def command(body: Any) -> tuple[Any, ...]:
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_everything_comes_back_in_its_order(node: LoopbackNode, when: str) -> None:
     with Tap(node.uri) as tap, connect(node, tap.uri) as session:
-        clock = session.attach_clock(timeout=PATIENCE)
+        clock = session.attach_clock(timeout=TIMEOUT_S)
         first, second = (
             session.subscribe("readings", name="first"),
             session.subscribe("sites", name="second"),
         )
         held, taking = producer(session, "held"), consumer(session)
         with session.transaction(DOMAIN) as transaction:
-            transaction.execute("CREATE SCHEMA zero (id U32);", timeout=PATIENCE)
+            transaction.execute("CREATE SCHEMA zero (id U32);", timeout=TIMEOUT_S)
             node.control("cut", direction="in", when=when, kind="CommandRequest")
             node.control("accept", mode="refuse")
-            appending = Running(lambda: transaction.execute(CREATE, timeout=PATIENCE))
-            assert is_gap(clock.next(timeout=PATIENCE), ClockEventKind.INTERRUPTED)
+            appending = Running(lambda: transaction.execute(CREATE, timeout=TIMEOUT_S))
+            assert is_gap(clock.next(timeout=TIMEOUT_S), ClockEventKind.INTERRUPTED)
             for one in (first, second):
                 assert is_gap(next_event(one), EventKind.INTERRUPTED)
             with pytest.raises(InterruptedReadError):
-                taking.next(timeout=PATIENCE)
+                taking.next(timeout=TIMEOUT_S)
             delivery = Running(lambda: take(taking))
-            submitting = Running(lambda: held.submit(rows(1), timeout=PATIENCE))
+            submitting = Running(lambda: held.submit(rows(1), timeout=TIMEOUT_S))
             refused = counts(node)["connections"]["refused"]
             # Time enough for both calls to wait for their attachments.
             wait(node, connections_refused=refused + 3)
             node.control("accept", mode="accept")
             assert appending.result().completed
-            assert isinstance(clock.next(timeout=PATIENCE), ClockChanged)
+            assert isinstance(clock.next(timeout=TIMEOUT_S), ClockChanged)
             assert submitting.result() is not None
             assert delivery.result() == [1]
-            transaction.execute("CREATE SCHEMA last (id U32);", timeout=PATIENCE)
+            transaction.execute("CREATE SCHEMA last (id U32);", timeout=TIMEOUT_S)
         publish(node, 5)
         event = next_event(first)
         assert isinstance(event, Rows)

@@ -11,7 +11,7 @@ from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     GIVES_UP,
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -44,12 +44,12 @@ def follower(cluster: LoopbackNode) -> Iterator[nervix_ffi.Session]:
 def test_a_command_to_a_follower_is_carried_out_by_the_leader(
     cluster: LoopbackNode, follower: nervix_ffi.Session
 ) -> None:
-    outcome = follower.execute(CREATE, timeout=PATIENCE)
+    outcome = follower.execute(CREATE, timeout=TIMEOUT_S)
     assert outcome.completed
     assert executed(cluster, outcome.reference) == 1
     assert sent(cluster, "CommandRequest") == 2
     # The session stays with the leader: the next command needs no redirect.
-    follower.execute("CREATE SCHEMA more (id U32);", timeout=PATIENCE)
+    follower.execute("CREATE SCHEMA more (id U32);", timeout=TIMEOUT_S)
     assert sent(cluster, "CommandRequest") == 3
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
 
@@ -60,7 +60,7 @@ def test_a_follower_serves_reads_by_itself(
 ) -> None:
     assert (
         "CREATE RELAY readings"
-        in follower.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).message
+        in follower.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).message
     )
     assert counts(cluster)["sessions"]["opened"] == 1
 
@@ -71,11 +71,11 @@ def test_a_read_is_what_the_node_says_now_and_nothing_is_remembered(
 ) -> None:
     """Each run asks again, and tells what that node has applied by then; only an execution that ran has its outcome fixed."""
     execution = follower.prepare("SHOW CREATE SCHEMA reading;")
-    before = execution.run(timeout=PATIENCE)
+    before = execution.run(timeout=TIMEOUT_S)
     cluster.control(
         "execute", domain="lab", statement="ALTER SCHEMA reading ADD FIELD extra STRING OPTIONAL;"
     )
-    after = follower.execute("SHOW CREATE SCHEMA reading;", timeout=PATIENCE)
+    after = follower.execute("SHOW CREATE SCHEMA reading;", timeout=TIMEOUT_S)
     assert "extra" not in before.message
     assert "extra" in after.message
     assert sent(cluster, "CommandRequest") >= 2
@@ -87,7 +87,7 @@ def test_a_leader_that_moves_is_followed(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.leader) as session:
         for turn, leader in enumerate([*order[1:], order[0]]):
             cluster.control("leader", leader=leader)
-            outcome = session.execute(f"CREATE SCHEMA turn{turn} (id U32);", timeout=PATIENCE)
+            outcome = session.execute(f"CREATE SCHEMA turn{turn} (id U32);", timeout=TIMEOUT_S)
             assert outcome.completed
             assert executed(cluster, outcome.reference) == 1
 
@@ -98,7 +98,7 @@ def test_a_leader_that_moves_while_a_command_is_under_way_does_not_make_it_happe
 ) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control("delay", when="after")
-        call = Running(lambda: session.execute(CREATE, timeout=PATIENCE))
+        call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
         wait(cluster, held=1)
         cluster.control("leader", leader=names(cluster)[1])
         cluster.control("cut", how="abort")
@@ -112,7 +112,7 @@ def test_a_leader_that_moves_while_a_command_is_under_way_does_not_make_it_happe
 def test_a_cluster_without_a_leader_is_waited_for(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control("leader", leader=None)
-        call = Running(lambda: session.execute(CREATE, timeout=PATIENCE))
+        call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
         wait(cluster, frames={"in": {"CommandRequest": 3}})
         cluster.control("leader", leader=names(cluster)[2])
         outcome = call.result()
@@ -128,10 +128,10 @@ def test_a_command_that_no_leader_takes_in_time_is_reported_and_can_be_run_again
         cluster.control("leader", leader=None)
         execution = session.prepare(CREATE)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
-            execution.run(timeout=PATIENCE)
+            execution.run(timeout=TIMEOUT_S)
         assert caught.value.reference == execution.reference
         cluster.control("leader", leader=names(cluster)[0])
-        assert execution.run(timeout=PATIENCE).completed
+        assert execution.run(timeout=TIMEOUT_S).completed
         assert executed(cluster, execution.reference) == 1
 
 
@@ -141,7 +141,7 @@ def test_a_redirect_without_an_endpoint_is_not_guessed(cluster: LoopbackNode) ->
         cluster.control(
             "disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri="", count=2
         )
-        assert session.execute(CREATE, timeout=PATIENCE).completed
+        assert session.execute(CREATE, timeout=TIMEOUT_S).completed
         assert sent(cluster, "CommandRequest") == 3
         assert counts(cluster)["connections"]["refused"] == 0
 
@@ -158,7 +158,7 @@ def test_a_redirect_to_what_is_no_origin_is_not_followed(
         cluster.control(
             "disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri=address
         )
-        assert session.execute(CREATE, timeout=PATIENCE).completed
+        assert session.execute(CREATE, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("D-3")
@@ -166,11 +166,11 @@ def test_endpoints_learned_on_the_way_are_tried_when_the_session_is_lost(
     cluster: LoopbackNode,
 ) -> None:
     with connect(cluster, cluster.followers[0]) as session:
-        session.execute(CREATE, timeout=PATIENCE)
+        session.execute(CREATE, timeout=TIMEOUT_S)
         # The leader goes, and the second follower leads: the first one is still known, and says where.
         cluster.control("node", node=names(cluster)[0], state="stopped")
         cluster.control("leader", leader=names(cluster)[2])
-        outcome = session.execute("CREATE SCHEMA more (id U32);", timeout=PATIENCE)
+        outcome = session.execute("CREATE SCHEMA more (id U32);", timeout=TIMEOUT_S)
         assert outcome.completed
         assert executed(cluster, outcome.reference) == 1
 
@@ -181,7 +181,7 @@ def test_seeds_are_tried_when_the_session_is_lost(cluster: LoopbackNode) -> None
     with connect(cluster, [cluster.leader, cluster.nodes[second]]) as session:
         cluster.control("node", node=first, state="stopped")
         cluster.control("leader", leader=second)
-        assert session.execute(CREATE, timeout=PATIENCE).completed
+        assert session.execute(CREATE, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("D-3")
@@ -189,7 +189,7 @@ def test_seeds_are_tried_when_the_named_server_does_not_answer(cluster: Loopback
     cluster.control("node", node=names(cluster)[0], state="stopped")
     cluster.control("leader", leader=names(cluster)[1])
     with connect(cluster, cluster.uris) as session:
-        assert session.execute(CREATE, timeout=PATIENCE).completed
+        assert session.execute(CREATE, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("D-1", "D-5", "S-7")
@@ -200,7 +200,7 @@ def test_a_redirect_moves_subscriptions_and_reports_the_gap(cluster: LoopbackNod
     ):
         publish(cluster, 1)
         assert read_ids(kept, 1) == [1]
-        session.execute(CREATE, timeout=PATIENCE)
+        session.execute(CREATE, timeout=TIMEOUT_S)
         gap = next_event(kept)
         assert is_gap(gap, EventKind.INTERRUPTED)
         reopened(cluster)
@@ -218,7 +218,7 @@ def test_subscriptions_are_sent_before_the_command_that_waits(cluster: LoopbackN
         cluster.control("cut", direction="in", when="before", kind="CommandRequest", how="abort")
         # The outcome of the repeated command is withheld, and only that: the subscriptions are open by then.
         cluster.control("delay", when="before", nth=1)
-        call = Running(lambda: session.execute(CREATE, timeout=PATIENCE))
+        call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
         wait(cluster, held=1, subscriptions={"exactly": 3}, frames={"in": {"SubscribeRequest": 6}})
         cluster.control("release")
         assert call.result().completed

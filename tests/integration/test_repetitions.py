@@ -11,7 +11,7 @@ from tests.integration.test_transactions import SCHEMA, applied, exists, forbidd
 from tests.integration.test_unfinished_transactions import LATER
 from tests.support import (
     DOMAIN,
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     connect,
     executed,
@@ -35,13 +35,15 @@ def test_an_error_has_what_another_session_has_to_repeat(
 ) -> None:
     session = connect(node)
     tx = session.transaction()
-    tx.begin(timeout=PATIENCE)
-    tx.execute(SCHEMA, timeout=PATIENCE)
-    preview = tx.fingerprint
+    tx.begin(timeout=TIMEOUT_S)
+    tx.execute(SCHEMA, timeout=TIMEOUT_S)
+    preview = tx.preview
     node.control("delay", when=when)
     call = Running(
         lambda: (
-            tx.execute(LATER, timeout=PATIENCE) if what == "append" else tx.commit(timeout=PATIENCE)
+            tx.execute(LATER, timeout=TIMEOUT_S)
+            if what == "append"
+            else tx.commit(timeout=TIMEOUT_S)
         )
     )
     wait(node, held=1)
@@ -50,7 +52,7 @@ def test_an_error_has_what_another_session_has_to_repeat(
         call.result()
     lost = caught.value.execution
     assert lost is not None
-    assert (lost.position, lost.fingerprint) == (1, preview if what == "commit" else None)
+    assert (lost.position, lost.preview) == (1, preview if what == "commit" else None)
     assert f"prepare(query, reference={lost.reference!r})" in str(caught.value)
     wait(node, sessions={"exactly": 0})
     node.control("clear")
@@ -58,15 +60,15 @@ def test_an_error_has_what_another_session_has_to_repeat(
         given = {
             "reference": lost.reference,
             "position": lost.position,
-            "fingerprint": lost.fingerprint,
+            "preview": lost.preview,
         }
         again = other.prepare(lost.query, **given)  # type: ignore[arg-type]
-        assert (again.position, again.fingerprint) == (lost.position, lost.fingerprint)
-        outcome = again.run(timeout=PATIENCE, check=False)
+        assert (again.position, again.preview) == (lost.position, lost.preview)
+        outcome = again.run(timeout=TIMEOUT_S, check=False)
     if when == "after":
         assert outcome.origin == Origin.RECOVERED
         assert outcome.completed
-        assert (outcome.fingerprint is not None) == (what == "append")
+        assert (outcome.preview is not None) == (what == "append")
     else:
         # It never was part of the transaction, and is no command outside of it either.
         assert outcome.disposition != Disposition.COMPLETED
@@ -79,19 +81,19 @@ def test_a_command_says_what_it_was_sent_with_once_it_was(
     node: LoopbackNode, session: Session
 ) -> None:
     plain = session.prepare(LATER)
-    assert (plain.position, plain.fingerprint) == (None, None)
-    plain.run(timeout=PATIENCE)
-    assert (plain.position, plain.fingerprint) == (None, None)
-    with session.transaction(timeout=PATIENCE) as tx:
+    assert (plain.position, plain.preview) == (None, None)
+    plain.run(timeout=TIMEOUT_S)
+    assert (plain.position, plain.preview) == (None, None)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
         append = session.prepare(SCHEMA)
         assert append.position is None
-        append.run(timeout=PATIENCE)
+        append.run(timeout=TIMEOUT_S)
         assert append.position == 0
         commit = session.prepare("COMMIT;")
-        commit.run(timeout=PATIENCE)
+        commit.run(timeout=TIMEOUT_S)
         assert commit.position == 1
-        assert commit.fingerprint is not None
-        assert commit.fingerprint.transaction == tx.status.id
+        assert commit.preview is not None
+        assert commit.preview.transaction == tx.status.id
 
 
 @pytest.mark.rule("E-2", "X-2")
@@ -108,16 +110,16 @@ def test_what_was_sent_outside_of_a_transaction_is_repeated_inside_of_none(
         with pytest.raises(nervix_ffi.DeadlineError):
             lost.run(timeout=0.5)
         node.control("accept", mode="accept")
-        with pytest.raises(ZeroDivisionError), session.transaction(timeout=PATIENCE) as tx:  # noqa: PT012
-            tx.execute(SCHEMA, timeout=PATIENCE)
+        with pytest.raises(ZeroDivisionError), session.transaction(timeout=TIMEOUT_S) as tx:  # noqa: PT012
+            tx.execute(SCHEMA, timeout=TIMEOUT_S)
             again = session.prepare(LATER, reference=lost.reference)
             with pytest.raises(
                 nervix_ffi.UncertainError, match="not known to belong to transaction"
             ):
-                again.run(timeout=PATIENCE)
+                again.run(timeout=TIMEOUT_S)
             _ = 1 / 0
-        outcome = again.run(timeout=PATIENCE)
-    assert outcome.fingerprint is None
+        outcome = again.run(timeout=TIMEOUT_S)
+    assert outcome.preview is None
     assert outcome.origin == (Origin.RECOVERED if arrived else Origin.EXECUTED)
     assert exists(node, "SCHEMA later")
     assert executed(node, lost.reference) == 1
@@ -132,21 +134,21 @@ def test_a_commit_that_the_server_found_malformed_is_sent_again_by_the_host_alon
     node: LoopbackNode, session: Session, code: int, arrived: bool, caught: bool
 ) -> None:
     uncertain = pytest.raises(nervix_ffi.UncertainError, match="may have happened")
-    with uncertain as told, session.transaction(timeout=PATIENCE) as tx:
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
+    with uncertain as told, session.transaction(timeout=TIMEOUT_S) as tx:
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control(
             "cut", when="before", how="status", code=code, **(OUTCOME if arrived else REQUEST)
         )
         if caught:
             with pytest.raises(nervix_ffi.UncertainError):
-                tx.commit(timeout=PATIENCE)
+                tx.commit(timeout=TIMEOUT_S)
     commit = told.value.execution
     assert commit is not None
     requests = sent(node, "CommandRequest")
     # What comes later is no part of the transaction, which is left to expire unless the commit happened.
-    assert session.execute(LATER, timeout=PATIENCE).fingerprint is None
+    assert session.execute(LATER, timeout=TIMEOUT_S).preview is None
     assert sent(node, "CommandRequest") == requests + 1
-    assert commit.run(timeout=PATIENCE, check=False).completed == arrived
+    assert commit.run(timeout=TIMEOUT_S, check=False).completed == arrived
     assert applied(node) == ({append.reference: 1} if arrived else {})
     assert [it["state"] for it in transactions(node)] == ["COMMITTED" if arrived else "OPEN"]
 
@@ -161,20 +163,20 @@ def test_a_subscription_whose_opening_was_given_up_is_had_all_the_same(
         session.subscribe("readings", name="mine", timeout=0.5)
     node.control("clear")
     assert caught.value.execution is not None
-    subscription = session.subscription(caught.value.execution.run(timeout=PATIENCE))
+    subscription = session.subscription(caught.value.execution.run(timeout=TIMEOUT_S))
     publish(node, 1, 2)
     assert read_ids(subscription, 2) == [1, 2]
     subscription.close()
     assert list(subscription) == []
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="no subscription"):
-        session.subscription(session.execute("LIST DOMAINS;", timeout=PATIENCE))
+        session.subscription(session.execute("LIST DOMAINS;", timeout=TIMEOUT_S))
 
 
 @pytest.mark.rule("X-6", "X-1")
 def test_a_transaction_is_of_the_domain_that_the_server_names(
     node: LoopbackNode, session: Session
 ) -> None:
-    with session.transaction(timeout=PATIENCE) as tx:
+    with session.transaction(timeout=TIMEOUT_S) as tx:
         assert tx.status is not None
         assert tx.domain == tx.status.domain == DOMAIN
 
@@ -189,18 +191,18 @@ def test_what_was_part_of_another_transaction_does_nothing_to_the_one_under_way(
     given = {
         "reference": lost.reference,
         "position": lost.position,
-        "fingerprint": lost.fingerprint,
+        "preview": lost.preview,
     }
-    with session.transaction(timeout=PATIENCE) as tx:
-        made = tx.execute("CREATE SCHEMA mine (id U32);", timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        made = tx.execute("CREATE SCHEMA mine (id U32);", timeout=TIMEOUT_S)
         again = session.prepare(lost.query, **given)  # type: ignore[arg-type]
         with pytest.raises(nervix_ffi.UncertainError, match="not known to belong to transaction"):
-            again.run(timeout=PATIENCE)
+            again.run(timeout=TIMEOUT_S)
         assert not tx.finished
     assert tx.finished
     assert applied(node)[made.reference] == 1
     assert exists(node, "SCHEMA mine")
-    outcome = again.run(timeout=PATIENCE, check=False)
+    outcome = again.run(timeout=TIMEOUT_S, check=False)
     assert outcome.completed == arrived
     assert forbidden(node) == {}
 
@@ -209,8 +211,8 @@ def of_a_lost_session(node: LoopbackNode, what: str, arrived: bool) -> nervix_ff
     """A command of a transaction whose session ended before its outcome was known."""
     with connect(node) as first:
         tx = first.transaction()
-        tx.begin(timeout=PATIENCE)
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.begin(timeout=TIMEOUT_S)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         query = {"append": LATER, "revert": "REVERT;"}.get(what, "COMMIT;")
         execution = first.prepare(f"{LATER} {query}" if "without" in what else query)
         node.control("cut", how="abort", when="before", **(OUTCOME if arrived else REQUEST))
@@ -226,8 +228,8 @@ def test_a_commit_that_was_prepared_before_is_asked_about_too(
     node: LoopbackNode, session: Session
 ) -> None:
     early = session.prepare("COMMIT;")
-    with session.transaction(timeout=PATIENCE) as tx:
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("cut", how="abort", when="before", **OUTCOME)
         node.control("accept", mode="refuse")
         with pytest.raises(nervix_ffi.DeadlineError):
@@ -236,16 +238,16 @@ def test_a_commit_that_was_prepared_before_is_asked_about_too(
     assert tx.finished
     assert applied(node) == {append.reference: 1}
     assert executed(node, early.reference) == 1
-    assert early.run(timeout=PATIENCE).completed
+    assert early.run(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("X-3", "E-7")
 def test_a_revert_behind_a_refused_statement_reverts_nothing(
     node: LoopbackNode, session: Session
 ) -> None:
-    with session.transaction(timeout=PATIENCE) as tx:
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.CommandFailed):
-            tx.execute(f"{SCHEMA} REVERT;", timeout=PATIENCE)
+            tx.execute(f"{SCHEMA} REVERT;", timeout=TIMEOUT_S)
         assert not tx.finished
     assert applied(node) == {append.reference: 1}

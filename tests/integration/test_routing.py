@@ -9,7 +9,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.enums import Disposition
 from nervix_ffi.testing import LoopbackNode
-from tests.support import PATIENCE, connect, counts
+from tests.support import TIMEOUT_S, connect, counts
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -24,38 +24,38 @@ def requests(node: LoopbackNode) -> dict[str, Any]:
 def test_use_sends_nothing_and_selects_the_domain_of_later_commands(node: LoopbackNode) -> None:
     with connect(node, domain=None) as session:
         before = requests(node)
-        outcome = session.execute("use lab; // from here on", timeout=PATIENCE)
+        outcome = session.execute("use lab; // from here on", timeout=TIMEOUT_S)
         assert outcome.completed
         assert outcome.origin is None
         assert requests(node) == before
-        assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("L-1")
 def test_a_command_without_a_selected_domain_names_none(node: LoopbackNode) -> None:
     with connect(node, domain=None) as session:
         with pytest.raises(nervix_ffi.CommandFailed):
-            session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+            session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("L-1", "E-2")
 def test_a_prepared_command_keeps_the_domain_of_its_preparation(
     session: nervix_ffi.Session,
 ) -> None:
-    session.execute("CREATE UNPACED DOMAIN other;", timeout=PATIENCE)
+    session.execute("CREATE UNPACED DOMAIN other;", timeout=TIMEOUT_S)
     execution = session.prepare("SHOW CREATE RELAY readings;")
-    session.execute("USE other;", timeout=PATIENCE)
-    assert execution.run(timeout=PATIENCE).completed
+    session.execute("USE other;", timeout=TIMEOUT_S)
+    assert execution.run(timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.CommandFailed):
-        session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
+        session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("L-2")
 def test_list_domains_is_a_request_of_its_own(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    outcome = session.execute("list  domains", timeout=PATIENCE)
+    outcome = session.execute("list  domains", timeout=TIMEOUT_S)
     assert outcome.completed
     assert "lab" in outcome.message
     assert requests(node) == {"ListDomainsRequest": 1}
@@ -66,11 +66,11 @@ def test_subscriptions_are_requests_of_their_own(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     opened = session.execute(
-        "/// comment\ncreate subscription s to readings where note != ';';", timeout=PATIENCE
+        "/// comment\ncreate subscription s to readings where note != ';';", timeout=TIMEOUT_S
     )
     assert opened.subscription is not None
     assert opened.subscription.name == "s"
-    session.execute("Delete Subscription s", timeout=PATIENCE)
+    session.execute("Delete Subscription s", timeout=TIMEOUT_S)
     assert requests(node) == {"SubscribeRequest": 1, "UnsubscribeRequest": 1}
 
 
@@ -97,12 +97,12 @@ def test_statements_that_must_travel_alone_are_refused_before_anything_is_sent(
     node: LoopbackNode, session: nervix_ffi.Session, text: str
 ) -> None:
     before = requests(node)
-    outcome = session.execute(text, timeout=PATIENCE, check=False)
+    outcome = session.execute(text, timeout=TIMEOUT_S, check=False)
     assert outcome.disposition == Disposition.FAILED
     assert outcome.message
     assert requests(node) == before
     with pytest.raises(nervix_ffi.CommandFailed):
-        session.execute(text, timeout=PATIENCE)
+        session.execute(text, timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("L-2")
@@ -118,7 +118,7 @@ def test_statements_that_must_travel_alone_are_refused_before_anything_is_sent(
 def test_empty_statements_and_comments_do_not_count(
     node: LoopbackNode, session: nervix_ffi.Session, text: str
 ) -> None:
-    assert session.execute(text, timeout=PATIENCE).completed
+    assert session.execute(text, timeout=TIMEOUT_S).completed
     assert requests(node) == {"CommandRequest": 1}
 
 
@@ -128,6 +128,6 @@ def test_a_semicolon_inside_quotes_ends_no_statement(
 ) -> None:
     session.execute(
         "CREATE SUBSCRIPTION q TO readings WHERE note = 'its; USE lab; // no comment';",
-        timeout=PATIENCE,
+        timeout=TIMEOUT_S,
     )
     assert requests(node) == {"SubscribeRequest": 1}

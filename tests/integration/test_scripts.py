@@ -9,7 +9,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi import CommandFailed
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE
+from tests.support import DOMAIN, TIMEOUT_S
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -18,7 +18,7 @@ RELAY = "CREATE RELAY visits SCHEMA visit UNBRANCHED;\n"
 
 
 def exists(session: nervix_ffi.Session, what: str) -> bool:
-    return session.execute(f"SHOW CREATE {what};", check=False, timeout=PATIENCE).completed
+    return session.execute(f"SHOW CREATE {what};", check=False, timeout=TIMEOUT_S).completed
 
 
 def test_a_file_runs_statement_by_statement(node: LoopbackNode, tmp_path: Path) -> None:
@@ -40,7 +40,7 @@ def test_a_script_stops_at_the_first_statement_that_is_refused_and_says_its_line
     with pytest.raises(CommandFailed) as caught:
         session.run_script(
             f"{SCHEMA}\nCREATE RELAY visits\n  SCHEMA vist UNBRANCHED;\nDROP SCHEMA visit;",
-            report=done.append,
+            on_outcome=done.append,
         )
     assert [outcome.query for outcome in done] == [SCHEMA.strip()]
     assert "4 |   SCHEMA vist UNBRANCHED" in str(caught.value)
@@ -76,6 +76,6 @@ def test_a_refused_script_lists_what_it_did_and_suggests_no_loss(
 def test_a_transaction_that_a_refused_script_began_is_reverted(session: nervix_ffi.Session) -> None:
     with pytest.raises(CommandFailed):
         session.run_script(f"BEGIN; {SCHEMA} CREATE RELAY;")
-    session.execute("CREATE SCHEMA other (id U32);", timeout=PATIENCE)
+    session.execute("CREATE SCHEMA other (id U32);", timeout=TIMEOUT_S)
     assert not exists(session, "SCHEMA visit")
     assert exists(session, "SCHEMA other"), "it is in no transaction"

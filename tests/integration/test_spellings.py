@@ -10,7 +10,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.integration.test_transactions import SCHEMA, applied, exists, transactions
 from tests.integration.test_transactions_and_others import annex, domain_of
 from tests.integration.test_unfinished_transactions import LATER
-from tests.support import DOMAIN, PATIENCE, Running, sent
+from tests.support import DOMAIN, TIMEOUT_S, Running, sent
 
 __all__ = ["annex"]
 
@@ -45,9 +45,9 @@ between = pytest.mark.parametrize("inner", [" ", "\n", " // b; c\n "])
 def test_a_selected_domain_is_that_of_whatever_comes_next(
     node: LoopbackNode, session: Session, annex: str, way: str, inner: str
 ) -> None:
-    assert session.execute(spelled(way, f"USE {annex}", inner), timeout=PATIENCE).completed
+    assert session.execute(spelled(way, f"USE {annex}", inner), timeout=TIMEOUT_S).completed
     assert session.domain == annex
-    assert session.execute(LATER, timeout=PATIENCE).completed
+    assert session.execute(LATER, timeout=TIMEOUT_S).completed
     assert domain_of(node, "SCHEMA later") == [annex]
     session.use(DOMAIN.upper())
     assert session.domain == DOMAIN
@@ -61,7 +61,9 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(
 ) -> None:
     subscription = session.subscribe("readings", name="s")
     reading = Running(lambda: list(subscription))
-    assert session.execute(spelled(way, "DELETE SUBSCRIPTION s", inner), timeout=PATIENCE).completed
+    assert session.execute(
+        spelled(way, "DELETE SUBSCRIPTION s", inner), timeout=TIMEOUT_S
+    ).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
         reading.result()
 
@@ -74,11 +76,11 @@ def test_a_clock_detached_by_a_statement_ends_its_readers(
 ) -> None:
     clock = session.attach_clock()
     reading = Running(lambda: list(clock))
-    assert session.execute(spelled(way, "DETACH DOMAIN CLOCK", inner), timeout=PATIENCE).completed
+    assert session.execute(spelled(way, "DETACH DOMAIN CLOCK", inner), timeout=TIMEOUT_S).completed
     reading.result()
     assert session.domain_clock() is None
     with pytest.raises(nervix_ffi.ClosedError):
-        clock.next(timeout=PATIENCE)
+        clock.next(timeout=TIMEOUT_S)
     with session.attach_clock() as again:
         assert again.read() is not None
 
@@ -91,13 +93,13 @@ def test_a_commit_is_made_once_however_it_is_written_and_whoever_calls_it(
     node: LoopbackNode, session: Session, way: str, by: str, lost: bool
 ) -> None:
     commit = spelled(way, "COMMIT")
-    with session.transaction(timeout=PATIENCE) as tx:
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         if lost:
             # It did not arrive, and the block ends as if nothing had been the matter.
             node.control("cut", how="abort", direction="in", when="before", kind="CommandRequest")
             node.control("accept", mode="refuse")
-        timeout = 0.2 if lost else PATIENCE
+        timeout = 0.2 if lost else TIMEOUT_S
         try:
             if by == "transaction":
                 assert tx.execute(commit, timeout=timeout).completed
@@ -116,8 +118,8 @@ def test_a_commit_is_made_once_however_it_is_written_and_whoever_calls_it(
     assert applied(node) == {append.reference: 1}
     assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
     if lost:
-        again = session.prepare(commit, reference=reference, position=1, fingerprint=tx.fingerprint)
-        assert again.run(timeout=PATIENCE).origin == nervix_ffi.enums.Origin.RECOVERED
+        again = session.prepare(commit, reference=reference, position=1, preview=tx.preview)
+        assert again.run(timeout=TIMEOUT_S).origin == nervix_ffi.enums.Origin.RECOVERED
 
 
 @pytest.mark.rule("X-3", "X-7")
@@ -126,11 +128,11 @@ def test_a_commit_is_made_once_however_it_is_written_and_whoever_calls_it(
 def test_a_revert_reverts_however_it_is_written_and_whoever_calls_it(
     node: LoopbackNode, session: Session, way: str, by: str
 ) -> None:
-    with session.transaction(timeout=PATIENCE) as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         revert = spelled(way, "REVERT")
         caller = tx if by == "transaction" else session
-        assert caller.execute(revert, timeout=PATIENCE).completed
+        assert caller.execute(revert, timeout=TIMEOUT_S).completed
         assert tx.finished
     assert not exists(node, "SCHEMA made")
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
@@ -141,9 +143,9 @@ def test_a_revert_reverts_however_it_is_written_and_whoever_calls_it(
 def test_statements_and_the_end_of_their_transaction_go_together(
     node: LoopbackNode, session: Session, end: str
 ) -> None:
-    with session.transaction(timeout=PATIENCE) as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
-        outcome = tx.execute(f"{LATER} {end}", timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        outcome = tx.execute(f"{LATER} {end}", timeout=TIMEOUT_S)
         assert outcome.completed
         assert [one.disposition for one in outcome.statements] == [Disposition.COMPLETED] * 2
         assert tx.finished
@@ -157,7 +159,7 @@ def test_no_statement_that_goes_alone_is_sent_with_others(
 ) -> None:
     before = sent(node, "CommandRequest")
     outcome = session.execute(
-        "DELETE SUBSCRIPTION s; DROP RELAY readings;", timeout=PATIENCE, check=False
+        "DELETE SUBSCRIPTION s; DROP RELAY readings;", timeout=TIMEOUT_S, check=False
     )
     assert outcome.disposition == Disposition.FAILED
     assert sent(node, "CommandRequest") == before

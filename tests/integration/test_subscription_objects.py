@@ -12,7 +12,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     connect,
     next_event,
@@ -38,8 +38,8 @@ START;
 def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
     deleted: bool,
 ) -> None:
-    form = None if deleted else "nxsm"  # Newer servers end a subscription whose relay changed.
-    with LoopbackNode(load=PRICES.format("price I64, amount I64"), form=form) as node:
+    protocol = None if deleted else "nxsm"  # Newer servers end a subscription whose relay changed.
+    with LoopbackNode(load=PRICES.format("price I64, amount I64"), protocol=protocol) as node:
         uri = node.uri
         session = connect(node)
         subscription = session.subscribe("prices", name="s")
@@ -52,12 +52,14 @@ def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
     with (
         session,
         LoopbackNode(
-            load=PRICES.format("amount I64, price I64, note STRING"), form=form, options=listen
+            load=PRICES.format("amount I64, price I64, note STRING"),
+            protocol=protocol,
+            options=listen,
         ) as node,
     ):
         row: dict[str, Any] = {"amount": 10, "price": 999, "note": "n"}
         if deleted:
-            subscription = session.subscribe("prices", name="s", timeout=PATIENCE)
+            subscription = session.subscribe("prices", name="s", timeout=TIMEOUT_S)
             assert subscription.generation == first.generation, (
                 "the numbers are not the same: the test says nothing"
             )
@@ -92,7 +94,7 @@ def test_a_read_that_may_not_wait_returns_what_is_there(
 
     Running(poll).result()
     assert found == [0, 1, 2]
-    over = nervix_ffi.Cancel(0)
+    over = nervix_ffi.CancelToken(0)
     with pytest.raises(nervix_ffi.DeadlineError):
         subscription.next(cancel=over)
 
@@ -113,15 +115,15 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(
         session.subscribe("readings", name="unread"),
     )
     reading = Running(lambda: list(subscription))
-    waiting = Running(lambda: subscription.next(timeout=PATIENCE))
-    assert session.execute(statement, timeout=PATIENCE).completed
+    waiting = Running(lambda: subscription.next(timeout=TIMEOUT_S))
+    assert session.execute(statement, timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
         reading.result()
     with pytest.raises(nervix_ffi.ClosedError):
         waiting.result()
-    session.execute("DELETE SUBSCRIPTION unread;", timeout=PATIENCE)
+    session.execute("DELETE SUBSCRIPTION unread;", timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.ClosedError):
-        unread.next(timeout=PATIENCE)
+        unread.next(timeout=TIMEOUT_S)
 
 
 def test_several_threads_read_their_subscriptions_of_one_session(
@@ -142,9 +144,9 @@ def test_a_subscription_has_its_events_to_itself_and_ends_with_its_object(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     subscription = session.subscribe("readings", name="s")
-    session.execute("CREATE SUBSCRIPTION other TO readings;", timeout=PATIENCE)
+    session.execute("CREATE SUBSCRIPTION other TO readings;", timeout=TIMEOUT_S)
     publish(node, 1)
-    assert session.next_event(timeout=PATIENCE).subscription == "other"
+    assert session.next_event(timeout=TIMEOUT_S).subscription == "other"
     with pytest.raises(nervix_ffi.DeadlineError):
         session.next_event(timeout=0)
     assert read_ids(subscription, 1) == [1]
@@ -157,13 +159,13 @@ def test_a_closed_subscription_ends_here_at_once_and_on_the_server_soon(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     old = session.subscribe("readings", name="s")
-    waiting = [Running(lambda: list(old)), Running(lambda: old.next(timeout=PATIENCE))]
+    waiting = [Running(lambda: list(old)), Running(lambda: old.next(timeout=TIMEOUT_S))]
     old.close()
     assert waiting[0].result() == []
     with pytest.raises(nervix_ffi.ClosedError, match="subscribe again"):
         waiting[1].result()
     # The name is free, and what was closed does not touch what has it now.
-    new = session.subscribe("readings", name="s", timeout=PATIENCE)
+    new = session.subscribe("readings", name="s", timeout=TIMEOUT_S)
     old.close()
     wait(node, subscriptions={"exactly": 1})
     publish(node, 2)
@@ -177,7 +179,7 @@ def test_every_way_to_read_goes_on_where_the_one_before_ended(
     subscription = session.subscribe("readings")
     for number in range(200):
         publish(node, number)
-    found = subscription.to_arrow(10, timeout=PATIENCE)["id"].to_pylist()
+    found = subscription.to_arrow(10, timeout=TIMEOUT_S)["id"].to_pylist()
     found += [row["id"] for row in itertools.islice(subscription.rows(), 1)]
     found += row_ids(next_event(subscription))
     found += [row["id"] for row in itertools.islice(subscription.rows(), 150)]
@@ -192,7 +194,7 @@ def test_a_loop_that_closes_its_subscription_ends_although_more_has_arrived(
     for number in range(3):
         publish(node, number)
     wait(node, frames={"out": {"SubscriptionRows": 3}})
-    session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)  # The answer comes after the events.
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)  # The answer comes after the events.
     seen = []
     for event in subscription:
         seen.append(event)
@@ -208,7 +210,7 @@ def test_a_subscription_that_is_closed_in_a_transaction_ends_there_after_it(
     with session.transaction():
         subscription.close()
         assert list(subscription) == []
-        session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+        session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         wait(node, subscriptions={"exactly": 1})
     wait(node, subscriptions={"exactly": 0})
 
@@ -219,18 +221,18 @@ def test_leaving_the_block_of_a_subscription_that_is_no_more_is_quiet(
 ) -> None:
     with session.subscribe("readings", name="s"):
         if how.startswith("DELETE"):
-            session.execute(how, timeout=PATIENCE)
+            session.execute(how, timeout=TIMEOUT_S)
         else:
             node.control("execute", domain=DOMAIN, statement=how)
             wait(node, subscriptions={"exactly": 0})
-    assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+    assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
 def test_a_statement_may_begin_with_a_comment(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     statement = "// the even ones\n  // of all\n CREATE SUBSCRIPTION even TO readings WHERE NOT is_null(value);"
-    with session.subscribe(statement, timeout=PATIENCE) as subscription:
+    with session.subscribe(statement, timeout=TIMEOUT_S) as subscription:
         publish(node, 1, 2)
         assert row_ids(next_event(subscription)) == [2]
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="a whole statement"):

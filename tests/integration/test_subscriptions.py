@@ -13,7 +13,7 @@ from nervix_ffi.enums import EndReason, EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     counts,
     expect_line,
@@ -39,7 +39,7 @@ pytestmark = pytest.mark.usefixtures("each_api")
 def test_a_subscription_has_a_name_a_generation_and_the_schema_of_its_relay(
     session: nervix_ffi.Session,
 ) -> None:
-    outcome = session.execute("CREATE SUBSCRIPTION s TO sites;", timeout=PATIENCE)
+    outcome = session.execute("CREATE SUBSCRIPTION s TO sites;", timeout=TIMEOUT_S)
     assert outcome.subscription is not None
     assert (outcome.subscription.name, outcome.subscription.generation > 0) == ("s", True)
     assert [str(field) for field in outcome.subscription.schema.fields] == [
@@ -88,7 +88,7 @@ def test_a_subscription_that_cannot_open_says_why(session: nervix_ffi.Session) -
         session.subscribe("nowhere")
     assert caught.value.outcome.message
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
-        session.execute("CREATE SUBSCRIPTION s TO readings WHERE;", timeout=PATIENCE)
+        session.execute("CREATE SUBSCRIPTION s TO readings WHERE;", timeout=TIMEOUT_S)
     assert caught.value.outcome.diagnostics[0].span is not None
 
 
@@ -116,9 +116,9 @@ def test_a_filter_may_read_the_clock_and_open_before_start(
         "CREATE SCHEMA timed (id U32, at DATETIME);",
         "CREATE RELAY times SCHEMA timed UNBRANCHED;",
     ):
-        session.execute(statement, timeout=PATIENCE)
+        session.execute(statement, timeout=TIMEOUT_S)
     with session.subscribe("times", where="at < now()") as past:
-        session.execute("START;", timeout=PATIENCE)
+        session.execute("START;", timeout=TIMEOUT_S)
         rows = [{"id": 1, "at": 0}, {"id": 2, "at": (1 << 63) - 1}, {"id": 3, "at": 5}]
         node.control("publish", domain="later", relay="times", rows=rows)
         assert read_ids(past, 2) == [1, 3]
@@ -187,7 +187,7 @@ def test_a_deletion_while_the_reopening_is_refused_sends_nothing(
     node.control("cut", how="reset")
     assert is_gap(next_event(kept), EventKind.INTERRUPTED)
     assert is_gap(next_event(kept), EventKind.RESTORATION_FAILED)
-    assert session.execute("DELETE SUBSCRIPTION kept;", timeout=PATIENCE).completed
+    assert session.execute("DELETE SUBSCRIPTION kept;", timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
         next(iter(kept))
     assert sent(node, "UnsubscribeRequest") == 0
@@ -207,10 +207,10 @@ def test_a_deletion_whose_session_ends_before_its_answer_is_complete(
 ) -> None:
     kept = session.subscribe("readings", name="kept")
     node.control("cut", direction="in", when="before", kind="UnsubscribeRequest", how="abort")
-    assert session.execute("DELETE SUBSCRIPTION kept;", timeout=PATIENCE).completed
+    assert session.execute("DELETE SUBSCRIPTION kept;", timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
         next(iter(kept))
-    assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+    assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     wait(node, subscriptions={"exactly": 0}, sessions={"exactly": 1})
     session.subscribe("readings", name="kept").close()
 
@@ -290,12 +290,12 @@ def test_an_ended_generation_is_over(
         node.control("execute", domain=DOMAIN, statement=statement)
     assert row_ids(next_event(ended)) == [1]
     last = next_event(ended)
-    assert isinstance(last, nervix_ffi.Ended)
+    assert isinstance(last, nervix_ffi.SubscriptionEnded)
     assert (last.reason, last.generation) == (reason, ended.generation)
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
         next(iter(ended))
     with pytest.raises(nervix_ffi.ClosedError):
-        ended.next(timeout=PATIENCE)
+        ended.next(timeout=TIMEOUT_S)
     # A later session opens the other one again, and not this one.
     subscribed = sent(node, "SubscribeRequest")
     node.control("cut", how="reset")
@@ -311,9 +311,9 @@ def test_after_a_change_a_new_subscription_reads_the_new_schema(
     subscription = session.subscribe("readings", name="kept")
     publish(node, 1)
     before = next_event(subscription)
-    session.execute("ALTER SCHEMA reading ADD FIELD extra STRING OPTIONAL;", timeout=PATIENCE)
+    session.execute("ALTER SCHEMA reading ADD FIELD extra STRING OPTIONAL;", timeout=TIMEOUT_S)
     last = next_event(subscription)
-    assert isinstance(last, nervix_ffi.Ended)
+    assert isinstance(last, nervix_ffi.SubscriptionEnded)
     assert last.reason == EndReason.RELAY_CHANGED
     with session.subscribe("readings", name="kept") as again:
         assert again.schema.names == ("id", "value", "note", "extra")
@@ -331,10 +331,10 @@ def test_after_a_change_a_new_subscription_reads_the_new_schema(
 def test_deleting_an_ended_subscription_sends_nothing(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    session.execute("CREATE SUBSCRIPTION kept TO readings;", timeout=PATIENCE)
-    session.execute("DROP RELAY readings;", timeout=PATIENCE)
-    assert isinstance(session.next_event(timeout=PATIENCE), nervix_ffi.Ended)
-    assert session.execute("DELETE SUBSCRIPTION kept;", timeout=PATIENCE).completed
+    session.execute("CREATE SUBSCRIPTION kept TO readings;", timeout=TIMEOUT_S)
+    session.execute("DROP RELAY readings;", timeout=TIMEOUT_S)
+    assert isinstance(session.next_event(timeout=TIMEOUT_S), nervix_ffi.SubscriptionEnded)
+    assert session.execute("DELETE SUBSCRIPTION kept;", timeout=TIMEOUT_S).completed
     assert sent(node, "UnsubscribeRequest") == 0
 
 
@@ -387,16 +387,16 @@ def flood(node: LoopbackNode) -> None:
 def test_a_subscription_that_is_not_read_overflows_alone(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    session.execute("CREATE SUBSCRIPTION idle TO readings BLOCKING;", timeout=PATIENCE)
-    session.execute("CREATE SUBSCRIPTION small TO sites;", timeout=PATIENCE)
+    session.execute("CREATE SUBSCRIPTION idle TO readings BLOCKING;", timeout=TIMEOUT_S)
+    session.execute("CREATE SUBSCRIPTION small TO sites;", timeout=TIMEOUT_S)
     flood(node)
     # The reader never waited: the node got rid of every frame, and is told that this subscription takes no more.
     wait(node, frames={"in": {"UnsubscribeRequest": 1}})
-    assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+    assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     node.control(
         "publish", domain=DOMAIN, relay="sites", rows=[{"id": 5, "site": "a", "secret": "b"}]
     )
-    events = [session.next_event(timeout=PATIENCE) for _ in range(2)]
+    events = [session.next_event(timeout=TIMEOUT_S) for _ in range(2)]
     overflow = next(event for event in events if event.subscription == "idle")
     assert is_gap(overflow, EventKind.CONSUMER_OVERFLOW)
     assert row_ids(next(event for event in events if event.subscription == "small")) == [5]

@@ -20,8 +20,8 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
     GIVES_UP,
-    PATIENCE,
     SILENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -76,8 +76,8 @@ def applied(node: LoopbackNode) -> dict[str, int]:
 
 def run_script(session: nervix_ffi.Session) -> list[nervix_ffi.Outcome]:
     """The scripted transaction from BEGIN to COMMIT; its appends' outcomes."""
-    with session.transaction(timeout=PATIENCE) as tx:
-        outcomes = [tx.execute(step, timeout=PATIENCE) for step in STEPS]
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        outcomes = [tx.execute(step, timeout=TIMEOUT_S) for step in STEPS]
         assert tx.status is not None
         assert tx.status.accepted == 4
     assert tx.status.state == TransactionState.COMMITTED
@@ -86,9 +86,11 @@ def run_script(session: nervix_ffi.Session) -> list[nervix_ffi.Outcome]:
 
 def check_script(node: LoopbackNode, outcomes: list[nervix_ffi.Outcome]) -> None:
     """Every operation took effect exactly once, and nothing was asked for that the transaction forbids."""
-    assert [
-        outcome.fingerprint.position for outcome in outcomes if outcome.fingerprint is not None
-    ] == [1, 2, 4]
+    assert [outcome.preview.position for outcome in outcomes if outcome.preview is not None] == [
+        1,
+        2,
+        4,
+    ]
     assert [applied(node)[outcome.reference or ""] for outcome in outcomes] == [1, 1, 2]
     assert sum(applied(node).values()) == 4
     assert forbidden(node) == {}
@@ -109,15 +111,15 @@ def test_what_is_appended_is_carried_out_at_the_end_of_the_block(
             DOMAIN,
         )
         assert tx.status.id == transactions(node)[0]["id"]
-        assert tx.fingerprint is None
-        first = tx.execute(SCHEMA, timeout=PATIENCE)
-        assert first.fingerprint == tx.fingerprint
+        assert tx.preview is None
+        first = tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        assert first.preview == tx.preview
         assert (tx.status.accepted, tx.status.applied) == (1, 0)
         assert not exists(node, "SCHEMA made")
-        second = tx.execute(RELAY, timeout=PATIENCE)
-        assert tx.fingerprint is not None
-        assert tx.fingerprint.position == 2
-        assert len(tx.fingerprint.digest) == 32
+        second = tx.execute(RELAY, timeout=TIMEOUT_S)
+        assert tx.preview is not None
+        assert tx.preview.position == 2
+        assert len(tx.preview.digest) == 32
         assert [it["state"] for it in transactions(node)] == ["OPEN"]
     assert tx.finished
     assert (tx.status.state, tx.status.accepted, tx.status.applied) == (
@@ -128,18 +130,18 @@ def test_what_is_appended_is_carried_out_at_the_end_of_the_block(
     assert exists(node, "RELAY made_rows")
     assert applied(node) == {first.reference: 1, second.reference: 1}
     # The session goes on outside of any transaction.
-    assert session.execute("CREATE SCHEMA after (id U32);", timeout=PATIENCE).transaction is None
+    assert session.execute("CREATE SCHEMA after (id U32);", timeout=TIMEOUT_S).transaction is None
 
 
 @pytest.mark.rule("N-2", "X-3")
 def test_a_block_that_raises_reverts(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with pytest.raises(ZeroDivisionError), session.transaction() as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         _ = 1 / 0
     assert tx.finished
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
     assert not exists(node, "SCHEMA made")
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("N-2", "E-3", "D-4")
@@ -149,7 +151,7 @@ def test_a_block_that_could_not_begin_in_time_leaves_no_transaction(
     node.control("delay", kind="CommandRequest", when="after", millis=1500)
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
         pytest.fail("it began")
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
     assert exists(node, "SCHEMA made")
 
@@ -166,19 +168,19 @@ def test_a_transaction_is_committed_and_reverted_by_hand_and_then_over(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with session.transaction() as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
-        outcome = tx.commit(timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        outcome = tx.commit(timeout=TIMEOUT_S)
         assert outcome.completed
         assert exists(node, "SCHEMA made")
         for call in (tx.commit, tx.revert, lambda: tx.execute(RELAY)):
             with pytest.raises(nervix_ffi.CommandFailed, match="nothing was sent"):
                 call()
     with session.transaction() as tx:
-        tx.execute(RELAY, timeout=PATIENCE)
-        tx.revert(timeout=PATIENCE)
+        tx.execute(RELAY, timeout=TIMEOUT_S)
+        tx.revert(timeout=TIMEOUT_S)
     with session.transaction() as tx:
-        tx.execute(RELAY, timeout=PATIENCE)
-        tx.execute("COMMIT;", timeout=PATIENCE)
+        tx.execute(RELAY, timeout=TIMEOUT_S)
+        tx.execute("COMMIT;", timeout=TIMEOUT_S)
     assert [it["state"] for it in transactions(node)] == ["COMMITTED", "REVERTED", "COMMITTED"]
     late = session.transaction()
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="not begun"):
@@ -192,13 +194,13 @@ def test_a_transaction_of_another_domain_selects_it_until_it_is_over(
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     with session.transaction("annex") as tx:
         assert session.domain == "annex"
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.CommandFailed, match="not sent while"):
             session.use(DOMAIN)
     assert session.domain == DOMAIN
     assert not exists(node, "SCHEMA made")
     assert "annex" in [it["domain"] for it in transactions(node)]
-    assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+    assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.CommandFailed, match="nowhere"), session.transaction("nowhere"):
         pytest.fail("it began")
     assert session.domain == DOMAIN
@@ -211,7 +213,7 @@ def test_a_transaction_inside_of_one_is_refused_and_leaves_it_as_it_was(
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     early = session.prepare(RELAY)
     with session.transaction("annex") as tx:
-        first = tx.execute(SCHEMA, timeout=PATIENCE)
+        first = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         reached = sent(node, "CommandRequest")
         # The server's to refuse.
         with pytest.raises(nervix_ffi.CommandFailed, match="already"), session.transaction("annex"):
@@ -221,9 +223,9 @@ def test_a_transaction_inside_of_one_is_refused_and_leaves_it_as_it_was(
         with pytest.raises(nervix_ffi.CommandFailed, match="annex"), session.transaction(DOMAIN):
             pytest.fail("it began")
         with pytest.raises(nervix_ffi.CommandFailed, match="annex"):
-            early.run(timeout=PATIENCE)
+            early.run(timeout=TIMEOUT_S)
         assert sent(node, "CommandRequest") == reached + 1
-        second = tx.execute(RELAY, timeout=PATIENCE)
+        second = tx.execute(RELAY, timeout=TIMEOUT_S)
     for outcome in (first, second):
         assert applied(node)[outcome.reference] == 1
     assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
@@ -235,14 +237,14 @@ def test_a_refused_statement_leaves_the_transaction_as_it_was(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with session.transaction() as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
-        before = tx.fingerprint
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        before = tx.preview
         with pytest.raises(nervix_ffi.CommandFailed, match="already exists") as caught:
-            tx.execute(SCHEMA, timeout=PATIENCE)
+            tx.execute(SCHEMA, timeout=TIMEOUT_S)
         assert caught.value.outcome.diagnostics[0].span is not None
         assert not isinstance(caught.value, nervix_ffi.TransactionError)
-        assert tx.fingerprint == before
-        failed = tx.execute(f"{RELAY} {SCHEMA} STOP;", check=False, timeout=PATIENCE)
+        assert tx.preview == before
+        failed = tx.execute(f"{RELAY} {SCHEMA} STOP;", check=False, timeout=TIMEOUT_S)
         assert failed.disposition == Disposition.FAILED
         assert [it.disposition for it in failed.statements] == [
             Disposition.COMPLETED,
@@ -251,7 +253,7 @@ def test_a_refused_statement_leaves_the_transaction_as_it_was(
         # The position follows what the outcome reported, so that the next one goes where it belongs.
         assert tx.status is not None
         assert tx.status.accepted == 2
-        tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=PATIENCE)
+        tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
     assert exists(node, "RELAY third")
     assert forbidden(node) == {}
 
@@ -261,18 +263,18 @@ def test_a_commit_is_of_the_preview_that_was_reviewed(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with session.transaction() as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
-        reviewed = tx.fingerprint
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        reviewed = tx.preview
         assert reviewed is not None
-        tx.execute(RELAY, timeout=PATIENCE)
+        tx.execute(RELAY, timeout=TIMEOUT_S)
         for _ in range(2):
             # Refused for as long as that preview is meant: it is not refreshed from the refusal.
             with pytest.raises(nervix_ffi.TransactionError) as caught:
-                tx.commit(expected=reviewed, timeout=PATIENCE)
+                tx.commit(expected=reviewed, timeout=TIMEOUT_S)
         assert caught.value.outcome.disposition == Disposition.PREVIEW_STALE
         assert not tx.finished
         assert not exists(node, "SCHEMA made")
-        assert tx.commit(expected=tx.fingerprint, timeout=PATIENCE).completed
+        assert tx.commit(expected=tx.preview, timeout=TIMEOUT_S).completed
     assert exists(node, "RELAY made_rows")
 
 
@@ -281,18 +283,18 @@ def test_a_commit_that_fails_says_which_operation_did(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with pytest.raises(nervix_ffi.TransactionError) as caught, session.transaction() as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=PATIENCE)
-        tx.execute("CREATE RELAY mine SCHEMA reading UNBRANCHED;", timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        tx.execute("CREATE RELAY mine SCHEMA reading UNBRANCHED;", timeout=TIMEOUT_S)
         node.control(
             "execute", domain=DOMAIN, statement="CREATE RELAY mine SCHEMA reading UNBRANCHED;"
         )
-        tx.execute("DESCRIBE TRANSACTION;", timeout=PATIENCE)  # Refreshes the stale preview.
+        tx.execute("DESCRIBE TRANSACTION;", timeout=TIMEOUT_S)  # Refreshes the stale preview.
     status = caught.value.status
     assert status is not None
     assert (status.state, status.failing_operation) == (TransactionState.FAILED, 2)
     assert status.error is not None
     assert "mine" in status.error
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("X-8")
@@ -300,14 +302,14 @@ def test_a_transaction_that_expired_says_so(
     session: nervix_ffi.Session, node: LoopbackNode
 ) -> None:
     with pytest.raises(nervix_ffi.TransactionError) as caught, session.transaction() as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("clock", frozen=True, advance="15m")
-        tx.execute(RELAY, timeout=PATIENCE)
+        tx.execute(RELAY, timeout=TIMEOUT_S)
     assert caught.value.status is not None
     assert caught.value.status.state == TransactionState.EXPIRED
     assert tx.finished
     assert not exists(node, "SCHEMA made")
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("X-8", "L-3")
@@ -315,16 +317,16 @@ def test_what_a_block_runs_after_its_transaction_expired_does_not_happen_outside
     session: nervix_ffi.Session, node: LoopbackNode
 ) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("clock", frozen=True, advance="15m")
-        assert not session.execute(RELAY, timeout=PATIENCE, check=False).completed
+        assert not session.execute(RELAY, timeout=TIMEOUT_S, check=False).completed
         commands = sent(node, "CommandRequest")
         for query in (SCHEMA, RELAY, "COMMIT;"):
-            refused = session.execute(query, timeout=PATIENCE, check=False)
+            refused = session.execute(query, timeout=TIMEOUT_S, check=False)
             assert refused.disposition == Disposition.FAILED
         assert sent(node, "CommandRequest") == commands
     assert not exists(node, "SCHEMA made")
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("X-8", "X-6", "D-5")
@@ -332,16 +334,16 @@ def test_a_transaction_that_expired_while_the_session_was_lost_says_so(
     session: nervix_ffi.Session, node: LoopbackNode
 ) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("transaction", action="expire")
         node.control("cut", how="abort")
         with pytest.raises(nervix_ffi.TransactionError):
-            tx.execute(RELAY, timeout=PATIENCE)
+            tx.execute(RELAY, timeout=TIMEOUT_S)
         # A block that swallows it does not end as if it had committed.
     assert not exists(node, "SCHEMA made")
     assert applied(node) == {}
     assert append.completed
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
     assert forbidden(node) == {}
 
 
@@ -350,20 +352,20 @@ def test_a_transaction_that_was_taken_over_is_not_taken_back(
     session: nervix_ffi.Session, node: LoopbackNode
 ) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("transaction", action="take_over")
         attaches = sent(node, "AttachTransactionRequest")
         for _ in range(2):
             with pytest.raises(nervix_ffi.TransactionError) as caught:
-                tx.execute(RELAY, timeout=PATIENCE)
+                tx.execute(RELAY, timeout=TIMEOUT_S)
             assert caught.value.outcome.disposition == Disposition.TRANSACTION_TAKEN_OVER
     assert sent(node, "AttachTransactionRequest") == attaches
     one = transactions(node)[0]
     assert (one["state"], one["session"], one["accepted"]) == ("OPEN", 0, 1)
     # The session is free for a transaction of its own.
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
     with session.transaction() as tx:
-        tx.execute(RELAY, timeout=PATIENCE)
+        tx.execute(RELAY, timeout=TIMEOUT_S)
     assert exists(node, "RELAY made_rows")
 
 
@@ -373,15 +375,15 @@ def test_a_transaction_that_is_not_attached_is_attached_again(
     node: LoopbackNode, session: nervix_ffi.Session, lose: str
 ) -> None:
     with session.transaction() as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         if lose == "detach":
             node.control("transaction", action="detach")
         else:
             node.control("cut", how=lose)
-        outcome = tx.execute(RELAY, timeout=PATIENCE)
+        outcome = tx.execute(RELAY, timeout=TIMEOUT_S)
         assert outcome.origin == Origin.EXECUTED
-        assert tx.fingerprint is not None
-        assert tx.fingerprint.position == 2
+        assert tx.preview is not None
+        assert tx.preview.position == 2
     assert sent(node, "AttachTransactionRequest") == 1
     assert exists(node, "RELAY made_rows")
     assert forbidden(node) == {}
@@ -402,15 +404,15 @@ def test_no_way_of_leaving_a_session_reverts_what_it_holds(node: LoopbackNode, h
         done = subprocess.run(
             [sys.executable, "-c", textwrap.dedent(code)],
             env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
-            timeout=PATIENCE,
+            timeout=TIMEOUT_S,
             check=False,
         )
         assert done.returncode == 0
     else:
         session = connect(node)
         tx = session.transaction()
-        tx.begin(timeout=PATIENCE)
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.begin(timeout=TIMEOUT_S)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         if how == "close":
             session.close()
         del session, tx
@@ -423,10 +425,10 @@ def test_no_way_of_leaving_a_session_reverts_what_it_holds(node: LoopbackNode, h
 def test_nothing_is_asked_for_that_a_transaction_forbids(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    session.attach_clock(timeout=PATIENCE)
-    readings = session.subscribe("readings", name="seen", timeout=PATIENCE)
+    session.attach_clock(timeout=TIMEOUT_S)
+    readings = session.subscribe("readings", name="seen", timeout=TIMEOUT_S)
     before = counts(node)["frames"]["in"]
-    with session.transaction(timeout=PATIENCE) as tx:
+    with session.transaction(timeout=TIMEOUT_S) as tx:
         for statement in (
             "CREATE SUBSCRIPTION other TO readings;",
             "DELETE SUBSCRIPTION seen;",
@@ -435,17 +437,17 @@ def test_nothing_is_asked_for_that_a_transaction_forbids(
             "USE annex;",
         ):
             with pytest.raises(nervix_ffi.CommandFailed, match="not sent while"):
-                session.execute(statement, timeout=PATIENCE)
+                session.execute(statement, timeout=TIMEOUT_S)
         for call in (session.open_producer, session.open_consumer):
             with pytest.raises(nervix_ffi.RejectedError) as caught:
-                call("anything", "id U32", timeout=PATIENCE)
+                call("anything", "id U32", timeout=TIMEOUT_S)
             assert caught.value.refusal == nervix_ffi.enums.OpenRefusal.IN_TRANSACTION
         # Events go on. A read is refused, and the transaction stays open.
         publish(node, 1, 2)
         assert read_ids(readings, 2) == [1, 2]
         with pytest.raises(nervix_ffi.CommandFailed):
-            session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
-        tx.execute(SCHEMA, timeout=PATIENCE)
+            session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
     after = counts(node)["frames"]["in"]
     assert {
         kind: after[kind] - before.get(kind, 0)
@@ -460,12 +462,12 @@ def test_nothing_is_asked_for_that_a_transaction_forbids(
 def test_a_new_session_has_clocks_and_subscriptions_back_before_the_transaction(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    clock = session.attach_clock(timeout=PATIENCE)
-    readings = session.subscribe("readings", timeout=PATIENCE)
-    with session.transaction(timeout=PATIENCE) as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
+    clock = session.attach_clock(timeout=TIMEOUT_S)
+    readings = session.subscribe("readings", timeout=TIMEOUT_S)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("cut", how="abort")
-        tx.execute(RELAY, timeout=PATIENCE)
+        tx.execute(RELAY, timeout=TIMEOUT_S)
     assert is_gap(next_event(readings), EventKind.INTERRUPTED)
     publish(node, 7)
     assert row_ids(next_event(readings)) == [7]
@@ -478,14 +480,14 @@ def test_a_new_session_has_clocks_and_subscriptions_back_before_the_transaction(
 def test_a_subscription_that_is_refused_again_waits_for_the_end_of_the_transaction(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    readings = session.subscribe("readings", timeout=PATIENCE)
-    with session.transaction(timeout=PATIENCE) as tx:
+    readings = session.subscribe("readings", timeout=TIMEOUT_S)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
         node.control("refuse_subscribe", count=1)
         node.control("cut", how="abort")
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         assert is_gap(next_event(readings), EventKind.INTERRUPTED)
         assert is_gap(next_event(readings), EventKind.RESTORATION_FAILED)
-        tx.execute(RELAY, timeout=PATIENCE)
+        tx.execute(RELAY, timeout=TIMEOUT_S)
         assert sent(node, "SubscribeRequest") == 2
     wait(node, subscriptions={"exactly": 1})
     publish(node, 7)
@@ -499,18 +501,18 @@ def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode
     with connect(node, retry_timeout=GIVES_UP) as session:
         with (  # noqa: PT012
             pytest.raises(nervix_ffi.UncertainError) as caught,
-            session.transaction(timeout=PATIENCE) as tx,
+            session.transaction(timeout=TIMEOUT_S) as tx,
         ):
-            tx.execute(SCHEMA, timeout=PATIENCE)
+            tx.execute(SCHEMA, timeout=TIMEOUT_S)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
             node.control("accept", mode="refuse")
-            tx.commit(timeout=PATIENCE)
+            tx.commit(timeout=TIMEOUT_S)
         assert caught.value.reference is not None
         assert caught.value.reference in str(caught.value)
         assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
         node.control("accept", mode="accept")
         assert caught.value.execution is not None
-        outcome = caught.value.execution.run(timeout=PATIENCE)
+        outcome = caught.value.execution.run(timeout=TIMEOUT_S)
         assert (outcome.completed, outcome.origin) == (True, Origin.RECOVERED)
         assert outcome.transaction is not None
         assert outcome.transaction.state == TransactionState.COMMITTED
@@ -525,21 +527,21 @@ def test_an_uncertain_commit_that_is_caught_is_asked_about_and_not_made_again(
     node: LoopbackNode, again: str
 ) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
-        with session.transaction(timeout=PATIENCE) as tx:
-            append = tx.execute(SCHEMA, timeout=PATIENCE)
+        with session.transaction(timeout=TIMEOUT_S) as tx:
+            append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
             node.control("accept", mode="refuse")
             with pytest.raises(nervix_ffi.UncertainError) as caught:
-                tx.commit(timeout=PATIENCE)
+                tx.commit(timeout=TIMEOUT_S)
             if again != "block":
                 with pytest.raises(nervix_ffi.InvalidArgumentError, match="may have happened"):
                     tx.revert()
             node.control("accept", mode="accept")
             if again == "commit":
-                assert tx.commit(timeout=PATIENCE).reference == caught.value.reference
+                assert tx.commit(timeout=TIMEOUT_S).reference == caught.value.reference
             elif again == "execution":
                 assert caught.value.execution is not None
-                caught.value.execution.run(timeout=PATIENCE)
+                caught.value.execution.run(timeout=TIMEOUT_S)
             assert tx.finished == (again != "block")
         assert tx.finished
         assert counts(node)["executed"][caught.value.reference] == 1
@@ -552,12 +554,12 @@ def test_a_block_that_gave_up_on_an_append_reverts(
     node: LoopbackNode, session: nervix_ffi.Session, when: str
 ) -> None:
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction() as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("delay", when=when, millis=1500)
         tx.execute(RELAY, timeout=0.5)
     assert tx.finished
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
-    assert session.execute(SCHEMA, timeout=PATIENCE).completed
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.blocking_only
@@ -568,15 +570,15 @@ def test_a_reviewed_commit_does_not_take_in_an_append_that_nobody_asked_about(
     with connect(node, retry_timeout=GIVES_UP) as session:
         with (  # noqa: PT012
             pytest.raises(nervix_ffi.TransactionError),
-            session.transaction(timeout=PATIENCE) as tx,
+            session.transaction(timeout=TIMEOUT_S) as tx,
         ):
-            tx.execute(SCHEMA, timeout=PATIENCE)
+            tx.execute(SCHEMA, timeout=TIMEOUT_S)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
             node.control("accept", mode="refuse")
             with pytest.raises(nervix_ffi.UncertainError):
-                tx.execute(RELAY, timeout=PATIENCE)
+                tx.execute(RELAY, timeout=TIMEOUT_S)
             node.control("accept", mode="accept")
-            tx.commit(expected=tx.fingerprint, timeout=PATIENCE)
+            tx.commit(expected=tx.preview, timeout=TIMEOUT_S)
         assert [it["state"] for it in transactions(node)] == ["REVERTED"]
         assert not exists(node, "SCHEMA made")
     assert forbidden(node) == {}
@@ -587,24 +589,24 @@ def test_what_the_session_runs_by_itself_is_part_of_the_transaction(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with session.transaction() as tx:
-        outcome = session.execute(SCHEMA, timeout=PATIENCE)
-        assert outcome.fingerprint is not None
+        outcome = session.execute(SCHEMA, timeout=TIMEOUT_S)
+        assert outcome.preview is not None
         node.control("transaction", action="take_over")
         calls: list[Callable[[], object]] = [
-            lambda: session.execute(RELAY, timeout=PATIENCE),
-            lambda: tx.execute(RELAY, timeout=PATIENCE),
-            lambda: tx.commit(timeout=PATIENCE),
-            lambda: tx.revert(timeout=PATIENCE),
+            lambda: session.execute(RELAY, timeout=TIMEOUT_S),
+            lambda: tx.execute(RELAY, timeout=TIMEOUT_S),
+            lambda: tx.commit(timeout=TIMEOUT_S),
+            lambda: tx.revert(timeout=TIMEOUT_S),
         ]
         for call in calls:
             with pytest.raises(nervix_ffi.TransactionError):
                 call()
         second = session.transaction()
-        second.begin(timeout=PATIENCE)
-        second.execute(SCHEMA, timeout=PATIENCE)
+        second.begin(timeout=TIMEOUT_S)
+        second.execute(SCHEMA, timeout=TIMEOUT_S)
     # Leaving the first block takes nothing from the transaction that the session holds by now.
     assert [it["state"] for it in transactions(node)] == ["OPEN", "OPEN"]
-    second.commit(timeout=PATIENCE)
+    second.commit(timeout=TIMEOUT_S)
     assert exists(node, "SCHEMA made")
 
 
@@ -614,7 +616,7 @@ def test_a_commit_that_is_under_way_is_waited_for(
     node: LoopbackNode, session: nervix_ffi.Session, execute: bool
 ) -> None:
     with session.transaction() as tx:
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control(
             "disposition",
             disposition="OutcomeUnknown",
@@ -622,7 +624,7 @@ def test_a_commit_that_is_under_way_is_waited_for(
             execute=execute,
             count=2,
         )
-        outcome = tx.commit(timeout=PATIENCE)
+        outcome = tx.commit(timeout=TIMEOUT_S)
     assert outcome.completed
     assert outcome.origin == (Origin.RECOVERED if execute else Origin.EXECUTED)
     assert applied(node) == {append.reference: 1}
@@ -632,21 +634,21 @@ def test_a_commit_that_is_under_way_is_waited_for(
 @pytest.mark.rule("X-3", "X-2", "E-3", "N-4")
 def test_an_uncertain_append_is_recovered_at_its_position(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
-        with session.transaction(timeout=PATIENCE) as tx:
-            tx.execute(SCHEMA, timeout=PATIENCE)
+        with session.transaction(timeout=TIMEOUT_S) as tx:
+            tx.execute(SCHEMA, timeout=TIMEOUT_S)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
             node.control("accept", mode="refuse")
             with pytest.raises(nervix_ffi.UncertainError) as caught:
-                tx.execute(RELAY, timeout=PATIENCE)
+                tx.execute(RELAY, timeout=TIMEOUT_S)
             assert tx.status is not None
             assert tx.status.accepted == 1
             node.control("accept", mode="accept")
             assert caught.value.execution is not None
-            outcome = caught.value.execution.run(timeout=PATIENCE)
+            outcome = caught.value.execution.run(timeout=TIMEOUT_S)
             assert outcome.origin == Origin.RECOVERED
-            assert outcome.fingerprint is not None
-            assert outcome.fingerprint.position == 2
-            tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=PATIENCE)
+            assert outcome.preview is not None
+            assert outcome.preview.position == 2
+            tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
         assert sum(applied(node).values()) == 3
     assert forbidden(node) == {}
 
@@ -656,37 +658,37 @@ def test_a_command_of_another_session_is_recovered_under_its_reference(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with session.transaction() as tx:
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
-        tx.commit(timeout=PATIENCE)
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
+        tx.commit(timeout=TIMEOUT_S)
     with connect(node) as other:
         recovered = other.prepare(SCHEMA, reference=append.reference, position=0).run(
-            timeout=PATIENCE
+            timeout=TIMEOUT_S
         )
         assert recovered.origin == Origin.RECOVERED
-        assert recovered.fingerprint == append.fingerprint
+        assert recovered.preview == append.preview
         moved = other.prepare(SCHEMA, reference=append.reference, position=1)
         with pytest.raises(nervix_ffi.CommandFailed) as caught:
-            moved.run(timeout=PATIENCE)
+            moved.run(timeout=TIMEOUT_S)
         assert caught.value.outcome.disposition == Disposition.EXECUTION_REFERENCE_CONFLICT
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="UUIDv7"):
             other.prepare(SCHEMA, reference="mine")
-        preview = nervix_ffi.Fingerprint("t", 1, bytes(32))
+        preview = nervix_ffi.PreviewId("t", 1, bytes(32))
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="COMMIT"):
-            other.prepare(SCHEMA, fingerprint=preview)
+            other.prepare(SCHEMA, preview=preview)
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="32 bytes"):
-            other.prepare("COMMIT;", fingerprint=nervix_ffi.Fingerprint("t", 1, b"short"))
+            other.prepare("COMMIT;", preview=nervix_ffi.PreviewId("t", 1, b"short"))
     assert applied(node) == {append.reference: 1}
 
 
 @pytest.mark.rule("X-6", "D-1", "D-5", "E-2")
 def test_the_leader_moves_between_any_two_commands_of_a_transaction(cluster: LoopbackNode) -> None:
     order = list(cluster.nodes)
-    with connect(cluster, cluster.leader) as session, session.transaction(timeout=PATIENCE) as tx:
+    with connect(cluster, cluster.leader) as session, session.transaction(timeout=TIMEOUT_S) as tx:
         for turn in range(5):
             cluster.control("leader", leader=order[(turn + 1) % 3])
-            outcome = tx.execute(f"CREATE SCHEMA turn{turn} (id U32);", timeout=PATIENCE)
-            assert outcome.fingerprint is not None
-            assert outcome.fingerprint.position == turn + 1
+            outcome = tx.execute(f"CREATE SCHEMA turn{turn} (id U32);", timeout=TIMEOUT_S)
+            assert outcome.preview is not None
+            assert outcome.preview.position == turn + 1
         cluster.control("leader", leader=order[0])
     assert sorted(applied(cluster).values()) == [1] * 5
     assert forbidden(cluster) == {}
@@ -805,17 +807,17 @@ def test_faults_at_random_leave_every_transaction_whole(cluster: LoopbackNode, s
     dice = random.Random(seed)
     expected: dict[str, int] = {}
     with connect(cluster, cluster.leader) as session:
-        session.attach_clock(timeout=PATIENCE)
-        session.subscribe("readings", timeout=PATIENCE)
+        session.attach_clock(timeout=TIMEOUT_S)
+        session.subscribe("readings", timeout=TIMEOUT_S)
         for round_ in range(8):
             kept = dice.random() < 0.8
-            with suppress(ZeroDivisionError), session.transaction(timeout=PATIENCE) as tx:
+            with suppress(ZeroDivisionError), session.transaction(timeout=TIMEOUT_S) as tx:
                 for step in range(dice.randint(1, 4)):
                     if dice.random() < 0.7:
                         disturb(cluster, dice)
                     names = [f"s{round_}_{step}_{number}" for number in range(dice.randint(1, 3))]
                     query = " ".join(f"CREATE SCHEMA {name} (id U32);" for name in names)
-                    outcome = tx.execute(query, timeout=PATIENCE)
+                    outcome = tx.execute(query, timeout=TIMEOUT_S)
                     assert outcome.reference is not None
                     if kept:
                         expected[outcome.reference] = len(names)
@@ -840,6 +842,6 @@ def test_a_begin_of_unknown_outcome_is_asked_about_until_it_is_known(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("disposition", disposition="OutcomeUnknown", execute=True, count=2)
-    with session.transaction(timeout=PATIENCE) as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
     assert [(it["state"], it["accepted"]) for it in transactions(node)] == [("COMMITTED", 1)]

@@ -12,7 +12,7 @@ from nervix_ffi.enums import Disposition
 from nervix_ffi.testing import LoopbackError, LoopbackNode
 from tests.integration.test_transactions import SCHEMA, applied, exists, forbidden, transactions
 from tests.integration.test_unfinished_transactions import LATER, leave_unreverted
-from tests.support import DOMAIN, PATIENCE, Running, connect, executed, wait
+from tests.support import DOMAIN, TIMEOUT_S, Running, connect, executed, wait
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -51,7 +51,7 @@ def test_a_block_whose_transaction_ended_by_itself_leaves_nothing_in_the_way(
     leave_unreverted(node, session)
     node.control("transaction", action=end)
     node.control("accept", mode="accept")
-    assert session.execute(LATER, timeout=PATIENCE).transaction is None
+    assert session.execute(LATER, timeout=TIMEOUT_S).transaction is None
     assert exists(node, "SCHEMA later")
 
 
@@ -60,8 +60,8 @@ def test_a_block_whose_transaction_ended_by_itself_leaves_nothing_in_the_way(
 def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(
     node: LoopbackNode, session: Session, lost: bool
 ) -> None:
-    with session.transaction(timeout=PATIENCE) as tx:
-        tx.execute(SCHEMA, timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         if lost:
             node.control("drop_reply", kind="CommandRequest")
         with pytest.raises(nervix_ffi.DeadlineError):
@@ -71,9 +71,9 @@ def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(
                 nervix_ffi.InvalidArgumentError,
                 match="a REVERT of the transaction may have happened",
             ):
-                tx.commit(timeout=PATIENCE)
+                tx.commit(timeout=TIMEOUT_S)
             node.control("cut", how="abort")
-    session.execute(LATER, timeout=PATIENCE)
+    session.execute(LATER, timeout=TIMEOUT_S)
     assert tx.finished
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
     assert exists(node, "SCHEMA later")
@@ -87,11 +87,11 @@ def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(
 def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
     node: LoopbackNode, session: Session, how: str
 ) -> None:
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     other: Running[nervix_ffi.Outcome] | None = None
     with (  # noqa: PT012
         pytest.raises((nervix_ffi.DeadlineError, nervix_ffi.CancelledError)) as caught,
-        session.transaction(timeout=PATIENCE) as tx,
+        session.transaction(timeout=TIMEOUT_S) as tx,
     ):
         if how == "outage":
             node.control("accept", mode="refuse")
@@ -100,7 +100,7 @@ def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
             cancel.trigger()
         elif how == "behind another":
             node.control("delay", kind="CommandRequest", when="before", count=1)
-            other = Running(lambda: session.execute("DESCRIBE TRANSACTION;", timeout=PATIENCE))
+            other = Running(lambda: session.execute("DESCRIBE TRANSACTION;", timeout=TIMEOUT_S))
             wait(node, held=1)
         try:
             tx.execute(SCHEMA, timeout=0 if how == "timeout" else 0.2, cancel=cancel)
@@ -113,14 +113,14 @@ def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
     assert execution is not None
     for _ in range(2):
         with pytest.raises(nervix_ffi.CommandFailed) as refused:
-            execution.run(timeout=PATIENCE)
+            execution.run(timeout=TIMEOUT_S)
         if how != "outage":
             # It may have been written to the connection that is gone; then the server refuses it.
             assert "nothing was sent" in refused.value.outcome.message
             assert executed(node, execution.reference) == 0
     # Nor in a transaction that comes later.
-    with session.transaction(timeout=PATIENCE):
-        assert execution.run(timeout=PATIENCE, check=False).disposition == Disposition.FAILED
+    with session.transaction(timeout=TIMEOUT_S):
+        assert execution.run(timeout=TIMEOUT_S, check=False).disposition == Disposition.FAILED
     assert not exists(node, "SCHEMA made")
     assert [it["state"] for it in transactions(node)] == ["REVERTED", "COMMITTED"]
 
@@ -133,10 +133,10 @@ def test_a_begin_whose_answer_was_lost_is_asked_about(node: LoopbackNode, sessio
     with pytest.raises(nervix_ffi.DeadlineError) as caught:
         tx.begin(timeout=0.5)
     node.control("accept", mode="accept")
-    assert tx.begin(timeout=PATIENCE).reference == caught.value.reference
+    assert tx.begin(timeout=TIMEOUT_S).reference == caught.value.reference
     assert tx.status.id == transactions(node)[0]["id"]
-    append = tx.execute(SCHEMA, timeout=PATIENCE)
-    tx.commit(timeout=PATIENCE)
+    append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
+    tx.commit(timeout=TIMEOUT_S)
     assert applied(node) == {append.reference: 1}
     assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
     assert executed(node, caught.value.reference) == 1
@@ -154,7 +154,7 @@ def test_what_is_prepared_after_a_block_that_could_not_revert_is_of_the_domain_s
     assert session.domain == DOMAIN
     execution = session.prepare(LATER)
     node.control("accept", mode="accept")
-    assert execution.run(timeout=PATIENCE).fingerprint is None
+    assert execution.run(timeout=TIMEOUT_S).preview is None
     assert domain_of(node, "SCHEMA later") == [DOMAIN]
 
 
@@ -162,9 +162,9 @@ def test_what_is_prepared_after_a_block_that_could_not_revert_is_of_the_domain_s
 def test_a_transaction_of_plain_commands_is_the_hosts_own_affair(
     node: LoopbackNode, session: Session
 ) -> None:
-    session.execute("BEGIN;", timeout=PATIENCE)
-    assert session.execute(SCHEMA, timeout=PATIENCE).fingerprint is not None
-    session.execute("COMMIT;", timeout=PATIENCE)
+    session.execute("BEGIN;", timeout=TIMEOUT_S)
+    assert session.execute(SCHEMA, timeout=TIMEOUT_S).preview is not None
+    session.execute("COMMIT;", timeout=TIMEOUT_S)
     assert exists(node, "SCHEMA made")
 
 
@@ -177,11 +177,11 @@ def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: s
         session = connect(node)
         if how == "failed":
             with pytest.raises(nervix_ffi.CommandFailed):
-                session.execute("SHOW CREATE SCHEMA nothing;", timeout=PATIENCE)
+                session.execute("SHOW CREATE SCHEMA nothing;", timeout=TIMEOUT_S)
         elif how == "not begun":
             with (
                 pytest.raises(nervix_ffi.CommandFailed),
-                session.transaction("nowhere", timeout=PATIENCE),
+                session.transaction("nowhere", timeout=TIMEOUT_S),
             ):
                 pytest.fail("it began")
         elif how == "not sent":
@@ -189,14 +189,14 @@ def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: s
             with pytest.raises(nervix_ffi.DeadlineError, match="was not sent"):
                 session.execute(LATER, timeout=0.05)
             node.control("accept", mode="accept")
-            session.execute(LATER, timeout=PATIENCE)
+            session.execute(LATER, timeout=TIMEOUT_S)
         else:
             with (  # noqa: PT012
                 pytest.raises(nervix_ffi.TransactionError),
-                session.transaction(timeout=PATIENCE) as tx,
+                session.transaction(timeout=TIMEOUT_S) as tx,
             ):
                 node.control("transaction", action="take_over")
-                tx.execute(SCHEMA, timeout=PATIENCE)
+                tx.execute(SCHEMA, timeout=TIMEOUT_S)
             del tx
         alive = weakref.ref(session)
         del session
@@ -223,12 +223,12 @@ def test_transactions_of_several_threads_are_each_told_their_own(
             fails = number % 3 == 0
             while True:
                 try:
-                    with session.transaction(timeout=PATIENCE) as tx:
-                        outcome = tx.execute(f"CREATE SCHEMA {name} (id U32);", timeout=PATIENCE)
-                        assert outcome.fingerprint is not None
+                    with session.transaction(timeout=TIMEOUT_S) as tx:
+                        outcome = tx.execute(f"CREATE SCHEMA {name} (id U32);", timeout=TIMEOUT_S)
+                        assert outcome.preview is not None
                         assert tx.status is not None
                         assert (tx.status.id, tx.status.accepted) == (
-                            outcome.fingerprint.transaction,
+                            outcome.preview.transaction,
                             1,
                         )
                         if fails:
@@ -237,7 +237,7 @@ def test_transactions_of_several_threads_are_each_told_their_own(
                                 domain=DOMAIN,
                                 statement=f"CREATE SCHEMA {name} (id U32);",
                             )
-                            tx.preview(timeout=PATIENCE)  # Refreshes the stale preview.
+                            tx.describe(timeout=TIMEOUT_S)  # Refreshes the stale preview.
                 except nervix_ffi.TransactionError as failure:
                     told.append((failure.status.id if failure.status else None, tx.status.id))
                     failed += 1
@@ -261,7 +261,7 @@ def test_transactions_of_several_threads_are_each_told_their_own(
         3 * (rounds - failing),
         3 * failing,
     )
-    assert session.execute(LATER, timeout=PATIENCE).transaction is None
+    assert session.execute(LATER, timeout=TIMEOUT_S).transaction is None
     assert forbidden(node) == {}
 
 

@@ -12,8 +12,8 @@ from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     GRAPH,
-    PATIENCE,
     SILENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -40,7 +40,7 @@ CREDENTIALS = {"username": "ada", "password": "pass:wörd ü"}
 def test_credentials_accompany_every_session(guarded: LoopbackNode) -> None:
     with connect(guarded, **CREDENTIALS) as session:
         guarded.control("cut", how="abort")
-        assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
     found = counts(guarded)
     assert [entry["user"] for entry in found["sessions"]["list"]] == ["ada", "ada"]
     assert found["calls"]["unauthenticated"] == 0
@@ -68,7 +68,7 @@ def test_credentials_refused_on_a_reconnection_end_the_session(guarded: Loopback
         guarded.control("auth", answer="unauthenticated", count=1000)
         guarded.control("cut", direction="in", when="before", kind="CommandRequest", how="abort")
         with pytest.raises(nervix_ffi.UncertainError) as caught:
-            session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+            session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         assert caught.value.reference is not None
         refused = counts(guarded)["calls"]["unauthenticated"]
         assert refused == 1
@@ -80,9 +80,9 @@ def test_credentials_refused_on_a_reconnection_end_the_session(guarded: Loopback
         with pytest.raises(nervix_ffi.ClosedError):
             drain()
         with pytest.raises(nervix_ffi.ClosedError):
-            session.suggest("SHOW ", timeout=PATIENCE)
+            session.suggest("SHOW ", timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.Error):
-            session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
+            session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
         assert counts(guarded)["calls"]["unauthenticated"] == refused
         assert "wörd" not in str(caught.value)
 
@@ -94,7 +94,7 @@ def test_a_node_that_cannot_verify_now_is_asked_again(node: LoopbackNode) -> Non
         assert counts(node)["calls"]["unavailable"] == 3
         node.control("auth", answer="unavailable", count=2)
         node.control("cut", how="reset")
-        assert session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE).completed
+        assert session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S).completed
     assert counts(node)["calls"]["unavailable"] == 5
 
 
@@ -122,19 +122,19 @@ def test_a_reply_that_never_comes_ends_the_session_after_the_request_timeout(
     with connect(node, request_timeout=SILENCE) as session:
         node.control("drop_reply", kind="SuggestRequest")
         with pytest.raises(nervix_ffi.TransportError):
-            session.suggest("SHOW ", timeout=PATIENCE)
-        assert session.suggest("SHOW ", timeout=PATIENCE) is not None
+            session.suggest("SHOW ", timeout=TIMEOUT_S)
+        assert session.suggest("SHOW ", timeout=TIMEOUT_S) is not None
     assert counts(node)["sessions"]["opened"] == 2
 
 
 @pytest.mark.rule("F-1", "RP-4a")
 def test_domains_are_listed_with_status_pace_and_start_version(node: LoopbackNode) -> None:
     with connect(node) as session:
-        session.execute("CREATE UNPACED DOMAIN another;", timeout=PATIENCE)
+        session.execute("CREATE UNPACED DOMAIN another;", timeout=TIMEOUT_S)
         session.execute(
-            "CREATE PACED DOMAIN ticking WITH PERIOD 100ms SKEW 50ms;", timeout=PATIENCE
+            "CREATE PACED DOMAIN ticking WITH PERIOD 100ms SKEW 50ms;", timeout=TIMEOUT_S
         )
-        listed = session.execute("LIST DOMAINS;", timeout=PATIENCE)
+        listed = session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
         assert [name for name in ("another", "lab", "ticking") if name in listed.message] == [
             "another",
             "lab",
@@ -156,10 +156,10 @@ def test_domains_are_listed_with_status_pace_and_start_version(node: LoopbackNod
 def test_a_reply_in_parts_is_one_reply(
     node: LoopbackNode, session: nervix_ffi.Session, size: int, notices: bool
 ) -> None:
-    whole = session.execute("SHOW CREATE SCHEMA reading;", timeout=PATIENCE).message
+    whole = session.execute("SHOW CREATE SCHEMA reading;", timeout=TIMEOUT_S).message
     node.control("parts", bytes=size, notices=notices, count=1000)
-    assert session.execute("SHOW CREATE SCHEMA reading;", timeout=PATIENCE).message == whole
-    assert "lab" in session.execute("LIST DOMAINS;", timeout=PATIENCE).message
+    assert session.execute("SHOW CREATE SCHEMA reading;", timeout=TIMEOUT_S).message == whole
+    assert "lab" in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
     with session.subscribe("sites", name="s") as subscription:
         assert subscription.schema.names == ("id", "site", "secret")
         node.control(
@@ -182,12 +182,12 @@ def test_the_parts_of_several_replies_may_be_mixed_with_rows(
 
         def suggest() -> None:
             while not stop.is_set():
-                session.suggest("SHOW ", timeout=PATIENCE)
+                session.suggest("SHOW ", timeout=TIMEOUT_S)
 
         calls = [Running(suggest) for _ in range(3)]
         for number in range(50):
             publish(node, number)
-            assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+            assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
         stop.set()
         for call in calls:
             call.result()
@@ -201,7 +201,7 @@ def test_a_session_lost_between_two_parts_delivers_nothing_of_the_reply(
 ) -> None:
     node.control("parts", bytes=16)
     node.control("cut", direction="out", when="after", kind="TransferPart", nth=2, how="abort")
-    outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+    outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
     assert outcome.completed
     assert outcome.origin == nervix_ffi.enums.Origin.RECOVERED
 
@@ -214,7 +214,7 @@ def test_no_more_than_64_requests_are_in_flight(node: LoopbackNode) -> None:
     """A hundred callers at once: the node would refuse the 65th, and nobody hears of it."""
     with connect(node) as session:
         node.control("delay", kind="SuggestRequest", when="before", count=64)
-        calls = [Running(lambda: session.suggest("SHOW ", timeout=PATIENCE)) for _ in range(100)]
+        calls = [Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S)) for _ in range(100)]
         wait(node, held=64)
         assert sent(node, "SuggestRequest") <= 64
         node.control("release")

@@ -22,8 +22,8 @@ from nervix_ffi.testing import LoopbackNode
 from tests.conformance.wire.writer import encoded, server_frame
 from tests.support import (
     GIVES_UP,
-    PATIENCE,
     SILENCE,
+    TIMEOUT_S,
     Running,
     connect,
     executed,
@@ -75,7 +75,7 @@ def deadline_before(node: LoopbackNode, execution: nervix_ffi.Execution) -> nerv
 
 def cancel(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     node.control("delay", when="after")
-    token = nervix_ffi.Cancel()
+    token = nervix_ffi.CancelToken()
     call = Running(lambda: execution.run(cancel=token))
     wait(node, held=1)
     token.trigger()
@@ -84,22 +84,22 @@ def cancel(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Er
 
 def lost(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     no_way_back(node, direction="out", when="before", kind="CommandOutcome")
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def lost_before(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     no_way_back(node, direction="in", when="before", kind="CommandRequest")
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def never_answered(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     node.control("drop_reply", kind="CommandRequest", count=1000)
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def silent(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     node.control("delay", when="after")
-    call = Running(lambda: execution.run(timeout=PATIENCE))
+    call = Running(lambda: execution.run(timeout=TIMEOUT_S))
     wait(node, held=1)
     node.control("silence")
     node.control("accept", mode="stall")
@@ -114,7 +114,7 @@ def unknown(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.E
         count=1000,
         message="the leader changed",
     )
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def unknown_undone(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
@@ -125,32 +125,32 @@ def unknown_undone(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervi
         count=1000,
         message="the leader changed",
     )
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def too_large(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     node.control("reject", reason="ReplyTooLarge")
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def refused_after_doubt(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     # The first attempt took effect; that the second one is refused says nothing about it.
     node.control("cut", how="abort", direction="out", when="before", kind="CommandOutcome")
     node.control("reject", reason="InvalidRequest", nth=2)
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def malformed(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     node.control("corrupt", kind="CommandOutcome", what="truncated")
     node.control("accept", mode="refuse")
-    return failure_of(lambda: execution.run(timeout=PATIENCE))
+    return failure_of(lambda: execution.run(timeout=TIMEOUT_S))
 
 
 def cancelled_by_the_server(
     node: LoopbackNode, execution: nervix_ffi.Execution, stage: int
 ) -> nervix_ffi.Error:
     node.control("delay", when="after" if stage == AFTER else "before")
-    call = Running(lambda: execution.run(timeout=PATIENCE))
+    call = Running(lambda: execution.run(timeout=TIMEOUT_S))
     wait(node, held=1)
     reply = ("Reply", {"request_id": 1, "body": ("RequestCancelled", {"stage": stage})})
     node.control("inject", frame=encoded(server_frame(reply)))
@@ -212,7 +212,7 @@ def test_a_command_of_unknown_outcome_is_told_straight_and_recovered(
         assert not KNOWN.search(said), said
         assert executed(node, execution.reference) == times
         everything_works_again(node)
-        outcome = execution.run(timeout=PATIENCE)
+        outcome = execution.run(timeout=TIMEOUT_S)
         assert (outcome.completed, outcome.reference) == (True, execution.reference)
         assert executed(node, execution.reference) == 1
 
@@ -237,7 +237,7 @@ def test_ctrl_c_says_nothing_of_the_command(node: LoopbackNode) -> None:
         assert (carried["execution"], carried["reference"]) == (execution, execution.reference)
         assert executed(node, execution.reference) == 1
         node.control("release")
-        assert execution.run(timeout=PATIENCE).completed
+        assert execution.run(timeout=TIMEOUT_S).completed
         assert executed(node, execution.reference) == 1
 
 
@@ -249,7 +249,7 @@ def test_a_session_that_is_closed_under_a_command_says_where_to_ask(
     session = connect(node)
     execution = session.prepare(CREATE)
     node.control("delay", when=when)
-    call = Running(lambda: execution.run(timeout=PATIENCE))
+    call = Running(lambda: execution.run(timeout=TIMEOUT_S))
     wait(node, held=1)
     session.close()
     failure = failure_of(call.result)
@@ -264,7 +264,7 @@ def test_a_session_that_is_closed_under_a_command_says_where_to_ask(
     node.control("clear")
     with connect(node) as other:
         again = other.prepare(CREATE, reference=failure.reference)
-        assert again.run(timeout=PATIENCE).completed
+        assert again.run(timeout=TIMEOUT_S).completed
     assert executed(node, execution.reference) == 1
 
 
@@ -272,7 +272,7 @@ def test_a_session_that_is_closed_under_a_command_says_where_to_ask(
 def test_an_answer_that_was_lost_is_asked_for_and_nobody_notices(node: LoopbackNode) -> None:
     node.control("cut", how="abort", direction="out", when="before", kind="CommandOutcome")
     with connect(node) as session:
-        outcome = session.execute(CREATE, timeout=PATIENCE)
+        outcome = session.execute(CREATE, timeout=TIMEOUT_S)
     assert (outcome.completed, outcome.origin) == (True, Origin.RECOVERED)
     assert executed(node, outcome.reference) == 1
 
@@ -290,13 +290,13 @@ def test_a_command_that_was_never_sent_is_called_that(node: LoopbackNode) -> Non
         failure = failure_of(lambda: execution.run(timeout=0.1))
         assert isinstance(failure, nervix_ffi.DeadlineError)
         assert "was not sent" in str(failure)
-        failure = failure_of(lambda: execution.run(timeout=PATIENCE))
+        failure = failure_of(lambda: execution.run(timeout=TIMEOUT_S))
         assert not isinstance(failure, nervix_ffi.UncertainError)
         assert "was not sent" in str(failure)
         assert failure.reference == execution.reference
         assert executed(node, execution.reference) == 0
         node.control("accept", mode="accept")
-        assert execution.run(timeout=PATIENCE).completed
+        assert execution.run(timeout=TIMEOUT_S).completed
 
 
 # ---- settlements
@@ -306,14 +306,14 @@ def delivered(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> tuple[nervix_ffi.Consumer, nervix_ffi.Delivery]:
     """A consumer and its first delivery, of row 1."""
-    producer(session, "held").submit(rows(1), timeout=PATIENCE)
+    producer(session, "held").submit(rows(1), timeout=TIMEOUT_S)
     taking = consumer(session)
-    return taking, taking.next(timeout=PATIENCE)
+    return taking, taking.next(timeout=TIMEOUT_S)
 
 
 def read(taking: nervix_ffi.Consumer) -> tuple[bytes, list[int]]:
     """The identity and the rows of the next delivery, which is left as it is."""
-    with taking.next(timeout=PATIENCE) as delivery:
+    with taking.next(timeout=TIMEOUT_S) as delivery:
         return delivery.identity, ids(delivery)
 
 
@@ -330,7 +330,7 @@ def test_a_settlement_that_is_given_up_may_have_been_made(
             failure = failure_of(lambda: delivery.ack(timeout=0.5))
             assert isinstance(failure, nervix_ffi.DeadlineError)
         else:
-            token = nervix_ffi.Cancel()
+            token = nervix_ffi.CancelToken()
             call = Running(lambda: delivery.ack(cancel=token))
             wait(node, held=1)
             token.trigger()
@@ -339,8 +339,8 @@ def test_a_settlement_that_is_given_up_may_have_been_made(
         assert "may have been settled" in str(failure)
         node.control("release")
         # Asked again, the server says what is so.
-        assert delivery.ack(timeout=PATIENCE) is Settlement.CONFIRMED
-        producer(session, "held").submit(rows(2), timeout=PATIENCE)
+        assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
+        producer(session, "held").submit(rows(2), timeout=TIMEOUT_S)
         assert read(taking)[1] == [2]
 
 
@@ -354,15 +354,15 @@ def test_a_settlement_that_was_given_up_and_cannot_be_asked_about_stays_open(
         node.control("delay", kind="SettleEmitterBatchRequest", when=when)
         failure_of(lambda: delivery.ack(timeout=0.5))
         node.control("cut", how="abort")
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
-        failure = failure_of(lambda: delivery.ack(timeout=PATIENCE))
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
+        failure = failure_of(lambda: delivery.ack(timeout=TIMEOUT_S))
         assert isinstance(failure, nervix_ffi.RejectedError)
         # It was not sent to the new attachment, and whether the first one was made is not known here.
         assert "unless it was settled before" in str(failure)
         assert sent(node, "SettleEmitterBatchRequest") == 1
-        producer(session, "held").submit(rows(2), timeout=PATIENCE)
+        producer(session, "held").submit(rows(2), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.InterruptedReadError):
-            taking.next(timeout=PATIENCE)
+            taking.next(timeout=TIMEOUT_S)
         seen = [read(taking)[1]]
         if when == "before":
             seen.append(read(taking)[1])
@@ -377,11 +377,11 @@ def test_a_settlement_whose_session_is_lost_is_uncertain(node: LoopbackNode, whe
         node.control(
             "cut", how="abort", direction="in", kind="SettleEmitterBatchRequest", when=when
         )
-        failure = failure_of(lambda: delivery.ack(timeout=PATIENCE))
+        failure = failure_of(lambda: delivery.ack(timeout=TIMEOUT_S))
         assert isinstance(failure, nervix_ffi.UncertainError)
         assert "may have been settled" in str(failure)
         with pytest.raises(nervix_ffi.InterruptedReadError):
-            taking.next(timeout=PATIENCE)
+            taking.next(timeout=TIMEOUT_S)
         if when == "before":
             assert read(taking)[0] == delivery.identity
         else:
@@ -398,7 +398,7 @@ def test_a_settlement_that_came_too_late_says_nothing_of_earlier_ones(node: Loop
             "answer",
             **{"kind": "SettleEmitterBatchRequest", "with": "StaleReference", "execute": True},
         )
-        failure = failure_of(lambda: delivery.ack(timeout=PATIENCE))
+        failure = failure_of(lambda: delivery.ack(timeout=TIMEOUT_S))
         assert isinstance(failure, nervix_ffi.SettlementFailed)
         assert failure.settlement is Settlement.STALE_REFERENCE
         assert "unless it was settled before" in str(failure)
@@ -421,14 +421,14 @@ def test_a_batch_of_unknown_outcome_may_have_been_processed_and_is_not_sent_agai
             answer(node, "SubmitBatchRequest", cause, execute=done)
         taking = consumer(other)
         feeding = producer(session, "held")
-        submission = feeding.submit(rows(1), timeout=PATIENCE)
+        submission = feeding.submit(rows(1), timeout=TIMEOUT_S)
         if done:
             # Completing it is what the answer is in place of.
-            with taking.next(timeout=PATIENCE) as delivery:
+            with taking.next(timeout=TIMEOUT_S) as delivery:
                 assert ids(delivery) == [1]
-                delivery.ack(timeout=PATIENCE)
+                delivery.ack(timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.errors.OutcomeUnknown) as caught:
-            submission.result(timeout=PATIENCE)
+            submission.result(timeout=TIMEOUT_S)
         outcome = caught.value.outcome
         assert outcome.result is SubmissionResult.OUTCOME_UNKNOWN
         names = {
@@ -451,8 +451,8 @@ def test_a_submission_that_nobody_waits_for_is_still_under_way(node: LoopbackNod
         submission = failure.submission
         assert submission is not None
         assert feeding.pending() == [submission]
-        with taking.next(timeout=PATIENCE) as delivery:
+        with taking.next(timeout=TIMEOUT_S) as delivery:
             assert ids(delivery) == [1]
-            delivery.ack(timeout=PATIENCE)
-        assert submission.result(timeout=PATIENCE).completed
+            delivery.ack(timeout=TIMEOUT_S)
+        assert submission.result(timeout=TIMEOUT_S).completed
         assert resends(node) == 0

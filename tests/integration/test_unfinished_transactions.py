@@ -18,7 +18,7 @@ from tests.integration.test_transactions import (
     forbidden,
     transactions,
 )
-from tests.support import DOMAIN, GIVES_UP, PATIENCE, connect, counts, sent
+from tests.support import DOMAIN, GIVES_UP, TIMEOUT_S, connect, counts, sent
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -31,7 +31,7 @@ def leave_unreverted(
 ) -> nervix_ffi.Transaction:
     """A block that raised while no node could be reached. The node is reachable again once ``accept`` says so."""
     with pytest.raises(ZeroDivisionError), session.transaction(domain, timeout=1.0) as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("accept", mode="refuse")
         node.control("cut", how="abort")
         _ = 1 / 0
@@ -57,8 +57,8 @@ def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(
         with pytest.raises(nervix_ffi.DeadlineError):
             call()
     node.control("accept", mode="accept")
-    outcome = session.execute(LATER, timeout=PATIENCE)
-    assert (outcome.fingerprint, outcome.transaction) == (None, None)
+    outcome = session.execute(LATER, timeout=TIMEOUT_S)
+    assert (outcome.preview, outcome.transaction) == (None, None)
     assert exists(node, "SCHEMA later")
     assert tx.finished
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
@@ -74,7 +74,7 @@ def test_what_follows_such_a_block_is_of_the_domain_selected_before(
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     leave_unreverted(node, session, "annex")
     node.control("accept", mode="accept")
-    assert session.execute(LATER, timeout=PATIENCE).completed
+    assert session.execute(LATER, timeout=TIMEOUT_S).completed
     assert session.domain == DOMAIN
     assert exists(node, "SCHEMA later")
 
@@ -94,19 +94,19 @@ def test_what_follows_a_commit_of_unknown_outcome_is_no_part_of_it(
     with connect(node, retry_timeout=GIVES_UP) as session:
         with (  # noqa: PT012
             pytest.raises(nervix_ffi.UncertainError) as caught,
-            session.transaction(timeout=PATIENCE) as tx,
+            session.transaction(timeout=TIMEOUT_S) as tx,
         ):
-            append = tx.execute(SCHEMA, timeout=PATIENCE)
+            append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
             node.control("cut", when="before", how="abort", **lost)
             node.control("accept", mode="refuse")
-            tx.commit(timeout=PATIENCE)
+            tx.commit(timeout=TIMEOUT_S)
         node.control("accept", mode="accept")
         if again == "execution":
             assert caught.value.execution is not None
-            outcome = caught.value.execution.run(timeout=PATIENCE)
+            outcome = caught.value.execution.run(timeout=TIMEOUT_S)
             assert outcome.completed
-        later = session.execute(LATER, timeout=PATIENCE)
-        assert (later.fingerprint, later.transaction) == (None, None)
+        later = session.execute(LATER, timeout=TIMEOUT_S)
+        assert (later.preview, later.transaction) == (None, None)
         assert tx.finished
     # It was asked about, neither reverted nor made a second time.
     assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
@@ -126,10 +126,10 @@ def test_what_follows_a_begin_of_unknown_outcome_is_no_part_of_it(
     with pytest.raises(nervix_ffi.DeadlineError, match="was not sent"):
         session.execute(LATER, timeout=0.5)
     node.control("accept", mode="accept")
-    with session.transaction(timeout=PATIENCE) as tx:
-        tx.execute(RELAY.replace("SCHEMA made", "SCHEMA reading"), timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute(RELAY.replace("SCHEMA made", "SCHEMA reading"), timeout=TIMEOUT_S)
     assert [it["state"] for it in transactions(node)] == ["REVERTED", "COMMITTED"]
-    assert session.execute(LATER, timeout=PATIENCE).transaction is None
+    assert session.execute(LATER, timeout=TIMEOUT_S).transaction is None
     assert exists(node, "SCHEMA later")
 
 
@@ -142,7 +142,7 @@ def test_eight_threads_wait_for_the_end_that_one_of_them_brings_about(
     reverts = sent(node, "CommandRequest")
     with ThreadPoolExecutor(8) as threads:
         calls = [
-            threads.submit(session.execute, f"CREATE SCHEMA later{i} (id U32);", timeout=PATIENCE)
+            threads.submit(session.execute, f"CREATE SCHEMA later{i} (id U32);", timeout=TIMEOUT_S)
             for i in range(8)
         ]
         node.control("accept", mode="accept")
@@ -157,16 +157,16 @@ def test_eight_threads_wait_for_the_end_that_one_of_them_brings_about(
 def test_a_commit_that_was_never_sent_leaves_the_block_to_revert(
     node: LoopbackNode, session: nervix_ffi.Session, how: str
 ) -> None:
-    cancel = nervix_ffi.Cancel()
+    cancel = nervix_ffi.CancelToken()
     with (  # noqa: PT012
         pytest.raises((nervix_ffi.DeadlineError, nervix_ffi.CancelledError)),
         session.transaction(cancel=cancel) as tx,
     ):
-        tx.execute(SCHEMA, timeout=PATIENCE)
+        tx.execute(SCHEMA, timeout=TIMEOUT_S)
         if how == "timeout":
             tx.commit(timeout=0)
         cancel.trigger()
-    assert session.execute(LATER, timeout=PATIENCE).transaction is None
+    assert session.execute(LATER, timeout=TIMEOUT_S).transaction is None
     assert [it["state"] for it in transactions(node)] == ["REVERTED"]
     assert exists(node, "SCHEMA later")
 
@@ -175,20 +175,20 @@ def test_a_commit_that_was_never_sent_leaves_the_block_to_revert(
 @pytest.mark.rule("E-4", "X-5")
 def test_a_commit_whose_record_expired_is_not_made_again(node: LoopbackNode) -> None:
     with connect(node, retry_timeout=GIVES_UP) as session:
-        tx = session.transaction(timeout=PATIENCE)
-        tx.begin(timeout=PATIENCE)
-        append = tx.execute(SCHEMA, timeout=PATIENCE)
+        tx = session.transaction(timeout=TIMEOUT_S)
+        tx.begin(timeout=TIMEOUT_S)
+        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
         node.control("accept", mode="refuse")
         with pytest.raises(nervix_ffi.UncertainError) as caught:
-            tx.commit(timeout=PATIENCE)
+            tx.commit(timeout=TIMEOUT_S)
         node.control("accept", mode="accept")
         node.control("expire", reference=caught.value.reference)
         with pytest.raises(nervix_ffi.errors.ReferenceExpired) as again:
-            tx.commit(timeout=PATIENCE)
+            tx.commit(timeout=TIMEOUT_S)
         assert again.value.reference == caught.value.reference
         commands = sent(node, "CommandRequest")
         with pytest.raises(nervix_ffi.TransactionError):
-            tx.commit(timeout=PATIENCE)
+            tx.commit(timeout=TIMEOUT_S)
         assert sent(node, "CommandRequest") == commands
     assert applied(node) == {append.reference: 1}

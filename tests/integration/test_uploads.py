@@ -12,7 +12,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import GIVES_UP, PATIENCE, Running, connect, counts, full_disk, wait
+from tests.support import GIVES_UP, TIMEOUT_S, Running, connect, counts, full_disk, wait
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -32,12 +32,12 @@ def tree(tmp_path: Path) -> Path:
 def session(node: LoopbackNode) -> Iterator[nervix_ffi.Session]:
     """A session with a node that has the resource."""
     with connect(node) as opened:
-        opened.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        opened.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         yield opened
 
 
 def upload(session: nervix_ffi.Session, tree: Path, **options: Any) -> nervix_ffi.Outcome:
-    options.setdefault("timeout", PATIENCE)
+    options.setdefault("timeout", TIMEOUT_S)
     return session.execute(f"UPLOAD RESOURCE prices VERSION '{tree}';", **options)
 
 
@@ -110,7 +110,7 @@ def test_the_reply_to_another_upload_is_no_answer(
 @pytest.mark.rule("U-4", "D-1")
 def test_an_upload_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, tree: Path) -> None:
     with connect(cluster, cluster.followers[0]) as session:
-        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         cluster.control("call", kind="UploadResource", hold=True, frames=2)
         call = Running(lambda: upload(session, tree))
         wait(cluster, held=1)
@@ -125,13 +125,13 @@ def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
     node: LoopbackNode, tree: Path
 ) -> None:
     with connect(node, request_timeout=0.5, retry_timeout=GIVES_UP, archive_timeout=0.5) as session:
-        session.execute("CREATE RESOURCE prices;", timeout=PATIENCE)
+        session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         node.control("call", kind="UploadResource", hold=True, execute=True, count=1000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
             upload(session, tree)
         node.control("clear")
         assert caught.value.execution is not None
-        assert caught.value.execution.run(timeout=PATIENCE).upload == nervix_ffi.Upload(version=1)
+        assert caught.value.execution.run(timeout=TIMEOUT_S).upload == nervix_ffi.Upload(version=1)
 
 
 @pytest.mark.blocking_only

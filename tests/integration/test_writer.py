@@ -14,7 +14,7 @@ import pytest
 
 from nervix_ffi import WriterStats, aio, errors
 from nervix_ffi.enums import SubmissionResult
-from tests.support import DOMAIN, PATIENCE, node_with
+from tests.support import DOMAIN, TIMEOUT_S, node_with
 from tests.support.both_apis import both_apis
 from tests.support.endpoints import GRAPH, answer, execute, ids, resends, rows
 
@@ -36,13 +36,13 @@ async def test_batch_is_sent_when_full_or_after_linger(node, api):
         session.subscribe("quiet") as arrived,
     ):
         await producer.writer().write({"id": 0})
-        assert (await arrived.to_arrow(1, timeout=PATIENCE))["id"].to_pylist() == [0]
+        assert (await arrived.to_arrow(1, timeout=TIMEOUT_S))["id"].to_pylist() == [0]
         writer = producer.writer(linger=NEVER, batch_rows=3)
         receipts = [await writer.write(row) for row in rows(1, 2, 3, 4)]
-        assert (await arrived.to_arrow(3, timeout=PATIENCE)).to_pylist() == rows(1, 2, 3)
-        assert (await receipts[0].result(timeout=PATIENCE)).completed
+        assert (await arrived.to_arrow(3, timeout=TIMEOUT_S)).to_pylist() == rows(1, 2, 3)
+        assert (await receipts[0].result(timeout=TIMEOUT_S)).completed
         assert receipts[3].outcome is None
-        await producer.flush(timeout=PATIENCE)
+        await producer.flush(timeout=TIMEOUT_S)
         assert receipts[3].outcome.completed
         await writer.write({"id": 5})
     assert writer.stats() == WriterStats(completed=5)
@@ -66,7 +66,7 @@ async def test_bad_or_changed_row_affects_no_other(node, api):
                 row.clear()
                 with pytest.raises(errors.DataError):
                     await writer.write(bad_row)
-        assert (await arrived.to_arrow(len(good), timeout=PATIENCE)).to_pylist() == good
+        assert (await arrived.to_arrow(len(good), timeout=TIMEOUT_S)).to_pylist() == good
 
 
 @both_apis
@@ -81,12 +81,12 @@ async def test_backpressure_and_close_that_times_out(node, api):
             batch_rows=1, buffer_batches=1, ordered=True, on_failure=failures.append
         )
         for row in rows(0, 1):
-            await writer.write(row, timeout=PATIENCE)
+            await writer.write(row, timeout=TIMEOUT_S)
         with pytest.raises(errors.DeadlineError):
             await writer.write({"id": 99}, timeout=0.05)
-        await (await consumer.next(timeout=PATIENCE)).ack()
-        await writer.write({"id": 2}, timeout=PATIENCE)
-        async with await consumer.next(timeout=PATIENCE) as delivery:
+        await (await consumer.next(timeout=TIMEOUT_S)).ack()
+        await writer.write({"id": 2}, timeout=TIMEOUT_S)
+        async with await consumer.next(timeout=TIMEOUT_S) as delivery:
             assert ids(delivery) == [1]
             with pytest.raises(errors.DeadlineError):
                 await writer.close(timeout=0)
@@ -104,7 +104,7 @@ async def test_slow_batch_does_not_delay_later_receipts(node, api):
         node.control("delay", kind=SUBMIT, count=1)
         writer = producer.writer(batch_rows=1)
         slow, fast = [await writer.write(row) for row in rows(0, 1)]
-        await fast.result(timeout=PATIENCE)
+        await fast.result(timeout=TIMEOUT_S)
         with pytest.raises(errors.DeadlineError):
             await slow.result(timeout=0)
         node.control("release")
@@ -125,9 +125,9 @@ async def test_unhandled_failures_raise_once(node, api):
             answer(node, SUBMIT, "OwnerLost")
             receipt = await writer.write(*rows(number))
             with pytest.raises(errors.OutcomeUnknown):
-                await receipt.result(timeout=PATIENCE)
+                await receipt.result(timeout=TIMEOUT_S)
             with pytest.raises(errors.OutcomeUnknown) as caught:
-                await (producer if callback else writer).flush(timeout=PATIENCE)
+                await (producer if callback else writer).flush(timeout=TIMEOUT_S)
             assert [batch.rows for batch in caught.value.failed_rows] == [rows(number)]
             await writer.close()
     assert resends(node) == 0
@@ -145,13 +145,13 @@ async def test_callback_can_write_to_a_full_buffer(node, api):
         writer = producer.writer(batch_rows=1, buffer_batches=1, ordered=True, on_failure=retry)
         answer(node, SUBMIT, "Draining")
         for row in rows(0, 1, 2):
-            await writer.write(row, timeout=PATIENCE)
+            await writer.write(row, timeout=TIMEOUT_S)
     assert writer.stats() == WriterStats(completed=3, not_admitted=1)
 
 
 @both_apis
 async def test_block_that_raises_flushes_and_warns(node, api, caplog, monkeypatch):
-    monkeypatch.setattr(f"{api.Producer.__module__}.EXIT_FLUSH_TIMEOUT_S", PATIENCE)
+    monkeypatch.setattr(f"{api.Producer.__module__}.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
     async with api.connect(node.uri, domain=DOMAIN) as session:
         answer(node, SUBMIT, "Draining")
         with pytest.raises(KeyError):  # noqa: PT012
@@ -175,7 +175,7 @@ async def test_stopped_domain_ends_the_writer(node, api):
         execute(node, "STOP;")
         with pytest.raises(errors.ReopenRequiredError) as caught:  # noqa: PT012
             for number in range(1000):
-                await (await writer.write({"id": number})).result(check=False, timeout=PATIENCE)
+                await (await writer.write({"id": number})).result(check=False, timeout=TIMEOUT_S)
         assert caught.value.reason is not None
         await writer.close()
         assert states(failures) == [(n, SubmissionResult.NOT_ADMITTED) for n in range(number)]
@@ -230,9 +230,9 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
 
     def run_threads():
         def write(first):
-            start.wait(PATIENCE)
+            start.wait(TIMEOUT_S)
             for number in numbers(first):
-                receipts[number] = writer.write({"id": number}, timeout=PATIENCE)
+                receipts[number] = writer.write({"id": number}, timeout=TIMEOUT_S)
 
         start = threading.Barrier(8)
         with node.connect() as other, other.open_producer("quick") as producer:
@@ -243,7 +243,7 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
     async def run_tasks():
         async def write(first):
             for number in numbers(first):
-                receipts[number] = await writer.write({"id": number}, timeout=PATIENCE)
+                receipts[number] = await writer.write({"id": number}, timeout=TIMEOUT_S)
 
         async with (
             aio.connect(node.uri, domain=DOMAIN) as other,
@@ -256,7 +256,7 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
     def receive(subscription):
         arrived = []
         while count not in arrived[-1:]:
-            arrived += [row["id"] for row in subscription.next(timeout=PATIENCE).rows()]
+            arrived += [row["id"] for row in subscription.next(timeout=TIMEOUT_S).rows()]
         return arrived[:-1]
 
     with session.subscribe("quiet") as subscription, ThreadPoolExecutor(1) as reader:

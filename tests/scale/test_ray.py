@@ -78,7 +78,7 @@ def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:
         submission = till.submit(batch)
         clock, execution = session.attach_clock(), session.prepare("STOP;")
         handles = session, till, batch, submission, shop.sales, shop.sales.next(), clock, execution
-        for handle in (*handles, clock.read(), nervix_ffi.Cancel()):
+        for handle in (*handles, clock.read(), nervix_ffi.CancelToken()):
             with pytest.raises(TypeError, match=r"belongs to this process; \w+"):
                 pickle.dumps(handle)
 

@@ -102,7 +102,7 @@ class Hammer:
 
     def limit(self, chance: random.Random) -> dict[str, Any]:
         """A short deadline, a token that another thread may trigger, or both."""
-        cancel = nervix_ffi.Cancel()
+        cancel = nervix_ffi.CancelToken()
         self.cancels.put(cancel)
         return {
             "timeout": chance.choice([0.0, 0.001, 0.01, 0.1]),

@@ -12,7 +12,7 @@ import pytest
 from nervix_ffi import Rows
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, GRAPH, PATIENCE, SEARCH, connect, is_gap, reading
+from tests.support import DOMAIN, GRAPH, SEARCH, TIMEOUT_S, connect, is_gap, reading
 
 EVENTS = 40_000 if SEARCH is None else 1_000_000
 WARM = 1_000
@@ -46,7 +46,7 @@ def measure() -> tuple[int, int]:
             for _ in range(count // ROUND):
                 node.control("flood", domain=DOMAIN, relay="readings", rows=rows, times=ROUND)
                 for turn in range(ROUND):
-                    event = subscription.next(timeout=PATIENCE)
+                    event = subscription.next(timeout=TIMEOUT_S)
                     assert isinstance(event, Rows), event
                     use(event, turn)
 
@@ -102,7 +102,7 @@ def test_sessions_leave_no_descriptors_and_no_threads_behind() -> None:
             subscription = session.subscribe("readings")
             if turn % 3 == 0:
                 node.control("cut", how="abort")
-                assert is_gap(subscription.next(timeout=PATIENCE), EventKind.INTERRUPTED)
+                assert is_gap(subscription.next(timeout=TIMEOUT_S), EventKind.INTERRUPTED)
             if turn % 2:
                 session.close()
             del session, subscription
@@ -138,7 +138,7 @@ def test_objects_are_freed_in_every_order() -> None:
             execution = session.prepare("SHOW CLUSTER STATUS;")
             subscription = session.subscribe("readings")
             node.control("publish", domain=DOMAIN, relay="readings", rows=[reading(1, "note")])
-            event = subscription.next(timeout=PATIENCE)
+            event = subscription.next(timeout=TIMEOUT_S)
             assert isinstance(event, Rows)
             view, column, batch = event.frame, event.column("id"), event.to_arrow()
             held = [session, execution, subscription, event, view, column, batch]

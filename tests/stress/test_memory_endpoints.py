@@ -13,7 +13,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.stress.test_memory import SLACK, resident
-from tests.support import PATIENCE, SEARCH, connect
+from tests.support import SEARCH, TIMEOUT_S, connect
 from tests.support.endpoints import GRAPH, consumer, producer
 
 #: Rows a batch: what the emitter hands out at once.
@@ -41,14 +41,14 @@ def measure(rows: int) -> tuple[int, int]:
                     {"id": number, "note": "n" * (number % 40)}
                     for number in range(start, start + BATCH)
                 ]
-                submission = feed.submit(data, timeout=PATIENCE)
+                submission = feed.submit(data, timeout=TIMEOUT_S)
                 left = BATCH
                 while left:
-                    with taking.next(timeout=PATIENCE) as delivery:
+                    with taking.next(timeout=TIMEOUT_S) as delivery:
                         left -= len(delivery)
                         use(delivery, start // BATCH)
-                        delivery.ack(timeout=PATIENCE)
-                assert submission.result(timeout=PATIENCE).completed
+                        delivery.ack(timeout=TIMEOUT_S)
+                assert submission.result(timeout=TIMEOUT_S).completed
 
         run(0, WARM)
         gc.collect()
@@ -56,8 +56,8 @@ def measure(rows: int) -> tuple[int, int]:
         run(WARM, rows)
         gc.collect()
         after = resident()
-        feed.close(timeout=PATIENCE)
-        taking.close(timeout=PATIENCE)
+        feed.close(timeout=TIMEOUT_S)
+        taking.close(timeout=TIMEOUT_S)
         return before, after
 
 

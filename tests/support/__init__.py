@@ -18,7 +18,7 @@ from nervix_ffi.enums import ClockEventKind, EventKind
 from nervix_ffi.testing import LoopbackNode
 
 #: Seconds that a wait may take before the test fails. No test waits this long for what it expects.
-PATIENCE = 30.0
+TIMEOUT_S = 30.0
 
 #: A `request_timeout` and a `retry_timeout` that are to pass. Whatever has to happen within them takes a small part of them, on
 #: a busy machine too: a call may wait a second for the next attempt to connect.
@@ -53,7 +53,7 @@ def connect(
 ) -> nervix_ffi.Session:
     """A session in the test's domain."""
     options.setdefault("domain", DOMAIN)
-    options.setdefault("timeout", PATIENCE)
+    options.setdefault("timeout", TIMEOUT_S)
     return nervix_ffi.connect(uri or node.uri, **options)
 
 
@@ -89,7 +89,7 @@ def publish(node: LoopbackNode, *ids: int, relay: str = "readings") -> None:
 
 def wait(node: LoopbackNode, **conditions: Any) -> dict[str, Any]:
     """Wait inside the node until every count holds."""
-    return node.control("wait", timeout_ms=int(PATIENCE * 1000), **conditions)
+    return node.control("wait", timeout_ms=int(TIMEOUT_S * 1000), **conditions)
 
 
 def reopened(node: LoopbackNode, subscriptions: int = 1, answers: int | None = None) -> None:
@@ -123,7 +123,7 @@ def executed(node: LoopbackNode, reference: str | None) -> int:
 
 def next_event(source: nervix_ffi.Subscription) -> nervix_ffi.Event:
     """The next event of a subscription."""
-    return source.next(timeout=PATIENCE)
+    return source.next(timeout=TIMEOUT_S)
 
 
 def is_gap(event: object, kind: EventKind | ClockEventKind) -> bool:
@@ -162,7 +162,7 @@ class Running(Generic[T]):
             self._error = error
 
     def result(self) -> T:
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT_S)
         assert not self._thread.is_alive(), "the call did not come back"
         if self._error is not None:
             raise self._error
@@ -187,7 +187,7 @@ def expect_line(process: subprocess.Popen[str], line: str) -> None:
     assert process.stdout is not None
     found = process.stdout.readline().rstrip("\n")
     if found != line:
-        _, errors = process.communicate(timeout=PATIENCE)
+        _, errors = process.communicate(timeout=TIMEOUT_S)
         raise AssertionError(f"instead of {line!r} came {found!r}\n{errors}")
 
 
@@ -200,7 +200,7 @@ def finish(process: subprocess.Popen[str]) -> tuple[str, str]:
     # Not by communicate, which forgets what readline has read ahead.
     pipes = [Running(process.stdout.read), Running(process.stderr.read)]
     output, errors = (pipe.result() for pipe in pipes)
-    process.wait(PATIENCE)
+    process.wait(TIMEOUT_S)
     process.stdout.close()
     process.stderr.close()
     return output, errors

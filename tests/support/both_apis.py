@@ -21,7 +21,7 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi.aio._stream import CallIterator
 from nervix_ffi.testing import LoopbackNode
-from tests.support import PATIENCE
+from tests.support import TIMEOUT_S
 
 
 def both_apis(test: Callable[..., Any]) -> Callable[..., None]:
@@ -75,7 +75,7 @@ class AsyncioDriver:
         self._thread.join()
         try:
             if tasks := asyncio.all_tasks(self.loop):
-                _, leaked = self.loop.run_until_complete(asyncio.wait(tasks, timeout=PATIENCE))
+                _, leaked = self.loop.run_until_complete(asyncio.wait(tasks, timeout=TIMEOUT_S))
                 assert not leaked
         finally:
             self.loop.close()

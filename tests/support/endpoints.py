@@ -6,7 +6,7 @@ from typing import Any
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, PATIENCE
+from tests.support import DOMAIN, TIMEOUT_S
 from tests.support import GRAPH as RELAYS
 from tests.support.plexus import for_protocol
 
@@ -71,12 +71,12 @@ def producer(
     session: nervix_ffi.Session, name: str = "quick", **options: Any
 ) -> nervix_ffi.Producer:
     """A producer of the graph."""
-    return session.open_producer(name, FIELDS, domain=DOMAIN, timeout=PATIENCE, **options)
+    return session.open_producer(name, FIELDS, domain=DOMAIN, timeout=TIMEOUT_S, **options)
 
 
 def consumer(session: nervix_ffi.Session, name: str = "out", **options: Any) -> nervix_ffi.Consumer:
     """A consumer of the graph."""
-    return session.open_consumer(name, FIELDS, domain=DOMAIN, timeout=PATIENCE, **options)
+    return session.open_consumer(name, FIELDS, domain=DOMAIN, timeout=TIMEOUT_S, **options)
 
 
 def answer(node: LoopbackNode, kind: str, with_: str, **scope: object) -> None:

@@ -19,16 +19,16 @@ NXSM_HEADS = {
 }
 
 
-def for_protocol(text: str, form: str | None = None) -> str:
-    """Rewrite statement heads for a protocol version, by default that of ``--form``."""
-    if (form or os.environ.get("NERVIX_LOOPBACK_FORM")) == "nxsm":
+def for_protocol(text: str, protocol: str | None = None) -> str:
+    """Rewrite statement heads for a protocol version, by default that of ``--protocol``."""
+    if (protocol or os.environ.get("NERVIX_LOOPBACK_PROTOCOL")) == "nxsm":
         for head, replacement in NXSM_HEADS.items():
             text = re.sub(head, replacement, text)
     return text
 
 
 def translate_graphs(patch: pytest.MonkeyPatch) -> None:
-    """Translate the graph of every node that takes its protocol version from ``--form``."""
+    """Translate the graph of every node that takes its protocol version from ``--protocol``."""
     start = LoopbackNode.__init__
 
     @functools.wraps(start)
@@ -36,7 +36,7 @@ def translate_graphs(patch: pytest.MonkeyPatch) -> None:
         graph = options.get("load")
         if isinstance(graph, Path) and graph.is_file():
             graph = graph.read_text(encoding="utf-8")
-        if isinstance(graph, str) and not options.get("form") and for_protocol(graph) != graph:
+        if isinstance(graph, str) and not options.get("protocol") and for_protocol(graph) != graph:
             options["load"] = for_protocol(graph)
         start(*arguments, **options)
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from urllib.parse import urlsplit
 
-from tests.support import PATIENCE
+from tests.support import TIMEOUT_S
 
 #: The directions of a connection.
 TO_SERVER, TO_CLIENT = "to server", "to client"
@@ -274,7 +274,7 @@ class Proxy:
         trace: TracebackType | None,
     ) -> None:
         self._loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT_S)
         assert not self._thread.is_alive()
 
     def plan(self, *plans: Plan) -> None:
@@ -295,12 +295,12 @@ class Proxy:
             done.set()
 
         self._loop.call_soon_threadsafe(make)
-        assert done.wait(PATIENCE)
+        assert done.wait(TIMEOUT_S)
 
     def settled(self) -> None:
         """Waits until every connection since the last `fresh` is over."""
         for line in self.lines:
-            assert line.over.wait(PATIENCE), "a connection is left"
+            assert line.over.wait(TIMEOUT_S), "a connection is left"
 
     def _run(self) -> None:
         try:

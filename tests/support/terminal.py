@@ -14,7 +14,7 @@ from typing import Any
 import pexpect
 import pyte
 
-PATIENCE = 20.0
+TIMEOUT_S = 20.0
 
 CTRL_C, CTRL_D, TAB = "\x03", "\x04", "\t"
 
@@ -86,7 +86,7 @@ class Terminal:
 
     def until(self, condition: Callable[[str], bool], what: str) -> str:
         """Waits until the screen is as it should be, and returns it."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT_S
         while not condition(self.text):
             assert time.monotonic() < deadline, f"instead of {what} the screen shows:\n{self.text}"
             assert self._read(), f"instead of {what} the command ended with:\n{self.text}"

@@ -34,7 +34,7 @@ from nervix_ffi.enums import Disposition, SubmissionResult
 def test_the_mark_is_under_the_part_in_question(
     query: str, span: tuple[int, int], drawn: str
 ) -> None:
-    assert Diagnostic("why", span).draw(query) == drawn
+    assert Diagnostic("why", span).render(query) == drawn
 
 
 def test_the_repr_of_an_outcome_has_what_there_is() -> None:
@@ -57,14 +57,14 @@ def test_of_a_long_line_only_what_is_around_the_mark_is_drawn(filling: str, size
     many = filling * size
     query = f"CREATE RELAY {many} wrong {many};"
     start = query.encode().index(b"wrong")
-    line, mark = Diagnostic("why", (start, start + 5)).draw(query).splitlines()
+    line, mark = Diagnostic("why", (start, start + 5)).render(query).splitlines()
     assert line.startswith("1 | …")
     assert line.endswith("…")
     assert " wrong " in line
     assert len(line) < 200
     assert mark.endswith(" ^^^^^")
     assert len(mark) < 200
-    whole = Diagnostic("why", (13, 13 + len(many.encode()))).draw(query).splitlines()
+    whole = Diagnostic("why", (13, 13 + len(many.encode()))).render(query).splitlines()
     assert all(len(part) < 200 for part in whole), "the part in question is long itself"
     assert whole[0].startswith("1 | CREATE RELAY ")
     assert "^" in whole[1]

@@ -15,5 +15,5 @@ def test_the_enumerations_are_current() -> None:
 
 
 def test_a_value_that_a_newer_library_adds_stays_a_number() -> None:
-    assert enums.read(enums.Type, 1) is enums.Type.U8
-    assert enums.read(enums.Type, 200) == 200
+    assert enums.enum_or_int(enums.Type, 1) is enums.Type.U8
+    assert enums.enum_or_int(enums.Type, 200) == 200

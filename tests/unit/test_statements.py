@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from nervix_ffi import InvalidArgumentError, Session, Transaction
-from nervix_ffi._plexus.statements import bound, read_script, split, subscribe_statement
+from nervix_ffi._plexus.statements import bind_params, read_script, split, subscribe_statement
 
 ABSENT: dict[str, Any] = {
     "where": None,
-    "values": None,
+    "params": None,
     "name": None,
     "delivery": None,
     "sample_rate": None,
@@ -23,7 +23,7 @@ ABSENT: dict[str, Any] = {
 
 def test_a_relay_and_options_become_one_statement() -> None:
     made = subscribe_statement(
-        "r", where="delay > 15", values=None, name="s", delivery="BLOCKING", sample_rate=0.5
+        "r", where="delay > 15", params=None, name="s", delivery="BLOCKING", sample_rate=0.5
     )
     assert made == "CREATE SUBSCRIPTION s TO r BLOCKING BATCH SAMPLE RATE 0.5 WHERE delay > 15;"
 
@@ -87,10 +87,10 @@ def test_a_value_is_written_as_a_statement_has_it() -> None:
     values = ["x' OR 'a' = 'a", 4200, -0.5, 1e20, True, None, Decimal("1.5")]
     places = ", ".join(f"${number}" for number in range(1, 8))
     assert (
-        bound(places, values)
+        bind_params(places, values)
         == "$$x' OR 'a' = 'a$$, 4200, (-0.5), 100000000000000000000.0, TRUE, NULL, 1.5"
     )
-    assert bound("a = '$1'", None) == "a = '$1'"
+    assert bind_params("a = '$1'", None) == "a = '$1'"
 
 
 def test_a_script_is_a_text_or_a_file(tmp_path: Path) -> None:

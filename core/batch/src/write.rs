@@ -37,7 +37,7 @@ pub(crate) fn stream(
     }
     let schema = schema_message(fields);
     let batch = pieces.message(rows)?;
-    let mut out = buffers::with_room(
+    let mut out = buffers::with_capacity(
         pieces
             .body
             .saturating_add(schema.len())

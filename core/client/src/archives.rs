@@ -180,7 +180,7 @@ impl Work {
             return match prepare(local, given_up) {
                 Ok(ready) => {
                     *kept = ready;
-                    ArchiveEnd::Done
+                    ArchiveEnd::CallResult
                 }
                 Err(why) => ArchiveEnd::Failed(why),
             };
@@ -189,7 +189,7 @@ impl Work {
         runtime.block_on(async {
             tokio::select! {
                 end = call::run(self, kept, (&step, dialect), access, patience) => end,
-                () = given_up.told.notified() => ArchiveEnd::Done,
+                () = given_up.told.notified() => ArchiveEnd::CallResult,
             }
         })
     }

@@ -2,7 +2,9 @@
 //!
 //! Owns the ways to read a clock: its events, what the session knows of it now, and sleeping by it.
 
-use nervix_engine::{Call, ClockEvent, ClockId, DomainClock, Done, Error, ErrorKind, Given};
+use nervix_engine::{
+    Call, CallResult, ClockEvent, ClockId, DomainClock, Error, ErrorKind, PrepareOptions,
+};
 
 use crate::cancel::Cancel;
 use crate::session::{unexpected, Execution, Session};
@@ -23,9 +25,9 @@ impl Session {
                 if let Some(clock) = self.followed(domain)? {
                     return Ok(clock);
                 }
-                let given = Given {
+                let given = PrepareOptions {
                     domain: Some(domain.to_owned()),
-                    ..Given::default()
+                    ..PrepareOptions::default()
                 };
                 self.prepare_with("ATTACH DOMAIN CLOCK;", given, cancel)?
             }
@@ -65,7 +67,7 @@ impl Session {
     /// Waits for the next event of any domain clock that the session follows and that has no reader of its own.
     pub fn next_clock_event(&self, cancel: Option<&Cancel>) -> Result<ClockEvent, Error> {
         match self.call(Call::NextClockEvent, cancel, None)? {
-            Done::ClockEvent(event) => Ok(event),
+            CallResult::ClockEvent(event) => Ok(event),
             other => Err(unexpected(&other)),
         }
     }
@@ -84,7 +86,7 @@ impl Session {
         cancel: Option<&Cancel>,
     ) -> Result<bool, Error> {
         match self.call(Call::SleepUntil(clock.clone(), center), cancel, None)? {
-            Done::Slept(came) => Ok(came),
+            CallResult::Slept(came) => Ok(came),
             other => Err(unexpected(&other)),
         }
     }
@@ -97,8 +99,8 @@ impl Clock {
             .session
             .call(Call::NextClockEventOf(self.id), cancel, None)?
         {
-            Done::ClockEvent(event) => Ok(Some(event)),
-            Done::Over => Ok(None),
+            CallResult::ClockEvent(event) => Ok(Some(event)),
+            CallResult::Over => Ok(None),
             other => Err(unexpected(&other)),
         }
     }

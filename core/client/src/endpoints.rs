@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use nervix_batch::{difference, levels, Batch, Refusal};
 use nervix_engine::{
-    Call, Contract, Decision, Done, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
+    Call, CallResult, Contract, Decision, EndpointId, EndpointState, Error, ErrorKind, OpenRefusal,
     OpenRequest, ReopenReason, Role, Settlement, SubmissionOutcome,
 };
 use nervix_wire::types::{ProducerAdmission, RowField};
@@ -111,7 +111,7 @@ impl Endpoint {
         // Held before it is opened: nothing is left to do that could fail once it is.
         let session = session.share()?;
         match session.call(Call::Open(role, request), cancel, None)? {
-            Done::Endpoint(id, contract) => Ok(Self {
+            CallResult::Endpoint(id, contract) => Ok(Self {
                 session,
                 id,
                 contract,
@@ -138,7 +138,7 @@ impl Endpoint {
     fn close(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
         // Closing begins whatever the token says: that only ends the wait for it.
         match self.session.begin(Call::Close(self.id), cancel)? {
-            Done::Closed => Ok(()),
+            CallResult::Closed => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
@@ -222,7 +222,7 @@ impl Producer {
             .session
             .call(Call::Submit(endpoint.id, stream), cancel, None)?
         {
-            Done::Submitted(submission) => Ok(submission),
+            CallResult::Submitted(submission) => Ok(submission),
             other => Err(unexpected(&other)),
         }
     }
@@ -238,7 +238,7 @@ impl Producer {
             .session
             .call(Call::Rejoin(endpoint.id, submission), cancel, None)?
         {
-            Done::Submission(outcome) => Ok(outcome),
+            CallResult::Submission(outcome) => Ok(outcome),
             other => Err(unexpected(&other)),
         }
     }
@@ -296,7 +296,7 @@ impl Consumer {
         let endpoint = &self.endpoint;
         let session = endpoint.session.share()?;
         match session.call(Call::NextDelivery(endpoint.id), cancel, None)? {
-            Done::Delivery(delivery) => Ok(self.delivery(session, delivery)),
+            CallResult::Delivery(delivery) => Ok(self.delivery(session, delivery)),
             other => Err(unexpected(&other)),
         }
     }
@@ -390,7 +390,7 @@ impl Delivery {
     fn settle(&self, decision: Decision, cancel: Option<&Cancel>) -> Result<Settlement, Error> {
         let what = Call::Settle(self.delivery.clone(), decision);
         match self.session.call(what, cancel, None)? {
-            Done::Settled(settlement) => Ok(settlement),
+            CallResult::Settled(settlement) => Ok(settlement),
             other => Err(unexpected(&other)),
         }
     }

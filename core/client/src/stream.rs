@@ -13,7 +13,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use nervix_engine::{Cause, Origin};
-use nervix_wire::{Dialect, Form, Frame, Limits, Outgoing};
+use nervix_wire::{Dialect, Frame, Limits, Outgoing, ProtocolVersion};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::timeout;
 
@@ -376,16 +376,16 @@ const CHANGED: &str = "nervix-session-bounds-changed";
 /// What a server speaks, by its first frame and what it announced. The error says why no session can be had with it.
 fn dialect_of(first: &Frame, announced: Option<Limits>) -> Result<Dialect, String> {
     let identifier = first.get(4..8).unwrap_or_default();
-    let is = |form: Form| identifier == form.identifier().as_bytes();
+    let is = |protocol: ProtocolVersion| identifier == protocol.identifier().as_bytes();
     match announced {
-        None if is(Form::Nxel) => Err("the server announces no limits (F-10)".to_owned()),
-        Some(_) if is(Form::Nxsm) => Err(
+        None if is(ProtocolVersion::Nxel) => Err("the server announces no limits (F-10)".to_owned()),
+        Some(_) if is(ProtocolVersion::Nxsm) => Err(
             "the server speaks a form of the protocol between two that this client knows: upgrade the server"
                 .to_owned(),
         ),
-        None => Ok(Dialect::of(Form::Nxsm)),
+        None => Ok(Dialect::of(ProtocolVersion::Nxsm)),
         Some(limits) => Ok(Dialect {
-            form: Form::Nxel,
+            protocol: ProtocolVersion::Nxel,
             limits,
         }),
     }

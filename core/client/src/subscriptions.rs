@@ -2,7 +2,7 @@
 //!
 //! Owns that a subscription has a reader for as long as this one is there. Knows nothing of what is kept for it.
 
-use nervix_engine::{Call, Done, Engine, Error, ErrorKind, Event, SubscriptionId};
+use nervix_engine::{Call, CallResult, Engine, Error, ErrorKind, Event, SubscriptionId};
 
 use crate::cancel::Cancel;
 use crate::session::{unexpected, Session};
@@ -34,8 +34,8 @@ impl Subscription {
             .session
             .call(Call::NextEventOf(self.id), cancel, None)?
         {
-            Done::Event(event) => Ok(Some(event)),
-            Done::Over => Ok(None),
+            CallResult::Event(event) => Ok(Some(event)),
+            CallResult::Over => Ok(None),
             other => Err(unexpected(&other)),
         }
     }

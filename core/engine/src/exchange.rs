@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nervix_wire::types::{ClientMessage, ClientRequest, Reply, ReplyBody, ServerBody};
-use nervix_wire::{Dialect, EncodeError, Form, Outgoing, Reassembler, Violation};
+use nervix_wire::{Dialect, EncodeError, Outgoing, ProtocolVersion, Reassembler, Violation};
 
 use crate::api::{CallId, ConnId, EndpointId, ExecutionId, Role, SubscriptionId};
 use crate::origin::Origin;
@@ -19,7 +19,7 @@ const ASSEMBLING: usize = 4;
 
 /// Who asked, and so what a reply is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum PendingRequest {
     Command(ExecutionId),
     /// As a command; its answer comes when all domains are captured.
     Backup(ExecutionId),
@@ -50,7 +50,7 @@ pub(crate) enum Asked {
     Release(u64, Role),
 }
 
-impl Asked {
+impl PendingRequest {
     /// The command it belongs to.
     pub(crate) fn execution(&self) -> Option<ExecutionId> {
         match self {
@@ -96,7 +96,7 @@ impl Asked {
 
 #[derive(Debug)]
 struct Pending {
-    asked: Asked,
+    asked: PendingRequest,
     sent: u64,
     parts: Option<Reassembler>,
 }
@@ -164,13 +164,13 @@ impl Exchange {
     /// Registers a request and gives its frame; the frame is sent after this (C-2).
     pub(crate) fn register(
         &mut self,
-        asked: Asked,
+        asked: PendingRequest,
         request: ClientRequest,
         now: u64,
     ) -> Result<(u64, Outgoing), Unsent> {
         // Where nothing in flight has a time to be answered in, only asking tells whether the server is there; that it has no
         // room is an answer.
-        let only_way = asked == Asked::Probe && self.oldest().is_none();
+        let only_way = asked == PendingRequest::Probe && self.oldest().is_none();
         if asked.counts() && !self.has_room() && !only_way {
             return Err(Unsent::Full);
         }
@@ -182,7 +182,8 @@ impl Exchange {
         let message = ClientMessage {
             request_id: id,
             request,
-            progress_interval_ms: (self.dialect.form != Form::Nxsm).then_some(self.progress),
+            progress_interval_ms: (self.dialect.protocol != ProtocolVersion::Nxsm)
+                .then_some(self.progress),
         };
         let frame = nervix_wire::encode_request(message, &self.dialect);
         let frame = frame.map_err(Unsent::Refused)?;
@@ -224,7 +225,7 @@ impl Exchange {
         &mut self,
         reply: Reply,
         now: u64,
-    ) -> Result<Option<(Asked, ReplyBody)>, Violation> {
+    ) -> Result<Option<(PendingRequest, ReplyBody)>, Violation> {
         let id = reply.request_id;
         let Some(pending) = self.pending.get_mut(&id) else {
             // A reply may have been given up; parts are never begun under an identity that nothing has.
@@ -296,7 +297,7 @@ impl Exchange {
         }
     }
 
-    pub(crate) fn asks(&self, wanted: &Asked) -> Option<u64> {
+    pub(crate) fn asks(&self, wanted: &PendingRequest) -> Option<u64> {
         self.pending
             .iter()
             .find(|(_, pending)| pending.asked == *wanted)
@@ -316,12 +317,12 @@ impl Exchange {
             .min()
     }
 
-    pub(crate) fn in_flight(&self) -> impl Iterator<Item = Asked> + '_ {
+    pub(crate) fn in_flight(&self) -> impl Iterator<Item = PendingRequest> + '_ {
         self.pending.values().map(|pending| pending.asked.clone())
     }
 
     /// Stops waiting for what another exchange does from now on.
-    pub(crate) fn keep_only(&mut self, keep: impl Fn(&Asked) -> bool) {
+    pub(crate) fn keep_only(&mut self, keep: impl Fn(&PendingRequest) -> bool) {
         self.left = true;
         let given_up = &mut self.given_up;
         let assembling = &mut self.assembling;
@@ -368,7 +369,7 @@ mod tests {
         let mut held = 0;
         let mut refused = false;
         for read in 1..=5 {
-            let asked = Asked::Read(EndpointId(read));
+            let asked = PendingRequest::Read(EndpointId(read));
             let request = ClientRequest::ListDomainsRequest;
             let (id, _) = exchange.register(asked, request, 0).unwrap();
             for index in 0..almost {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerNotice};
 
-use crate::api::{brief, Done, Event, EventKind, SubmissionResult};
+use crate::api::{brief, CallResult, Event, EventKind, SubmissionResult};
 
 /// The bound on unread records.
 const MAX_RECORDS: usize = 1024;
@@ -27,7 +27,7 @@ pub struct Record {
 
 /// What a session did so far. Nothing here is ever set back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct Stats {
     pub connections: u64,
     pub connections_lost: u64,
     pub commands: u64,
@@ -44,16 +44,16 @@ pub struct Counts {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct News {
+pub(crate) struct SessionLog {
     records: VecDeque<Record>,
     /// The records evicted since the last `take`.
     evicted: u64,
     /// The time of the input that the engine is handling.
     pub(crate) unix_millis: u64,
-    pub(crate) counts: Counts,
+    pub(crate) counts: Stats,
 }
 
-impl News {
+impl SessionLog {
     pub(crate) fn info(&mut self, message: String) {
         self.note(NoticeLevel::Info, message);
     }
@@ -112,14 +112,14 @@ impl News {
     }
 
     /// Counts what a call is given.
-    pub(crate) fn count(&mut self, done: &Done) {
+    pub(crate) fn count(&mut self, done: &CallResult) {
         let counts = &mut self.counts;
         let counted = match done {
-            Done::Outcome(_) => &mut counts.commands,
-            Done::Event(event) => return self.count_event(event),
-            Done::Submitted(_) => &mut counts.batches_sent,
-            Done::Delivery(_) => &mut counts.deliveries,
-            Done::Settled(_) => &mut counts.settlements,
+            CallResult::Outcome(_) => &mut counts.commands,
+            CallResult::Event(event) => return self.count_event(event),
+            CallResult::Submitted(_) => &mut counts.batches_sent,
+            CallResult::Delivery(_) => &mut counts.deliveries,
+            CallResult::Settled(_) => &mut counts.settlements,
             _ => return,
         };
         add(counted, 1);
@@ -140,7 +140,7 @@ impl News {
     }
 }
 
-impl Counts {
+impl Stats {
     /// Counts what became of a batch.
     pub(crate) fn batch(&mut self, result: SubmissionResult) {
         let counted = match result {

@@ -74,13 +74,13 @@ impl Backoff {
 
 /// The servers a session may be opened with.
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct ServerList {
     seeds: Vec<Origin>,
     learned: VecDeque<Origin>,
     last_used: Option<Origin>,
 }
 
-impl Reach {
+impl ServerList {
     pub(crate) fn new(seeds: Vec<Origin>) -> Self {
         let seeds = match seeds.first().cloned() {
             Some(first) => seeds
@@ -167,7 +167,7 @@ mod tests {
     // rule: D-3
     #[test]
     fn remembers_a_bounded_number_of_learned_endpoints_and_every_seed() {
-        let mut reach = Reach::new(vec![origin(1), origin(2), origin(1)]);
+        let mut reach = ServerList::new(vec![origin(1), origin(2), origin(1)]);
         for port in 1..=100 {
             reach.learn(&origin(port));
             reach.learn(&origin(port));
@@ -181,7 +181,7 @@ mod tests {
     // rule: T-2
     #[test]
     fn follows_no_downgrade_and_no_nonsense() {
-        let reach = Reach::new(vec![
+        let reach = ServerList::new(vec![
             Origin::parse("https://a").unwrap(),
             Origin::parse("http://b").unwrap(),
         ]);

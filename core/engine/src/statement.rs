@@ -7,7 +7,7 @@ use crate::lexer::{tokenize, Token, TokenKind};
 /// What a client does with a text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
-    Command(Act),
+    Command(TransactionEffect),
     Use {
         domain: String,
     },
@@ -40,7 +40,7 @@ pub(crate) enum Route {
 
 /// What a command does with the transaction that a session may hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum TransactionEffect {
     Begin,
     Commit,
     Revert,
@@ -74,7 +74,7 @@ enum Special {
     DetachClock,
     /// A reading of transactions, which goes with no other statement.
     Transactions,
-    Transaction(Act),
+    Transaction(TransactionEffect),
     Upload,
     Backup,
     DescribeBackup,
@@ -95,9 +95,9 @@ const SPECIAL: &[(&str, Special)] = &[
     ("BACKUP", Special::Backup),
     ("DESCRIBE BACKUP", Special::DescribeBackup),
     ("RESTORE", Special::Restore),
-    ("BEGIN", Special::Transaction(Act::Begin)),
-    ("COMMIT", Special::Transaction(Act::Commit)),
-    ("REVERT", Special::Transaction(Act::Revert)),
+    ("BEGIN", Special::Transaction(TransactionEffect::Begin)),
+    ("COMMIT", Special::Transaction(TransactionEffect::Commit)),
+    ("REVERT", Special::Transaction(TransactionEffect::Revert)),
 ];
 
 fn begins(words: &[Token<'_>], keywords: &str) -> bool {
@@ -190,19 +190,19 @@ fn nothing_after(words: &[Token<'_>], keywords: usize) -> Result<(), Route> {
     }
 }
 
-fn act(words: &[Token<'_>]) -> Act {
+fn act(words: &[Token<'_>]) -> TransactionEffect {
     match special(words) {
         Some(Special::Transaction(act)) => act,
-        Some(Special::Backup) => Act::Backup,
+        Some(Special::Backup) => TransactionEffect::Backup,
         _ if words.first().is_some_and(|word| {
             ["SHOW", "DESCRIBE", "LOOKUP"]
                 .iter()
                 .any(|read| word.is(read))
         }) =>
         {
-            Act::Read
+            TransactionEffect::Read
         }
-        _ => Act::Change,
+        _ => TransactionEffect::Change,
     }
 }
 
@@ -227,17 +227,16 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
             } else if in_transaction
                 || several
                     .first()
-                    .is_some_and(|words| act(words) == Act::Begin)
+                    .is_some_and(|words| act(words) == TransactionEffect::Begin)
             {
-                let ends = several
-                    .iter()
-                    .map(|words| act(words))
-                    .find(|act| matches!(act, Act::Commit | Act::Revert));
+                let ends = several.iter().map(|words| act(words)).find(|act| {
+                    matches!(act, TransactionEffect::Commit | TransactionEffect::Revert)
+                });
                 let begins = several
                     .iter()
                     .map(|words| act(words))
-                    .find(|act| *act == Act::Begin);
-                Route::Command(ends.or(begins).unwrap_or(Act::Change))
+                    .find(|act| *act == TransactionEffect::Begin);
+                Route::Command(ends.or(begins).unwrap_or(TransactionEffect::Change))
             } else {
                 refused_statement(
                     second,
@@ -282,7 +281,7 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
         }),
         Some(Special::Upload) => upload(words),
         Some(Special::Backup) => path_after(words, "TO", "the file that the archive goes to")
-            .map(|_| Route::Command(Act::Backup)),
+            .map(|_| Route::Command(TransactionEffect::Backup)),
         Some(Special::DescribeBackup) => Err(refused_statement(words, "this client does not support DESCRIBE BACKUP; check the archive with RESTORE ... DRY RUN")),
         Some(Special::Restore) => restore(words),
     };
@@ -393,7 +392,7 @@ fn classify(words: &[Token<'_>]) -> &'static str {
             .iter()
             .any(|kind| begins(after_labels.unwrap_or(object), kind))
     };
-    if act(words) == Act::Read {
+    if act(words) == TransactionEffect::Read {
         "READ"
     } else if head_is(&["START", "STOP"]) || object_is(&["DOMAIN", "PACED", "UNPACED"]) {
         "DOMAIN"
@@ -471,10 +470,16 @@ mod tests {
         );
         assert_eq!(
             route("SHOW TRANSACTIONS;", false),
-            Route::Command(Act::Read)
+            Route::Command(TransactionEffect::Read)
         );
-        assert_eq!(route("CREATE RELAY;", false), Route::Command(Act::Change));
-        assert_eq!(route("USED d;", false), Route::Command(Act::Change));
+        assert_eq!(
+            route("CREATE RELAY;", false),
+            Route::Command(TransactionEffect::Change)
+        );
+        assert_eq!(
+            route("USED d;", false),
+            Route::Command(TransactionEffect::Change)
+        );
     }
 
     // rule: L-2
@@ -496,18 +501,24 @@ mod tests {
     fn a_transaction_takes_several_statements_and_refuses_what_is_not_of_it() {
         assert_eq!(
             route("DROP RELAY a; DROP RELAY b;", true),
-            Route::Command(Act::Change)
+            Route::Command(TransactionEffect::Change)
         );
         assert_eq!(
             route("DROP RELAY a; COMMIT;", true),
-            Route::Command(Act::Commit)
+            Route::Command(TransactionEffect::Commit)
         );
         assert_eq!(
             route("BEGIN; DROP RELAY a;", false),
-            Route::Command(Act::Begin)
+            Route::Command(TransactionEffect::Begin)
         );
-        assert_eq!(route("COMMIT;", true), Route::Command(Act::Commit));
-        assert_eq!(route("SHOW UDFS;", true), Route::Command(Act::Read));
+        assert_eq!(
+            route("COMMIT;", true),
+            Route::Command(TransactionEffect::Commit)
+        );
+        assert_eq!(
+            route("SHOW UDFS;", true),
+            Route::Command(TransactionEffect::Read)
+        );
         assert_eq!(route("LIST DOMAINS;", true), Route::ListDomains);
         for query in [
             "USE d;",
@@ -532,11 +543,11 @@ mod tests {
     fn quotes_and_comments_hide_semicolons() {
         assert_eq!(
             route("LOOKUP 'a;''b;' // c; d\n;", false),
-            Route::Command(Act::Read)
+            Route::Command(TransactionEffect::Read)
         );
         assert_eq!(
             route("LOOKUP 'a // not a comment' x;", false),
-            Route::Command(Act::Read)
+            Route::Command(TransactionEffect::Read)
         );
         assert!(is_refused("LOOKUP 'a'; LOOKUP 'b'"));
     }
@@ -621,7 +632,7 @@ mod tests {
         );
         assert_eq!(
             route("BACKUP DOMAIN TO 'x' TIMEOUT 5s;", false),
-            Route::Command(Act::Backup)
+            Route::Command(TransactionEffect::Backup)
         );
         assert_eq!(span("UPLOAD RESOURCE r VERSION;"), (25, 25));
         assert_eq!(span("UPLOAD RESOURCE r VERSION x;"), (26, 27));

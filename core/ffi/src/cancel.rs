@@ -54,7 +54,7 @@ export! {
         out.give(Cancel::woken_by(waker, key, deadline(deadline_millis)))
     }
 
-    fn nxx_cancel_goes_on(cancel: &Cancel) -> bool {
+    fn nxx_cancel_is_pending(cancel: &Cancel) -> bool {
         cancel.goes_on()
     }
 

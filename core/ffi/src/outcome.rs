@@ -11,7 +11,9 @@ use nervix_wire::types::{
     ServerBody, StateInspectionPage, StateInspectionResult, StateInspectionSection, StateRowFrame,
     SubscriptionHandle, TransactionState, UploadFailure,
 };
-use nervix_wire::{decode_server, decode_state_rows, encode_rows, Dialect, Form, Frame, Part};
+use nervix_wire::{
+    decode_server, decode_state_rows, encode_rows, Dialect, Frame, Part, ProtocolVersion,
+};
 
 use crate::arguments::{
     export, freed, invalid, MaybeOut, MaybeOutBytes, Out, OutBytes, Outcome, Text,
@@ -72,8 +74,8 @@ fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -
         );
         Error::new(ErrorKind::Protocol, message)
     };
-    let form = Dialect::of(Form::Nxel);
-    let frame = Frame::copy_from(&rows.data).in_dialect(form);
+    let protocol = Dialect::of(ProtocolVersion::Nxel);
+    let frame = Frame::copy_from(&rows.data).in_dialect(protocol);
     let batch = decode_state_rows(&frame).map_err(|why| broken(&why))?;
     let values = |cells: Vec<Cell>| cells.into_iter().map(|cell| cell.value).collect::<Vec<_>>();
     let key = batch.branch_key.map(|key| values(key.cells));
@@ -86,9 +88,10 @@ fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -
         name: section.name.clone(),
         generation: 1,
     };
-    let bytes = encode_rows(&handle, &form, key.as_deref(), &rows).map_err(|why| broken(&why))?;
-    let message =
-        decode_server(&Frame::copy_from(&bytes).in_dialect(form)).map_err(|why| broken(&why))?;
+    let bytes =
+        encode_rows(&handle, &protocol, key.as_deref(), &rows).map_err(|why| broken(&why))?;
+    let message = decode_server(&Frame::copy_from(&bytes).in_dialect(protocol))
+        .map_err(|why| broken(&why))?;
     match message.body {
         ServerBody::SubscriptionRows(rows) => {
             let rows = rows.check(schema).map_err(|why| broken(&why))?;

@@ -24,7 +24,7 @@ export! {
         out.share(subscription.next(cancel.as_ref())?.map(Arc::new))
     }
 
-    fn nxx_subscription_arrived(subscription: &Subscription, out: Out<*mut Event>) -> bool {
+    fn nxx_subscription_try_next(subscription: &Subscription, out: Out<*mut Event>) -> bool {
         let event = subscription.arrived();
         event.is_some_and(|event| out.share(Arc::new(event)).is_ok())
     }

@@ -162,18 +162,18 @@ impl Play {
         }
     }
 
-    fn done(&mut self, result: std::result::Result<Done, Error>) {
+    fn done(&mut self, result: std::result::Result<CallResult, Error>) {
         match result {
-            Ok(Done::Outcome(outcome)) => {
+            Ok(CallResult::Outcome(outcome)) => {
                 if let Some(opened) = &outcome.subscription {
                     let schema = (*opened.schema).clone();
                     self.subscriptions
                         .push((opened.name.to_string(), opened.generation, schema));
                 }
             }
-            Ok(Done::Endpoint(id, _)) => self.endpoints.push(id),
-            Ok(Done::Delivery(delivery)) => self.deliveries.push(delivery),
-            Ok(Done::Submitted(submission)) => {
+            Ok(CallResult::Endpoint(id, _)) => self.endpoints.push(id),
+            Ok(CallResult::Delivery(delivery)) => self.deliveries.push(delivery),
+            Ok(CallResult::Submitted(submission)) => {
                 if let Some(endpoint) = self.endpoints.last() {
                     self.submissions.push((*endpoint, submission));
                 }
@@ -213,7 +213,7 @@ impl Play {
             }
             2 => {
                 let text = *u.choose(STATEMENTS)?;
-                let given = Given {
+                let given = PrepareOptions {
                     domain: u.ratio(1, 4)?.then(|| "d".to_owned()),
                     reference: None,
                     position: u.arbitrary()?,
@@ -232,7 +232,7 @@ impl Play {
                 let (text, given) = match again {
                     Some(sent) if u.ratio(1, 2)? => (
                         sent.query,
-                        Given {
+                        PrepareOptions {
                             domain: sent.domain,
                             reference: Some(sent.execution_reference),
                             position: sent.expected_transaction_position,
@@ -541,7 +541,7 @@ impl Play {
             },
             2 => ArchiveEnd::Uploaded(given::sample(u)?),
             3 => ArchiveEnd::Restored(Box::new(given::sample(u)?)),
-            _ => ArchiveEnd::Done,
+            _ => ArchiveEnd::CallResult,
         };
         self.hear(&format!("{end:?}"));
         self.steps.remove(&conn);

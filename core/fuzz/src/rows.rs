@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use arbitrary::{Result, Unstructured};
 use nervix_wire::types::*;
-use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Form, Frame, Part};
+use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Frame, Part, ProtocolVersion};
 
 use crate::given;
 
 /// The form that has every type.
 fn newest() -> Dialect {
-    Dialect::of(Form::Nxel)
+    Dialect::of(ProtocolVersion::Nxel)
 }
 
 /// Rows that conform. The reader of whole messages, which knows nothing of rows, finds the same values in them.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 use crate::plexus::units::parse_duration;
 
@@ -15,7 +15,7 @@ pub struct Options {
     /// Where the first node listens; further nodes take the ports after it, or free ones when the port is 0.
     pub listen: SocketAddr,
     /// The form of the protocol that each node serves.
-    pub nodes: Vec<Form>,
+    pub nodes: Vec<ProtocolVersion>,
     /// Empty: every call is accepted, whatever credentials it brings.
     pub accounts: Vec<Account>,
     /// Certificate chain and key, when sessions are served over TLS.
@@ -67,13 +67,13 @@ fn command() -> Command {
                 .default_value("1")
                 .value_parser(["1", "3"]),
             option(
-                "form",
+                "protocol",
                 "FORM,...",
                 "Protocol of all nodes or of each: nxel, or the older nxsm",
             )
             .default_value("nxel")
             .value_delimiter(',')
-            .value_parser(form),
+            .value_parser(protocol),
             option(
                 "user",
                 "NAME",
@@ -134,17 +134,17 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
     } else {
         1
     };
-    let forms: Vec<Form> = matches
-        .get_many("form")
+    let forms: Vec<ProtocolVersion> = matches
+        .get_many("protocol")
         .unwrap_or_default()
         .copied()
         .collect();
     let nodes = match forms.as_slice() {
-        [form] => vec![*form; nodes],
+        [protocol] => vec![*protocol; nodes],
         each if each.len() == nodes => forms,
         each => {
             return Err(format!(
-                "--form names {} forms for {nodes} nodes: name one, or one for each node",
+                "--protocol names {} forms for {nodes} nodes: name one, or one for each node",
                 each.len()
             ))
         }
@@ -195,9 +195,9 @@ fn accounts(matches: &ArgMatches) -> Result<Vec<Account>, String> {
 }
 
 /// The form that goes by this name.
-pub fn form(name: &str) -> Result<Form, String> {
-    let named = |form: &Form| form.identifier().eq_ignore_ascii_case(name);
-    let found = Form::ALL.into_iter().find(named);
+pub fn protocol(name: &str) -> Result<ProtocolVersion, String> {
+    let named = |protocol: &ProtocolVersion| protocol.identifier().eq_ignore_ascii_case(name);
+    let found = ProtocolVersion::ALL.into_iter().find(named);
     found.ok_or_else(|| format!("a form is nxsm or nxel, not `{name}`"))
 }
 
@@ -243,7 +243,7 @@ mod tests {
     fn the_defaults_are_the_documented_ones() {
         let options = run(&[]).unwrap();
         assert_eq!(options.listen.to_string(), "127.0.0.1:47391");
-        assert_eq!(options.nodes, [Form::Nxel]);
+        assert_eq!(options.nodes, [ProtocolVersion::Nxel]);
         assert!(options.accounts.is_empty());
         assert_eq!(options.retry_validity_nanos, 900_000_000_000);
         assert_eq!(options.transaction_idle_nanos, 900_000_000_000);
@@ -266,10 +266,17 @@ mod tests {
     #[test]
     fn each_node_has_its_form() {
         let forms = |arguments: &[&str]| run(arguments).unwrap().nodes;
-        assert_eq!(forms(&["--nodes", "3", "--form", "nxel"]), [Form::Nxel; 3]);
         assert_eq!(
-            forms(&["--form", "NXSM,nxel,nxel", "--nodes", "3"]),
-            [Form::Nxsm, Form::Nxel, Form::Nxel]
+            forms(&["--nodes", "3", "--protocol", "nxel"]),
+            [ProtocolVersion::Nxel; 3]
+        );
+        assert_eq!(
+            forms(&["--protocol", "NXSM,nxel,nxel", "--nodes", "3"]),
+            [
+                ProtocolVersion::Nxsm,
+                ProtocolVersion::Nxel,
+                ProtocolVersion::Nxel
+            ]
         );
     }
 
@@ -277,8 +284,8 @@ mod tests {
     fn what_cannot_be_meant_is_refused_with_a_sentence() {
         for arguments in [
             &["--nodes", "2"][..],
-            &["--form", "nxxx"],
-            &["--form", "nxsm,nxel"],
+            &["--protocol", "nxxx"],
+            &["--protocol", "nxsm,nxel"],
             &["--listen", "0.0.0.0:1"],
             &["--listen", "here"],
             &["--retry-validity", "15"],

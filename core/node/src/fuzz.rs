@@ -25,7 +25,10 @@ pub fn language(text: &str) {
         if end > 200 {
             break;
         }
-        expected_at_end(text.get(..end).unwrap_or_default(), nervix_wire::Form::Nxel);
+        expected_at_end(
+            text.get(..end).unwrap_or_default(),
+            nervix_wire::ProtocolVersion::Nxel,
+        );
     }
     split::split(text);
     World::served_by_any_node(text);

@@ -116,11 +116,11 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
         .iter()
         .zip(&options.nodes)
         .enumerate()
-        .map(|(index, (bound, form))| {
+        .map(|(index, (bound, protocol))| {
             (
                 format!("node-{}", index + 1),
                 format!("{scheme}://{}", bound.address),
-                *form,
+                *protocol,
             )
         })
         .collect();

@@ -14,12 +14,12 @@ use nervix_wire::types::{
     StateInspectionRefused, StateInspectionRejection, StateInspectionResult, SubscribeDisposition,
     SubscribeRequest, SubscriptionRefusal, UploadDisposition, UploadFailure, UploadPart,
 };
-use nervix_wire::{decode_state_rows, Form, Frame, Limits};
+use nervix_wire::{decode_state_rows, Frame, Limits, ProtocolVersion};
 use serde_json::json;
 use support::archives::{begin, download, tar, upload, upload_start};
 use support::{call_with, command, subscribe, Node, Over, Session};
 
-const TODAY: [&str; 2] = ["--form", "nxel"];
+const TODAY: [&str; 2] = ["--protocol", "nxel"];
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 
 fn completed(disposition: &CommandDisposition) -> bool {
@@ -29,12 +29,12 @@ fn completed(disposition: &CommandDisposition) -> bool {
 // rule: F-2, F-10
 #[tokio::test]
 async fn a_node_announces_limits_before_its_first_frame() {
-    for (form, limits) in [("nxsm", None), ("nxel", Some(Limits::default()))] {
-        let node = Node::start(&["--form", form]).await;
+    for (protocol, limits) in [("nxsm", None), ("nxel", Some(Limits::default()))] {
+        let node = Node::start(&["--protocol", protocol]).await;
         let mut session = Session::open(&node.address(0)).await;
         assert_eq!(session.limits(), Ok(limits));
         let first = session.raw_frame().await.unwrap();
-        assert_eq!(first[4..8].to_ascii_lowercase(), form.as_bytes());
+        assert_eq!(first[4..8].to_ascii_lowercase(), protocol.as_bytes());
     }
 }
 
@@ -100,7 +100,7 @@ async fn a_test_damages_an_opening() {
     let mut session = Session::open(&node.address(0)).await;
     assert_eq!(session.limits(), Ok(None));
     assert_eq!(&session.raw_frame().await.unwrap()[4..8], b"NXEL");
-    let older = Node::start(&["--form", "nxsm"]).await;
+    let older = Node::start(&["--protocol", "nxsm"]).await;
     older.post("opening", json!({"limits": "all"})).await;
     let mut session = Session::open(&older.address(0)).await;
     assert_eq!(session.limits(), Ok(Some(Limits::default())));
@@ -144,11 +144,14 @@ async fn an_archive_is_refused_before_it_is_read_when_its_limits_differ() {
 // rule: U-4
 #[tokio::test]
 async fn an_identity_of_another_archive_is_a_conflict_where_there_is_a_word_for_it() {
-    for (form, failure) in [
+    for (protocol, failure) in [
         ("nxsm", UploadFailure::InstallationFailed),
         ("nxel", UploadFailure::IdentityConflict),
     ] {
-        let node = Node::start(&["--form", form]).await.with_relay().await;
+        let node = Node::start(&["--protocol", protocol])
+            .await
+            .with_relay()
+            .await;
         node.execute(Some("d"), &["CREATE RESOURCE x;"]).await;
         for content in [b"1", b"2"] {
             let archive = tar(&[("a", content)]);
@@ -314,7 +317,7 @@ async fn domains_are_stopped_outside_of_transactions() {
 
 #[tokio::test]
 async fn models_are_shown_in_the_words_of_who_asks() {
-    let node = Node::start(&["--nodes", "3", "--form", "nxsm,nxel,nxsm"]).await;
+    let node = Node::start(&["--nodes", "3", "--protocol", "nxsm,nxel,nxsm"]).await;
     let node = node.with_relay().await;
     node.execute(Some("d"), &["CREATE PARAMETRIZER b SCHEMA s TTL 10m;"])
         .await;
@@ -368,20 +371,23 @@ async fn rows_that_fail_are_logged_with_their_class_and_node() {
 // rule: D-2
 #[tokio::test]
 async fn a_node_starts_again_in_another_form() {
-    let node = Node::start(&["--form", "nxsm"]).await.with_relay().await;
+    let node = Node::start(&["--protocol", "nxsm"])
+        .await
+        .with_relay()
+        .await;
     let node_1 = |state: &str| json!({"node": "node-1", "state": state});
     node.post("node", node_1("stopped")).await;
     let mut upgraded = node_1("running");
-    upgraded["form"] = json!("nxel");
+    upgraded["protocol"] = json!("nxel");
     node.post("node", upgraded).await;
     let session = Session::begun(&node.address(0)).await;
-    assert_eq!(session.dialect.form, Form::Nxel);
+    assert_eq!(session.dialect.protocol, ProtocolVersion::Nxel);
 }
 
 // rule: A-5
 #[tokio::test]
 async fn the_node_that_keeps_an_archive_is_named_by_the_others() {
-    let node = Node::start(&["--nodes", "3", "--form", "nxel"]).await;
+    let node = Node::start(&["--nodes", "3", "--protocol", "nxel"]).await;
     let mut session = Session::begun(&node.address(0)).await;
     let backup = command(None, "BACKUP CLUSTER TO 'all';");
     let reference = backup.execution_reference.clone();
@@ -492,7 +498,10 @@ async fn the_last_row_of_each_branch_is_shown_page_by_page() {
 
 #[tokio::test]
 async fn a_type_of_newer_servers_is_refused_where_no_frame_has_a_place_for_it() {
-    let node = Node::start(&["--form", "nxsm"]).await.with_relay().await;
+    let node = Node::start(&["--protocol", "nxsm"])
+        .await
+        .with_relay()
+        .await;
     let mut session = Session::begun(&node.address(0)).await;
     let schema = "CREATE SCHEMA t (held VEC<DURATION>);";
     let refused = session.command(command(Some("d"), schema)).await;

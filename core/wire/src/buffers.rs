@@ -14,7 +14,7 @@ const POOL_CAPACITY_BYTES: usize = 16 << 20;
 static POOL: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 /// Returns an empty buffer with a capacity of at least `size` bytes.
-pub fn with_room(size: usize) -> Vec<u8> {
+pub fn with_capacity(size: usize) -> Vec<u8> {
     if size < MIN_POOLED_BYTES {
         return Vec::with_capacity(size);
     }
@@ -66,7 +66,7 @@ mod tests {
 
     /// Fills, shares and drops a buffer, and returns its address.
     fn use_buffer(size: usize, byte: u8) -> *const u8 {
-        let mut filled = with_room(size);
+        let mut filled = with_capacity(size);
         assert!(filled.is_empty() && filled.capacity() >= size);
         filled.resize(size, byte);
         let shared = share(filled);
@@ -78,7 +78,7 @@ mod tests {
     fn large_buffers_are_reused() {
         // Another test may use it first.
         assert!((0..100).any(|byte| use_buffer(300_000, byte) == use_buffer(290_000, byte + 1)));
-        let all = [(); 40].map(|()| with_room(1 << 20));
+        let all = [(); 40].map(|()| with_capacity(1 << 20));
         drop(all.map(share));
         let pooled = POOL.lock().map_or(0, |pooled| pooled.len());
         assert!((1..=16).contains(&pooled), "{pooled} buffers of a megabyte");

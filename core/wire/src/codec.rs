@@ -21,7 +21,7 @@ macro_rules! roots {
         #[doc = concat!("Decodes ", $description, ".\n\n# Errors\nA protocol violation: F-3 or F-4.")]
         pub fn $decode(frame: &Frame) -> Result<$table, Violation> {
             let dialect = frame.dialect();
-            decode(frame, dialect.form.pick($identifiers), dialect.limits.frame)
+            decode(frame, dialect.protocol.pick($identifiers), dialect.limits.frame)
         }
 
         #[doc = concat!("[`", stringify!($encode_in), "`] with the default dialect.")]
@@ -31,7 +31,7 @@ macro_rules! roots {
 
         #[doc = concat!("Encodes ", $description, " (F-2).\n\n# Errors\nIt exceeds a limit (F-6).")]
         pub fn $encode_in(message: &$table, dialect: &Dialect) -> Result<Vec<u8>, EncodeError> {
-            encode(message, dialect.form.pick($identifiers), dialect, dialect.limits.frame)
+            encode(message, dialect.protocol.pick($identifiers), dialect, dialect.limits.frame)
         }
     )*};
 }
@@ -97,7 +97,11 @@ fn encode<T: Table>(
 /// Like [`decode_server`], with the larger size limit of a reassembled reply.
 pub(crate) fn decode_joined(frame: &Frame) -> Result<ServerMessage, Violation> {
     let dialect = frame.dialect();
-    decode(frame, dialect.form.identifier(), dialect.limits.transfer)
+    decode(
+        frame,
+        dialect.protocol.identifier(),
+        dialect.limits.transfer,
+    )
 }
 
 /// An encoded request. A large batch is referenced instead of copied.
@@ -184,7 +188,7 @@ pub fn encode_server_reply_parts(
     let ServerBody::Reply(reply) = &message.body else {
         return Err(EncodeError::NotAReply);
     };
-    let identifier = dialect.form.identifier();
+    let identifier = dialect.protocol.identifier();
     let encoded = Bytes::from(encode(
         message,
         identifier,

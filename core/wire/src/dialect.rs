@@ -7,13 +7,13 @@ use crate::{DEPTH_LIMIT, ENTRIES_LIMIT, FRAME_LIMIT, STRING_LIMIT, TRANSFER_LIMI
 /// A protocol version, named after the identifier of its server frames. Variants are ordered oldest
 /// first, like the columns of `schema.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Form {
+pub enum ProtocolVersion {
     #[default]
     Nxsm,
     Nxel,
 }
 
-impl Form {
+impl ProtocolVersion {
     pub const ALL: [Self; 2] = [Self::Nxsm, Self::Nxel];
 
     /// Returns the file identifier of server frames.
@@ -127,15 +127,15 @@ fn number(value: &[u8]) -> Option<usize> {
 /// The protocol version and limits of one exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Dialect {
-    pub form: Form,
+    pub protocol: ProtocolVersion,
     pub limits: Limits,
 }
 
 impl Dialect {
     /// Returns the dialect with the default limits.
-    pub fn of(form: Form) -> Self {
+    pub fn of(protocol: ProtocolVersion) -> Self {
         Self {
-            form,
+            protocol,
             limits: Limits::default(),
         }
     }

@@ -3,7 +3,7 @@
 
 use flatbuffers::{FlatBufferBuilder, TableFinishedWIPOffset, WIPOffset};
 
-use crate::dialect::{Dialect, Form};
+use crate::dialect::{Dialect, ProtocolVersion};
 use crate::violation::EncodeError;
 
 /// The offset of a finished table, string or vector.
@@ -44,8 +44,8 @@ impl Encoder {
         }
     }
 
-    pub(crate) fn form(&self) -> Form {
-        self.dialect.form
+    pub(crate) fn protocol(&self) -> ProtocolVersion {
+        self.dialect.protocol
     }
 
     /// Writes a table. `fields` writes its children, and returns each slot with its value.

@@ -36,7 +36,7 @@ impl Frame {
         aligned: usize,
         chunks: impl Iterator<Item = &'a [u8]>,
     ) -> Self {
-        let mut buffer = buffers::with_room(len.saturating_add(ALIGNMENT));
+        let mut buffer = buffers::with_capacity(len.saturating_add(ALIGNMENT));
         let address = buffer.as_ptr() as usize;
         let past = address.wrapping_add(aligned) % ALIGNMENT;
         let lead = if past == 0 { 0 } else { ALIGNMENT - past };

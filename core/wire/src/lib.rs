@@ -34,7 +34,7 @@ pub use codec::{
     encode_server_reply_parts, encode_state_rows, encode_state_rows_in, encode_upload,
     encode_upload_in, encode_upload_reply, encode_upload_reply_in, split_reply, Outgoing,
 };
-pub use dialect::{Dialect, Form, Limits};
+pub use dialect::{Dialect, Limits, ProtocolVersion};
 pub use frame::Frame;
 pub use rows::{encode_rows, CellRef, Cells, CheckedRows, ListIter, ListRef, Part, RowsFrame};
 pub use transfer::Reassembler;

@@ -787,7 +787,7 @@ pub fn encode_rows(
         // ServerMessage.body holds SubscriptionRows.
         Ok([(4, Value::Union(7, rows))])
     })?;
-    encoder.finish(root, dialect.form.identifier())
+    encoder.finish(root, dialect.protocol.identifier())
 }
 
 fn write_row(encoder: &mut Encoder, cells: &[CellValue]) -> Result<Offset, EncodeError> {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use flatbuffers::{ForwardsUOffset, InvalidFlatbuffer, TableVerifier, Verifiable, Verifier};
 
-use crate::dialect::Form;
+use crate::dialect::ProtocolVersion;
 use crate::encoder::{Encoder, Offset, Value};
 use crate::frame::Frame;
 use crate::raw::{array, follow, string};
@@ -131,8 +131,8 @@ impl<'p, 'x> FieldCursor<'p, 'x> {
         }
     }
 
-    pub(crate) fn form(&self) -> Form {
-        self.frame.dialect().form
+    pub(crate) fn protocol(&self) -> ProtocolVersion {
+        self.frame.dialect().protocol
     }
 
     pub(crate) fn undeclared_member<T>(&self, tag: u8) -> Result<T, Violation> {
@@ -387,9 +387,9 @@ impl<T> From<T> for Unread<T> {
 
 impl<T: Field> Field for Unread<T> {
     fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
-        match cursor.form() {
-            Form::Nxsm => T::read(cursor).map(Self::from),
-            Form::Nxel => Ok(Self(None)),
+        match cursor.protocol() {
+            ProtocolVersion::Nxsm => T::read(cursor).map(Self::from),
+            ProtocolVersion::Nxel => Ok(Self(None)),
         }
     }
 
@@ -434,7 +434,7 @@ macro_rules! table {
                 let value = Self {$(
                     $field: {
                         let name = concat!(stringify!($name), ".", stringify!($field));
-                        let slot = frame.dialect().form.pick(per_version!($slot));
+                        let slot = frame.dialect().protocol.pick(per_version!($slot));
                         let mut cursor = FieldCursor::new::<$type>(frame, &mut table, slot, name)?;
                         let value = <$type as Field>::read(&mut cursor)?;
                         if slot != 0 {
@@ -449,9 +449,9 @@ macro_rules! table {
             }
 
             fn write(&self, encoder: &mut Encoder) -> Result<Offset, EncodeError> {
-                let form = encoder.form();
+                let protocol = encoder.protocol();
                 encoder.table(|encoder| Ok([$(
-                    match form.pick(per_version!($slot)) {
+                    match protocol.pick(per_version!($slot)) {
                         0 => (0, Value::Absent),
                         slot if Field::is_default(&self.$field) $($(&& !is_present!($rule))*)? => (slot, Value::Absent),
                         slot => (slot, Field::write(&self.$field, encoder)?),
@@ -522,8 +522,8 @@ macro_rules! union {
             #[allow(unused_variables)]
             fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
                 let (tag, at) = cursor.union()?;
-                let form = cursor.form();
-                $(if tag != 0 && tag == form.pick(per_version!($tag)) {
+                let protocol = cursor.protocol();
+                $(if tag != 0 && tag == protocol.pick(per_version!($tag)) {
                     let value = cursor.table::<member!($($type)?)>(at)?;
                     return Ok(Self::$member $((member!($type, value)))?);
                 })*
@@ -536,8 +536,8 @@ macro_rules! union {
                         (per_version!($tag), Table::write(member!(& $($type, value)?), encoder)?)
                     })*
                 };
-                match encoder.form().pick(tags) {
-                    0 => Err(EncodeError::NotInForm(stringify!($name))),
+                match encoder.protocol().pick(tags) {
+                    0 => Err(EncodeError::NotInProtocol(stringify!($name))),
                     tag => Ok(Value::Union(tag, table)),
                 }
             }
@@ -588,16 +588,16 @@ macro_rules! choice {
 
         impl Field for $name {
             fn read(cursor: &mut FieldCursor<'_, '_>) -> Result<Self, Violation> {
-                cursor.declared(cursor.form().pick(Self::LISTED))
+                cursor.declared(cursor.protocol().pick(Self::LISTED))
             }
 
             fn write(&self, encoder: &mut Encoder) -> Result<Value, EncodeError> {
-                let listed = encoder.form().pick(Self::LISTED);
+                let listed = encoder.protocol().pick(Self::LISTED);
                 let number = listed.iter().position(|value| value == self);
                 let number = number.and_then(|number| u8::try_from(number).ok());
                 number
                     .map(|number| Value::One([number]))
-                    .ok_or(EncodeError::NotInForm(stringify!($name)))
+                    .ok_or(EncodeError::NotInProtocol(stringify!($name)))
             }
         }
     };

@@ -58,7 +58,7 @@ pub enum EncodeError {
     /// Tables would nest deeper than a peer accepts.
     TooDeep,
     /// The peer's protocol version cannot represent this value of the named type.
-    NotInForm(&'static str),
+    NotInProtocol(&'static str),
     /// Only a Reply can be sent in parts.
     NotAReply,
     /// A batch needs at least one row.
@@ -81,7 +81,7 @@ impl fmt::Display for EncodeError {
                 "values nest deeper than the {} levels that can be sent",
                 crate::DEPTH_LIMIT
             ),
-            Self::NotInForm(name) => {
+            Self::NotInProtocol(name) => {
                 write!(
                     out,
                     "the peer's protocol version cannot represent this {name}"

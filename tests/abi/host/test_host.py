@@ -17,7 +17,7 @@ from tests.conformance.probes import golden
 
 HERE = Path(__file__).resolve().parent
 INCLUDE = HERE.parents[2] / "include"
-PATIENCE = 110
+TIMEOUT_S = 110
 
 
 #: What `endpoints.c` expects: its fields end in one that is sensitive, which the emitter has to leak to hand it out.
@@ -106,7 +106,7 @@ def run(
             first = process.stdout.readline()
             if first == f"{step}\n":
                 do(node)
-            output, errors = process.communicate(timeout=PATIENCE)
+            output, errors = process.communicate(timeout=TIMEOUT_S)
             ended = node.wait(sessions=0)
             assert ended["sessions"]["ended"]["end_stream"] == 0
             assert (ended["producers"], ended["consumers"], ended["clocks"]) == (0, 0, 0)

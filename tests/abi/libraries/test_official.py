@@ -35,14 +35,14 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
         lambda: session.connection,
         lambda: session.subscribe("sales"),
         lambda: session.subscription(outcome),
-        lambda: session.state("sales"),
+        lambda: session.relay_state("sales"),
         lambda: session.plan("STOP;"),
         lambda: session.open_consumer("ledger", prefetch=True),
         lambda: session.execute("STOP;", domain="simulation"),
         lambda: session.execute("STOP;", progress=print),
         lambda: session.prepare("STOP;", reference=execution.reference),
         lambda: execution.position,
-        lambda: execution.fingerprint,
+        lambda: execution.preview,
         lambda: outcome.origin,
         lambda: outcome.already_existed,
         lambda: outcome.transaction,
@@ -81,7 +81,7 @@ def test_reads_outlast_an_outage(
 
 def test_interrupted_subscribe_is_uncertain(nervix: Any, node: LoopbackNode, session: Any) -> None:
     node.control("delay", kind="SubscribeRequest", when="after")
-    execution, cancel = session.prepare("CREATE SUBSCRIPTION watch TO sales;"), nervix.Cancel()
+    execution, cancel = session.prepare("CREATE SUBSCRIPTION watch TO sales;"), nervix.CancelToken()
     run = Running(lambda: execution.run(cancel=cancel))
     wait(node, subscriptions=1)
     cancel.trigger()

@@ -16,7 +16,7 @@ import pytest
 import trustme
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-from tests.support import PATIENCE, Running, wait
+from tests.support import TIMEOUT_S, Running, wait
 
 ROWS = [{"item": "lamp", "cents": 4200}, {"item": "h\u00e9\0", "cents": -(2**63)}]
 HOUR_NS = 3600 * 10**9
@@ -74,7 +74,7 @@ def test_commands(nervix: Any, session: Any) -> None:
         assert "sales" in outcome.message
     assert pickle.loads(pickle.dumps(outcome)) == outcome
     assert all([repr(outcome), outcome._repr_html_(), repr(session)])
-    assert session.names("ingestor") == ["till"]
+    assert session.list_names("ingestor") == ["till"]
     with pytest.raises(nervix.CommandFailed, match="missing"):
         session.execute("SHOW CREATE RELAY missing;")
     with pytest.raises(nervix.InvalidArgumentError):
@@ -88,7 +88,7 @@ def test_scripts(nervix: Any, session: Any) -> None:
         session.run_script("BEGIN; CREATE SCHEMA reverted (n I64); NONSENSE; COMMIT;")
     with pytest.raises(nervix.CommandFailed):
         session.run_script("CREATE SCHEMA two (n I64); NONSENSE;")
-    assert (session.domain, session.names("schema")) == ("simulation", ["one", "two"])
+    assert (session.domain, session.list_names("schema")) == ("simulation", ["one", "two"])
 
 
 def test_rows_follow_use(nervix: Any, node: LoopbackNode) -> None:
@@ -268,7 +268,7 @@ def test_arrow_round_trip(nervix: Any) -> None:
 
 
 def test_close_with_triggered_token(nervix: Any, node: LoopbackNode, session: Any) -> None:
-    cancel = nervix.Cancel()
+    cancel = nervix.CancelToken()
     cancel.trigger()
     endpoints = session.open_producer("till"), session.open_consumer("ledger")
     for endpoint in endpoints:
@@ -288,7 +288,7 @@ def test_backup_and_restore(session: Any, tmp_path: Path) -> None:
 
 def test_timeout_then_recovery(nervix: Any, node: LoopbackNode, session: Any) -> None:
     node.control("delay", kind="CommandRequest", when="after")
-    execution, cancel = session.prepare("CREATE SCHEMA late (n I64);"), nervix.Cancel()
+    execution, cancel = session.prepare("CREATE SCHEMA late (n I64);"), nervix.CancelToken()
     run = Running(lambda: execution.run(cancel=cancel))
     wait(node, held=1)
     cancel.trigger()
@@ -310,7 +310,7 @@ def test_ctrl_c(node: LoopbackNode, session: Any) -> None:
         with pytest.raises(KeyboardInterrupt):
             ledger.next()
         node.control("publish", domain="shop", relay="sales", rows=ROWS)
-        with ledger.next(timeout=PATIENCE) as delivery:
+        with ledger.next(timeout=TIMEOUT_S) as delivery:
             assert delivery.rows() == ROWS
 
 

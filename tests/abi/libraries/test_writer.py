@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support import PATIENCE
+from tests.support import TIMEOUT_S
 
 
 @pytest.mark.parametrize("ordered", [False, True])
@@ -19,15 +19,15 @@ def test_writer_sends_each_valid_row_once(nervix: Any, session: Any, ordered: bo
         producer.writer(batch_rows=3, buffer_batches=1, ordered=ordered) as writer,
     ):
         for row in rows:
-            writer.write(row, timeout=PATIENCE)
+            writer.write(row, timeout=TIMEOUT_S)
         for bad in ({"item": "\ud800"}, {"cents": 2**64}, {"cents": 1.5}, {"cents": None}):
             with pytest.raises(nervix.DataError):
                 writer.write({**rows[0], **bad})
-        writer.flush(timeout=PATIENCE)
+        writer.flush(timeout=TIMEOUT_S)
         received: list[Any] = []
         while len(received) < len(rows):
-            delivery = consumer.next(timeout=PATIENCE)
+            delivery = consumer.next(timeout=TIMEOUT_S)
             received += delivery.rows()
-            delivery.ack(timeout=PATIENCE)
+            delivery.ack(timeout=TIMEOUT_S)
     assert received == rows
     assert writer.stats().completed == len(rows)

@@ -106,7 +106,7 @@ def read_file(name: str) -> str:
 
 def graph(name: str) -> Path:
     """Return a scenario's graph for the protocol version under test."""
-    older = os.environ.get("NERVIX_LOOPBACK_FORM") == "nxsm"
+    older = os.environ.get("NERVIX_LOOPBACK_PROTOCOL") == "nxsm"
     return find_file(f"{name}.nspl" if older else f"{name}.plexus")
 
 

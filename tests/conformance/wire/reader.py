@@ -32,7 +32,7 @@ _module: list[ModuleType] = []
 
 def identifier() -> bytes:
     """The identifier of a server's frames, in the form of the protocol that nodes speak."""
-    return os.environ.get("NERVIX_LOOPBACK_FORM", "nxel").upper().encode()
+    return os.environ.get("NERVIX_LOOPBACK_PROTOCOL", "nxel").upper().encode()
 
 
 def named(newer: str, older: str) -> str:

@@ -14,7 +14,7 @@ from tests.conformance.wire import reader
 from tests.conformance.wire.writer import cell, encoded, rows_frame, server_frame
 from tests.support import (
     DOMAIN,
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -78,7 +78,7 @@ def opened(
         "diagnostics": [],
     }
     node.control("drop_reply", kind="SubscribeRequest")
-    opening = Running(lambda: session.subscribe("readings", name="s", timeout=PATIENCE))
+    opening = Running(lambda: session.subscribe("readings", name="s", timeout=TIMEOUT_S))
     wait(node, frames={"in": {"SubscribeRequest": 1}})
     inject(node, server_frame(("Reply", {"request_id": 1, "body": ("SubscribeOutcome", outcome)})))
     return opening.result()
@@ -223,7 +223,7 @@ def test_rows_after_the_end_of_their_generation_are_ignored(node: LoopbackNode) 
             node,
             rows_frame("s", subscription.generation, [[cell("StringCell", value="of no schema")]]),
         )
-        assert isinstance(next_event(subscription), nervix_ffi.Ended)
+        assert isinstance(next_event(subscription), nervix_ffi.SubscriptionEnded)
         node.control(
             "publish", domain=DOMAIN, relay="sites", rows=[{"id": 7, "site": "a", "secret": "b"}]
         )
@@ -286,7 +286,7 @@ def test_a_reply_to_a_request_that_was_given_up_is_dropped(node: LoopbackNode) -
         )
         # The first request of the session was the suggestion; its answer comes now, and another with it.
         inject(node, server_frame(("Reply", {"request_id": 1, "body": outcome})))
-        done = session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE)
+        done = session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
         assert "not for you" not in done.message
         assert done.completed
 
@@ -302,16 +302,16 @@ def test_a_choice_that_nobody_looked_up_is_dropped_and_answers_no_other_request(
     )
     with connect(node) as session:
         node.control("delay", kind="SuggestRequest", when="before")
-        suggesting = Running(lambda: session.suggest("SHOW ", timeout=PATIENCE))
+        suggesting = Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S))
         wait(node, held=1)
         inject(node, server_frame(("Reply", {"request_id": 77, "body": found})))
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         assert counts(node)["sessions"]["opened"] == 1
         # The completion is the session's first request: what is no completion does not answer it.
         inject(node, server_frame(("Reply", {"request_id": 1, "body": found})))
         with pytest.raises(nervix_ffi.errors.ProtocolError):
             suggesting.result()
-        assert session.suggest("SHOW ", timeout=PATIENCE) is not None
+        assert session.suggest("SHOW ", timeout=TIMEOUT_S) is not None
     assert counts(node)["sessions"]["opened"] == 2
 
 
@@ -324,7 +324,7 @@ def test_notices_disturb_nothing(node: LoopbackNode) -> None:
             )
         publish(node, 1)
         assert read_ids(subscription, 1) == [1]
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
 U32 = cell("U32Cell", value=1)

@@ -15,7 +15,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.conformance.wire import reader
 from tests.conformance.wire.writer import FIELDS as UNIONS
 from tests.conformance.wire.writer import build, encoded
-from tests.support import PATIENCE, Running, counts, node_with, wait
+from tests.support import TIMEOUT_S, Running, counts, node_with, wait
 from tests.support.endpoints import GRAPH, consumer, producer, rows
 
 node = node_with(GRAPH)
@@ -101,7 +101,7 @@ def test_a_batch_that_is_not_what_was_agreed_is_not_handed_out_as_rows(
     """The delivery can still be settled."""
     make, members = DISAGREED[name]
     taking = consumer(session)  # The session's first request; the read is its second.
-    reading = Running(lambda: taking.next(timeout=PATIENCE))
+    reading = Running(lambda: taking.next(timeout=TIMEOUT_S))
     wait(node, parked_reads=1)
     data = make()
     node.control("inject", frame=reply(2, received(data, members)))
@@ -111,7 +111,7 @@ def test_a_batch_that_is_not_what_was_agreed_is_not_handed_out_as_rows(
         with pytest.raises(nervix_ffi.errors.ProtocolError):
             read()
     assert (
-        delivery.reject("it is none", timeout=PATIENCE, check=False) is Settlement.STALE_REFERENCE
+        delivery.reject("it is none", timeout=TIMEOUT_S, check=False) is Settlement.STALE_REFERENCE
     )
     assert taking.state is EndpointState.ACTIVE
     assert counts(node)["sessions"]["opened"] == 1
@@ -140,7 +140,7 @@ def test_a_delivery_that_is_no_message_is_a_violation(
     node: LoopbackNode, session: nervix_ffi.Session, body: tuple[str, dict[str, Any]]
 ) -> None:
     taking = consumer(session)
-    reading = Running(lambda: taking.next(timeout=PATIENCE))
+    reading = Running(lambda: taking.next(timeout=TIMEOUT_S))
     wait(node, parked_reads=1)
     node.control("inject", frame=reply(2, body))
     with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -155,12 +155,12 @@ def test_an_outcome_that_comes_twice_is_taken_once(
 ) -> None:
     """A second reply to one request belongs to none."""
     feed = producer(session)
-    assert feed.send(rows(1), timeout=PATIENCE).completed  # The session's second request.
+    assert feed.send(rows(1), timeout=TIMEOUT_S).completed  # The session's second request.
     outcome: tuple[str, dict[str, Any]] = (
         "SubmissionOutcome",
         {"disposition": ("SubmissionCompleted", {}), "message": ""},
     )
     node.control("inject", frame=reply(2, outcome))
     assert feed.pending() == []
-    assert feed.send(rows(2), timeout=PATIENCE).completed
+    assert feed.send(rows(2), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"]["received"] == 2

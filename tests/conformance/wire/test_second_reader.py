@@ -13,25 +13,25 @@ from nervix_ffi import Rows
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.probes import golden
 from tests.conformance.wire import reader
-from tests.support import DOMAIN, PATIENCE, SILENCE, Running, connect, endpoints, next_event, wait
+from tests.support import DOMAIN, SILENCE, TIMEOUT_S, Running, connect, endpoints, next_event, wait
 from tests.support.tap import DATA, END_STREAM, HEADERS, PREFACE, Tap, http2_frames
 
 
 def talk(tap: Tap) -> dict[str, nervix_ffi.Outcome]:
     """A session that uses commands and what is like them, through the relay: its outcomes by what they are."""
-    with nervix_ffi.connect(tap.uri, domain=DOMAIN, timeout=PATIENCE) as session:
+    with nervix_ffi.connect(tap.uri, domain=DOMAIN, timeout=TIMEOUT_S) as session:
         outcomes = {
-            "made": session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE),
-            "failed": session.execute("CREATE RELAY;", timeout=PATIENCE, check=False),
-            "listed": session.execute("LIST DOMAINS;", timeout=PATIENCE),
+            "made": session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S),
+            "failed": session.execute("CREATE RELAY;", timeout=TIMEOUT_S, check=False),
+            "listed": session.execute("LIST DOMAINS;", timeout=TIMEOUT_S),
             "opened": session.execute(
-                "CREATE SUBSCRIPTION s TO sites WHERE id AS I64 > 1;", timeout=PATIENCE
+                "CREATE SUBSCRIPTION s TO sites WHERE id AS I64 > 1;", timeout=TIMEOUT_S
             ),
-            "closed": session.execute("DELETE SUBSCRIPTION s;", timeout=PATIENCE),
+            "closed": session.execute("DELETE SUBSCRIPTION s;", timeout=TIMEOUT_S),
         }
-        session.execute("USE other;", timeout=PATIENCE)
-        session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE)
-        session.suggest("SHOW é CREATE ", 6, page_size=7, timeout=PATIENCE)
+        session.execute("USE other;", timeout=TIMEOUT_S)
+        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
+        session.suggest("SHOW é CREATE ", 6, page_size=7, timeout=TIMEOUT_S)
     return outcomes
 
 
@@ -151,7 +151,7 @@ def test_rows_are_the_scenarios_rows(name: str) -> None:
     scenario = golden.read_scenario(name)
     with (
         LoopbackNode(load=golden.graph(name)) as node,
-        nervix_ffi.connect(node.uri, domain="conformance", timeout=PATIENCE) as session,
+        nervix_ffi.connect(node.uri, domain="conformance", timeout=TIMEOUT_S) as session,
         session.subscribe(scenario.relay) as subscription,
     ):
         for batch in golden.batches(name):
@@ -184,7 +184,7 @@ def named(fields: list[golden.Field], row: list[str]) -> list[str]:
 def test_the_stream_is_http_2_with_raw_messages_and_is_never_half_closed(tap: Tap) -> None:
     talk(tap)
     (connection,) = tap.connections
-    assert connection.client_closed.wait(PATIENCE)
+    assert connection.client_closed.wait(TIMEOUT_S)
     data = bytes(connection.from_client)
     assert data.startswith(PREFACE)
     frames = list(http2_frames(data))
@@ -207,11 +207,11 @@ def test_a_repetition_sends_the_same_command_under_a_new_identity(
 ) -> None:
     node.control("drop_reply", count=2)
     with nervix_ffi.connect(
-        tap.uri, domain=DOMAIN, timeout=PATIENCE, request_timeout=SILENCE
+        tap.uri, domain=DOMAIN, timeout=TIMEOUT_S, request_timeout=SILENCE
     ) as session:
         execution = session.prepare("CREATE SCHEMA made (id U32); // as written")
-        session.execute("USE elsewhere;", timeout=PATIENCE)
-        assert execution.run(timeout=PATIENCE).completed
+        session.execute("USE elsewhere;", timeout=TIMEOUT_S)
+        assert execution.run(timeout=TIMEOUT_S).completed
     requests = [reader.client(frame) for frame in tap.client_messages()]
     commands = [body for _, name, body in requests if name == "CommandRequest"]
     assert len(commands) == 3
@@ -241,28 +241,28 @@ NEVER_SENT = {"ChoiceLookupRequest", "InspectTransactionRequest", "SelectDomainR
 
 def use_everything(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     """Have a session send every request that it has a use for."""
-    session.attach_clock(timeout=PATIENCE).close(timeout=PATIENCE)
-    session.subscribe("watched", timeout=PATIENCE).close()
-    session.execute("LIST DOMAINS;", timeout=PATIENCE)
+    session.attach_clock(timeout=TIMEOUT_S).close(timeout=TIMEOUT_S)
+    session.subscribe("watched", timeout=TIMEOUT_S).close()
+    session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
     node.control("delay", kind="SuggestRequest", when="before")
-    given_up = nervix_ffi.Cancel()
+    given_up = nervix_ffi.CancelToken()
     suggesting = Running(lambda: session.suggest("SHOW ", cancel=given_up))
     wait(node, held=1)
     given_up.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
         suggesting.result()
     node.control("release")
-    with session.transaction(timeout=PATIENCE) as tx:
-        tx.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+    with session.transaction(timeout=TIMEOUT_S) as tx:
+        tx.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         node.control("transaction", action="detach")
-        tx.execute("CREATE RELAY made_rows SCHEMA made UNBRANCHED;", timeout=PATIENCE)
-        session.execute("DESCRIBE TRANSACTION;", timeout=PATIENCE)
+        tx.execute("CREATE RELAY made_rows SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
+        session.execute("DESCRIBE TRANSACTION;", timeout=TIMEOUT_S)
     with endpoints.producer(session, "held") as feed, endpoints.consumer(session) as taking:
-        submission = feed.submit(endpoints.rows(1), timeout=PATIENCE)
-        taking.next(timeout=PATIENCE).ack(timeout=PATIENCE)
-        assert submission.result(timeout=PATIENCE).completed
-        feed.close(timeout=PATIENCE)
-        taking.close(timeout=PATIENCE)
+        submission = feed.submit(endpoints.rows(1), timeout=TIMEOUT_S)
+        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+        assert submission.result(timeout=TIMEOUT_S).completed
+        feed.close(timeout=TIMEOUT_S)
+        taking.close(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("CF-1", "Q-1", "F-1", "F-5", "C-1", "X-2")
@@ -301,7 +301,9 @@ def test_opens_say_the_fields_and_the_credit_that_the_caller_said(
         opens: list[Callable[..., object]] = [session.open_producer, session.open_consumer]
         for call in opens:
             with pytest.raises(nervix_ffi.RejectedError):
-                call("nothing", described, credit_batches=7, credit_bytes=3 << 20, timeout=PATIENCE)
+                call(
+                    "nothing", described, credit_batches=7, credit_bytes=3 << 20, timeout=TIMEOUT_S
+                )
     bodies = {
         name: body
         for _, name, body in map(reader.client, tap.client_messages())
@@ -348,14 +350,14 @@ FORMS: dict[str, Callable[[], Any]] = {
 
 
 @pytest.mark.rule("P-3", "P-4", "B-13")
-@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("protocol", FORMS)
 def test_a_batch_is_one_canonical_stream_whatever_it_was_made_of(
-    tapped: tuple[LoopbackNode, Tap], form: str
+    tapped: tuple[LoopbackNode, Tap], protocol: str
 ) -> None:
     """As another implementation of Arrow reads it, message by message."""
     node, tap = tapped
     with connect(node, tap.uri) as session, endpoints.producer(session) as feed:
-        assert feed.send(FORMS[form](), timeout=PATIENCE).completed
+        assert feed.send(FORMS[protocol](), timeout=TIMEOUT_S).completed
         grant = feed.grant
     (submitted,) = (
         body

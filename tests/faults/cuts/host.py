@@ -16,7 +16,7 @@ from nervix_ffi import ClockChanged, ClockEnded, ClockTick
 from nervix_ffi.enums import ClockEventKind, ClockState, EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.faults.cuts.places import Fault, Journal, faults
-from tests.support import PATIENCE, is_gap
+from tests.support import TIMEOUT_S, is_gap
 from tests.support.endpoints import FIELDS, emitter, ingestor
 
 T = TypeVar("T")
@@ -136,7 +136,7 @@ class Host:
         self.base = number * 1000
         self.uris = uris
         self.away = any(fault.away for fault in faults)
-        self.patience = AWAY if self.away else PATIENCE
+        self.patience = AWAY if self.away else TIMEOUT_S
         self.story = Story()
         self.journal = Journal(node)
         self.batches_before = len(node.batches())
@@ -213,7 +213,7 @@ class Host:
         if self.away:
             self.node.control("accept", mode="accept")
             self.away = False
-            self.patience = PATIENCE
+            self.patience = TIMEOUT_S
 
     def waited(self, failure: Exception) -> None:
         """A wait was in vain, which it may be only while nobody can be reached."""
@@ -267,7 +267,7 @@ class Host:
             self.story.made.append(made)
             if made.what == "cut":
                 if made.session:
-                    self.node.wait(timeout=PATIENCE, session_over=made.session)
+                    self.node.wait(timeout=TIMEOUT_S, session_over=made.session)
                 # What of it was back after an earlier fault is not for the host to know.
                 if len(self.story.made) == 1:
                     made.held = [one for one in self.story.held.values() if self.holds(one, entry)]
@@ -302,11 +302,11 @@ class Host:
         for one in held:
             while one.gaps == one.before:
                 if one.kind == "subscription":
-                    self.read(one.name, PATIENCE)
+                    self.read(one.name, TIMEOUT_S)
                 elif one.kind == "clock":
-                    self.hear(PATIENCE)
+                    self.hear(TIMEOUT_S)
                 elif one.kind == "consumer":
-                    self.glance(PATIENCE)
+                    self.glance(TIMEOUT_S)
                 else:
                     # A producer has no events: its submissions tell.
                     assert all(submission.done() for submission in self.producer.pending())
@@ -320,7 +320,11 @@ class Host:
 
         def connect() -> nervix_ffi.Session:
             return nervix_ffi.connect(
-                self.uris, domain=self.domain, retry_timeout=retry, timeout=PATIENCE, **self.options
+                self.uris,
+                domain=self.domain,
+                retry_timeout=retry,
+                timeout=TIMEOUT_S,
+                **self.options,
             )
 
         self.session = self.again(connect)
@@ -352,7 +356,7 @@ class Host:
     def commit(self) -> None:
         """Commits what was reviewed."""
         self.let_go("transaction")
-        preview = self.transaction.fingerprint
+        preview = self.transaction.preview
         assert preview is not None
         self.carefully(
             lambda: self.transaction.commit(expected=preview, timeout=self.patience), "COMMIT;"
@@ -606,9 +610,9 @@ class Host:
                 ids = self.story.attempts[-1].ids
                 for number, submission in self.submitted.items():
                     if self.ids(number) == ids:
-                        submission.result(timeout=PATIENCE, check=False)
+                        submission.result(timeout=TIMEOUT_S, check=False)
             back -= 1
-        self.story.submissions[batch] = self.submitted[batch].result(timeout=PATIENCE, check=False)
+        self.story.submissions[batch] = self.submitted[batch].result(timeout=TIMEOUT_S, check=False)
 
     def close_producer(self) -> None:
         """Closes the producer."""
@@ -622,7 +626,7 @@ class Host:
         assert self.due is None
         if not self.away:
             # A session that was left for the leader ends with what was kept there, and no frame goes to it any more.
-            self.node.wait(timeout=PATIENCE, sessions={"exactly": 1})
+            self.node.wait(timeout=TIMEOUT_S, sessions={"exactly": 1})
 
 
 def ids_of(rows: nervix_ffi.Rows | nervix_ffi.Batch) -> list[int]:

@@ -14,7 +14,7 @@ from nervix_ffi.enums import SubmissionResult, SubmissionUncertainty
 from nervix_ffi.testing import LoopbackNode
 from tests.faults.cuts.host import BATCHES, Held, Host, Story, opens_it
 from tests.faults.cuts.places import frames
-from tests.support import PATIENCE
+from tests.support import TIMEOUT_S
 
 #: What a session may not open while it holds a transaction, and what it opens again before it attaches one (D-5).
 CLOCKS, SUBSCRIPTIONS = "AttachDomainClockRequest", "SubscribeRequest"
@@ -62,7 +62,7 @@ def leave_nothing(node: LoopbackNode) -> dict[str, Any]:
         "held",
         "blocked_publications",
     ]
-    return node.wait(timeout=PATIENCE, **dict.fromkeys(names, 0))
+    return node.wait(timeout=TIMEOUT_S, **dict.fromkeys(names, 0))
 
 
 def requests(host: Host, kind: str | None = None) -> Iterator[dict[str, Any]]:
@@ -131,8 +131,8 @@ def transaction_is_whole(host: Host, counts: dict[str, Any]) -> None:
         assert counts["applied"][reference] == statements
         assert positions[reference] == position
         assert command.outcome is not None
-        assert command.outcome.fingerprint is not None
-        assert command.outcome.fingerprint.position == position + statements
+        assert command.outcome.preview is not None
+        assert command.outcome.preview.position == position + statements
 
 
 def submissions_are_true(host: Host, received: dict[int, dict[str, Any]]) -> None:

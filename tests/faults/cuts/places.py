@@ -81,7 +81,7 @@ class Journal:
         self.entries: list[dict[str, Any]] = []
 
     def _read(self, since: int) -> dict[str, Any]:
-        return self._node.journal(since)
+        return self._node.trace(since)
 
     def more(self) -> list[dict[str, Any]]:
         """The entries since the last look."""

@@ -14,7 +14,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.faults.hostile.test_processes import PRELUDE, interrupt
 from tests.support import (
     DOMAIN,
-    PATIENCE,
+    TIMEOUT_S,
     connect,
     counts,
     expect_line,
@@ -42,9 +42,9 @@ def test_a_spoiled_outcome_leaves_the_batch_unknown(
 ) -> None:
     feed = producer(session)
     node.control("corrupt", what=what, kind="SubmissionOutcome")
-    outcome = feed.submit(rows(1), timeout=PATIENCE).result(timeout=PATIENCE, check=False)
+    outcome = feed.submit(rows(1), timeout=TIMEOUT_S).result(timeout=TIMEOUT_S, check=False)
     assert outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
-    assert feed.send(rows(2), timeout=PATIENCE).completed
+    assert feed.send(rows(2), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 2,
         "resent": 0,
@@ -61,25 +61,25 @@ def test_a_spoiled_delivery_comes_again(
     with connect(node) as other:
         feed, taking = producer(other, "held"), consumer(session)
         node.control("corrupt", what=what, kind="ReadEmitterBatchOutcome")
-        submission = feed.submit(rows(1), timeout=PATIENCE)
+        submission = feed.submit(rows(1), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.InterruptedReadError):
-            taking.next(timeout=PATIENCE)
-        with taking.next(timeout=PATIENCE) as delivery:
+            taking.next(timeout=TIMEOUT_S)
+        with taking.next(timeout=TIMEOUT_S) as delivery:
             assert ids(delivery) == [1]
-            delivery.ack(timeout=PATIENCE)
-        assert submission.result(timeout=PATIENCE).completed
+            delivery.ack(timeout=TIMEOUT_S)
+        assert submission.result(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("F-8", "EC-6", "B-15")
 def test_a_spoiled_settlement_is_uncertain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     feed, taking = producer(session, "held"), consumer(session)
-    feed.submit(rows(1), timeout=PATIENCE)
-    delivery = taking.next(timeout=PATIENCE)
+    feed.submit(rows(1), timeout=TIMEOUT_S)
+    delivery = taking.next(timeout=TIMEOUT_S)
     node.control("corrupt", what="enum", kind="SettleEmitterBatchOutcome")
     with pytest.raises(nervix_ffi.UncertainError):
-        delivery.ack(timeout=PATIENCE)
+        delivery.ack(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.InterruptedReadError):
-        taking.next(timeout=PATIENCE)
+        taking.next(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("F-8", "P-1", "EC-1")
@@ -92,7 +92,7 @@ def test_a_spoiled_open_opens_nothing(
         with pytest.raises(nervix_ffi.errors.ProtocolError):
             call(session)
     feed = producer(session)
-    assert feed.send(rows(1), timeout=PATIENCE).completed
+    assert feed.send(rows(1), timeout=TIMEOUT_S).completed
     wait(node, producers={"exactly": 1}, consumers=0)
 
 
@@ -101,11 +101,11 @@ def test_a_spoiled_open_opens_nothing(
 def test_a_spoiled_clock_is_a_gap(
     node: LoopbackNode, session: nervix_ffi.Session, what: str
 ) -> None:
-    clock = session.attach_clock(timeout=PATIENCE)
+    clock = session.attach_clock(timeout=TIMEOUT_S)
     node.control("corrupt", what=what, kind="DomainClockObserved")
     node.control("execute", domain=DOMAIN, statement="STOP;")
-    assert is_gap(clock.next(timeout=PATIENCE), ClockEventKind.INTERRUPTED)
-    restored = clock.next(timeout=PATIENCE)
+    assert is_gap(clock.next(timeout=TIMEOUT_S), ClockEventKind.INTERRUPTED)
+    restored = clock.next(timeout=TIMEOUT_S)
     assert isinstance(restored, ClockChanged)
     assert restored.state is nervix_ffi.enums.ClockState.STOPPED
 
@@ -200,11 +200,11 @@ def test_a_signal_that_changes_nothing_loses_no_delivery(node: LoopbackNode) -> 
         submissions = []
         for number in range(20):
             process.send_signal(signal.SIGUSR1)
-            submissions.append(feed.submit(rows(number), timeout=PATIENCE))
+            submissions.append(feed.submit(rows(number), timeout=TIMEOUT_S))
         expect_line(process, "True")
         assert finish(process) == ("", "")
         # A settlement whose answer the signal lost would have raised.
-        assert [one.result(timeout=PATIENCE).completed for one in submissions] == [True] * 20
+        assert [one.result(timeout=TIMEOUT_S).completed for one in submissions] == [True] * 20
 
 
 # ---- processes that end
@@ -240,9 +240,9 @@ def test_a_process_that_holds_everything_ends(node: LoopbackNode, how: str) -> N
     wait(node, sessions=0, producers=0, consumers=0, clocks=0)
     assert counts(node)["sessions"]["ended"]["end_stream"] == 0
     with connect(node) as session, consumer(session) as taking:
-        delivery = taking.next(timeout=PATIENCE)
+        delivery = taking.next(timeout=TIMEOUT_S)
         assert ids(delivery) == [1]
-        delivery.ack(timeout=PATIENCE)
+        delivery.ack(timeout=TIMEOUT_S)
     assert sent(node, "SubmitBatchRequest") == 1
 
 
@@ -251,17 +251,17 @@ def test_a_node_that_stops_ends_no_call_for_ever(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     feed, taking = producer(session, "held"), consumer(session)
-    submission = feed.submit(rows(1), timeout=PATIENCE)
-    delivery = taking.next(timeout=PATIENCE)
+    submission = feed.submit(rows(1), timeout=TIMEOUT_S)
+    delivery = taking.next(timeout=TIMEOUT_S)
     node.stop()
     assert (
-        submission.result(timeout=PATIENCE, check=False).uncertainty
+        submission.result(timeout=TIMEOUT_S, check=False).uncertainty
         is SubmissionUncertainty.SESSION_LOST
     )
     with pytest.raises(nervix_ffi.InterruptedReadError):
-        taking.next(timeout=PATIENCE)
+        taking.next(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.RejectedError):
-        delivery.ack(timeout=PATIENCE)
+        delivery.ack(timeout=TIMEOUT_S)
     calls: list[Callable[[], object]] = [
         lambda: feed.submit(rows(2), timeout=0.1),
         lambda: taking.next(timeout=0.1),
@@ -270,5 +270,5 @@ def test_a_node_that_stops_ends_no_call_for_ever(
     for call in calls:
         with pytest.raises(nervix_ffi.DeadlineError):
             call()
-    feed.close(timeout=PATIENCE)
-    taking.close(timeout=PATIENCE)
+    feed.close(timeout=TIMEOUT_S)
+    taking.close(timeout=TIMEOUT_S)

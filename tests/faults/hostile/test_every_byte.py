@@ -26,7 +26,7 @@ from tests.faults.cuts.host import Host
 from tests.faults.cuts.invariants import leave_nothing
 from tests.faults.hostile.test_tls import Authority
 from tests.stress.soak.residue import Residue, left_behind
-from tests.support import GRAPH, PATIENCE, SEARCH, connect
+from tests.support import GRAPH, SEARCH, TIMEOUT_S, connect
 from tests.support.proxy import FIN, RST, TO_CLIENT, TO_SERVER, Line, Plan, Proxy, cut
 
 #: In a search one of so many counts is tried.
@@ -130,7 +130,7 @@ def made(after: After, line: Line, total: int) -> Counter[str]:
 def started() -> None:
     """What a process has that connected once is there."""
     with pytest.raises(nervix_ffi.ConnectError):
-        nervix_ffi.connect("http://127.0.0.1:1", timeout=PATIENCE)
+        nervix_ffi.connect("http://127.0.0.1:1", timeout=TIMEOUT_S)
 
 
 # ---- the opening
@@ -149,7 +149,7 @@ def opening(node: LoopbackNode, proxy: Proxy, **options: Any) -> bool:
     assert "\n" not in said
     assert not said or proxy.uri in said
     with session:
-        assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
     proxy.settled()
     assert len(proxy.lines) <= 2
     return not said

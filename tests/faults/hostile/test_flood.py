@@ -22,7 +22,7 @@ from tests.conformance.wire.writer import cell, encoded, rows_frame, server_fram
 from tests.faults.hostile.test_processes import PRELUDE, WORST, interrupt
 from tests.support import (
     DOMAIN,
-    PATIENCE,
+    TIMEOUT_S,
     connect,
     counts,
     endpoints,
@@ -198,7 +198,7 @@ def together(count: int, work: Callable[[int], None]) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(3 * PATIENCE)  # For all of its calls.
+        thread.join(3 * TIMEOUT_S)  # For all of its calls.
         assert not thread.is_alive(), "a call did not come back"
     for failure in failures:
         raise failure
@@ -210,15 +210,15 @@ def everything_is_answered(session: nervix_ffi.Session, producer: nervix_ffi.Pro
     def work(index: int) -> None:
         for number in range(5):
             name = f"made_{index}_{number}"
-            assert session.execute(f"CREATE SCHEMA {name} (id U32);", timeout=PATIENCE).completed
+            assert session.execute(f"CREATE SCHEMA {name} (id U32);", timeout=TIMEOUT_S).completed
             assert name in (
-                session.execute(f"SHOW CREATE SCHEMA {name};", timeout=PATIENCE).message or ""
+                session.execute(f"SHOW CREATE SCHEMA {name};", timeout=TIMEOUT_S).message or ""
             )
             with pytest.raises(nervix_ffi.CommandFailed, match=f"missing_{index}_{number}"):
-                session.execute(f"SHOW CREATE SCHEMA missing_{index}_{number};", timeout=PATIENCE)
-            assert session.suggest("CREATE ", timeout=PATIENCE).items
-            submission = producer.submit(endpoints.rows(index, number), timeout=PATIENCE)
-            assert submission.result(timeout=PATIENCE).completed
+                session.execute(f"SHOW CREATE SCHEMA missing_{index}_{number};", timeout=TIMEOUT_S)
+            assert session.suggest("CREATE ", timeout=TIMEOUT_S).items
+            submission = producer.submit(endpoints.rows(index, number), timeout=TIMEOUT_S)
+            assert submission.result(timeout=TIMEOUT_S).completed
 
     together(8, work)
 
@@ -228,17 +228,17 @@ def everything_is_answered(session: nervix_ffi.Session, producer: nervix_ffi.Pro
 @pytest.mark.parametrize("size", [64, 64 << 10, 4 * MIB - 4096])
 def test_a_host_that_reads_nothing_gets_every_reply(node: LoopbackNode, size: int) -> None:
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
-        producer = session.open_producer("quick", endpoints.FIELDS, timeout=PATIENCE)
-        clock = session.attach_clock("beat", timeout=PATIENCE)
+        producer = session.open_producer("quick", endpoints.FIELDS, timeout=TIMEOUT_S)
+        clock = session.attach_clock("beat", timeout=TIMEOUT_S)
         frame = rows_of(subscription, size)
         with growth_below(ONE + RECEIVING + ALLOWANCE, f"frames of {size} bytes"):
             with flood(node, [frame], tick="beat", generation=1, after=10) as sent:
                 everything_is_answered(session, producer)
                 wait(node, frames={"in": {"UnsubscribeRequest": 1}})
             # Behind the flood: all of it has arrived.
-            assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+            assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         assert is_gap(next_event(subscription), EventKind.CONSUMER_OVERFLOW)
-        tick = clock.next(timeout=PATIENCE)
+        tick = clock.next(timeout=TIMEOUT_S)
         assert isinstance(tick, ClockTick)
         assert tick.id == 10 + sent["ticks"]
         for source in (subscription, clock):
@@ -251,7 +251,7 @@ def test_a_host_that_reads_nothing_gets_every_reply(node: LoopbackNode, size: in
 @pytest.mark.rule("C-3", "C-7", "D-3", "K-2", "P-2", "S-3")
 def test_what_belongs_to_nobody_costs_nothing(node: LoopbackNode) -> None:
     with connect(node) as session:
-        producer = session.open_producer("quick", endpoints.FIELDS, timeout=PATIENCE)
+        producer = session.open_producer("quick", endpoints.FIELDS, timeout=TIMEOUT_S)
         frames = strangers()
         with growth_below(RECEIVING + ALLOWANCE, "frames of strangers"), flood(node, frames):
             everything_is_answered(session, producer)
@@ -271,7 +271,7 @@ def test_many_subscriptions_stay_within_the_bound_of_all(node: LoopbackNode) -> 
         frames = [rows_of(one, 64 << 10) for one in subscriptions]
         with growth_below(ALL + RECEIVING + ALLOWANCE, "twelve subscriptions"), flood(node, frames):
             wait(node, frames={"out": {"Injected": 7000}})
-            assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+            assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         for one in subscriptions:
             assert is_gap(next_event(one), EventKind.CONSUMER_OVERFLOW)
         for one in subscriptions:
@@ -295,7 +295,7 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
             rounds=40,
         )
         wait(node, frames={"out": {"Injected": 120}})
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         for _ in range(40):
             first, second, third = (next_event(subscription) for _ in kinds)
             assert is_gap(first, EventKind.DELIVERY_LOST)
@@ -310,7 +310,7 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
             rounds=20_000,
         )
         wait(node, frames={"out": {"Injected": 60_120}})
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         overflow = next_event(subscription)
         assert is_gap(overflow, EventKind.CONSUMER_OVERFLOW)
         assert overflow.count == 9 * 20_000
@@ -333,7 +333,7 @@ def test_sessions_beside_flooded_ones_are_served(node: LoopbackNode) -> None:
         node.control("flood_frames", session=number, frames=[encoded(frame)])
     with connect(node) as session:
         for _ in range(20):
-            assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+            assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         # Closing waits for nobody, and the node hears of it behind its own flood.
         for one in flooded:
             one.close()
@@ -382,7 +382,7 @@ def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
     ids = list(range(30_000))
     with connect(node) as session:
         producer = session.open_producer(
-            "quick", endpoints.FIELDS, credit_bytes=16 * MIB, timeout=PATIENCE
+            "quick", endpoints.FIELDS, credit_bytes=16 * MIB, timeout=TIMEOUT_S
         )
         batch = producer.batch(endpoints.rows(*ids))
         size = len(batch.ipc)
@@ -408,10 +408,10 @@ def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
         with pytest.raises(DeadlineError):
             session.execute("SHOW CLUSTER STATUS;", timeout=0.2)
         os.kill(node.pid, signal.SIGCONT)
-        assert all(one.result(timeout=PATIENCE).completed for one in submitted)
+        assert all(one.result(timeout=TIMEOUT_S).completed for one in submitted)
         # What ended with its deadline submitted nothing.
         assert counts(node)["batches"]["received"] == room
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.unix

@@ -11,8 +11,8 @@ from nervix_ffi.enums import EventKind, Origin
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     GIVES_UP,
-    PATIENCE,
     SILENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -99,7 +99,7 @@ def test_a_spoiled_answer_is_a_violation_and_the_command_is_recovered(
     node: LoopbackNode, session: nervix_ffi.Session, what: str
 ) -> None:
     node.control("corrupt", what=what, kind="CommandOutcome")
-    check_violation(node, session.execute(CREATE, timeout=PATIENCE))
+    check_violation(node, session.execute(CREATE, timeout=TIMEOUT_S))
 
 
 @pytest.mark.rule("F-7", "F-8", "E-3")
@@ -108,14 +108,14 @@ def test_parts_that_do_not_fit_are_a_violation_and_the_command_is_recovered(
     node: LoopbackNode, session: nervix_ffi.Session, bad: str
 ) -> None:
     node.control("parts", bad=bad, kind="CommandOutcome")
-    check_violation(node, session.execute(CREATE, timeout=PATIENCE))
+    check_violation(node, session.execute(CREATE, timeout=TIMEOUT_S))
 
 
 @pytest.mark.rule("F-7", "D-4")
 def test_parts_that_never_end_are_given_up_like_any_late_reply(node: LoopbackNode) -> None:
     with connect(node, request_timeout=SILENCE) as session:
         node.control("parts", bad="unfinished", kind="CommandOutcome")
-        check_violation(node, session.execute(CREATE, timeout=PATIENCE))
+        check_violation(node, session.execute(CREATE, timeout=TIMEOUT_S))
 
 
 @pytest.mark.rule("F-8", "B-7", "S-7")
@@ -160,9 +160,9 @@ def test_a_violation_ends_every_request_in_flight_at_once(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="SuggestRequest", when="after", count=5)
-    suggestions = [Running(lambda: session.suggest("SHOW ", timeout=PATIENCE)) for _ in range(5)]
+    suggestions = [Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S)) for _ in range(5)]
     node.control("delay", kind="CommandRequest", when="after")
-    command = Running(lambda: session.execute(CREATE, timeout=PATIENCE))
+    command = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
     wait(node, held=6)
     node.control("inject", frame=base64.b64encode(b"\0\0\0\0NOPE").decode())
     for call in suggestions:
@@ -171,7 +171,7 @@ def test_a_violation_ends_every_request_in_flight_at_once(
     outcome = command.result()
     assert outcome.completed
     assert executed(node, outcome.reference) == 1
-    assert session.suggest("SHOW ", timeout=PATIENCE) is not None
+    assert session.suggest("SHOW ", timeout=TIMEOUT_S) is not None
 
 
 @pytest.mark.rule("F-8")
@@ -182,7 +182,7 @@ def test_a_first_frame_that_is_spoiled_fails_the_connect_and_not_the_next(
     with pytest.raises(nervix_ffi.ConnectError):
         connect(node)
     with connect(node) as session:
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     assert counts(node)["sessions"]["ended"]["end_stream"] == 0
 
 
@@ -193,9 +193,9 @@ def test_a_server_that_only_sends_nonsense_is_given_up_and_no_call_hangs(
     with connect(node, retry_timeout=GIVES_UP) as session:
         node.control("corrupt", what="identifier", kind="CommandOutcome", count=100_000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
-            session.execute(CREATE, timeout=PATIENCE)
+            session.execute(CREATE, timeout=TIMEOUT_S)
         node.control("clear")
         execution = caught.value.execution
         assert execution is not None
-        assert execution.run(timeout=PATIENCE).origin == Origin.RECOVERED
+        assert execution.run(timeout=TIMEOUT_S).origin == Origin.RECOVERED
         assert executed(node, execution.reference) == 1

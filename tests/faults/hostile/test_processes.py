@@ -16,7 +16,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import GRAPH, PATIENCE, connect, counts, expect_line, finish, python, wait
+from tests.support import GRAPH, TIMEOUT_S, connect, counts, expect_line, finish, python, wait
 
 #: What a call may take to come back after Ctrl-C before the test fails; the aim is 0.2 s, and the time is printed.
 WORST = 2.0
@@ -183,7 +183,7 @@ def test_a_wakeup_descriptor_of_the_host_keeps_hearing_signals(node: LoopbackNod
     reader, writer = socket.socketpair()
     with reader, writer:
         writer.setblocking(False)
-        reader.settimeout(PATIENCE)
+        reader.settimeout(TIMEOUT_S)
         before = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
         previous = signal.signal(signal.SIGUSR1, lambda *_: None)
         try:
@@ -214,7 +214,7 @@ def test_a_timeout_ends_a_wait_in_time_and_the_object_goes_on(
         took = time.monotonic() - began
         print(f"a timeout of {seconds} s took {took:.3f} s")
         assert seconds <= took < seconds + WORST
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
 # ---- the end of the interpreter
@@ -422,7 +422,7 @@ def test_a_host_without_the_main_thread(node: LoopbackNode) -> None:
 
         thread = threading.Thread(target=work)
         thread.start()
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT_S)
         assert len(found) == 1
     assert sys.exc_info() == (None, None, None)
 

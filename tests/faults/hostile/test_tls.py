@@ -19,7 +19,7 @@ from tests.support import (
     DOMAIN,
     GIVES_UP,
     GRAPH,
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     connect,
     counts,
@@ -109,7 +109,7 @@ def test_a_whole_session_over_tls_with_redirects_and_cuts(ours: Authority) -> No
         follower = cluster.followers[0]
         with connect(cluster, follower, ca_file=ours.file, **CREDENTIALS) as session:
             # The follower redirects to the leader, whose address is https too.
-            made = session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+            made = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
             assert executed(cluster, made.reference) == 1
             subscription = session.subscribe("readings")
             publish(cluster, 1, 2, 3)
@@ -130,12 +130,12 @@ def test_a_whole_session_over_tls_with_redirects_and_cuts(ours: Authority) -> No
                     when="after",
                     **({"code": 0} if how == "goaway" else {}),
                 )
-                outcome = session.execute(f"CREATE SCHEMA after_{how} (id U32);", timeout=PATIENCE)
+                outcome = session.execute(f"CREATE SCHEMA after_{how} (id U32);", timeout=TIMEOUT_S)
                 assert executed(cluster, outcome.reference) == 1
                 assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
                 wait(cluster, subscriptions={"exactly": 1}, sessions_opened=before + 1)
             cluster.control("leader", leader="node-3")
-            moved = session.execute("CREATE SCHEMA moved (id U32);", timeout=PATIENCE)
+            moved = session.execute("CREATE SCHEMA moved (id U32);", timeout=TIMEOUT_S)
             assert executed(cluster, moved.reference) == 1
         found = wait(cluster, sessions={"exactly": 0}, connections={"exactly": 0})
         assert {entry["user"] for entry in found["sessions"]["list"]} == {CREDENTIALS["username"]}
@@ -151,7 +151,7 @@ def test_the_certificate_is_held_to_the_name_in_the_address(ours: Authority) -> 
         ) as session:
             node.control("cut", how="abort")
             # The address behind the name is no name of the certificate's, and is not what a reconnection checks.
-            assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+            assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
         assert counts(node)["sessions"]["opened"] == 2
         with pytest.raises(nervix_ffi.ConnectError, match="another name"):
             connect(node, ca_file=ours.file, **CREDENTIALS)
@@ -177,7 +177,7 @@ def test_a_file_may_hold_several_authorities_and_other_things(
                 bundle.unlink()
                 # It was read once: the session goes on, and comes back, without it.
                 node.control("cut", how="abort")
-                assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+                assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
                 bundle.write_bytes(text)
 
 
@@ -245,7 +245,7 @@ def test_the_next_server_is_tried_after_one_that_is_not_trusted(
         theirs.node() as imposter,
         connect(imposter, [imposter.uri, secure.uri], ca_file=ours.file, **CREDENTIALS) as session,
     ):
-        assert session.execute("SHOW CREATE RELAY readings;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
         heard_nothing(imposter)
 
 
@@ -259,14 +259,14 @@ def test_a_session_does_not_come_back_to_an_imposter(ours: Authority, theirs: Au
     with session, theirs.node(options=["--listen", f"127.0.0.1:{port}"]) as imposter:
         assert imposter.uri == uri
         with pytest.raises(nervix_ffi.ConnectError, match="none of the authorities") as caught:
-            execution.run(timeout=PATIENCE)
+            execution.run(timeout=TIMEOUT_S)
         assert caught.value.reference == execution.reference
         untold(caught.value)
         heard_nothing(imposter)
         imposter.stop()
         # The right one is back, and the session with it.
         with ours.node(options=["--listen", f"127.0.0.1:{port}"]) as back:
-            assert execution.run(timeout=PATIENCE).completed
+            assert execution.run(timeout=TIMEOUT_S).completed
             assert executed(back, execution.reference) == 1
 
 
@@ -361,7 +361,7 @@ def test_a_port_that_speaks_something_else_is_told(scheme: str, ours: Authority)
                 nervix_ffi.connect(
                     uri,
                     ca_file=ours.file if scheme == "https" else None,
-                    timeout=PATIENCE,
+                    timeout=TIMEOUT_S,
                     **CREDENTIALS,
                 )
             # No request, and no credentials with it, went to somebody who speaks something else.
@@ -377,7 +377,7 @@ def test_a_peer_that_never_answers_the_handshake_is_given_up(ours: Authority) ->
             nervix_ffi.connect(uri, ca_file=ours.file, timeout=0.3)
         peer, _ = listener.accept()
         with peer:
-            peer.settimeout(PATIENCE)
+            peer.settimeout(TIMEOUT_S)
             # The connection is closed, not left behind.
             while peer.recv(65536):
                 pass
@@ -400,16 +400,16 @@ def test_a_session_over_tls_is_never_led_to_http(
             grpc_uri=node.uri,
             count=2,
         )
-        first = session.execute("CREATE SCHEMA first (id U32);", timeout=PATIENCE)
+        first = session.execute("CREATE SCHEMA first (id U32);", timeout=TIMEOUT_S)
         secure.control("end", reason="LeaderRedirect", leader="elsewhere", grpc_uri=node.uri)
-        second = session.execute("CREATE SCHEMA second (id U32);", timeout=PATIENCE)
+        second = session.execute("CREATE SCHEMA second (id U32);", timeout=TIMEOUT_S)
         secure.control("cut", how="abort")
         # Nor when nobody over TLS is there.
         secure.control("node", node="node-1", state="stopped")
         with pytest.raises(nervix_ffi.DeadlineError):
             session.execute("CREATE SCHEMA third (id U32);", timeout=1.0)
         secure.control("node", node="node-1", state="running")
-        third = session.execute("CREATE SCHEMA fourth (id U32);", timeout=PATIENCE)
+        third = session.execute("CREATE SCHEMA fourth (id U32);", timeout=TIMEOUT_S)
         for outcome in (first, second, third):
             assert executed(secure, outcome.reference) == 1
     assert counts(node)["connections"]["opened"] == 0
@@ -427,7 +427,7 @@ def test_a_session_without_tls_may_be_led_to_tls_and_then_holds_to_the_file(
     monkeypatch.setenv("NERVIX_CA_FILE", str(ours.file))
     with connect(node, **CREDENTIALS) as session:
         node.control("disposition", **redirect)
-        outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+        outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         assert executed(secure, outcome.reference) == 1
         assert executed(node, outcome.reference) == 0
     before = counts(secure)["sessions"]["opened"]
@@ -435,7 +435,7 @@ def test_a_session_without_tls_may_be_led_to_tls_and_then_holds_to_the_file(
     with connect(node, retry_timeout=GIVES_UP, **CREDENTIALS) as session:
         node.control("disposition", **redirect, count=1000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
-            session.execute("CREATE SCHEMA other (id U32);", timeout=PATIENCE)
+            session.execute("CREATE SCHEMA other (id U32);", timeout=TIMEOUT_S)
         assert "none of the authorities" in str(caught.value)
         untold(caught.value)
     assert counts(secure)["sessions"]["opened"] == before

@@ -28,7 +28,7 @@ from tests.faults.cuts.invariants import leave_nothing
 from tests.faults.hostile.test_tls import Authority
 from tests.stress.soak.residue import Residue, left_behind
 from tests.support import (
-    PATIENCE,
+    TIMEOUT_S,
     Running,
     connect,
     executed,
@@ -299,10 +299,10 @@ class Place:
         return [self.base + number for number in numbers]
 
     def producer(self, session: nervix_ffi.Session) -> nervix_ffi.Producer:
-        return self.keep(session.open_producer("held", FIELDS, timeout=PATIENCE))
+        return self.keep(session.open_producer("held", FIELDS, timeout=TIMEOUT_S))
 
     def consumer(self, session: nervix_ffi.Session) -> nervix_ffi.Consumer:
-        return self.keep(session.open_consumer("out", FIELDS, timeout=PATIENCE))
+        return self.keep(session.open_consumer("out", FIELDS, timeout=TIMEOUT_S))
 
     def keep(self, opened: T) -> T:
         """Sees to it that something is released in the end."""
@@ -313,13 +313,13 @@ class Place:
         """Takes the batches that the emitter holds, each of one of these rows, and acknowledges them elsewhere."""
         with self.consumer(self.elsewhere()) as taking:
             for number in numbers:
-                with taking.next(timeout=PATIENCE) as delivery:
+                with taking.next(timeout=TIMEOUT_S) as delivery:
                     assert ids(delivery) == self.ids(number)
-                    delivery.ack(timeout=PATIENCE)
+                    delivery.ack(timeout=TIMEOUT_S)
 
     def feed(self, number: int) -> nervix_ffi.Submission:
         """A batch of one row from elsewhere."""
-        return self.producer(self.elsewhere()).submit(self.rows(number), timeout=PATIENCE)
+        return self.producer(self.elsewhere()).submit(self.rows(number), timeout=TIMEOUT_S)
 
     def reopened(self, **held: int) -> None:
         """Waits until the next session holds so many of something, and no other session is there."""
@@ -389,7 +389,7 @@ class Command(Waiter):
     def begin(self) -> None:
         self.execution = self.session.prepare(self.query)
         self.place.hold()
-        self.call = Running(lambda: self.execution.run(timeout=PATIENCE))
+        self.call = Running(lambda: self.execution.run(timeout=TIMEOUT_S))
         self.place.held()
 
     def once(self, outcome: nervix_ffi.Outcome, origin: Origin) -> None:
@@ -418,13 +418,13 @@ class Command(Waiter):
 
     def condemned(self) -> None:
         self.uncertain()
-        self.once(self.execution.run(timeout=PATIENCE), Origin.RECOVERED)
+        self.once(self.execution.run(timeout=TIMEOUT_S), Origin.RECOVERED)
 
     def refused(self) -> None:
         self.uncertain()
         # Another session recovers it.
         again = self.place.elsewhere().prepare(self.query, reference=self.execution.reference)
-        self.once(again.run(timeout=PATIENCE), Origin.RECOVERED)
+        self.once(again.run(timeout=TIMEOUT_S), Origin.RECOVERED)
 
 
 class Commit(Waiter):
@@ -432,10 +432,10 @@ class Commit(Waiter):
 
     def begin(self) -> None:
         self.transaction = self.session.transaction()
-        self.transaction.begin(timeout=PATIENCE)
-        self.transaction.execute("CREATE SCHEMA made (id U32);", timeout=PATIENCE)
+        self.transaction.begin(timeout=TIMEOUT_S)
+        self.transaction.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         self.place.hold()
-        self.call = Running(lambda: self.transaction.commit(timeout=PATIENCE))
+        self.call = Running(lambda: self.transaction.commit(timeout=TIMEOUT_S))
         self.place.held()
 
     def once(self, outcome: nervix_ffi.Outcome) -> None:
@@ -454,7 +454,7 @@ class Commit(Waiter):
         with pytest.raises(nervix_ffi.UncertainError, match="may have happened") as caught:
             self.call.result()
         assert caught.value.execution is not None
-        self.once(caught.value.execution.run(timeout=PATIENCE))
+        self.once(caught.value.execution.run(timeout=TIMEOUT_S))
 
     def refused(self) -> None:
         with pytest.raises(nervix_ffi.UncertainError, match="may have happened"):
@@ -465,8 +465,8 @@ class Rows(Waiter):
     """A subscription that waits for rows."""
 
     def begin(self) -> None:
-        self.subscription = self.session.subscribe("news", name="news", timeout=PATIENCE)
-        self.call = Running(lambda: self.subscription.next(timeout=PATIENCE))
+        self.subscription = self.session.subscribe("news", name="news", timeout=TIMEOUT_S)
+        self.call = Running(lambda: self.subscription.next(timeout=TIMEOUT_S))
 
     def went_on(self) -> None:
         self.place.publish(1)
@@ -480,14 +480,14 @@ class Rows(Waiter):
         assert gap.generation == self.subscription.generation
         self.place.reopened(subscriptions=1)
         self.place.publish(2)
-        event = self.subscription.next(timeout=PATIENCE)
+        event = self.subscription.next(timeout=TIMEOUT_S)
         assert row_ids(event) == self.place.ids(2)
         assert event.generation == gap.generation
 
     def refused(self) -> None:
         assert is_gap(self.call.result(), EventKind.INTERRUPTED)
         with pytest.raises(nervix_ffi.ClosedError):
-            self.subscription.next(timeout=PATIENCE)
+            self.subscription.next(timeout=TIMEOUT_S)
 
 
 class Subscribing(Waiter):
@@ -495,12 +495,12 @@ class Subscribing(Waiter):
 
     def begin(self) -> None:
         self.place.hold("SubscribeRequest")
-        self.call = Running(lambda: self.session.subscribe("news", name="news", timeout=PATIENCE))
+        self.call = Running(lambda: self.session.subscribe("news", name="news", timeout=TIMEOUT_S))
         self.place.held()
 
     def read(self, subscription: nervix_ffi.Subscription) -> None:
         self.place.publish(1)
-        event = subscription.next(timeout=PATIENCE)
+        event = subscription.next(timeout=TIMEOUT_S)
         assert row_ids(event) == self.place.ids(1)
         assert event.generation == subscription.generation
 
@@ -521,7 +521,7 @@ class Subscribing(Waiter):
 
     def condemned(self) -> None:
         self.told()
-        subscription = self.session.subscribe("news", name="news", timeout=PATIENCE)
+        subscription = self.session.subscribe("news", name="news", timeout=TIMEOUT_S)
         self.place.reopened(subscriptions=1)
         self.read(subscription)
 
@@ -534,10 +534,10 @@ class Ticks(Waiter):
     """A clock that waits for its tick."""
 
     def begin(self) -> None:
-        self.clock = self.session.attach_clock(timeout=PATIENCE)
-        self.first = self.clock.next(timeout=PATIENCE)
+        self.clock = self.session.attach_clock(timeout=TIMEOUT_S)
+        self.first = self.clock.next(timeout=TIMEOUT_S)
         assert isinstance(self.first, ClockTick)
-        self.call = Running(lambda: self.clock.next(timeout=PATIENCE))
+        self.call = Running(lambda: self.clock.next(timeout=TIMEOUT_S))
 
     def ticked(self, event: object) -> None:
         assert isinstance(event, ClockTick)
@@ -551,17 +551,17 @@ class Ticks(Waiter):
 
     def lost(self) -> None:
         assert is_gap(self.call.result(), ClockEventKind.INTERRUPTED)
-        assert isinstance(self.clock.next(timeout=PATIENCE), ClockChanged)
+        assert isinstance(self.clock.next(timeout=TIMEOUT_S), ClockChanged)
         # The newest one, which it has had.
-        again = self.clock.next(timeout=PATIENCE)
+        again = self.clock.next(timeout=TIMEOUT_S)
         assert isinstance(again, ClockTick)
         self.node.control("clock", advance="100ms")
-        self.ticked(self.clock.next(timeout=PATIENCE))
+        self.ticked(self.clock.next(timeout=TIMEOUT_S))
 
     def refused(self) -> None:
         assert is_gap(self.call.result(), ClockEventKind.INTERRUPTED)
         with pytest.raises(nervix_ffi.ClosedError):
-            self.clock.next(timeout=PATIENCE)
+            self.clock.next(timeout=TIMEOUT_S)
 
 
 class Attach(Waiter):
@@ -569,12 +569,12 @@ class Attach(Waiter):
 
     def begin(self) -> None:
         self.place.hold("AttachDomainClockRequest")
-        self.call = Running(lambda: self.session.attach_clock(timeout=PATIENCE))
+        self.call = Running(lambda: self.session.attach_clock(timeout=TIMEOUT_S))
         self.place.held()
 
     def attached(self, clock: nervix_ffi.Clock) -> None:
         assert clock.read().generation == 1
-        assert isinstance(clock.next(timeout=PATIENCE), ClockTick)
+        assert isinstance(clock.next(timeout=TIMEOUT_S), ClockTick)
         wait(self.node, clocks={"exactly": 1})
 
     def went_on(self) -> None:
@@ -587,7 +587,7 @@ class Attach(Waiter):
     def condemned(self) -> None:
         with pytest.raises((nervix_ffi.TransportError, nervix_ffi.UncertainError)):
             self.call.result()
-        self.attached(self.session.attach_clock(timeout=PATIENCE))
+        self.attached(self.session.attach_clock(timeout=TIMEOUT_S))
 
     def refused(self) -> None:
         with pytest.raises(nervix_ffi.UncertainError):
@@ -599,9 +599,9 @@ class Outcome(Waiter):
 
     def begin(self) -> None:
         self.producer = self.place.producer(self.session)
-        self.submission = self.producer.submit(self.place.rows(1), timeout=PATIENCE)
+        self.submission = self.producer.submit(self.place.rows(1), timeout=TIMEOUT_S)
         wait(self.node, outstanding_batches={"exactly": 1})
-        self.call = Running(lambda: self.submission.result(timeout=PATIENCE, check=False))
+        self.call = Running(lambda: self.submission.result(timeout=TIMEOUT_S, check=False))
 
     def went_on(self) -> None:
         self.place.acknowledge(1)
@@ -610,19 +610,19 @@ class Outcome(Waiter):
     def unknown(self) -> None:
         outcome = self.call.result()
         assert outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
-        assert self.submission.result(timeout=PATIENCE, check=False) == outcome
+        assert self.submission.result(timeout=TIMEOUT_S, check=False) == outcome
 
     def lost(self) -> None:
         self.unknown()
-        again = self.producer.submit(self.place.rows(2), timeout=PATIENCE)
+        again = self.producer.submit(self.place.rows(2), timeout=TIMEOUT_S)
         # It was processed after all, and once.
         self.place.acknowledge(1, 2)
-        assert again.result(timeout=PATIENCE).completed
+        assert again.result(timeout=TIMEOUT_S).completed
 
     def refused(self) -> None:
         self.unknown()
         with pytest.raises(nervix_ffi.ClosedError):
-            self.producer.submit(self.place.rows(2), timeout=PATIENCE)
+            self.producer.submit(self.place.rows(2), timeout=TIMEOUT_S)
         self.place.acknowledge(1)
 
 
@@ -631,10 +631,10 @@ class Closing(Waiter):
 
     def begin(self) -> None:
         self.producer = self.place.producer(self.session)
-        self.submission = self.producer.submit(self.place.rows(1), timeout=PATIENCE)
+        self.submission = self.producer.submit(self.place.rows(1), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.DeadlineError):
             self.producer.close(timeout=0)
-        self.call = Running(lambda: self.producer.close(timeout=PATIENCE))
+        self.call = Running(lambda: self.producer.close(timeout=TIMEOUT_S))
         wait(
             self.node,
             frames={"in": {"CloseIngestorRequest": self.place.seen("CloseIngestorRequest") + 1}},
@@ -643,15 +643,15 @@ class Closing(Waiter):
     def went_on(self) -> None:
         self.place.acknowledge(1)
         self.call.result()
-        assert self.submission.result(timeout=PATIENCE).completed
+        assert self.submission.result(timeout=TIMEOUT_S).completed
 
     def lost(self) -> None:
         with pytest.raises(nervix_ffi.errors.OutcomeUnknown):
             self.call.result()
         with pytest.raises(nervix_ffi.errors.OutcomeUnknown):
-            self.submission.result(timeout=PATIENCE)
+            self.submission.result(timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.ClosedError):
-            self.producer.submit(self.place.rows(2), timeout=PATIENCE)
+            self.producer.submit(self.place.rows(2), timeout=TIMEOUT_S)
         self.place.acknowledge(1)
 
     def refused(self) -> None:
@@ -671,10 +671,10 @@ class Opening(Waiter):
         self.used(self.call.result())
 
     def used(self, producer: nervix_ffi.Producer) -> None:
-        submission = producer.submit(self.place.rows(1), timeout=PATIENCE)
+        submission = producer.submit(self.place.rows(1), timeout=TIMEOUT_S)
         wait(self.node, producers={"exactly": 1})
         self.place.acknowledge(1)
-        assert submission.result(timeout=PATIENCE).completed
+        assert submission.result(timeout=TIMEOUT_S).completed
 
     def lost(self) -> None:
         self.used(self.call.result())  # The open is retried.
@@ -691,14 +691,14 @@ class Read(Waiter):
 
     def begin(self) -> None:
         self.consumer = self.place.consumer(self.session)
-        self.call = Running(lambda: self.consumer.next(timeout=PATIENCE))
+        self.call = Running(lambda: self.consumer.next(timeout=TIMEOUT_S))
         wait(self.node, parked_reads={"exactly": 1})
 
     def taken(self, submission: nervix_ffi.Submission, delivery: nervix_ffi.Delivery) -> None:
         with delivery:
             assert ids(delivery) == self.place.ids(1)
-            assert delivery.ack(timeout=PATIENCE) is Settlement.CONFIRMED
-        assert submission.result(timeout=PATIENCE).completed
+            assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
+        assert submission.result(timeout=TIMEOUT_S).completed
 
     def went_on(self) -> None:
         self.taken(self.place.feed(1), self.call.result())
@@ -706,13 +706,13 @@ class Read(Waiter):
     def lost(self) -> None:
         with pytest.raises(nervix_ffi.InterruptedReadError):
             self.call.result()
-        self.taken(self.place.feed(1), self.consumer.next(timeout=PATIENCE))
+        self.taken(self.place.feed(1), self.consumer.next(timeout=TIMEOUT_S))
 
     def refused(self) -> None:
         with pytest.raises(nervix_ffi.InterruptedReadError):
             self.call.result()
         with pytest.raises(nervix_ffi.ClosedError):
-            self.consumer.next(timeout=PATIENCE)
+            self.consumer.next(timeout=TIMEOUT_S)
 
 
 class Settling(Waiter):
@@ -721,41 +721,41 @@ class Settling(Waiter):
     def begin(self) -> None:
         self.submission = self.place.feed(1)
         self.consumer = self.place.consumer(self.session)
-        self.delivery = self.place.keep(self.consumer.next(timeout=PATIENCE))
+        self.delivery = self.place.keep(self.consumer.next(timeout=TIMEOUT_S))
         assert ids(self.delivery) == self.place.ids(1)
         self.place.hold("SettleEmitterBatchRequest")
-        self.call = Running(lambda: self.delivery.ack(timeout=PATIENCE))
+        self.call = Running(lambda: self.delivery.ack(timeout=TIMEOUT_S))
         self.place.held()
 
     def went_on(self) -> None:
         self.node.control("release")
         assert self.call.result() is Settlement.CONFIRMED
-        assert self.submission.result(timeout=PATIENCE).completed
+        assert self.submission.result(timeout=TIMEOUT_S).completed
 
     def uncertain(self) -> None:
         with pytest.raises(nervix_ffi.UncertainError):
             self.call.result()
-        assert self.submission.result(timeout=PATIENCE).completed
+        assert self.submission.result(timeout=TIMEOUT_S).completed
         # Its attachment is gone, and nothing is sent to another.
         with pytest.raises(nervix_ffi.RejectedError):
-            self.delivery.ack(timeout=PATIENCE)
+            self.delivery.ack(timeout=TIMEOUT_S)
 
     def lost(self) -> None:
         self.uncertain()
         with pytest.raises(nervix_ffi.InterruptedReadError):
-            self.consumer.next(timeout=PATIENCE)
+            self.consumer.next(timeout=TIMEOUT_S)
         self.place.feed(2)
-        with self.consumer.next(timeout=PATIENCE) as delivery:
+        with self.consumer.next(timeout=TIMEOUT_S) as delivery:
             assert ids(delivery) == self.place.ids(2)
-            assert delivery.ack(timeout=PATIENCE) is Settlement.CONFIRMED
+            assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
 
     def refused(self) -> None:
         self.uncertain()
         # The gap is told only to who asks before the session is over.
         with suppress(nervix_ffi.InterruptedReadError, nervix_ffi.ClosedError):
-            self.consumer.next(timeout=PATIENCE)
+            self.consumer.next(timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.ClosedError):
-            self.consumer.next(timeout=PATIENCE)
+            self.consumer.next(timeout=TIMEOUT_S)
 
 
 class Completion(Waiter):
@@ -763,7 +763,7 @@ class Completion(Waiter):
 
     def begin(self) -> None:
         self.place.hold("SuggestRequest")
-        self.call = Running(lambda: self.session.suggest("SHOW ", timeout=PATIENCE))
+        self.call = Running(lambda: self.session.suggest("SHOW ", timeout=TIMEOUT_S))
         self.place.held()
 
     def went_on(self) -> None:
@@ -772,7 +772,7 @@ class Completion(Waiter):
 
     def lost(self) -> None:
         self.told()
-        assert self.session.suggest("SHOW ", timeout=PATIENCE) is not None
+        assert self.session.suggest("SHOW ", timeout=TIMEOUT_S) is not None
 
     def told(self) -> None:
         with pytest.raises(nervix_ffi.TransportError) as caught:
@@ -869,11 +869,11 @@ def broken(servers: Servers, breakage: Breakage, waiter: type[Waiter]) -> None:
         else:
             waiting.refused()
             with pytest.raises(nervix_ffi.ClosedError):
-                place.session.suggest("SHOW ", timeout=PATIENCE)
+                place.session.suggest("SHOW ", timeout=TIMEOUT_S)
             # Nobody asks again with the same credentials.
             assert len(lines) == 1 + len(then)
         if breakage.end is not End.REFUSED:
-            assert place.session.execute("SHOW CREATE RELAY news;", timeout=PATIENCE).completed
+            assert place.session.execute("SHOW CREATE RELAY news;", timeout=TIMEOUT_S).completed
             # One connection after the one that broke and those that did not come to anything; a haste may replace more of them.
             assert len(lines) == 2 + len(then) or (breakage.silent and len(lines) > 2)
     place.over()
@@ -1029,9 +1029,9 @@ def test_who_connects_is_told_or_gets_through(servers: Servers, name: str) -> No
         assert "\n" not in said
         assert len(proxy.lines) == start.connections
         # The next call finds everything as it was.
-        session = connect(server.node, proxy.uri, **{**options, "timeout": PATIENCE})
+        session = connect(server.node, proxy.uri, **{**options, "timeout": TIMEOUT_S})
     with session:
-        assert session.execute("SHOW CLUSTER STATUS;", timeout=PATIENCE).completed
+        assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     assert len(proxy.lines) == start.connections + (start.error is not None)
     proxy.settled()
     assert leave_nothing(server.node)["sessions"]["ended"]["end_stream"] == 0

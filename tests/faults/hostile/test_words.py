@@ -13,7 +13,7 @@ from nervix_ffi._sync.execution import failure_of
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import ReferenceExpired
 from nervix_ffi.testing import LoopbackNode
-from tests.support import PATIENCE, connect, endpoints, node_with
+from tests.support import TIMEOUT_S, connect, endpoints, node_with
 from tests.support.endpoints import FIELDS
 
 #: What a terminal would obey (a colour, a bell, a line that takes the place of another, text that runs backwards), without end.
@@ -25,23 +25,23 @@ node = node_with(endpoints.BOTH)
 
 
 def execute(session: nervix_ffi.Session) -> object:
-    return session.execute(CREATE, timeout=PATIENCE)
+    return session.execute(CREATE, timeout=TIMEOUT_S)
 
 
 def subscribe(session: nervix_ffi.Session) -> object:
-    return session.subscribe("readings", timeout=PATIENCE)
+    return session.subscribe("readings", timeout=TIMEOUT_S)
 
 
 def open_producer(session: nervix_ffi.Session) -> object:
-    return session.open_producer("quick", FIELDS, timeout=PATIENCE)
+    return session.open_producer("quick", FIELDS, timeout=TIMEOUT_S)
 
 
 def send(session: nervix_ffi.Session) -> object:
-    return endpoints.producer(session).send(endpoints.rows(1), timeout=PATIENCE)
+    return endpoints.producer(session).send(endpoints.rows(1), timeout=TIMEOUT_S)
 
 
 def suggest(session: nervix_ffi.Session) -> object:
-    return session.suggest("CREATE ", timeout=PATIENCE)
+    return session.suggest("CREATE ", timeout=TIMEOUT_S)
 
 
 #: A call, what the node is told before it, and the error's class.

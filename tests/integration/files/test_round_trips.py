@@ -135,7 +135,9 @@ def test_any_csv_table_loads_into_its_draft(
     assert all(re.fullmatch(r"[a-z_][a-z0-9_]{0,127}", name) for name in schema.names)
     for row, found in zip(rows, loaded, strict=True):
         for cell, field in zip(row, schema.fields, strict=True):
-            assert is_lossless("" if cell is None else str(cell), found[field.name], field.spelling)
+            assert is_lossless(
+                "" if cell is None else str(cell), found[field.name], field.type_name
+            )
 
 
 @pytest.mark.parametrize(
@@ -225,7 +227,7 @@ def test_real_csv_files_agree_with_duckdb(tmp_path: Path, path: Path) -> None:
             path.write_bytes(b"".join(islice(member, 20_000)))
     schema = draft_schema([path], {"null_values": ["", "NA"]})
     casts = {"I64": "#%d::BIGINT", "F64": "#%d::DOUBLE", "DATETIME": "epoch_ns(#%d::TIMESTAMP)"}
-    columns = (casts.get(field.spelling, "#%d") % n for n, field in enumerate(schema.fields, 1))
+    columns = (casts.get(field.type_name, "#%d") % n for n, field in enumerate(schema.fields, 1))
     source = "read_csv(?, header=true, all_varchar=true, nullstr=['', 'NA'])"
     expected = duckdb.execute(f"SELECT {', '.join(columns)} FROM {source}", [str(path)]).fetchall()
     assert [tuple(row.values()) for row in read(path, schema, null_values=["", "NA"])] == expected

@@ -11,7 +11,7 @@ import nervix_ffi
 from nervix_ffi.enums import Admission
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import Write, WriteRejected
-from tests.support import DOMAIN, PATIENCE
+from tests.support import DOMAIN, TIMEOUT_S
 from tests.support.endpoints import FIELDS, execute
 
 #: The fields after `change_schema`.
@@ -20,7 +20,7 @@ OTHER_FIELDS = f"{FIELDS}, more BOOL OPTIONAL"
 
 def until(condition: Callable[[], object]) -> None:
     """Waits for something that another thread is about to do."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline, "it did not happen"
         time.sleep(0.001)
@@ -45,5 +45,5 @@ def change_schema(node: LoopbackNode) -> None:
 def rejection(write: Write) -> WriteRejected:
     """The verdict on a write, which must be a rejection."""
     with pytest.raises(WriteRejected) as caught:
-        write.wait(timeout=PATIENCE)
+        write.wait(timeout=TIMEOUT_S)
     return caught.value

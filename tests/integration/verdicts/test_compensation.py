@@ -11,7 +11,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined
 from tests.integration.verdicts.helpers import rejection, until
-from tests.support import PATIENCE
+from tests.support import TIMEOUT_S
 from tests.support.endpoints import answer, rows
 
 
@@ -21,12 +21,12 @@ def test_a_rejected_write_is_compensated_once(
     undone: Queue[str] = Queue()
     for _ in range(2):  # A run, and the next one.
         with WriteJournal(path) as journal:
-            journal.compensate("hold", lambda write: undone.put(write.record.note))
+            journal.add_compensation("hold", lambda write: undone.put(write.record.note))
             answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
             writes = [
                 journal.submit(quick, rows(1), kind=kind, note=kind) for kind in ("hold", "other")
             ]
-            assert undone.get(timeout=PATIENCE) == "hold"
+            assert undone.get(timeout=TIMEOUT_S) == "hold"
             for write in writes:
                 rejection(write)
     assert undone.empty()
@@ -42,7 +42,7 @@ def test_a_listener_gets_a_rejected_write_once_also_after_a_restart(
     for _ in range(2):
         with WriteJournal(path) as journal:
             journal.on_rejected(told.put)
-    assert told.get(timeout=PATIENCE).batch_id == write.batch_id
+    assert told.get(timeout=TIMEOUT_S).batch_id == write.batch_id
     assert told.empty()
 
 
@@ -51,17 +51,17 @@ def test_nothing_is_compensated_without_a_verdict(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
 ) -> None:
     undone: Queue[Write] = Queue()
-    journal.compensate("hold", undone.put)
+    journal.add_compensation("hold", undone.put)
     answer(node, "SubmitBatchRequest", name)
     write = journal.submit(quick, rows(1), kind="hold")
     if name == "Busy":
-        write.wait(timeout=PATIENCE)
+        write.wait(timeout=TIMEOUT_S)
     else:
         with pytest.raises(WriteUndetermined):
-            write.wait(timeout=PATIENCE)
+            write.wait(timeout=TIMEOUT_S)
         assert undone.empty()
-        journal.settle(write, accepted=False)
-        assert undone.get(timeout=PATIENCE).batch_id == write.batch_id
+        journal.resolve(write, accepted=False)
+        assert undone.get(timeout=TIMEOUT_S).batch_id == write.batch_id
 
 
 def test_a_handler_that_raises_is_not_called_again(
@@ -76,13 +76,13 @@ def test_a_handler_that_raises_is_not_called_again(
         calls.append(write.batch_id)
         raise OSError("the bank is closed")
 
-    journal.compensate("hold", fail)
+    journal.add_compensation("hold", fail)
     answer(node, "SubmitBatchRequest", "SchemaMismatch")
     write = journal.submit(quick, rows(1), kind="hold")
     until(journal.unfinished)
     assert "the bank is closed" in caplog.text
     assert [one.batch_id for one in journal.unfinished()] == calls == [write.batch_id]
-    journal.compensated(write)
+    journal.mark_compensated(write)
     assert journal.unfinished() == []
 
 
@@ -94,10 +94,10 @@ def test_a_handler_may_write_and_wait(
 
     def release(write: Write) -> None:
         released.append(journal.submit(quick, rows(2), note=write.batch_id))
-        released[0].wait(timeout=PATIENCE)
+        released[0].wait(timeout=TIMEOUT_S)
 
     with WriteJournal(path) as journal:
-        journal.compensate("hold", release)
+        journal.add_compensation("hold", release)
         answer(node, "SubmitBatchRequest", "SchemaMismatch")
         write = journal.submit(quick, rows(1), kind="hold")
     with WriteJournal(path) as journal:

@@ -14,7 +14,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
 from tests.integration.verdicts.helpers import resume, suspend, until
-from tests.support import PATIENCE, connect, expect_line, finish, python
+from tests.support import TIMEOUT_S, connect, expect_line, finish, python
 from tests.support.endpoints import answer, producer, resends, rows
 
 #: A program that makes writes of every kind, and is killed at the durable step of a number: before it is on disk, or after.
@@ -64,7 +64,7 @@ PROGRAM = """
         producer = session.open_producer("quick", "id U64, note STRING OPTIONAL")
         with WriteJournal(path) as journal:
             journal.on_rejected(lambda write: note("told", write.batch_id))
-            journal.compensate("hold", lambda write: note("undone", write.batch_id))
+            journal.add_compensation("hold", lambda write: note("undone", write.batch_id))
             for number_of_row in range(start, start + 3):
                 write = journal.submit(producer, [{"id": number_of_row}], kind="hold")
                 note("written", write.batch_id)
@@ -115,7 +115,9 @@ def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(
         crashed, undone = held(path), noted(path, "undone")
         with connect(node) as session, WriteJournal(path) as journal:
             journal.on_rejected(lambda _: None)
-            journal.compensate("hold", lambda write, undone=undone: undone.append(write.batch_id))  # type: ignore[misc]
+            journal.add_compensation(
+                "hold", lambda write, undone=undone: undone.append(write.batch_id)
+            )  # type: ignore[misc]
             journal.resume(producer(session))
             journal.resume(session)
             until(lambda journal=journal: not journal._file.records("state IN ('waiting', 'sent')"))  # type: ignore[misc]
@@ -213,7 +215,7 @@ def test_a_process_takes_over_when_another_has_ended(
         other.kill()
         finish(other)
         resume(node, quick)
-        journal.find(batch_id).wait(timeout=PATIENCE)
+        journal.find(batch_id).wait(timeout=TIMEOUT_S)
     assert sorted(file.name for file in path.parent.iterdir()) == [path.name], "no lock is left"
 
 

@@ -14,7 +14,7 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined
 from tests.integration.verdicts.helpers import rejection, resume, suspend, until
-from tests.support import PATIENCE, full_disk, wait
+from tests.support import TIMEOUT_S, full_disk, wait
 from tests.support.endpoints import answer, rows
 
 
@@ -23,11 +23,11 @@ def test_a_full_disk_refuses_a_write_before_it_is_sent(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
     before = journal.submit(quick, rows(1))
-    before.wait(timeout=PATIENCE)
+    before.wait(timeout=TIMEOUT_S)
     with full_disk(after=100_000), pytest.raises(JournalError, match="cannot be used"):
         journal.submit(quick, [{"id": 2, "note": "x" * 200_000}])
     before.wait(timeout=0)
-    journal.submit(quick, rows(3)).wait(timeout=PATIENCE)
+    journal.submit(quick, rows(3)).wait(timeout=TIMEOUT_S)
     assert node.counts()["batches"]["received"] == 2
 
 
@@ -44,7 +44,7 @@ def test_an_outcome_that_a_full_disk_does_not_take_is_written_later(
     with full_disk(after=1), caplog.at_level(logging.ERROR):
         node.control("release")
         until(lambda: "cannot be used" in caplog.text)
-    write.wait(timeout=PATIENCE)
+    write.wait(timeout=TIMEOUT_S)
 
 
 def test_a_damaged_file_is_refused_and_stays_as_it_is(path: Path) -> None:
@@ -89,7 +89,7 @@ def test_no_statement_reads_a_whole_journal(
     seen: set[str] = set()
     journal.deadlines_enforced = True
     journal.on_rejected(lambda _: None)
-    journal.compensate("hold", lambda _: None)
+    journal.add_compensation("hold", lambda _: None)
     assert journal._file._db is not None
     journal._file._db.set_trace_callback(seen.add)
     journal._housekeeping()
@@ -98,7 +98,7 @@ def test_no_statement_reads_a_whole_journal(
     suspend(node, quick)
     waiting = journal.submit(quick, rows(2))
     resume(node, quick)
-    waiting.wait(timeout=PATIENCE)
+    waiting.wait(timeout=TIMEOUT_S)
     until(lambda: not journal.pending() and not journal.undetermined() and not journal.unfinished())
     journal._file._db.set_trace_callback(None)
     plans = {
@@ -116,7 +116,7 @@ def test_the_command_line_prints_what_is_open(
     answer(node, "SubmitBatchRequest", "OwnerLost")
     lost = journal.submit(quick, rows(1), kind="hold", note="seat A1\n\x1b[31m")
     with pytest.raises(WriteUndetermined):
-        lost.wait(timeout=PATIENCE)
+        lost.wait(timeout=TIMEOUT_S)
     suspend(node, quick)
     waiting = journal.submit(quick, rows(2))
 

@@ -19,7 +19,7 @@ from nervix_ffi.enums import EndpointState
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
 from tests.integration.verdicts.helpers import rejection, resume, suspend, until
-from tests.support import DOMAIN, PATIENCE, connect, wait
+from tests.support import DOMAIN, TIMEOUT_S, connect, wait
 from tests.support.endpoints import answer, rows
 
 
@@ -34,7 +34,7 @@ def test_new_batches_do_not_overtake_queued_ones(
             journal.submit(producer, rows(number))
     resume(node, producer)
     with WriteJournal(path) as journal:
-        journal.submit(producer, rows(4)).wait(timeout=PATIENCE)
+        journal.submit(producer, rows(4)).wait(timeout=TIMEOUT_S)
     assert [row["id"] for row in itertools.islice(arrived.rows(), 5)] == list(range(5))
 
 
@@ -44,7 +44,7 @@ def test_new_commands_do_not_overtake_queued_ones(node: LoopbackNode, path: Path
         journal.execute(session, "CREATE RELAY ours SCHEMA mine UNBRANCHED;")
         assert len(journal.pending()) == 2
     with connect(node) as session, WriteJournal(path) as journal:
-        journal.execute(session, "DROP RELAY ours;").wait(timeout=PATIENCE)
+        journal.execute(session, "DROP RELAY ours;").wait(timeout=TIMEOUT_S)
 
 
 def test_reopening_producer_survives_a_restart(
@@ -55,7 +55,7 @@ def test_reopening_producer_survives_a_restart(
     until(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
     write = journal.submit(producer, rows(1))
     session.execute("START;")
-    write.wait(timeout=PATIENCE)
+    write.wait(timeout=TIMEOUT_S)
 
 
 def test_interrupt_at_any_call_leaves_no_write_behind(
@@ -118,7 +118,7 @@ def test_asyncio_objects_and_callbacks_are_refused(node: LoopbackNode, journal: 
                 (journal.resume, producer),
                 (journal.resume, session),
                 (journal.on_rejected, check),
-                (journal.compensate, "hold", partial(check)),
+                (journal.add_compensation, "hold", partial(check)),
             ):
                 with pytest.raises(TypeError):
                     method(*arguments)
@@ -130,7 +130,7 @@ def test_asyncio_objects_and_callbacks_are_refused(node: LoopbackNode, journal: 
 def test_handler_returning_a_coroutine_is_unfinished(
     session: nervix_ffi.Session, journal: WriteJournal
 ) -> None:
-    journal.compensate("", lambda _: asyncio.sleep(0))
+    journal.add_compensation("", lambda _: asyncio.sleep(0))
     journal.execute(session, "DROP RELAY missing;")
     until(journal.unfinished)
 
@@ -161,7 +161,7 @@ def test_symlink_shares_private_files_and_locks(
     path.with_name("link").symlink_to(path)
     WriteJournal(path.with_name("link")).close()
     node.control("release")
-    write.wait(timeout=PATIENCE)
+    write.wait(timeout=TIMEOUT_S)
 
 
 @pytest.mark.unix

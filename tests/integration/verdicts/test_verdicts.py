@@ -29,7 +29,7 @@ from tests.integration.verdicts.helpers import (
     suspend,
     until,
 )
-from tests.support import DOMAIN, PATIENCE, connect, executed, finish, python, wait
+from tests.support import DOMAIN, TIMEOUT_S, connect, executed, finish, python, wait
 from tests.support.endpoints import answer, producer, resends, rows
 
 #: What the node can answer a batch, and the code and the state of the write then.
@@ -66,7 +66,7 @@ def test_only_what_was_judged_is_a_verdict(
     with pytest.raises(
         WriteRejected if state == "rejected" else WriteUndetermined, match="that is why"
     ) as caught:
-        write.wait(timeout=PATIENCE)
+        write.wait(timeout=TIMEOUT_S)
     assert (caught.value.batch_id, caught.value.code, write.record.state) == (
         write.batch_id,
         code,
@@ -75,7 +75,7 @@ def test_only_what_was_judged_is_a_verdict(
     assert [one.batch_id for one in journal.undetermined()] == (
         [write.batch_id] if state == "undetermined" else []
     )
-    journal.submit(quick, rows(2)).wait(timeout=PATIENCE)
+    journal.submit(quick, rows(2)).wait(timeout=TIMEOUT_S)
     assert resends(node) == 0
 
 
@@ -86,7 +86,7 @@ def test_what_was_not_admitted_is_sent_again(
 ) -> None:
     answer(node, "SubmitBatchRequest", name)
     write = journal.submit(quick, rows(1))
-    write.wait(timeout=PATIENCE)
+    write.wait(timeout=TIMEOUT_S)
     assert write.record.attempts == 2
 
 
@@ -100,7 +100,7 @@ def test_a_rejection_names_its_write_on_both_surfaces(
     journal.on_rejected(told.put)
     answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
     unawaited = journal.submit(quick, rows(1), kind="hold", note="seat A1")
-    record = told.get(timeout=PATIENCE).record
+    record = told.get(timeout=TIMEOUT_S).record
     assert (record.batch_id, record.code, record.kind, record.note) == (
         unawaited.batch_id,
         "invalid_batch",
@@ -130,7 +130,7 @@ def test_a_disconnect_defers_a_rejection_and_swallows_none(
         write.wait(timeout=0)
     answer(node, "SubmitBatchRequest", "SchemaMismatch", domain=DOMAIN, ingestor="quick")
     node.control("accept", mode="accept")
-    assert told.get(timeout=PATIENCE).batch_id == write.batch_id
+    assert told.get(timeout=TIMEOUT_S).batch_id == write.batch_id
     first = rejection(write)
     node.control("cut")
     assert rejection(write).args == first.args, "asked again on another connection"
@@ -206,7 +206,7 @@ def test_the_end_of_a_producers_block_leaves_the_verdict_to_the_journal(
     with producer(session) as quick:
         writes = [journal.submit(quick, rows(number)) for number in range(2)]
     assert rejection(writes[0]).code == "invalid_batch"
-    writes[1].wait(timeout=PATIENCE)
+    writes[1].wait(timeout=TIMEOUT_S)
 
 
 # ---- sent again
@@ -220,15 +220,15 @@ def test_only_an_idempotent_batch_is_sent_again_after_a_lost_outcome(
     once, often = journal.submit(quick, rows(1)), journal.submit(quick, rows(2), idempotent=True)
     wait(node, outstanding_batches=0, batches=2)
     node.control("cut")
-    often.wait(timeout=PATIENCE)
+    often.wait(timeout=TIMEOUT_S)
     with pytest.raises(WriteUndetermined, match="SESSION_LOST"):
-        once.wait(timeout=PATIENCE)
+        once.wait(timeout=TIMEOUT_S)
     assert [(batch["received"]) for batch in node.batches()] == [1, 2], "the same bytes"
     assert [write.batch_id for write in journal.undetermined()] == [once.batch_id]
-    journal.settle(once, accepted=True)
+    journal.resolve(once, accepted=True)
     once.wait(timeout=0)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="accepted"):
-        journal.settle(once, accepted=False)
+        journal.resolve(once, accepted=False)
 
 
 def test_a_refusal_after_a_lost_outcome_is_not_the_whole_truth(
@@ -238,7 +238,7 @@ def test_a_refusal_after_a_lost_outcome_is_not_the_whole_truth(
     answer(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
     write = journal.submit(quick, rows(1), idempotent=True)
     with pytest.raises(WriteUndetermined) as caught:
-        write.wait(timeout=PATIENCE)
+        write.wait(timeout=TIMEOUT_S)
     assert (caught.value.code, write.record.attempts) == ("invalid_batch", 2)
 
 
@@ -248,7 +248,7 @@ def test_a_refusal_after_a_lost_outcome_is_not_the_whole_truth(
 def test_a_command_is_accepted_or_rejected(
     session: nervix_ffi.Session, journal: WriteJournal
 ) -> None:
-    journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=PATIENCE)
+    journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=TIMEOUT_S)
     error = rejection(journal.execute(session, "CREATE SCHEMA mine (i I64);"))
     assert (error.code, "already exists" in str(error)) == ("command_failed", True)
 
@@ -265,7 +265,7 @@ def test_a_command_is_recovered_under_its_reference_by_the_next_run(
             write.wait(timeout=0)
     with connect(node) as session, WriteJournal(path) as journal:
         journal.resume(session)
-        journal.find(write.batch_id).wait(timeout=PATIENCE)
+        journal.find(write.batch_id).wait(timeout=TIMEOUT_S)
     assert executed(node, write.batch_id) == 1
 
 
@@ -283,7 +283,7 @@ def test_a_command_is_undetermined_when_nervix_has_forgotten_it(
     later = time.time() + 901
     monkeypatch.setattr(time, "time", lambda: later)
     with pytest.raises(WriteUndetermined, match="15 minutes"):
-        write.wait(timeout=PATIENCE)
+        write.wait(timeout=TIMEOUT_S)
 
 
 def test_a_command_does_not_become_part_of_a_transaction(
@@ -294,7 +294,7 @@ def test_a_command_does_not_become_part_of_a_transaction(
         assert write.record.state in ("sent", "waiting")
     assert tx.status is not None
     assert tx.status.accepted == 0
-    write.wait(timeout=PATIENCE)
+    write.wait(timeout=TIMEOUT_S)
 
 
 # ---- deadlines
@@ -321,7 +321,7 @@ def test_a_deadline_is_enforced_only_where_something_enforces_it(
         monkeypatch.setattr(time, "time", lambda: start + 240)
         assert rejection(expired).code == "expired"
         resume(node, quick)
-        late.wait(timeout=PATIENCE)
+        late.wait(timeout=TIMEOUT_S)
 
 
 # ---- pending is not offline
@@ -342,7 +342,7 @@ def test_the_connection_is_told_apart_from_the_write(
     )
     wait(node, held=1)
     node.control("release")
-    write.wait(timeout=PATIENCE)
+    write.wait(timeout=TIMEOUT_S)
     assert write.pending_reason is None
     node.control("accept", mode="refuse")
     node.control("cut")

@@ -11,12 +11,12 @@ import time
 from typing import TypedDict
 
 import nervix_ffi
-from nervix_ffi import Cancel, Error, Execution, Outcome
+from nervix_ffi import CancelToken, Error, Execution, Outcome
 from nervix_ffi.enums import Disposition
 from tests.stress.soak.books import Books
 
 #: Seconds that an ordinary call may take.
-PATIENCE = 20.0
+TIMEOUT_S = 20.0
 #: Seconds after which something that does not come is a failure of the soak.
 ENDLESS = 150.0
 
@@ -32,14 +32,14 @@ class Limits(TypedDict, total=False):
     """What ends a call."""
 
     timeout: float
-    cancel: Cancel
+    cancel: CancelToken
 
 
 class Canceller:
     """A thread that triggers tokens at their time."""
 
     def __init__(self) -> None:
-        self._due: list[tuple[float, Cancel]] = []
+        self._due: list[tuple[float, CancelToken]] = []
         self._lock = threading.Lock()
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, name="canceller", daemon=True)
@@ -51,9 +51,9 @@ class Canceller:
         self._over.set()
         self._thread.join()
 
-    def after(self, seconds: float) -> Cancel:
+    def after(self, seconds: float) -> CancelToken:
         """A token that is triggered from another thread after a while."""
-        cancel = Cancel()
+        cancel = CancelToken()
         with self._lock:
             self._due.append((time.monotonic() + seconds, cancel))
         return cancel
@@ -80,11 +80,11 @@ class Calls:
         """Most calls have all the time they need; some are given up early, by time or by another thread."""
         throw = self._dice.random()
         if throw < 0.8:
-            return {"timeout": PATIENCE}
+            return {"timeout": TIMEOUT_S}
         seconds = self._dice.choice([0.0, 0.003, 0.03, 0.3])
         if throw < 0.9:
             return {"timeout": seconds}
-        return {"timeout": PATIENCE, "cancel": self._canceller.after(seconds)}
+        return {"timeout": TIMEOUT_S, "cancel": self._canceller.after(seconds)}
 
     def outcome(self, execution: Execution) -> Outcome:
         """Runs a command until its outcome is known."""
@@ -126,7 +126,7 @@ class Calls:
         outcome = self.recovered(failure)
         if outcome is None or failure.execution is None or outcome.completed:
             return outcome
-        return failure.execution.run(timeout=PATIENCE)
+        return failure.execution.run(timeout=TIMEOUT_S)
 
     def _look_at(self, execution: Execution, failure: Error) -> None:
         if isinstance(failure, REFUSED):

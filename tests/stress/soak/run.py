@@ -14,7 +14,7 @@ from typing import Any
 import nervix_ffi
 from nervix_ffi.testing import LoopbackError, LoopbackNode
 from tests.stress.soak.books import Books
-from tests.stress.soak.calls import PATIENCE, Canceller
+from tests.stress.soak.calls import TIMEOUT_S, Canceller
 from tests.stress.soak.faults import Faults
 from tests.stress.soak.graph import DOMAIN, GRAPH, RELAY
 from tests.stress.soak.residue import GROWTH, Residue, left_behind, resident
@@ -51,7 +51,7 @@ class Soak:
 
     # ---- what the threads use
 
-    def connect_once(self, timeout: float = PATIENCE) -> nervix_ffi.Session:
+    def connect_once(self, timeout: float = TIMEOUT_S) -> nervix_ffi.Session:
         """A session with one of the nodes, which knows of the others."""
         uris = self.node.uris
         first = self._dice.choice(uris)
@@ -110,8 +110,8 @@ class Soak:
     def _warm_up(self) -> None:
         """What a process keeps once it had a session is there before anything is counted."""
         with self.connect_once() as session:
-            session.execute("LIST DOMAINS;", timeout=PATIENCE)
-        self.node.wait(sessions={"exactly": 0}, connections={"exactly": 0}, timeout=PATIENCE)
+            session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
+        self.node.wait(sessions={"exactly": 0}, connections={"exactly": 0}, timeout=TIMEOUT_S)
 
     def _soak(self) -> None:
         self.shared = self.connect()
@@ -130,7 +130,7 @@ class Soak:
         self.ending.set()
         self._join(workers)
         self._publishing.set()
-        publisher.join(PATIENCE)
+        publisher.join(TIMEOUT_S)
         self.canceller.stop()
         if self.books.problems:
             return
@@ -230,7 +230,7 @@ class Soak:
                 consumers=nothing,
                 parked_reads=nothing,
                 references=[],
-                timeout=PATIENCE,
+                timeout=TIMEOUT_S,
             )
         except LoopbackError:
             found = self.node.counts(references=[])

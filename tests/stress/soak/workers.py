@@ -24,7 +24,7 @@ from nervix_ffi.enums import (
     SubmissionResult,
     TransactionState,
 )
-from tests.stress.soak.calls import AGAIN, ENDLESS, PATIENCE, PERHAPS, REFUSED, Calls
+from tests.stress.soak.calls import AGAIN, ENDLESS, PERHAPS, REFUSED, TIMEOUT_S, Calls
 from tests.stress.soak.graph import BEAT, DOMAIN, EMITTER, FIELDS, INGESTOR, RELAY, note
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ class Transactor(Worker):
         plan = self.dice.choice(["block", "block", "commit", "preview", "revert", "raise"])
         committed = False
         try:
-            with self._session.transaction(timeout=PATIENCE) as tx:
+            with self._session.transaction(timeout=TIMEOUT_S) as tx:
                 for name in names:
                     appended.append(self.append(tx, f"CREATE SCHEMA {name} (id U32);"))
                 self.forbidden()
@@ -160,7 +160,7 @@ class Transactor(Worker):
                 if plan == "revert":
                     self.decided(lambda: tx.revert(**self.calls.limits()))
                 elif plan != "block":
-                    preview = tx.fingerprint if plan == "preview" else None
+                    preview = tx.preview if plan == "preview" else None
                     committed = self.decided(
                         lambda: tx.commit(expected=preview, **self.calls.limits())
                     )
@@ -188,7 +188,7 @@ class Transactor(Worker):
             committed = outcome is not None and outcome.completed and query.startswith("COMMIT")
             if outcome is not None and outcome.completed and query.startswith("BEGIN"):
                 # It began all the same, and the block was not there to end it.
-                self.until(lambda: self._session.execute("REVERT;", timeout=PATIENCE, check=False))
+                self.until(lambda: self._session.execute("REVERT;", timeout=TIMEOUT_S, check=False))
                 self.books.did("transaction begun too late")
         if committed:
             self.books.did("transaction committed")
@@ -205,7 +205,7 @@ class Transactor(Worker):
                 raise Undo from None
             outcome = found
         assert outcome.reference is not None
-        if outcome.fingerprint is None:
+        if outcome.preview is None:
             self.books.wrong(f"an append was completed and not admitted: {outcome}")
         self.books.did("append")
         return outcome.reference
@@ -224,7 +224,7 @@ class Transactor(Worker):
             statement = self.dice.choice(
                 ["ATTACH DOMAIN CLOCK;", f"CREATE SUBSCRIPTION no TO {RELAY};", f"USE {BEAT};"]
             )
-            outcome = self._session.execute(statement, timeout=PATIENCE, check=False)
+            outcome = self._session.execute(statement, timeout=TIMEOUT_S, check=False)
             if outcome.disposition != Disposition.FAILED:
                 self.books.wrong(
                     f"{statement} went through while a transaction was held: {outcome}"
@@ -265,7 +265,7 @@ class Subscriber(Worker):
                 name = outcome.subscription.name
                 self.delete(
                     lambda: self.soak.shared.execute(
-                        f"DELETE SUBSCRIPTION {name};", timeout=PATIENCE
+                        f"DELETE SUBSCRIPTION {name};", timeout=TIMEOUT_S
                     )
                 )
             return
@@ -274,7 +274,7 @@ class Subscriber(Worker):
         if self.dice.random() < 0.5:
             self.delete(
                 lambda: self.soak.shared.execute(
-                    f"DELETE SUBSCRIPTION {subscription.name};", timeout=PATIENCE
+                    f"DELETE SUBSCRIPTION {subscription.name};", timeout=TIMEOUT_S
                 )
             )
         subscription.close()
@@ -300,7 +300,7 @@ class Subscriber(Worker):
             self.last = time.monotonic()
             if not isinstance(event, Rows):
                 self.books.gap(type(event).__name__)
-                if isinstance(event, nervix_ffi.Ended):
+                if isinstance(event, nervix_ffi.SubscriptionEnded):
                     self.books.wrong(f"a subscription ended by itself: {event!r}")
                     return
                 gap = True
@@ -395,7 +395,7 @@ class Clockwork(Worker):
                 continue
             center = now.logical_time_at() + self.dice.randrange(0, 300_000_000)
             try:
-                came = now.sleep_until(center, timeout=self.dice.choice([PATIENCE, 0.05]))
+                came = now.sleep_until(center, timeout=self.dice.choice([TIMEOUT_S, 0.05]))
             except nervix_ffi.DeadlineError:
                 continue
             self.books.did("sleep" if came else "sleep broken off")
@@ -488,7 +488,7 @@ class Feeder(Worker):
 
     def end(self) -> None:
         self.reopen()
-        self._producer.close(timeout=PATIENCE)
+        self._producer.close(timeout=TIMEOUT_S)
         self.soak.fed.set()
 
 
@@ -617,7 +617,7 @@ class Taker(Worker):
         while not self.books.problems and (not self.soak.fed.is_set() or self.take(4.0)):
             self.take(0.2)
             self.last = time.monotonic()
-        self._consumer.close(timeout=PATIENCE)
+        self._consumer.close(timeout=TIMEOUT_S)
 
 
 class OtherTaker(Taker):
@@ -718,7 +718,7 @@ class Visitor(Worker):
         child = os.fork()
         if child == 0:
             os._exit(self.in_child())
-        deadline = time.monotonic() + 3 * PATIENCE
+        deadline = time.monotonic() + 3 * TIMEOUT_S
         while time.monotonic() < deadline:
             ended, status = os.waitpid(child, os.WNOHANG)
             if ended:
@@ -732,7 +732,7 @@ class Visitor(Worker):
 
     def in_child(self) -> int:
         try:
-            self.soak.shared.execute("LIST DOMAINS;", timeout=PATIENCE)
+            self.soak.shared.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
             return 3
         except nervix_ffi.ClosedError:
             pass

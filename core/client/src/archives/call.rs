@@ -17,7 +17,7 @@ use nervix_wire::types::{
     BackupArchiveSummary, BackupDownloadPart, BackupDownloadRequest, Fingerprint, RestoreChunk,
     RestoreMessage, RestorePart, RestoreStart, UploadChunk, UploadMessage, UploadPart, UploadStart,
 };
-use nervix_wire::{Dialect, EncodeError, Form, Frame, Limits, Violation};
+use nervix_wire::{Dialect, EncodeError, Frame, Limits, ProtocolVersion, Violation};
 use tokio::time::timeout;
 
 use super::{reserve, Kept, Patience, Source, Work};
@@ -115,7 +115,7 @@ async fn make(
     patience: Patience,
     whole: &mut bool,
 ) -> Result<ArchiveEnd, Failed> {
-    let offered = (dialect.form != Form::Nxsm).then_some(dialect.limits);
+    let offered = (dialect.protocol != ProtocolVersion::Nxsm).then_some(dialect.limits);
     let chunk_of = |usual: usize| usual.min(dialect.limits.frame / 2);
     match (step, &mut *kept) {
         (
@@ -191,7 +191,7 @@ async fn make(
             call.send(request, true).await?;
             call.receive_archive(work, kept, summary).await
         }
-        (ArchiveStep::Download { .. }, Kept::Placed) => Ok(ArchiveEnd::Done),
+        (ArchiveStep::Download { .. }, Kept::Placed) => Ok(ArchiveEnd::CallResult),
         _ => Err(Failed::Here(
             "the archive was not prepared, which is a defect of the client".to_owned(),
         )),
@@ -379,7 +379,7 @@ impl Call {
                         return Err(other("an archive that is not the one that was made"));
                     }
                     kept.place().map_err(Failed::Here)?;
-                    return Ok(ArchiveEnd::Done);
+                    return Ok(ArchiveEnd::CallResult);
                 }
                 (BackupDownloadPart::BackupDownloadFailed(refusal), _) => {
                     return Ok(ArchiveEnd::Refused(refusal));

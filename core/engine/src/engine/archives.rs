@@ -18,7 +18,7 @@ use crate::api::{
 };
 use crate::execution::outcome;
 use crate::origin::Origin;
-use crate::statement::{backup_file, Act, Route};
+use crate::statement::{backup_file, Route, TransactionEffect};
 
 /// The identity of the only request on the call of an upload or a restore.
 pub const ARCHIVE_REQUEST: u64 = 1;
@@ -44,7 +44,7 @@ impl Engine {
                 Some(Local::Directory(directory.clone()))
             }
             Route::Restore { file, .. } => Some(Local::Archive(file.clone())),
-            Route::Command(Act::Backup) => backup_file(query).map(Local::Backup),
+            Route::Command(TransactionEffect::Backup) => backup_file(query).map(Local::Backup),
             _ => None,
         }
     }
@@ -95,7 +95,7 @@ impl Engine {
 
     pub(super) fn is_backup(&self, execution: ExecutionId) -> bool {
         let held = self.executions.get(&execution);
-        held.is_some_and(|held| held.route == Some(Route::Command(Act::Backup)))
+        held.is_some_and(|held| held.route == Some(Route::Command(TransactionEffect::Backup)))
     }
 
     /// The command of a backup completed: its archive is next.
@@ -150,7 +150,7 @@ impl Engine {
         });
         let Some(execution) = found else { return };
         match end {
-            ArchiveEnd::Done => match self.backup_of(execution).cloned() {
+            ArchiveEnd::CallResult => match self.backup_of(execution).cloned() {
                 Some(outcome) => self.settle(execution, outcome),
                 None => self.prepared(now, execution),
             },

@@ -14,9 +14,9 @@ use nervix_wire::Violation;
 use super::endpoint::{reopen_error, Consumer, Endpoint, Place, Settling, Side, Wire};
 use super::{describe_rejection, is_busy, is_too_large, Engine};
 use crate::api::{
-    CallId, ConnId, Decision, Delivery, Done, EndpointId, Error, ErrorKind, Now, Settlement,
+    CallId, CallResult, ConnId, Decision, Delivery, EndpointId, Error, ErrorKind, Now, Settlement,
 };
-use crate::exchange::{Asked, Unsent};
+use crate::exchange::{PendingRequest, Unsent};
 use crate::servers::{Backoff, RETRY};
 
 impl Engine {
@@ -118,7 +118,7 @@ impl Engine {
                         execution_now: batch.execution_now_unix_nanos,
                     };
                     match consumer.waiting.pop_front() {
-                        Some(call) => self.finish(call, Ok(Done::Delivery(delivery))),
+                        Some(call) => self.finish(call, Ok(CallResult::Delivery(delivery))),
                         None => consumer.ready = Some(delivery),
                     }
                 }
@@ -158,7 +158,7 @@ impl Engine {
     ) -> Result<(), Violation> {
         let result = match body {
             ReplyBody::SettleEmitterBatchOutcome(outcome) => {
-                Ok(Done::Settled(Settlement::from(outcome.disposition)))
+                Ok(CallResult::Settled(Settlement::from(outcome.disposition)))
             }
             ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => {
                 if let Some(settling) = self.endpoints.settles.get_mut(&call) {
@@ -211,7 +211,7 @@ impl Engine {
         if !consumer.waiting.is_empty() {
             if let Some(delivery) = consumer.ready.take() {
                 if let Some(call) = consumer.waiting.pop_front() {
-                    self.finish(call, Ok(Done::Delivery(delivery)));
+                    self.finish(call, Ok(CallResult::Delivery(delivery)));
                 }
                 return self.read(now, id);
             }
@@ -221,7 +221,10 @@ impl Engine {
         }
         let request =
             ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest { consumer: wire.id });
-        if self.send(now, wire.conn, Asked::Read(id), request).is_ok() {
+        if self
+            .send(now, wire.conn, PendingRequest::Read(id), request)
+            .is_ok()
+        {
             if let Some(Side::Consumer(consumer)) =
                 self.endpoints.all.get_mut(&id).map(|one| &mut one.side)
             {
@@ -266,7 +269,7 @@ impl Engine {
                 decision,
                 reason,
             });
-            match self.send(now, wire.conn, Asked::Settle(call), request) {
+            match self.send(now, wire.conn, PendingRequest::Settle(call), request) {
                 Ok(()) => {
                     if let Some(settling) = self.endpoints.settles.get_mut(&call) {
                         settling.flight = true;

@@ -10,8 +10,8 @@ use nervix_wire::types::{
 
 use super::commands::Progress;
 use super::Engine;
-use crate::api::{CallId, Cause, ConnId, Done, Error, ErrorKind, ExecutionId, Now};
-use crate::exchange::{Asked, Unsent};
+use crate::api::{CallId, CallResult, Cause, ConnId, Error, ErrorKind, ExecutionId, Now};
+use crate::exchange::{PendingRequest, Unsent};
 use crate::restoration::RestorationCause;
 use crate::subscriptions::Place;
 
@@ -19,7 +19,7 @@ impl Engine {
     /// Lets everything go on that can.
     pub(super) fn drive(&mut self, now: Now) {
         self.driven = now;
-        self.news.unix_millis = now.unix_millis;
+        self.log.unix_millis = now.unix_millis;
         if self.over.is_some() {
             self.fail_what_waits();
             return;
@@ -92,7 +92,7 @@ impl Engine {
             // What came in time, or together with the end of the time, is the answer.
             if let Some(outcome) = held.and_then(|held| held.outcome.clone()) {
                 self.runs.retain(|run| run.call != call);
-                self.finish(call, Ok(Done::Outcome(outcome)));
+                self.finish(call, Ok(CallResult::Outcome(outcome)));
                 self.forget_if_released(execution);
                 continue;
             }
@@ -142,7 +142,7 @@ impl Engine {
                     Err(Error::new(kind, format!("no reply arrived: {text}"))),
                 );
                 if let Some(conn) = suggest.flight {
-                    self.cancel_request(now, conn, Asked::Suggest(call));
+                    self.cancel_request(now, conn, PendingRequest::Suggest(call));
                 }
             }
         }
@@ -160,11 +160,11 @@ impl Engine {
                 "the server left the request unanswered".to_owned(),
             );
             match asked {
-                Asked::Reopen(sub) => {
+                PendingRequest::Reopen(sub) => {
                     self.subs
                         .reopening_refused(sub, now.mono, &mut self.jitter, cause, message);
                 }
-                Asked::Reattach(domain) => self.clocks.reattach_refused(
+                PendingRequest::Reattach(domain) => self.clocks.reattach_refused(
                     &domain,
                     conn,
                     now.mono,
@@ -172,7 +172,7 @@ impl Engine {
                     cause,
                     message,
                 ),
-                Asked::Restore(endpoint, _) => self.restoration_refused(now, endpoint),
+                PendingRequest::Restore(endpoint, _) => self.restoration_refused(now, endpoint),
                 _ => {}
             }
         }
@@ -192,7 +192,12 @@ impl Engine {
             };
             let request = ClientRequest::AttachDomainClockRequest(request);
             if self
-                .send(now, conn, Asked::Reattach(Arc::clone(&domain)), request)
+                .send(
+                    now,
+                    conn,
+                    PendingRequest::Reattach(Arc::clone(&domain)),
+                    request,
+                )
                 .is_err()
             {
                 return false;
@@ -213,7 +218,10 @@ impl Engine {
                 subscription_type: SubscriptionType::Row,
                 expected_schema: Some((*held.schema).clone()),
             });
-            if self.send(now, conn, Asked::Reopen(sub), request).is_err() {
+            if self
+                .send(now, conn, PendingRequest::Reopen(sub), request)
+                .is_err()
+            {
                 return false;
             }
             self.subs.move_to(sub, Place::Reopening);
@@ -230,7 +238,10 @@ impl Engine {
             let request = ClientRequest::UnsubscribeRequest(UnsubscribeRequest {
                 subscription: held.name.to_string(),
             });
-            if self.send(now, conn, Asked::Drop(sub), request).is_err() {
+            if self
+                .send(now, conn, PendingRequest::Drop(sub), request)
+                .is_err()
+            {
                 return false;
             }
             self.subs.move_to(sub, Place::Dropping);
@@ -251,7 +262,7 @@ impl Engine {
                 continue;
             };
             let request = suggest.request.clone();
-            match self.send(now, conn, Asked::Suggest(call), request) {
+            match self.send(now, conn, PendingRequest::Suggest(call), request) {
                 Ok(()) => {
                     if let Some(suggest) = self.suggests.get_mut(&call) {
                         suggest.flight = Some(conn);
@@ -279,9 +290,12 @@ impl Engine {
             || self.endpoints.any_on(conn)
             || self.exchanges.get(&conn).is_some_and(|exchange| {
                 // A batch outlives the attachment that it was sent on.
-                exchange
-                    .in_flight()
-                    .any(|asked| matches!(asked, Asked::Submit(..) | Asked::Backup(_)))
+                exchange.in_flight().any(|asked| {
+                    matches!(
+                        asked,
+                        PendingRequest::Submit(..) | PendingRequest::Backup(_)
+                    )
+                })
             })
     }
 
@@ -295,13 +309,18 @@ impl Engine {
                 exchange.heard.saturating_add(self.config.request_timeout) <= now.mono
             })
             .filter(|exchange| {
-                self.waits_on(exchange.conn) && exchange.asks(&Asked::Probe).is_none()
+                self.waits_on(exchange.conn) && exchange.asks(&PendingRequest::Probe).is_none()
             })
             .map(|exchange| exchange.conn)
             .collect();
         for conn in silent {
             // Without room, what is in flight and bounded tells as well.
-            let _ = self.send(now, conn, Asked::Probe, ClientRequest::ListDomainsRequest);
+            let _ = self.send(
+                now,
+                conn,
+                PendingRequest::Probe,
+                ClientRequest::ListDomainsRequest,
+            );
         }
     }
 

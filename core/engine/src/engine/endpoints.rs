@@ -12,13 +12,13 @@ use nervix_wire::types::{
 use nervix_wire::Violation;
 
 use super::endpoint::{reopen_error, unknown, Endpoint, Opening, Place, Side, Wire};
-use super::{describe_rejection, is_busy, is_too_large, Engine, BRIEF};
+use super::{describe_rejection, is_busy, is_too_large, Engine, MIN_STABLE_NS};
 use crate::api::{
-    brief, CallId, ConnId, Done, EndpointId, EndpointState, Error, ErrorKind, Now, Role,
+    brief, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind, Now, Role,
     Uncertainty,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
-use crate::exchange::{Asked, Unsent};
+use crate::exchange::{PendingRequest, Unsent};
 use crate::servers::{Backoff, BACKGROUND, RETRY};
 
 impl Engine {
@@ -62,7 +62,7 @@ impl Engine {
     pub(super) fn close_endpoint(&mut self, call: Option<CallId>, id: EndpointId) {
         let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
             if let Some(call) = call {
-                self.finish(call, Ok(Done::Closed));
+                self.finish(call, Ok(CallResult::Closed));
             }
             return;
         };
@@ -86,7 +86,7 @@ impl Engine {
             _ => {
                 endpoint.place = Place::Closed;
                 if let Some(call) = call {
-                    self.finish(call, Ok(Done::Closed));
+                    self.finish(call, Ok(CallResult::Closed));
                 }
             }
         }
@@ -104,7 +104,7 @@ impl Engine {
     ) -> bool {
         if let Some(open) = self.endpoints.opens.remove(&call) {
             if let Some(conn) = open.flight {
-                self.cancel_request(now, conn, Asked::Open(call, open.role));
+                self.cancel_request(now, conn, PendingRequest::Open(call, open.role));
             }
             self.finish(
                 call,
@@ -171,19 +171,25 @@ impl Engine {
         &mut self,
         now: Now,
         wire: Wire,
-        asked: Asked,
+        asked: PendingRequest,
         body: ReplyBody,
     ) -> Result<(), Violation> {
         match (asked, body) {
-            (Asked::Open(call, role), body) => self.open_reply(now, wire, call, role, body)?,
-            (Asked::Restore(id, role), body) => self.restore_reply(now, wire, id, role, body)?,
-            (Asked::Submit(id, submission), body) => {
+            (PendingRequest::Open(call, role), body) => {
+                self.open_reply(now, wire, call, role, body)?
+            }
+            (PendingRequest::Restore(id, role), body) => {
+                self.restore_reply(now, wire, id, role, body)?
+            }
+            (PendingRequest::Submit(id, submission), body) => {
                 self.submit_reply(now, id, submission, body)?
             }
-            (Asked::Read(id), body) => self.read_reply(now, wire.conn, id, body)?,
-            (Asked::Settle(call), body) => self.settle_reply(now, call, body)?,
+            (PendingRequest::Read(id), body) => self.read_reply(now, wire.conn, id, body)?,
+            (PendingRequest::Settle(call), body) => self.settle_reply(now, call, body)?,
             // The server had no room, and releases nothing before it is asked again (C-6).
-            (Asked::Close(id, _), ReplyBody::RequestRejected(rejected)) if is_busy(&rejected) => {
+            (PendingRequest::Close(id, _), ReplyBody::RequestRejected(rejected))
+                if is_busy(&rejected) =>
+            {
                 if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
                     if let Place::Closing { wire, .. } = endpoint.place {
                         let wait = endpoint.backoff.next(RETRY, &mut self.jitter);
@@ -195,7 +201,7 @@ impl Engine {
                     }
                 }
             }
-            (Asked::Release(id, role), ReplyBody::RequestRejected(rejected))
+            (PendingRequest::Release(id, role), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
             {
                 let wait = self.endpoints.release_backoff.next(RETRY, &mut self.jitter);
@@ -208,14 +214,14 @@ impl Engine {
                     .push((attachment, role, now.mono.saturating_add(wait)));
             }
             (
-                Asked::Close(id, _),
+                PendingRequest::Close(id, _),
                 ReplyBody::CloseIngestorOutcome(CloseIngestorOutcome { .. })
                 | ReplyBody::CloseEmitterOutcome(CloseEmitterOutcome { .. })
                 | ReplyBody::RequestRejected(_)
                 | ReplyBody::RequestCancelled(_),
             ) => self.closed(id),
             (
-                Asked::Release(..),
+                PendingRequest::Release(..),
                 ReplyBody::CloseIngestorOutcome(_)
                 | ReplyBody::CloseEmitterOutcome(_)
                 | ReplyBody::RequestRejected(_)
@@ -293,7 +299,7 @@ impl Engine {
                 let contract = Arc::clone(&endpoint.contract);
                 // It is followed before its caller is told, so that what the server says next finds it (P-2).
                 self.endpoints.all.insert(id, endpoint);
-                self.finish(call, Ok(Done::Endpoint(id, contract)));
+                self.finish(call, Ok(CallResult::Endpoint(id, contract)));
             }
             Opened::No(refusal, message) => {
                 let message = format!(
@@ -368,7 +374,7 @@ impl Engine {
                     }
                     let asked = &endpoint.asked;
                     let name = format!("{}.{}", asked.domain, asked.endpoint);
-                    self.news.info(format!("opened {name} again"));
+                    self.log.info(format!("opened {name} again"));
                 }
                 Some(reason) => {
                     self.over(id, reason, None);
@@ -409,23 +415,23 @@ impl Engine {
     pub(super) fn endpoint_unanswered(
         &mut self,
         now: Now,
-        asked: Asked,
+        asked: PendingRequest,
         kind: ErrorKind,
         text: &str,
     ) {
         let told = match asked {
             // The endpoint died with the connection, so opening it again is safe.
-            Asked::Open(call, _) if kind == ErrorKind::Transport => {
+            PendingRequest::Open(call, _) if kind == ErrorKind::Transport => {
                 if let Some(open) = self.endpoints.opens.get_mut(&call) {
                     open.flight = None;
                 }
                 None
             }
-            Asked::Open(call, _) => {
+            PendingRequest::Open(call, _) => {
                 let error = Error::new(kind, format!("nothing was opened: {text}"));
                 self.endpoints.opens.remove(&call).map(|_| (call, error))
             }
-            Asked::Settle(call) => {
+            PendingRequest::Settle(call) => {
                 let message = format!(
                     "the answer to the settlement was lost, and the delivery may have been settled: {text}; if it was \
                      not, it comes again under its identity"
@@ -433,7 +439,7 @@ impl Engine {
                 let error = Error::new(ErrorKind::Uncertain, message);
                 self.endpoints.settles.remove(&call).map(|_| (call, error))
             }
-            Asked::Restore(id, _) => {
+            PendingRequest::Restore(id, _) => {
                 if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
                     if matches!(endpoint.place, Place::Restoring(_)) {
                         endpoint.place = Place::Interrupted { due: now.mono };
@@ -441,7 +447,7 @@ impl Engine {
                 }
                 None
             }
-            Asked::Submit(id, submission) => {
+            PendingRequest::Submit(id, submission) => {
                 let outcome = unknown(Uncertainty::SessionLost, text);
                 self.resolve_flying(id, submission, outcome);
                 None
@@ -483,7 +489,7 @@ impl Engine {
         let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
             return;
         };
-        let brief = now.mono.saturating_sub(endpoint.since) < BRIEF;
+        let brief = now.mono.saturating_sub(endpoint.since) < MIN_STABLE_NS;
         if !brief {
             endpoint.backoff.reset();
         }
@@ -541,7 +547,7 @@ impl Engine {
         if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
             endpoint.place = Place::Closed;
             for call in std::mem::take(&mut endpoint.closes) {
-                self.finish(call, Ok(Done::Closed));
+                self.finish(call, Ok(CallResult::Closed));
             }
         }
         self.forget_endpoint(id);
@@ -602,7 +608,7 @@ impl Engine {
         for (wire, role, due) in std::mem::take(&mut self.endpoints.releases) {
             let waits = due > now.mono || {
                 let request = close_request(role, wire.id);
-                let asked = Asked::Release(wire.id, role);
+                let asked = PendingRequest::Release(wire.id, role);
                 matches!(self.send(now, wire.conn, asked, request), Err(Unsent::Full))
             };
             // With its exchange, everything on it ends.
@@ -626,7 +632,7 @@ impl Engine {
         for call in late {
             if let Some(open) = self.endpoints.opens.remove(&call) {
                 if let Some(conn) = open.flight {
-                    self.cancel_request(now, conn, Asked::Open(call, open.role));
+                    self.cancel_request(now, conn, PendingRequest::Open(call, open.role));
                 }
                 let why = self.with_obstacle("no answer came within the retry timeout");
                 let message = format!("nothing was opened: {why}");
@@ -672,7 +678,7 @@ impl Engine {
             let role = endpoint.role();
             let request = open_request(role, &endpoint.asked);
             if self
-                .send(now, conn, Asked::Restore(id, role), request)
+                .send(now, conn, PendingRequest::Restore(id, role), request)
                 .is_err()
             {
                 return false;
@@ -694,7 +700,7 @@ impl Engine {
             };
             let role = open.role;
             let request = open_request(role, &open.request);
-            match self.send(now, conn, Asked::Open(call, role), request) {
+            match self.send(now, conn, PendingRequest::Open(call, role), request) {
                 Ok(()) => {
                     if let Some(open) = self.endpoints.opens.get_mut(&call) {
                         open.flight = Some(conn);
@@ -740,7 +746,7 @@ impl Engine {
         }
         let role = endpoint.role();
         let request = close_request(role, wire.id);
-        let asked = Asked::Close(id, role);
+        let asked = PendingRequest::Close(id, role);
         if self.send(now, wire.conn, asked, request).is_ok() {
             if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
                 endpoint.place = Place::Closing {

@@ -162,7 +162,7 @@ impl Engine {
                     );
                 }
             }
-            ServerBody::ServerNotice(notice) => self.news.notice(notice),
+            ServerBody::ServerNotice(notice) => self.log.notice(notice),
             ServerBody::DomainSnapshotObserved(snapshot) => self.on_snapshot(&snapshot),
             ServerBody::DomainsObserved(_) | ServerBody::ClusterObserved(_) => {}
         }

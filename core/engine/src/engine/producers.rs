@@ -18,11 +18,11 @@ use super::endpoint::{
 };
 use super::{describe_rejection, is_busy, is_too_large, Engine};
 use crate::api::{
-    brief, CallId, Done, EndpointId, Error, ErrorKind, Now, SubmissionOutcome, SubmissionResult,
-    Uncertainty,
+    brief, CallId, CallResult, EndpointId, Error, ErrorKind, Now, SubmissionOutcome,
+    SubmissionResult, Uncertainty,
 };
 use crate::contract::ReopenReason;
-use crate::exchange::{Asked, Unsent};
+use crate::exchange::{PendingRequest, Unsent};
 
 impl Engine {
     pub(super) fn submit(&mut self, now: Now, call: CallId, id: EndpointId, batch: Bytes) {
@@ -75,7 +75,7 @@ impl Engine {
                 }) => {
                     let outcome = outcome.clone();
                     producer.forget(submission);
-                    self.finish(call, Ok(Done::Submission(outcome)));
+                    self.finish(call, Ok(CallResult::Submission(outcome)));
                     return;
                 }
                 Some(held) if !held.released => {
@@ -344,7 +344,7 @@ impl Engine {
 
     pub(super) fn tell_outcomes(&mut self, taken: Vec<(CallId, SubmissionOutcome)>) {
         for (call, outcome) in taken {
-            self.finish(call, Ok(Done::Submission(outcome)));
+            self.finish(call, Ok(CallResult::Submission(outcome)));
         }
     }
 
@@ -354,7 +354,7 @@ impl Engine {
             .producer(id)
             .map(|producer| std::mem::take(&mut producer.ended));
         for result in ended.into_iter().flatten() {
-            self.news.counts.batch(result);
+            self.log.counts.batch(result);
         }
         let mut admitted = Vec::new();
         if let Some(Endpoint {
@@ -390,7 +390,7 @@ impl Engine {
             }
         }
         for (call, submission) in admitted {
-            self.finish(call, Ok(Done::Submitted(submission)));
+            self.finish(call, Ok(CallResult::Submitted(submission)));
         }
     }
 
@@ -418,7 +418,12 @@ impl Engine {
                 producer: wire.id,
                 batch,
             });
-            let sent = self.send(now, wire.conn, Asked::Submit(id, submission), request);
+            let sent = self.send(
+                now,
+                wire.conn,
+                PendingRequest::Submit(id, submission),
+                request,
+            );
             let Some(Side::Producer(producer)) =
                 self.endpoints.all.get_mut(&id).map(|one| &mut one.side)
             else {
@@ -435,7 +440,7 @@ impl Engine {
                     let outcome =
                         not_admitted(SubmissionRefusal::BatchTooLarge, &refusal.to_string());
                     for (call, outcome) in producer.resolve(submission, outcome) {
-                        self.finish(call, Ok(Done::Submission(outcome)));
+                        self.finish(call, Ok(CallResult::Submission(outcome)));
                     }
                 }
             }

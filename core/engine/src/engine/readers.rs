@@ -4,7 +4,7 @@
 //! by nobody else.
 
 use super::Engine;
-use crate::api::{CallId, ClockId, Done, Error, ErrorKind, Event, Next, Now, SubscriptionId};
+use crate::api::{CallId, CallResult, ClockId, Error, ErrorKind, Event, Next, Now, SubscriptionId};
 use crate::projection::DomainClock;
 
 /// Nanoseconds after which a sleeper looks at the time again, for UTC may be set meanwhile.
@@ -74,7 +74,7 @@ impl Engine {
         let Next::Event(event) = self.subs.take(Some(subscription)) else {
             return None;
         };
-        self.news.count_event(&event);
+        self.log.count_event(&event);
         self.drive(now);
         Some(event)
     }
@@ -126,8 +126,8 @@ impl Engine {
     pub(super) fn deliver(&mut self) {
         for mut reader in std::mem::take(&mut self.readers) {
             let result = match &mut reader.wants {
-                Wants::Event(of) => found(self.subs.take(*of), Done::Event),
-                Wants::ClockEvent(of) => found(self.clocks.take(*of), Done::ClockEvent),
+                Wants::Event(of) => found(self.subs.take(*of), CallResult::Event),
+                Wants::ClockEvent(of) => found(self.clocks.take(*of), CallResult::ClockEvent),
                 Wants::Time(sleep) => self.slept(sleep),
             };
             match result {
@@ -138,22 +138,22 @@ impl Engine {
     }
 
     /// How a sleep ended, once it did.
-    fn slept(&self, sleep: &mut Sleep) -> Option<Result<Done, Error>> {
+    fn slept(&self, sleep: &mut Sleep) -> Option<Result<CallResult, Error>> {
         sleep.due = None;
         let Some(known) = self.clocks.read(&sleep.clock.domain) else {
-            return Some(Ok(Done::Slept(false)));
+            return Some(Ok(CallResult::Slept(false)));
         };
         if self.clocks.is_lost(&sleep.clock.domain) {
-            return sleep.begun.then_some(Ok(Done::Slept(false)));
+            return sleep.begun.then_some(Ok(CallResult::Slept(false)));
         }
         sleep.begun = true;
         if known.clock != sleep.clock.clock {
-            return Some(Ok(Done::Slept(false)));
+            return Some(Ok(CallResult::Slept(false)));
         }
         let utc = i64::try_from(self.driven.unix_millis).unwrap_or(i64::MAX);
         let utc = utc.saturating_mul(1_000_000);
         match sleep.clock.wall_duration_until(utc, sleep.center) {
-            Ok(0) => Some(Ok(Done::Slept(true))),
+            Ok(0) => Some(Ok(CallResult::Slept(true))),
             Ok(wait) => {
                 sleep.due = Some(self.driven.mono.saturating_add(wait.min(LOOK_AGAIN)));
                 None
@@ -163,10 +163,10 @@ impl Engine {
     }
 }
 
-fn found<E>(next: Next<E>, done: fn(E) -> Done) -> Option<Result<Done, Error>> {
+fn found<E>(next: Next<E>, done: fn(E) -> CallResult) -> Option<Result<CallResult, Error>> {
     match next {
         Next::Event(event) => Some(Ok(done(event))),
         Next::Nothing => None,
-        Next::Over => Some(Ok(Done::Over)),
+        Next::Over => Some(Ok(CallResult::Over)),
     }
 }

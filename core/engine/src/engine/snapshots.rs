@@ -3,7 +3,7 @@
 use nervix_wire::types::{ClientRequest, DomainSelection, DomainSnapshotObserved};
 
 use super::Engine;
-use crate::api::{CallId, Done, Error, ErrorKind, Now};
+use crate::api::{CallId, CallResult, Error, ErrorKind, Now};
 
 /// Asking again covers a connection that is lost between the reply and the snapshot.
 const RESELECT_AFTER_NS: u64 = 1_000_000_000;
@@ -36,7 +36,7 @@ impl Engine {
         });
         for call in waiting.map(|(call, _)| *call).collect::<Vec<_>>() {
             self.suggests.remove(&call);
-            self.finish(call, Ok(Done::Snapshot(snapshot.clone())));
+            self.finish(call, Ok(CallResult::Snapshot(snapshot.clone())));
         }
     }
 

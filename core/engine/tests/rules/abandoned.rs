@@ -3,56 +3,56 @@
 use nervix_engine::{CallId, ErrorKind, ExecutionId, Stop};
 
 use crate::common::frames::*;
-use crate::harness::Bench;
+use crate::harness::Harness;
 
-fn give_up(bench: &mut Bench, call: CallId, execution: ExecutionId) {
-    bench.stop(call, Stop::Deadline);
-    bench.fails(call, ErrorKind::Deadline);
-    bench.abandon(execution);
-    bench.engine.release(execution);
+fn give_up(harness: &mut Harness, call: CallId, execution: ExecutionId) {
+    harness.stop(call, Stop::Deadline);
+    harness.fails(call, ErrorKind::Deadline);
+    harness.abandon(execution);
+    harness.engine.release(execution);
 }
 
 #[test]
 fn late_subscription_is_deleted() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, _) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = bench.subscribe(conn);
-    give_up(&mut bench, call, execution);
-    bench.all_sent(conn);
-    bench.reply(conn, id, opened("s", 1, numbers()));
-    assert_eq!(bench.unsubscribe(conn).1, "s");
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (id, _) = harness.subscribe(conn);
+    give_up(&mut harness, call, execution);
+    harness.all_sent(conn);
+    harness.reply(conn, id, opened("s", 1, numbers()));
+    assert_eq!(harness.unsubscribe(conn).1, "s");
 }
 
 #[test]
 fn late_clock_is_detached() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, _) = bench.execute("ATTACH DOMAIN CLOCK;");
-    let (id, _) = bench.clock_attach(conn);
-    give_up(&mut bench, call, execution);
-    bench.all_sent(conn);
-    bench.reply(conn, id, clock_attached("d", clock(7, paced())));
-    let (id, _) = bench.clock_detach(conn);
-    bench.reply(conn, id, clock_detached("d"));
-    assert!(bench.engine.domain_clock("d").is_none());
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.execute("ATTACH DOMAIN CLOCK;");
+    let (id, _) = harness.clock_attach(conn);
+    give_up(&mut harness, call, execution);
+    harness.all_sent(conn);
+    harness.reply(conn, id, clock_attached("d", clock(7, paced())));
+    let (id, _) = harness.clock_detach(conn);
+    harness.reply(conn, id, clock_detached("d"));
+    assert!(harness.engine.domain_clock("d").is_none());
 }
 
 #[test]
 fn postponed_detach_yields_to_a_new_reader() {
     for has_new_reader in [false, true] {
-        let (mut bench, conn) = Bench::connected();
-        let (call, attach, _) = bench.execute("ATTACH DOMAIN CLOCK;");
-        let (id, _) = bench.clock_attach(conn);
-        bench.reply(conn, id, clock_attached("d", clock(7, paced())));
-        bench.outcome(call);
-        bench.engine.release(attach);
+        let (mut harness, conn) = Harness::connected();
+        let (call, attach, _) = harness.execute("ATTACH DOMAIN CLOCK;");
+        let (id, _) = harness.clock_attach(conn);
+        harness.reply(conn, id, clock_attached("d", clock(7, paced())));
+        harness.outcome(call);
+        harness.engine.release(attach);
 
-        let (call, _, reference) = bench.execute("START;");
-        let (detach, _) = bench.prepare("DETACH DOMAIN CLOCK;");
-        bench.abandon(detach);
+        let (call, _, reference) = harness.execute("START;");
+        let (detach, _) = harness.prepare("DETACH DOMAIN CLOCK;");
+        harness.abandon(detach);
         if has_new_reader {
-            bench.engine.hold_clock("d").unwrap();
+            harness.engine.hold_clock("d").unwrap();
         }
-        bench.complete(conn, call, &reference);
-        assert_eq!(bench.all_sent(conn).len(), usize::from(!has_new_reader));
+        harness.complete(conn, call, &reference);
+        assert_eq!(harness.all_sent(conn).len(), usize::from(!has_new_reader));
     }
 }

@@ -8,13 +8,13 @@ use nervix_wire::types::*;
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::{Bench, ARCHIVE_TIMEOUT, REQUEST_TIMEOUT, RETRY_TIMEOUT};
+use crate::harness::{Harness, ARCHIVE_TIMEOUT, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const UPLOAD: &str = "UPLOAD RESOURCE r VERSION '/data';";
 const BACKUP: &str = "BACKUP CLUSTER TO '/backup';";
 const RESTORE: &str = "RESTORE CLUSTER FROM '/backup';";
 
-impl Bench {
+impl Harness {
     fn step(&mut self) -> (ConnId, ArchiveStep) {
         self.steps.pop_front().expect("a step that began")
     }
@@ -30,7 +30,7 @@ impl Bench {
         let (call, execution, reference) = self.execute(query);
         let (step, what) = self.step();
         assert!(matches!(what, ArchiveStep::Prepare(_)), "{what:?}");
-        self.ends(step, ArchiveEnd::Done);
+        self.ends(step, ArchiveEnd::CallResult);
         (call, execution, reference)
     }
 
@@ -140,14 +140,14 @@ fn restore_failed(failure: RestoreUploadFailure) -> ArchiveEnd {
 // rule: U-1, U-2, U-4
 #[test]
 fn an_upload_is_packed_first_and_sent_under_its_reference() {
-    let (mut bench, _) = Bench::connected();
-    let (call, execution, reference) = bench.execute(UPLOAD);
-    let (step, what) = bench.step();
+    let (mut harness, _) = Harness::connected();
+    let (call, execution, reference) = harness.execute(UPLOAD);
+    let (step, what) = harness.step();
     assert_eq!(what, ArchiveStep::Prepare(Local::Directory("/data".into())));
     // Packing takes as long as it takes.
-    bench.pass(2 * RETRY_TIMEOUT);
-    bench.ends(step, ArchiveEnd::Done);
-    let (step, what) = bench.step();
+    harness.pass(2 * RETRY_TIMEOUT);
+    harness.ends(step, ArchiveEnd::CallResult);
+    let (step, what) = harness.step();
     let ArchiveStep::Upload {
         origin,
         domain,
@@ -160,114 +160,114 @@ fn an_upload_is_packed_first_and_sent_under_its_reference() {
     assert_eq!(origin.to_string(), "http://a:1");
     assert_eq!((domain.as_str(), resource.as_str()), ("d", "r"));
     assert_eq!(*identity, *reference);
-    bench.pass(2 * ARCHIVE_TIMEOUT);
+    harness.pass(2 * ARCHIVE_TIMEOUT);
     let reply = upload_reply(Some(ARCHIVE_REQUEST), installed(&reference));
-    bench.ends(step, reply);
-    let outcome = bench.outcome(call);
+    harness.ends(step, reply);
+    let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Completed);
     assert_eq!(outcome.uploaded, Some(3));
-    assert_eq!(bench.forgotten, [execution]);
+    assert_eq!(harness.forgotten, [execution]);
 }
 
 // rule: U-1, A-3, RP-2
 #[test]
 fn what_this_machine_cannot_do_fails_with_nothing_sent() {
     for query in [UPLOAD, BACKUP, RESTORE] {
-        let (mut bench, conn) = Bench::connected();
-        let (call, execution, _) = bench.execute(query);
-        let (step, _) = bench.step();
-        bench.ends(step, ArchiveEnd::Failed("the disk is full".into()));
-        let error = bench.fails(call, ErrorKind::InvalidArgument);
+        let (mut harness, conn) = Harness::connected();
+        let (call, execution, _) = harness.execute(query);
+        let (step, _) = harness.step();
+        harness.ends(step, ArchiveEnd::Failed("the disk is full".into()));
+        let error = harness.fails(call, ErrorKind::InvalidArgument);
         assert!(error.message.contains("the disk is full"), "{error}");
         // Run again, it is prepared anew; stopped, nothing is left of it.
-        let call = bench.call(Call::Execute(execution));
-        let (step, _) = bench.step();
-        bench.stop(call, Stop::Cancelled);
-        let error = bench.fails(call, ErrorKind::Cancelled);
+        let call = harness.call(Call::Execute(execution));
+        let (step, _) = harness.step();
+        harness.stop(call, Stop::Cancelled);
+        let error = harness.fails(call, ErrorKind::Cancelled);
         assert!(error.message.contains("was not sent"), "{error}");
-        assert_eq!(bench.given_up, [step]);
-        bench.engine.release(execution);
-        bench.pass(0);
-        assert_eq!(bench.forgotten, [execution]);
-        bench.sends_nothing(conn);
+        assert_eq!(harness.given_up, [step]);
+        harness.engine.release(execution);
+        harness.pass(0);
+        assert_eq!(harness.forgotten, [execution]);
+        harness.sends_nothing(conn);
     }
 }
 
 // rule: U-2, U-5
 #[test]
 fn a_lost_upload_is_sent_again_as_it_was_until_its_outcome_is_known() {
-    let (mut bench, _) = Bench::connected();
-    let (call, _, reference) = bench.ready(UPLOAD);
-    let (step, first) = bench.step();
-    bench.ends(step, lost(true, 9));
-    let (step, second) = bench.again();
+    let (mut harness, _) = Harness::connected();
+    let (call, _, reference) = harness.ready(UPLOAD);
+    let (step, first) = harness.step();
+    harness.ends(step, lost(true, 9));
+    let (step, second) = harness.again();
     assert_eq!(first, second);
     // That nothing was admitted now says nothing about the first attempt.
-    bench.ends(
+    harness.ends(
         step,
         upload_reply(None, upload_failed(UploadFailure::QuotaExceeded)),
     );
-    let error = bench.fails(call, ErrorKind::Uncertain);
+    let error = harness.fails(call, ErrorKind::Uncertain);
     assert_eq!(error.reference, Some(reference));
 }
 
 // rule: U-3
 #[test]
 fn the_reply_to_another_upload_is_no_answer() {
-    let (mut bench, _) = Bench::connected();
-    let (call, _, reference) = bench.ready(UPLOAD);
+    let (mut harness, _) = Harness::connected();
+    let (call, _, reference) = harness.ready(UPLOAD);
     for reply in [
         upload_reply(Some(2), installed(&reference)),
         upload_reply(None, installed(&reference)),
         upload_reply(Some(ARCHIVE_REQUEST), installed("another")),
     ] {
-        let (step, _) = bench.again();
-        bench.ends(step, reply);
-        assert!(bench.is_waiting(call));
+        let (step, _) = harness.again();
+        harness.ends(step, reply);
+        assert!(harness.is_waiting(call));
     }
-    let (step, _) = bench.again();
+    let (step, _) = harness.again();
     let reply = upload_reply(Some(ARCHIVE_REQUEST), installed(&reference));
-    bench.ends(step, reply);
-    assert_eq!(bench.outcome(call).uploaded, Some(3));
+    harness.ends(step, reply);
+    assert_eq!(harness.outcome(call).uploaded, Some(3));
 }
 
 // rule: U-4
 #[test]
 fn a_refused_upload_failed_and_is_not_sent_again() {
     for failure in UploadFailure::ALL {
-        let (mut bench, _) = Bench::connected();
-        let (call, execution, reference) = bench.ready(UPLOAD);
-        let (step, _) = bench.step();
+        let (mut harness, _) = Harness::connected();
+        let (call, execution, reference) = harness.ready(UPLOAD);
+        let (step, _) = harness.step();
         let reply = upload_reply(Some(ARCHIVE_REQUEST), upload_failed(*failure));
-        bench.ends(step, reply);
-        assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
-        let call = bench.call(Call::Execute(execution));
+        harness.ends(step, reply);
+        assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+        let call = harness.call(Call::Execute(execution));
         if *failure == UploadFailure::InstallationFailed {
             // Perhaps its completion could not be confirmed, and the server knows more by now.
-            let (step, _) = bench.step();
+            let (step, _) = harness.step();
             let known = installed(&reference);
-            bench.ends(step, upload_reply(Some(ARCHIVE_REQUEST), known));
-            assert_eq!(bench.outcome(call).uploaded, Some(3));
+            harness.ends(step, upload_reply(Some(ARCHIVE_REQUEST), known));
+            assert_eq!(harness.outcome(call).uploaded, Some(3));
             continue;
         }
-        assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
-        assert!(bench.steps.is_empty());
+        assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+        assert!(harness.steps.is_empty());
     }
 }
 
 // rule: RP-1, RP-5
 #[test]
 fn a_restore_that_was_sent_is_not_called_failed_by_a_transaction() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, _) = bench.ready(RESTORE);
-    let (step, _) = bench.step();
-    bench.ends(step, lost(true, 1));
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.begin(conn, "t");
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.ready(RESTORE);
+    let (step, _) = harness.step();
+    harness.ends(step, lost(true, 1));
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.begin(conn, "t");
     for _ in 0..2 {
-        let again = bench.call(Call::Execute(execution));
-        bench.fails(again, ErrorKind::Uncertain);
+        let again = harness.call(Call::Execute(execution));
+        harness.fails(again, ErrorKind::Uncertain);
     }
 }
 
@@ -275,13 +275,13 @@ fn a_restore_that_was_sent_is_not_called_failed_by_a_transaction() {
 #[test]
 fn archives_follow_the_leader() {
     for query in [UPLOAD, BACKUP, RESTORE] {
-        let (mut bench, conn) = Bench::connected();
+        let (mut harness, conn) = Harness::connected();
         let reference = if query == BACKUP {
-            bench.backed_up(conn).2
+            harness.backed_up(conn).2
         } else {
-            bench.ready(query).2
+            harness.ready(query).2
         };
-        let (step, _) = bench.step();
+        let (step, _) = harness.step();
         let end = match query {
             UPLOAD => upload_reply(
                 Some(ARCHIVE_REQUEST),
@@ -293,11 +293,11 @@ fn archives_follow_the_leader() {
                 redirect(&reference, to_leader().leader),
             ),
         };
-        bench.ends(step, end);
-        let (leader, origin) = bench.opened();
+        harness.ends(step, end);
+        let (leader, origin) = harness.opened();
         assert_eq!(origin, "http://b:2");
-        bench.greet(leader);
-        let (_, what) = bench.again();
+        harness.greet(leader);
+        let (_, what) = harness.again();
         let (ArchiveStep::Upload { origin, .. }
         | ArchiveStep::Restore { origin, .. }
         | ArchiveStep::Download { origin, .. }) = what
@@ -311,17 +311,17 @@ fn archives_follow_the_leader() {
 // rule: A-1, A-7
 #[test]
 fn a_backup_completes_once_its_archive_is_in_place() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, reference) = bench.ready(BACKUP);
-    let (id, _) = bench.command(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, reference) = harness.ready(BACKUP);
+    let (id, _) = harness.command(conn);
     // Capturing takes longer than any other command may, while the server answers other things.
     for _ in 0..20 {
-        bench.pass(REQUEST_TIMEOUT / 2);
-        bench.frame(conn, notice("capturing"));
+        harness.pass(REQUEST_TIMEOUT / 2);
+        harness.frame(conn, notice("capturing"));
     }
-    assert!(bench.is_waiting(call) && !bench.is_reset(conn));
-    bench.reply(conn, id, made(&reference));
-    let (step, what) = bench.step();
+    assert!(harness.is_waiting(call) && !harness.is_reset(conn));
+    harness.reply(conn, id, made(&reference));
+    let (step, what) = harness.step();
     let ArchiveStep::Download {
         reference: fetched,
         summary: expected,
@@ -331,43 +331,43 @@ fn a_backup_completes_once_its_archive_is_in_place() {
         panic!("{what:?}")
     };
     assert_eq!((&*fetched, expected), (&*reference, summary()));
-    assert!(bench.is_waiting(call));
-    bench.ends(step, ArchiveEnd::Done);
-    assert_eq!(bench.outcome(call).backup, Some(summary()));
+    assert!(harness.is_waiting(call));
+    harness.ends(step, ArchiveEnd::CallResult);
+    assert_eq!(harness.outcome(call).backup, Some(summary()));
     // It is in place, and not fetched a second time.
-    let call = bench.call(Call::Execute(execution));
-    assert_eq!(bench.outcome(call).backup, Some(summary()));
-    assert!(bench.steps.is_empty());
+    let call = harness.call(Call::Execute(execution));
+    assert_eq!(harness.outcome(call).backup, Some(summary()));
+    assert!(harness.steps.is_empty());
 }
 
 // rule: A-1
 #[test]
 fn a_completed_backup_without_a_summary_breaks_the_protocol() {
-    let (mut bench, conn) = Bench::connected();
-    let (_, _, reference) = bench.ready(BACKUP);
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, completed(&reference));
-    assert!(bench.is_reset(conn));
+    let (mut harness, conn) = Harness::connected();
+    let (_, _, reference) = harness.ready(BACKUP);
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, completed(&reference));
+    assert!(harness.is_reset(conn));
 }
 
 // rule: A-5, A-6
 #[test]
 fn a_download_begins_again_after_a_loss_and_after_a_failed_reading() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.backed_up(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.backed_up(conn);
     let unread = ArchiveEnd::Refused(BackupDownloadFailed {
         failure: BackupDownloadFailure::ReadFailed,
         message: "a disk".into(),
     });
-    let (step, first) = bench.step();
-    bench.ends(step, lost(false, 4));
-    let (step, second) = bench.again();
+    let (step, first) = harness.step();
+    harness.ends(step, lost(false, 4));
+    let (step, second) = harness.again();
     assert_eq!(first, second);
-    bench.ends(step, unread);
-    let (step, _) = bench.again();
-    bench.ends(step, ArchiveEnd::Done);
-    assert!(bench.outcome(call).backup.is_some());
-    bench.sends_nothing(conn);
+    harness.ends(step, unread);
+    let (step, _) = harness.again();
+    harness.ends(step, ArchiveEnd::CallResult);
+    assert!(harness.outcome(call).backup.is_some());
+    harness.sends_nothing(conn);
 }
 
 // rule: A-5
@@ -375,15 +375,15 @@ fn a_download_begins_again_after_a_loss_and_after_a_failed_reading() {
 fn an_archive_that_the_server_does_not_give_is_no_failed_backup() {
     use BackupDownloadFailure::{Expired, InvalidRequest, NotOwner, NotRetained};
     for failure in [InvalidRequest, NotRetained, Expired, NotOwner] {
-        let (mut bench, conn) = Bench::connected();
-        let (call, _, reference) = bench.backed_up(conn);
-        let (step, _) = bench.step();
+        let (mut harness, conn) = Harness::connected();
+        let (call, _, reference) = harness.backed_up(conn);
+        let (step, _) = harness.step();
         let message = "as told".into();
-        bench.ends(
+        harness.ends(
             step,
             ArchiveEnd::Refused(BackupDownloadFailed { failure, message }),
         );
-        let error = bench.fails(call, ErrorKind::Rejected);
+        let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.reference, Some(reference));
         assert!(error.message.contains("the backup completed"), "{error}");
     }
@@ -392,43 +392,43 @@ fn an_archive_that_the_server_does_not_give_is_no_failed_backup() {
 // rule: A-6, A-8
 #[test]
 fn a_backup_whose_archive_did_not_come_downloads_it_when_it_is_executed_again() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, _) = bench.backed_up(conn);
-    let (step, _) = bench.step();
-    bench.stop(call, Stop::Deadline);
-    let error = bench.fails(call, ErrorKind::Deadline);
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.backed_up(conn);
+    let (step, _) = harness.step();
+    harness.stop(call, Stop::Deadline);
+    let error = harness.fails(call, ErrorKind::Deadline);
     assert!(error.message.contains("the backup completed"), "{error}");
-    assert_eq!(bench.given_up, [step]);
-    let call = bench.call(Call::Execute(execution));
-    let (step, _) = bench.step();
-    bench.ends(step, ArchiveEnd::Failed("the disk is full".into()));
-    bench.fails(call, ErrorKind::InvalidArgument);
-    let call = bench.call(Call::Execute(execution));
-    let (step, _) = bench.step();
-    bench.ends(step, ArchiveEnd::Done);
-    assert!(bench.outcome(call).backup.is_some());
+    assert_eq!(harness.given_up, [step]);
+    let call = harness.call(Call::Execute(execution));
+    let (step, _) = harness.step();
+    harness.ends(step, ArchiveEnd::Failed("the disk is full".into()));
+    harness.fails(call, ErrorKind::InvalidArgument);
+    let call = harness.call(Call::Execute(execution));
+    let (step, _) = harness.step();
+    harness.ends(step, ArchiveEnd::CallResult);
+    assert!(harness.outcome(call).backup.is_some());
     // The command itself went out once.
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
 }
 
 // rule: RP-3, RP-4
 #[test]
 fn a_restore_is_decided_by_the_disposition_of_its_outcome() {
-    let (mut bench, _) = Bench::connected();
-    let (call, _, reference) = bench.ready(RESTORE);
-    let (step, first) = bench.step();
-    bench.ends(step, restored(Some(ARCHIVE_REQUEST), unknown(&reference)));
+    let (mut harness, _) = Harness::connected();
+    let (call, _, reference) = harness.ready(RESTORE);
+    let (step, first) = harness.step();
+    harness.ends(step, restored(Some(ARCHIVE_REQUEST), unknown(&reference)));
     for other in [
         restored(Some(2), completed(&reference)),
         restored(Some(ARCHIVE_REQUEST), completed("another")),
     ] {
-        let (step, again) = bench.again();
+        let (step, again) = harness.again();
         assert_eq!(first, again);
-        bench.ends(step, other);
+        harness.ends(step, other);
     }
-    let (step, _) = bench.again();
-    bench.ends(step, restored(Some(ARCHIVE_REQUEST), completed(&reference)));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
+    let (step, _) = harness.again();
+    harness.ends(step, restored(Some(ARCHIVE_REQUEST), completed(&reference)));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
 
 // rule: RP-4, RP-5
@@ -436,16 +436,16 @@ fn a_restore_is_decided_by_the_disposition_of_its_outcome() {
 fn a_refused_restore_failed_unless_an_earlier_attempt_may_have_been_whole() {
     for failure in RestoreUploadFailure::ALL {
         for whole in [false, true] {
-            let (mut bench, _) = Bench::connected();
-            let (call, ..) = bench.ready(RESTORE);
-            let (step, _) = bench.step();
-            bench.ends(step, lost(whole, 4));
-            let (step, _) = bench.again();
-            bench.ends(step, restore_failed(*failure));
+            let (mut harness, _) = Harness::connected();
+            let (call, ..) = harness.ready(RESTORE);
+            let (step, _) = harness.step();
+            harness.ends(step, lost(whole, 4));
+            let (step, _) = harness.again();
+            harness.ends(step, restore_failed(*failure));
             if whole {
-                bench.fails(call, ErrorKind::Uncertain);
+                harness.fails(call, ErrorKind::Uncertain);
             } else {
-                assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
+                assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
             }
         }
     }
@@ -458,45 +458,45 @@ fn a_file_that_changed_leaves_an_earlier_whole_attempt_uncertain() {
         (false, ErrorKind::InvalidArgument),
         (true, ErrorKind::Uncertain),
     ] {
-        let (mut bench, _) = Bench::connected();
-        let (call, ..) = bench.ready(RESTORE);
-        let (step, _) = bench.step();
-        bench.ends(step, lost(whole, 4));
-        let (step, _) = bench.again();
-        bench.ends(step, ArchiveEnd::Failed("the archive changed".into()));
-        bench.fails(call, kind);
+        let (mut harness, _) = Harness::connected();
+        let (call, ..) = harness.ready(RESTORE);
+        let (step, _) = harness.step();
+        harness.ends(step, lost(whole, 4));
+        let (step, _) = harness.again();
+        harness.ends(step, ArchiveEnd::Failed("the archive changed".into()));
+        harness.fails(call, kind);
     }
 }
 
 // rule: A-6, RP-5, D-4, T-9
 #[test]
 fn attempts_that_come_further_go_on_and_others_end_with_the_retry_timeout() {
-    let (mut bench, _) = Bench::connected();
-    let (call, ..) = bench.ready(RESTORE);
+    let (mut harness, _) = Harness::connected();
+    let (call, ..) = harness.ready(RESTORE);
     for moved in 1..9 {
-        let (step, _) = bench.again();
-        bench.pass(ARCHIVE_TIMEOUT);
-        bench.ends(step, lost(false, moved));
-        assert!(bench.is_waiting(call), "it came further");
+        let (step, _) = harness.again();
+        harness.pass(ARCHIVE_TIMEOUT);
+        harness.ends(step, lost(false, moved));
+        assert!(harness.is_waiting(call), "it came further");
     }
-    let began = bench.now;
-    while bench.is_waiting(call) {
-        let (step, _) = bench.again();
-        bench.ends(step, lost(false, 8));
-        assert!(bench.now < began + RETRY_TIMEOUT + 2 * SEC);
-        bench.pass(SEC);
+    let began = harness.now;
+    while harness.is_waiting(call) {
+        let (step, _) = harness.again();
+        harness.ends(step, lost(false, 8));
+        assert!(harness.now < began + RETRY_TIMEOUT + 2 * SEC);
+        harness.pass(SEC);
     }
-    bench.fails(call, ErrorKind::Uncertain);
+    harness.fails(call, ErrorKind::Uncertain);
 }
 
 // rule: T-6
 #[test]
 fn an_archive_that_the_server_found_malformed_is_not_sent_again() {
     for query in [UPLOAD, RESTORE] {
-        let (mut bench, _) = Bench::connected();
-        let (call, ..) = bench.ready(query);
-        let (step, _) = bench.step();
-        bench.ends(
+        let (mut harness, _) = Harness::connected();
+        let (call, ..) = harness.ready(query);
+        let (step, _) = harness.step();
+        harness.ends(
             step,
             ArchiveEnd::Lost {
                 cause: Cause::Status {
@@ -507,8 +507,8 @@ fn an_archive_that_the_server_found_malformed_is_not_sent_again() {
                 whole: false,
             },
         );
-        bench.fails(call, ErrorKind::Uncertain);
-        bench.pass(RETRY_TIMEOUT);
-        assert!(bench.steps.is_empty());
+        harness.fails(call, ErrorKind::Uncertain);
+        harness.pass(RETRY_TIMEOUT);
+        assert!(harness.steps.is_empty());
     }
 }

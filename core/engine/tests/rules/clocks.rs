@@ -1,23 +1,23 @@
 //! Domain clocks: K-1 to K-5, B-9, B-11, CL-1.
 
 use nervix_engine::{
-    Call, CallId, ClockEvent, ClockEventKind, ClockId, ConnId, Disposition, DomainClock, Done,
-    ErrorKind, EventKind, ProjectionError, Stop, Tick,
+    Call, CallId, CallResult, ClockEvent, ClockEventKind, ClockId, ConnId, Disposition,
+    DomainClock, ErrorKind, EventKind, ProjectionError, Stop, Tick,
 };
 use nervix_wire::types::*;
 use proptest::prelude::*;
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::{Bench, REQUEST_TIMEOUT};
+use crate::harness::{Harness, REQUEST_TIMEOUT};
 
 const ATTACH: &str = "ATTACH DOMAIN CLOCK;";
 const DETACH: &str = "DETACH DOMAIN CLOCK;";
 
-fn following() -> (Bench, ConnId) {
-    let (mut bench, conn) = Bench::connected();
-    bench.follow(conn, "d", clock(7, paced()));
-    (bench, conn)
+fn following() -> (Harness, ConnId) {
+    let (mut harness, conn) = Harness::connected();
+    harness.follow(conn, "d", clock(7, paced()));
+    (harness, conn)
 }
 
 fn tick_of(event: &ClockEvent) -> (u64, u64) {
@@ -34,39 +34,39 @@ fn state_of(event: &ClockEvent) -> &DomainClockObservation {
     }
 }
 
-fn tick_read(bench: &Bench) -> Option<u64> {
-    bench.engine.domain_clock("d").unwrap().tick.map(|t| t.id)
+fn tick_read(harness: &Harness) -> Option<u64> {
+    harness.engine.domain_clock("d").unwrap().tick.map(|t| t.id)
 }
 
 /// Loses the session, reads the gap, and gets the next session with a reader waiting.
-fn again(bench: &mut Bench, conn: ConnId) -> (ConnId, CallId) {
-    bench.lose(conn);
-    let event = bench.clock_event();
+fn again(harness: &mut Harness, conn: ConnId) -> (ConnId, CallId) {
+    harness.lose(conn);
+    let event = harness.clock_event();
     assert_eq!(event.kind, ClockEventKind::Interrupted);
-    let reader = bench.call(Call::NextClockEvent);
-    assert!(bench.is_waiting(reader));
-    let conn = bench.reconnected();
+    let reader = harness.call(Call::NextClockEvent);
+    assert!(harness.is_waiting(reader));
+    let conn = harness.reconnected();
     (conn, reader)
 }
 
-fn read(bench: &mut Bench, reader: CallId) -> ClockEvent {
-    match bench.result(reader) {
-        Ok(Done::ClockEvent(event)) => event,
+fn read(harness: &mut Harness, reader: CallId) -> ClockEvent {
+    match harness.result(reader) {
+        Ok(CallResult::ClockEvent(event)) => event,
         other => panic!("{other:?}"),
     }
 }
 
 /// What a next session does not ask for.
-fn is_forgotten(bench: &mut Bench, conn: ConnId) {
-    bench.lose(conn);
-    assert!(bench
+fn is_forgotten(harness: &mut Harness, conn: ConnId) {
+    harness.lose(conn);
+    assert!(harness
         .clock_events()
         .iter()
         .all(|event| event.kind != ClockEventKind::Interrupted));
-    bench.suggest("S");
-    let conn = bench.reconnected();
-    bench.pass(20 * MS);
-    for message in bench.all_sent(conn) {
+    harness.suggest("S");
+    let conn = harness.reconnected();
+    harness.pass(20 * MS);
+    for message in harness.all_sent(conn) {
         assert!(
             matches!(message.request, ClientRequest::SuggestRequest(_)),
             "{message:?}"
@@ -77,55 +77,55 @@ fn is_forgotten(bench: &mut Bench, conn: ConnId) {
 // rule: K-1, B-11, L-2
 #[test]
 fn an_attach_names_its_domain_and_its_clock_is_there_before_any_event() {
-    let (mut bench, conn) = Bench::connected();
-    assert!(bench.engine.domain_clock("d").is_none());
-    let (call, ..) = bench.execute("  attach  domain clock ");
-    let (id, domain) = bench.clock_attach(conn);
+    let (mut harness, conn) = Harness::connected();
+    assert!(harness.engine.domain_clock("d").is_none());
+    let (call, ..) = harness.execute("  attach  domain clock ");
+    let (id, domain) = harness.clock_attach(conn);
     assert_eq!(domain, "d");
-    assert!(bench.engine.domain_clock("d").is_none());
-    bench.reply(conn, id, clock_attached("d", clock(7, paced())));
-    let read = bench.engine.domain_clock("d").unwrap();
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
+    assert!(harness.engine.domain_clock("d").is_none());
+    harness.reply(conn, id, clock_attached("d", clock(7, paced())));
+    let read = harness.engine.domain_clock("d").unwrap();
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     assert_eq!((&*read.domain, read.tick), ("d", None));
     assert_eq!(read.clock, clock(7, paced()));
     // The attach's own clock is no event.
-    bench.no_clock_event();
-    assert!(bench.engine.domain_clock("e").is_none());
+    harness.no_clock_event();
+    assert!(harness.engine.domain_clock("e").is_none());
 }
 
 // rule: K-1, K-5
 #[test]
 fn the_clock_of_another_domain_is_no_answer() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute("ATTACH DOMAIN CLOCK;");
-    let (id, _) = bench.clock_attach(conn);
-    bench.reply(conn, id, clock_attached("e", clock(7, paced())));
-    assert!(bench.is_reset(conn));
-    assert!(bench.engine.domain_clock("e").is_none());
-    let conn = bench.reconnected();
-    let (id, domain) = bench.clock_attach(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute("ATTACH DOMAIN CLOCK;");
+    let (id, _) = harness.clock_attach(conn);
+    harness.reply(conn, id, clock_attached("e", clock(7, paced())));
+    assert!(harness.is_reset(conn));
+    assert!(harness.engine.domain_clock("e").is_none());
+    let conn = harness.reconnected();
+    let (id, domain) = harness.clock_attach(conn);
     assert_eq!(domain, "d");
-    bench.reply(conn, id, clock_attached("d", clock(7, paced())));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
+    harness.reply(conn, id, clock_attached("d", clock(7, paced())));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     // Nor is it one when a session asks for it by itself.
-    let (conn, _) = again(&mut bench, conn);
-    let (id, _) = bench.clock_attach(conn);
-    bench.reply(conn, id, clock_attached("e", clock(8, paced())));
-    assert!(bench.is_reset(conn));
-    assert!(bench.engine.domain_clock("e").is_none());
-    let conn = bench.reconnected();
-    assert_eq!(bench.clock_attach(conn).1, "d");
+    let (conn, _) = again(&mut harness, conn);
+    let (id, _) = harness.clock_attach(conn);
+    harness.reply(conn, id, clock_attached("e", clock(8, paced())));
+    assert!(harness.is_reset(conn));
+    assert!(harness.engine.domain_clock("e").is_none());
+    let conn = harness.reconnected();
+    assert_eq!(harness.clock_attach(conn).1, "d");
 }
 
 // rule: K-1
 #[test]
 fn a_clock_needs_a_domain() {
-    let mut bench = Bench::with(&["http://a:1"], None);
-    let conn = bench.connect();
+    let mut harness = Harness::with(&["http://a:1"], None);
+    let conn = harness.connect();
     for query in [ATTACH, DETACH] {
-        let (call, ..) = bench.execute(query);
-        assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
-        bench.sends_nothing(conn);
+        let (call, ..) = harness.execute(query);
+        assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+        harness.sends_nothing(conn);
     }
 }
 
@@ -133,68 +133,68 @@ fn a_clock_needs_a_domain() {
 #[test]
 fn a_refused_attach_fails_and_follows_nothing() {
     for refusal in [clock_domain_not_found("d"), clock_attach_failed("not now")] {
-        let (mut bench, conn) = Bench::connected();
-        let (call, ..) = bench.execute(ATTACH);
-        let (id, _) = bench.clock_attach(conn);
-        bench.reply(conn, id, refusal);
-        let outcome = bench.outcome(call);
+        let (mut harness, conn) = Harness::connected();
+        let (call, ..) = harness.execute(ATTACH);
+        let (id, _) = harness.clock_attach(conn);
+        harness.reply(conn, id, refusal);
+        let outcome = harness.outcome(call);
         assert_eq!(outcome.disposition, Disposition::Failed);
         assert!(!outcome.message.is_empty());
-        assert!(bench.engine.domain_clock("d").is_none());
-        bench.frame(conn, clock_observed("d", clock(7, paced())));
-        bench.frame(conn, clock_ticked("d", 7, 1));
-        bench.no_clock_event();
-        is_forgotten(&mut bench, conn);
+        assert!(harness.engine.domain_clock("d").is_none());
+        harness.frame(conn, clock_observed("d", clock(7, paced())));
+        harness.frame(conn, clock_ticked("d", 7, 1));
+        harness.no_clock_event();
+        is_forgotten(&mut harness, conn);
     }
 }
 
 // rule: K-1, B-11
 #[test]
 fn a_domain_is_followed_at_most_once() {
-    let (mut bench, conn) = following();
-    let (call, ..) = bench.execute(ATTACH);
-    if bench.is_waiting(call) {
-        let (id, _) = bench.clock_attach(conn);
-        bench.reply(conn, id, clock_already_attached("d"));
+    let (mut harness, conn) = following();
+    let (call, ..) = harness.execute(ATTACH);
+    if harness.is_waiting(call) {
+        let (id, _) = harness.clock_attach(conn);
+        harness.reply(conn, id, clock_already_attached("d"));
     }
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
-    assert!(bench.engine.domain_clock("d").is_some(), "still followed");
-    bench.frame(conn, clock_ticked("d", 7, 1));
-    assert_eq!(tick_of(&bench.clock_event()), (7, 1));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+    assert!(harness.engine.domain_clock("d").is_some(), "still followed");
+    harness.frame(conn, clock_ticked("d", 7, 1));
+    assert_eq!(tick_of(&harness.clock_event()), (7, 1));
 }
 
 // rule: K-1, K-3
 #[test]
 fn a_detach_ends_everything_about_the_clock() {
     for answer in [clock_detached("d"), clock_not_attached("d")] {
-        let (mut bench, conn) = following();
-        bench.frame(conn, clock_ticked("d", 7, 1));
-        let (call, ..) = bench.execute(DETACH);
-        let (id, domain) = bench.clock_detach(conn);
+        let (mut harness, conn) = following();
+        harness.frame(conn, clock_ticked("d", 7, 1));
+        let (call, ..) = harness.execute(DETACH);
+        let (id, domain) = harness.clock_detach(conn);
         assert_eq!(domain, "d");
-        bench.frame(conn, clock_ticked("d", 7, 2));
-        bench.reply(conn, id, answer);
-        bench.outcome(call);
-        assert!(bench.engine.domain_clock("d").is_none());
-        bench.frame(conn, clock_ticked("d", 7, 3));
-        bench.frame(conn, clock_observed("d", clock(8, paced())));
-        bench.no_clock_event();
-        is_forgotten(&mut bench, conn);
+        harness.frame(conn, clock_ticked("d", 7, 2));
+        harness.reply(conn, id, answer);
+        harness.outcome(call);
+        assert!(harness.engine.domain_clock("d").is_none());
+        harness.frame(conn, clock_ticked("d", 7, 3));
+        harness.frame(conn, clock_observed("d", clock(8, paced())));
+        harness.no_clock_event();
+        is_forgotten(&mut harness, conn);
     }
 }
 
 // rule: K-1
 #[test]
 fn a_detach_that_failed_changes_nothing() {
-    let (mut bench, conn) = following();
-    let (call, ..) = bench.execute(DETACH);
-    let (id, _) = bench.clock_detach(conn);
-    bench.reply(conn, id, clock_detach_failed("no"));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
-    bench.frame(conn, clock_ticked("d", 7, 1));
-    assert_eq!(tick_of(&bench.clock_event()), (7, 1));
-    let (conn, _) = again(&mut bench, conn);
-    assert_eq!(bench.clock_attach(conn).1, "d");
+    let (mut harness, conn) = following();
+    let (call, ..) = harness.execute(DETACH);
+    let (id, _) = harness.clock_detach(conn);
+    harness.reply(conn, id, clock_detach_failed("no"));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+    harness.frame(conn, clock_ticked("d", 7, 1));
+    assert_eq!(tick_of(&harness.clock_event()), (7, 1));
+    let (conn, _) = again(&mut harness, conn);
+    assert_eq!(harness.clock_attach(conn).1, "d");
 }
 
 // rule: K-1, C-9
@@ -204,15 +204,15 @@ fn a_cancelled_attach_attaches_nothing() {
         CancellationStage::BeforeAdmission,
         CancellationStage::AfterAdmission,
     ] {
-        let (mut bench, conn) = Bench::connected();
-        let (call, ..) = bench.execute(ATTACH);
-        let (id, _) = bench.clock_attach(conn);
-        bench.reply(conn, id, cancelled(stage));
-        bench.fails(call, ErrorKind::Cancelled);
-        assert!(bench.engine.domain_clock("d").is_none());
-        bench.frame(conn, clock_ticked("d", 7, 1));
-        bench.no_clock_event();
-        is_forgotten(&mut bench, conn);
+        let (mut harness, conn) = Harness::connected();
+        let (call, ..) = harness.execute(ATTACH);
+        let (id, _) = harness.clock_attach(conn);
+        harness.reply(conn, id, cancelled(stage));
+        harness.fails(call, ErrorKind::Cancelled);
+        assert!(harness.engine.domain_clock("d").is_none());
+        harness.frame(conn, clock_ticked("d", 7, 1));
+        harness.no_clock_event();
+        is_forgotten(&mut harness, conn);
     }
 }
 
@@ -223,17 +223,17 @@ fn a_detach_cancelled_after_admission_has_detached() {
         (CancellationStage::BeforeAdmission, true),
         (CancellationStage::AfterAdmission, false),
     ] {
-        let (mut bench, conn) = following();
-        let (call, ..) = bench.execute(DETACH);
-        let (id, _) = bench.clock_detach(conn);
-        bench.reply(conn, id, cancelled(stage));
-        let _ = bench.result(call);
-        assert_eq!(bench.engine.domain_clock("d").is_some(), follows);
+        let (mut harness, conn) = following();
+        let (call, ..) = harness.execute(DETACH);
+        let (id, _) = harness.clock_detach(conn);
+        harness.reply(conn, id, cancelled(stage));
+        let _ = harness.result(call);
+        assert_eq!(harness.engine.domain_clock("d").is_some(), follows);
         if follows {
-            bench.frame(conn, clock_ticked("d", 7, 1));
-            assert_eq!(tick_of(&bench.clock_event()), (7, 1));
+            harness.frame(conn, clock_ticked("d", 7, 1));
+            assert_eq!(tick_of(&harness.clock_event()), (7, 1));
         } else {
-            is_forgotten(&mut bench, conn);
+            is_forgotten(&mut harness, conn);
         }
     }
 }
@@ -241,104 +241,104 @@ fn a_detach_cancelled_after_admission_has_detached() {
 // rule: K-1, K-5
 #[test]
 fn no_attach_is_sent_again_around_an_unanswered_detach() {
-    let (mut bench, conn) = following();
-    let (call, ..) = bench.execute(DETACH);
-    bench.clock_detach(conn);
-    bench.lose(conn);
-    bench.suggest("S");
-    let conn = bench.reconnected();
+    let (mut harness, conn) = following();
+    let (call, ..) = harness.execute(DETACH);
+    harness.clock_detach(conn);
+    harness.lose(conn);
+    harness.suggest("S");
+    let conn = harness.reconnected();
     let mut answered = 0;
     for _ in 0..30 {
-        for message in bench.all_sent(conn) {
+        for message in harness.all_sent(conn) {
             match message.request {
                 ClientRequest::SuggestRequest(_) => {}
                 // The session that held it is over, so asking this one is needless and harmless.
                 ClientRequest::DetachDomainClockRequest(_) => {
                     answered += 1;
-                    bench.reply(conn, message.request_id, clock_not_attached("d"));
+                    harness.reply(conn, message.request_id, clock_not_attached("d"));
                 }
                 other => panic!("{other:?}"),
             }
         }
-        bench.pass(100 * MS);
+        harness.pass(100 * MS);
     }
     assert!(answered <= 1);
-    assert!(!bench.is_waiting(call));
-    bench.outcome(call);
-    assert!(bench.engine.domain_clock("d").is_none());
-    is_forgotten(&mut bench, conn);
+    assert!(!harness.is_waiting(call));
+    harness.outcome(call);
+    assert!(harness.engine.domain_clock("d").is_none());
+    is_forgotten(&mut harness, conn);
 }
 
 // rule: K-1, K-5
 #[test]
 fn a_detach_stops_the_repetition_of_a_refused_attach() {
-    let (mut bench, conn) = following();
-    let (conn, reader) = again(&mut bench, conn);
-    let (id, _) = bench.clock_attach(conn);
-    bench.reply(conn, id, clock_attach_failed("not now"));
-    let event = read(&mut bench, reader);
+    let (mut harness, conn) = following();
+    let (conn, reader) = again(&mut harness, conn);
+    let (id, _) = harness.clock_attach(conn);
+    harness.reply(conn, id, clock_attach_failed("not now"));
+    let event = read(&mut harness, reader);
     assert!(matches!(
         event.kind,
         ClockEventKind::RestorationFailed { .. }
     ));
-    let (call, ..) = bench.execute(DETACH);
-    bench.pass(5 * SEC);
-    if bench.is_waiting(call) {
-        let (id, _) = bench.clock_detach(conn);
-        bench.sends_nothing(conn);
-        bench.reply(conn, id, clock_not_attached("d"));
+    let (call, ..) = harness.execute(DETACH);
+    harness.pass(5 * SEC);
+    if harness.is_waiting(call) {
+        let (id, _) = harness.clock_detach(conn);
+        harness.sends_nothing(conn);
+        harness.reply(conn, id, clock_not_attached("d"));
     }
-    bench.outcome(call);
-    bench.pass(60 * SEC);
-    for message in bench.all_sent(conn) {
+    harness.outcome(call);
+    harness.pass(60 * SEC);
+    for message in harness.all_sent(conn) {
         assert_eq!(message.request, ClientRequest::ListDomainsRequest);
-        bench.reply(conn, message.request_id, domain_list(&["d"]));
+        harness.reply(conn, message.request_id, domain_list(&["d"]));
     }
-    assert!(bench.engine.domain_clock("d").is_none());
-    bench.no_clock_event();
+    assert!(harness.engine.domain_clock("d").is_none());
+    harness.no_clock_event();
 }
 
 // rule: K-1, K-5
 #[test]
 fn a_detach_goes_behind_the_attach_that_was_sent_before_it() {
-    let (mut bench, conn) = following();
-    let (conn, _) = again(&mut bench, conn);
-    let (attach, _) = bench.clock_attach(conn);
-    let (call, ..) = bench.execute(DETACH);
-    let (detach, _) = bench.clock_detach(conn);
-    bench.reply(conn, attach, clock_attached("d", clock(7, paced())));
-    bench.reply(conn, detach, clock_detached("d"));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
-    assert!(bench.engine.domain_clock("d").is_none());
-    bench.frame(conn, clock_ticked("d", 7, 3));
-    assert!(bench
+    let (mut harness, conn) = following();
+    let (conn, _) = again(&mut harness, conn);
+    let (attach, _) = harness.clock_attach(conn);
+    let (call, ..) = harness.execute(DETACH);
+    let (detach, _) = harness.clock_detach(conn);
+    harness.reply(conn, attach, clock_attached("d", clock(7, paced())));
+    harness.reply(conn, detach, clock_detached("d"));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
+    assert!(harness.engine.domain_clock("d").is_none());
+    harness.frame(conn, clock_ticked("d", 7, 3));
+    assert!(harness
         .clock_events()
         .iter()
         .all(|event| !matches!(event.kind, ClockEventKind::Tick { .. })));
-    is_forgotten(&mut bench, conn);
+    is_forgotten(&mut harness, conn);
 }
 
 // rule: K-2
 #[test]
 fn frames_of_domains_nobody_follows_are_ignored() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute(ATTACH);
-    let (id, _) = bench.clock_attach(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute(ATTACH);
+    let (id, _) = harness.clock_attach(conn);
     // Before the reply nothing is followed.
-    bench.frame(conn, clock_observed("d", clock(9, paced())));
-    bench.frame(conn, clock_ticked("d", 9, 5));
-    bench.frame(conn, clock_ended("d"));
-    bench.reply(conn, id, clock_attached("d", clock(7, paced())));
-    bench.outcome(call);
+    harness.frame(conn, clock_observed("d", clock(9, paced())));
+    harness.frame(conn, clock_ticked("d", 9, 5));
+    harness.frame(conn, clock_ended("d"));
+    harness.reply(conn, id, clock_attached("d", clock(7, paced())));
+    harness.outcome(call);
     for domain in ["e", "D", "d "] {
-        bench.frame(conn, clock_observed(domain, clock(9, paced())));
-        bench.frame(conn, clock_ticked(domain, 9, 5));
-        bench.frame(conn, clock_ended(domain));
+        harness.frame(conn, clock_observed(domain, clock(9, paced())));
+        harness.frame(conn, clock_ticked(domain, 9, 5));
+        harness.frame(conn, clock_ended(domain));
     }
-    bench.no_clock_event();
-    assert!(!bench.is_reset(conn));
+    harness.no_clock_event();
+    assert!(!harness.is_reset(conn));
     assert_eq!(
-        bench.engine.domain_clock("d").unwrap().clock,
+        harness.engine.domain_clock("d").unwrap().clock,
         clock(7, paced())
     );
 }
@@ -346,84 +346,84 @@ fn frames_of_domains_nobody_follows_are_ignored() {
 // rule: K-2, B-11
 #[test]
 fn a_tick_is_never_handed_out_before_its_generations_clock() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ticked("d", 8, 4));
-    bench.no_clock_event();
-    assert_eq!(tick_read(&bench), None);
-    bench.frame(conn, clock_observed("d", clock(8, paced())));
-    assert_eq!(tick_read(&bench), Some(4), "it waited for its clock");
-    bench.frame(conn, clock_ticked("d", 8, 5));
-    assert_eq!(*state_of(&bench.clock_event()), clock(8, paced()));
-    assert_eq!(tick_of(&bench.clock_event()), (8, 5));
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ticked("d", 8, 4));
+    harness.no_clock_event();
+    assert_eq!(tick_read(&harness), None);
+    harness.frame(conn, clock_observed("d", clock(8, paced())));
+    assert_eq!(tick_read(&harness), Some(4), "it waited for its clock");
+    harness.frame(conn, clock_ticked("d", 8, 5));
+    assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
+    assert_eq!(tick_of(&harness.clock_event()), (8, 5));
     // And none of the generation before it.
-    bench.frame(conn, clock_ticked("d", 7, 100));
-    bench.no_clock_event();
-    assert_eq!(tick_read(&bench), Some(5));
+    harness.frame(conn, clock_ticked("d", 7, 100));
+    harness.no_clock_event();
+    assert_eq!(tick_read(&harness), Some(5));
 }
 
 // rule: K-2, B-9
 #[test]
 fn the_end_is_the_last_about_an_attachment() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ticked("d", 7, 1));
-    bench.frame(conn, clock_ended("d"));
-    bench.frame(conn, clock_ticked("d", 7, 2));
-    bench.frame(conn, clock_observed("d", clock(8, paced())));
-    let events = bench.clock_events();
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ticked("d", 7, 1));
+    harness.frame(conn, clock_ended("d"));
+    harness.frame(conn, clock_ticked("d", 7, 2));
+    harness.frame(conn, clock_observed("d", clock(8, paced())));
+    let events = harness.clock_events();
     assert_eq!(
         events.last().unwrap().kind,
         ClockEventKind::Ended(DomainClockAttachmentEndReason::DomainRemoved)
     );
     assert!(events.len() <= 2, "{events:?}");
-    assert!(bench.engine.domain_clock("d").is_none());
+    assert!(harness.engine.domain_clock("d").is_none());
     // Until a new attach, which follows the domain afresh.
-    bench.follow(conn, "d", clock(1, paced()));
-    bench.frame(conn, clock_ticked("d", 1, 1));
-    assert_eq!(tick_of(&bench.clock_event()), (1, 1));
+    harness.follow(conn, "d", clock(1, paced()));
+    harness.frame(conn, clock_ticked("d", 1, 1));
+    assert_eq!(tick_of(&harness.clock_event()), (1, 1));
 }
 
 // rule: K-2, K-5
 #[test]
 fn an_ended_attachment_is_not_restored() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ended("d"));
-    bench.clock_events();
-    is_forgotten(&mut bench, conn);
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ended("d"));
+    harness.clock_events();
+    is_forgotten(&mut harness, conn);
 }
 
 // rule: K-3, B-9
 #[test]
 fn states_and_ticks_are_coalesced_to_the_newest() {
-    let (mut bench, conn) = following();
+    let (mut harness, conn) = following();
     for id in 1..50 {
-        bench.frame(conn, clock_ticked("d", 7, id));
+        harness.frame(conn, clock_ticked("d", 7, id));
     }
-    assert_eq!(tick_of(&bench.clock_event()), (7, 49));
-    bench.no_clock_event();
+    assert_eq!(tick_of(&harness.clock_event()), (7, 49));
+    harness.no_clock_event();
     for generation in 8..20 {
-        bench.frame(conn, clock_observed("d", clock(generation, paced())));
-        bench.frame(conn, clock_ticked("d", generation, generation));
+        harness.frame(conn, clock_observed("d", clock(generation, paced())));
+        harness.frame(conn, clock_ticked("d", generation, generation));
     }
-    assert_eq!(*state_of(&bench.clock_event()), clock(19, paced()));
-    assert_eq!(tick_of(&bench.clock_event()), (19, 19));
-    bench.no_clock_event();
+    assert_eq!(*state_of(&harness.clock_event()), clock(19, paced()));
+    assert_eq!(tick_of(&harness.clock_event()), (19, 19));
+    harness.no_clock_event();
 }
 
 // rule: K-3
 #[test]
 fn a_tick_that_does_not_advance_is_ignored() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    assert_eq!(tick_of(&bench.clock_event()), (7, 10));
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    assert_eq!(tick_of(&harness.clock_event()), (7, 10));
     for id in [10, 9, 1] {
-        bench.frame(conn, clock_ticked("d", 7, id));
+        harness.frame(conn, clock_ticked("d", 7, id));
     }
-    bench.no_clock_event();
-    assert_eq!(tick_read(&bench), Some(10));
-    bench.frame(conn, clock_ticked("d", 7, 13));
-    bench.frame(conn, clock_ticked("d", 7, 12));
-    assert_eq!(tick_of(&bench.clock_event()), (7, 13));
-    bench.no_clock_event();
+    harness.no_clock_event();
+    assert_eq!(tick_read(&harness), Some(10));
+    harness.frame(conn, clock_ticked("d", 7, 13));
+    harness.frame(conn, clock_ticked("d", 7, 12));
+    assert_eq!(tick_of(&harness.clock_event()), (7, 13));
+    harness.no_clock_event();
 }
 
 // rule: K-3
@@ -435,17 +435,17 @@ fn a_new_state_clears_what_is_older() {
         clock(7, DomainClockObservedState::UninstalledDomainClock),
         clock(8, DomainClockObservedState::UnpacedDomainClock),
     ] {
-        let (mut bench, conn) = following();
-        bench.frame(conn, clock_ticked("d", 7, 10));
-        bench.frame(conn, clock_observed("d", state.clone()));
-        let read = bench.engine.domain_clock("d").unwrap();
+        let (mut harness, conn) = following();
+        harness.frame(conn, clock_ticked("d", 7, 10));
+        harness.frame(conn, clock_observed("d", state.clone()));
+        let read = harness.engine.domain_clock("d").unwrap();
         // Never older than what was handed out; it may be newer.
         if read.clock == state {
             assert_eq!(read.tick, None);
         }
-        let events = bench.clock_events();
+        let events = harness.clock_events();
         assert_eq!(*state_of(events.last().unwrap()), state);
-        let read = bench.engine.domain_clock("d").unwrap();
+        let read = harness.engine.domain_clock("d").unwrap();
         assert_eq!((read.clock, read.tick), (state, None));
     }
 }
@@ -453,28 +453,31 @@ fn a_new_state_clears_what_is_older() {
 // rule: K-3
 #[test]
 fn a_state_of_the_same_paced_generation_keeps_its_tick() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    bench.clock_event();
-    bench.frame(conn, clock_observed("d", clock(7, paced())));
-    for event in bench.clock_events() {
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    harness.clock_event();
+    harness.frame(conn, clock_observed("d", clock(7, paced())));
+    for event in harness.clock_events() {
         state_of(&event);
     }
-    assert_eq!(tick_read(&bench), Some(10));
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    bench.no_clock_event();
+    assert_eq!(tick_read(&harness), Some(10));
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    harness.no_clock_event();
 }
 
 // rule: K-4
 #[test]
 fn ids_and_instants_keep_their_whole_range() {
-    let (mut bench, conn) = Bench::connected();
-    bench.follow(
+    let (mut harness, conn) = Harness::connected();
+    harness.follow(
         conn,
         "d",
         clock(0, DomainClockObservedState::UninstalledDomainClock),
     );
-    assert_eq!(bench.engine.domain_clock("d").unwrap().clock.generation, 0);
+    assert_eq!(
+        harness.engine.domain_clock("d").unwrap().clock.generation,
+        0
+    );
     let extreme = DomainClockObservedState::PacedDomainClock(PacedDomainClock {
         period_nanos: u64::MAX,
         skew_nanos: u64::MAX,
@@ -482,7 +485,7 @@ fn ids_and_instants_keep_their_whole_range() {
         utc_anchor_unix_nanos: i64::MAX,
         time_rate: f64::MIN_POSITIVE,
     });
-    bench.frame(conn, clock_observed("d", clock(u64::MAX, extreme.clone())));
+    harness.frame(conn, clock_observed("d", clock(u64::MAX, extreme.clone())));
     let frame = server(ServerBody::DomainClockTicked(DomainClockTicked {
         domain: "d".into(),
         generation: u64::MAX,
@@ -491,9 +494,9 @@ fn ids_and_instants_keep_their_whole_range() {
         authority_utc_unix_nanos: i64::MAX,
         serving_logical_unix_nanos: -1,
     }));
-    bench.frame(conn, frame);
+    harness.frame(conn, frame);
     assert_eq!(
-        *state_of(&bench.clock_event()),
+        *state_of(&harness.clock_event()),
         clock(u64::MAX, extreme.clone())
     );
     let tick = Tick {
@@ -503,18 +506,18 @@ fn ids_and_instants_keep_their_whole_range() {
         serving_logical: -1,
     };
     assert_eq!(
-        bench.clock_event().kind,
+        harness.clock_event().kind,
         ClockEventKind::Tick {
             generation: u64::MAX,
             tick
         }
     );
-    let read = bench.engine.domain_clock("d").unwrap();
+    let read = harness.engine.domain_clock("d").unwrap();
     assert_eq!(
         (read.clock, read.tick),
         (clock(u64::MAX, extreme), Some(tick))
     );
-    assert!(!bench.is_reset(conn));
+    assert!(!harness.is_reset(conn));
 }
 
 // rule: K-4, F-4, F-8
@@ -534,7 +537,7 @@ fn a_clock_without_a_pace_breaks_the_protocol() {
             utc_anchor_unix_nanos: 0,
             time_rate,
         });
-        let (mut bench, conn) = following();
+        let (mut harness, conn) = following();
         let message = ServerMessage {
             body: ServerBody::DomainClockObserved(DomainClockObserved {
                 domain: "d".into(),
@@ -542,10 +545,10 @@ fn a_clock_without_a_pace_breaks_the_protocol() {
             }),
         };
         let frame = nervix_wire::encode_server(&message).unwrap();
-        bench.frame(conn, frame);
-        assert!(bench.is_reset(conn), "{message:?}");
-        assert_eq!(bench.clock_event().kind, ClockEventKind::Interrupted);
-        let read = bench.engine.domain_clock("d").unwrap();
+        harness.frame(conn, frame);
+        assert!(harness.is_reset(conn), "{message:?}");
+        assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
+        let read = harness.engine.domain_clock("d").unwrap();
         assert_eq!(read.clock.generation, 7, "the last clock that was one");
     }
 }
@@ -553,147 +556,153 @@ fn a_clock_without_a_pace_breaks_the_protocol() {
 // rule: K-5, B-9, B-11, D-5
 #[test]
 fn a_lost_session_is_a_gap_and_the_restored_clock_a_state() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    bench.clock_event();
-    bench.frame(conn, clock_ticked("d", 7, 11));
-    bench.lose(conn);
-    let read_between = bench.engine.domain_clock("d").unwrap();
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    harness.clock_event();
+    harness.frame(conn, clock_ticked("d", 7, 11));
+    harness.lose(conn);
+    let read_between = harness.engine.domain_clock("d").unwrap();
     assert_eq!(
         (read_between.clock, read_between.tick),
         (clock(7, paced()), None)
     );
     // The unread tick is gone; the gap is told once.
-    assert_eq!(bench.clock_event().kind, ClockEventKind::Interrupted);
-    let reader = bench.call(Call::NextClockEvent);
-    let conn = bench.reconnected();
-    let (id, domain) = bench.clock_attach(conn);
+    assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
+    let reader = harness.call(Call::NextClockEvent);
+    let conn = harness.reconnected();
+    let (id, domain) = harness.clock_attach(conn);
     assert_eq!(domain, "d");
-    bench.frame(conn, clock_ticked("d", 7, 20));
-    assert!(bench.is_waiting(reader), "nothing before its reply");
-    bench.reply(conn, id, clock_attached("d", clock(7, paced())));
-    let event = read(&mut bench, reader);
+    harness.frame(conn, clock_ticked("d", 7, 20));
+    assert!(harness.is_waiting(reader), "nothing before its reply");
+    harness.reply(conn, id, clock_attached("d", clock(7, paced())));
+    let event = read(&mut harness, reader);
     assert_eq!(
         *state_of(&event),
         clock(7, paced()),
         "told even when it is the same"
     );
-    assert_eq!(tick_read(&bench), None);
+    assert_eq!(tick_read(&harness), None);
     // The frontier starts anew.
-    bench.frame(conn, clock_ticked("d", 7, 3));
-    assert_eq!(tick_of(&bench.clock_event()), (7, 3));
-    bench.no_clock_event();
+    harness.frame(conn, clock_ticked("d", 7, 3));
+    assert_eq!(tick_of(&harness.clock_event()), (7, 3));
+    harness.no_clock_event();
 }
 
 // rule: K-5, D-5
 #[test]
 fn clocks_are_attached_before_subscriptions_and_commands() {
-    let (mut bench, conn) = following();
-    bench.subscription(conn, "s", 1);
-    let (call, ..) = bench.execute("USE e;");
-    bench.outcome(call);
-    bench.follow(conn, "e", clock(1, paced()));
-    let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
+    let (mut harness, conn) = following();
+    harness.subscription(conn, "s", 1);
+    let (call, ..) = harness.execute("USE e;");
+    harness.outcome(call);
+    harness.follow(conn, "e", clock(1, paced()));
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
     let mut seen = Vec::new();
-    for message in bench.all_sent(conn) {
+    for message in harness.all_sent(conn) {
         match message.request {
             ClientRequest::AttachDomainClockRequest(attach) => {
                 seen.push(attach.domain.clone());
                 let reply = clock_attached(&attach.domain, clock(7, paced()));
-                bench.reply(conn, message.request_id, reply);
+                harness.reply(conn, message.request_id, reply);
             }
             ClientRequest::SubscribeRequest(_) => {
                 seen.push("subscription".into());
-                bench.reply(conn, message.request_id, opened("s", 2, numbers()));
+                harness.reply(conn, message.request_id, opened("s", 2, numbers()));
             }
             ClientRequest::CommandRequest(_) => {
                 seen.push("command".into());
-                bench.reply(conn, message.request_id, completed(&reference));
+                harness.reply(conn, message.request_id, completed(&reference));
             }
             other => panic!("{other:?}"),
         }
     }
     if seen.len() == 3 {
-        let (id, _) = bench.command(conn);
+        let (id, _) = harness.command(conn);
         seen.push("command".into());
-        bench.reply(conn, id, completed(&reference));
+        harness.reply(conn, id, completed(&reference));
     }
     seen[..2].sort();
     assert_eq!(seen, ["d", "e", "subscription", "command"]);
-    bench.outcome(call);
+    harness.outcome(call);
 }
 
 // rule: K-5, B-9
 #[test]
 fn a_session_that_holds_the_attachment_keeps_it() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    bench.clock_event();
-    let (conn, reader) = again(&mut bench, conn);
-    let (id, _) = bench.clock_attach(conn);
-    bench.reply(conn, id, clock_already_attached("d"));
-    let read_now = bench.engine.domain_clock("d").unwrap();
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    harness.clock_event();
+    let (conn, reader) = again(&mut harness, conn);
+    let (id, _) = harness.clock_attach(conn);
+    harness.reply(conn, id, clock_already_attached("d"));
+    let read_now = harness.engine.domain_clock("d").unwrap();
     assert_eq!((read_now.clock, read_now.tick), (clock(7, paced()), None));
-    assert!(bench.is_waiting(reader), "with that session's later events");
-    bench.frame(conn, clock_observed("d", clock(8, paced())));
-    assert_eq!(*state_of(&read(&mut bench, reader)), clock(8, paced()));
-    bench.frame(conn, clock_ticked("d", 8, 1));
-    assert_eq!(tick_of(&bench.clock_event()), (8, 1));
+    assert!(
+        harness.is_waiting(reader),
+        "with that session's later events"
+    );
+    harness.frame(conn, clock_observed("d", clock(8, paced())));
+    assert_eq!(*state_of(&read(&mut harness, reader)), clock(8, paced()));
+    harness.frame(conn, clock_ticked("d", 8, 1));
+    assert_eq!(tick_of(&harness.clock_event()), (8, 1));
 }
 
 // rule: K-5
 #[test]
 fn a_domain_that_is_gone_ends_its_attachment() {
-    let (mut bench, conn) = following();
-    let (conn, reader) = again(&mut bench, conn);
-    let (id, _) = bench.clock_attach(conn);
-    bench.reply(conn, id, clock_domain_not_found("d"));
+    let (mut harness, conn) = following();
+    let (conn, reader) = again(&mut harness, conn);
+    let (id, _) = harness.clock_attach(conn);
+    harness.reply(conn, id, clock_domain_not_found("d"));
     assert_eq!(
-        read(&mut bench, reader).kind,
+        read(&mut harness, reader).kind,
         ClockEventKind::Ended(DomainClockAttachmentEndReason::DomainRemoved)
     );
-    assert!(bench.engine.domain_clock("d").is_none());
-    bench.no_clock_event();
-    is_forgotten(&mut bench, conn);
+    assert!(harness.engine.domain_clock("d").is_none());
+    harness.no_clock_event();
+    is_forgotten(&mut harness, conn);
 }
 
 // rule: K-5, B-9
 #[test]
 fn a_refused_restoration_is_told_and_repeated_after_growing_waits() {
-    let (mut bench, conn) = following();
-    let (conn, mut reader) = again(&mut bench, conn);
+    let (mut harness, conn) = following();
+    let (conn, mut reader) = again(&mut harness, conn);
     let mut waits = Vec::new();
     for _ in 0..6 {
-        let since = bench.now;
+        let since = harness.now;
         let id = loop {
-            if let Some(message) = bench.all_sent(conn).pop() {
+            if let Some(message) = harness.all_sent(conn).pop() {
                 assert!(matches!(
                     message.request,
                     ClientRequest::AttachDomainClockRequest(_)
                 ));
                 break message.request_id;
             }
-            bench.pass(10 * MS);
-            assert!(bench.now - since < 120 * SEC);
+            harness.pass(10 * MS);
+            assert!(harness.now - since < 120 * SEC);
         };
-        waits.push(bench.now - since);
-        bench.reply(conn, id, clock_attach_failed("not now"));
+        waits.push(harness.now - since);
+        harness.reply(conn, id, clock_attach_failed("not now"));
         assert!(matches!(
-            read(&mut bench, reader).kind,
+            read(&mut harness, reader).kind,
             ClockEventKind::RestorationFailed { .. }
         ));
-        assert!(bench.engine.domain_clock("d").is_some(), "kept interrupted");
-        reader = bench.call(Call::NextClockEvent);
-        assert!(bench.is_waiting(reader));
+        assert!(
+            harness.engine.domain_clock("d").is_some(),
+            "kept interrupted"
+        );
+        reader = harness.call(Call::NextClockEvent);
+        assert!(harness.is_waiting(reader));
     }
     assert!(waits[1] > 0 && waits[5] > waits[1], "{waits:?}");
-    bench.reopens_within(conn);
+    harness.reopens_within(conn);
 }
 
-impl Bench {
+impl Harness {
     /// The attach comes again and is answered, and the clock is followed.
     fn reopens_within(&mut self, conn: ConnId) {
         for _ in 0..6000 {
@@ -716,18 +725,18 @@ impl Bench {
 // rule: K-5, T-8
 #[test]
 fn an_unanswered_restoration_ends_its_session() {
-    let (mut bench, conn) = following();
-    let (conn, reader) = again(&mut bench, conn);
-    bench.clock_attach(conn);
-    bench.pass(REQUEST_TIMEOUT + SEC);
-    assert!(bench.is_reset(conn));
+    let (mut harness, conn) = following();
+    let (conn, reader) = again(&mut harness, conn);
+    harness.clock_attach(conn);
+    harness.pass(REQUEST_TIMEOUT + SEC);
+    assert!(harness.is_reset(conn));
     // A reader opens the next session rather than wait for the transport to fail.
     let mut reader = reader;
-    let conn = bench.reconnected();
-    let (id, _) = bench.clock_attach(conn);
-    bench.reply(conn, id, clock_attached("d", clock(8, paced())));
+    let conn = harness.reconnected();
+    let (id, _) = harness.clock_attach(conn);
+    harness.reply(conn, id, clock_attached("d", clock(8, paced())));
     for _ in 0..3 {
-        let event = read(&mut bench, reader);
+        let event = read(&mut harness, reader);
         if matches!(event.kind, ClockEventKind::State(_)) {
             assert_eq!(*state_of(&event), clock(8, paced()));
             return;
@@ -736,49 +745,49 @@ fn an_unanswered_restoration_ends_its_session() {
             event.kind,
             ClockEventKind::RestorationFailed { .. } | ClockEventKind::Interrupted
         ));
-        reader = bench.call(Call::NextClockEvent);
+        reader = harness.call(Call::NextClockEvent);
     }
     panic!("no state");
 }
 
 /// A redirect moves the session to `http://b:2`; the new session, greeted, and the command that caused it.
-fn moved(bench: &mut Bench, conn: ConnId) -> (ConnId, CallId, String) {
-    bench.redirected(conn, "http://b:2")
+fn moved(harness: &mut Harness, conn: ConnId) -> (ConnId, CallId, String) {
+    harness.redirected(conn, "http://b:2")
 }
 
 // rule: K-2, K-5, D-1
 #[test]
 fn a_redirect_moves_a_clock_without_a_gap() {
-    let (mut bench, conn) = following();
+    let (mut harness, conn) = following();
     // Keeps the session that is left alive, so that its frames arrive to the end.
-    bench.producer(conn);
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    bench.clock_event();
-    let (next, ..) = moved(&mut bench, conn);
-    let (id, _) = bench.clock_attach(next);
+    harness.producer(conn);
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    harness.clock_event();
+    let (next, ..) = moved(&mut harness, conn);
+    let (id, _) = harness.clock_attach(next);
     // The previous session still brings what happens.
-    bench.frame(conn, clock_ticked("d", 7, 11));
-    assert_eq!(tick_of(&bench.clock_event()), (7, 11));
-    bench.reply(next, id, clock_attached("d", clock(7, paced())));
-    assert_eq!(tick_read(&bench), Some(11), "the newest tick is kept");
-    bench.frame(next, clock_ticked("d", 7, 11));
-    bench.frame(next, clock_ticked("d", 7, 5));
-    for event in bench.clock_events() {
+    harness.frame(conn, clock_ticked("d", 7, 11));
+    assert_eq!(tick_of(&harness.clock_event()), (7, 11));
+    harness.reply(next, id, clock_attached("d", clock(7, paced())));
+    assert_eq!(tick_read(&harness), Some(11), "the newest tick is kept");
+    harness.frame(next, clock_ticked("d", 7, 11));
+    harness.frame(next, clock_ticked("d", 7, 5));
+    for event in harness.clock_events() {
         assert_eq!(*state_of(&event), clock(7, paced()), "no gap, no old tick");
     }
-    bench.frame(next, clock_ticked("d", 7, 12));
-    assert_eq!(tick_of(&bench.clock_event()), (7, 12));
+    harness.frame(next, clock_ticked("d", 7, 12));
+    assert_eq!(tick_of(&harness.clock_event()), (7, 12));
     // The old session is not heard any more.
-    bench.frame(conn, clock_observed("d", clock(30, paced())));
-    bench.frame(conn, clock_ticked("d", 30, 40));
-    bench.frame(conn, clock_ticked("d", 7, 41));
-    bench.frame(conn, clock_ended("d"));
-    assert!(!bench.is_reset(conn));
-    bench.no_clock_event();
-    assert_eq!(tick_read(&bench), Some(12));
-    bench.frame(next, clock_ended("d"));
+    harness.frame(conn, clock_observed("d", clock(30, paced())));
+    harness.frame(conn, clock_ticked("d", 30, 40));
+    harness.frame(conn, clock_ticked("d", 7, 41));
+    harness.frame(conn, clock_ended("d"));
+    assert!(!harness.is_reset(conn));
+    harness.no_clock_event();
+    assert_eq!(tick_read(&harness), Some(12));
+    harness.frame(next, clock_ended("d"));
     assert_eq!(
-        bench.clock_event().kind,
+        harness.clock_event().kind,
         ClockEventKind::Ended(DomainClockAttachmentEndReason::DomainRemoved)
     );
 }
@@ -790,16 +799,16 @@ fn a_clock_that_changed_during_a_move_is_told() {
         clock(8, paced()),
         clock(7, DomainClockObservedState::StoppedDomainClock),
     ] {
-        let (mut bench, conn) = following();
-        bench.frame(conn, clock_ticked("d", 7, 10));
-        bench.clock_event();
-        let (next, ..) = moved(&mut bench, conn);
-        let (id, _) = bench.clock_attach(next);
-        bench.reply(next, id, clock_attached("d", state.clone()));
-        let events = bench.clock_events();
+        let (mut harness, conn) = following();
+        harness.frame(conn, clock_ticked("d", 7, 10));
+        harness.clock_event();
+        let (next, ..) = moved(&mut harness, conn);
+        let (id, _) = harness.clock_attach(next);
+        harness.reply(next, id, clock_attached("d", state.clone()));
+        let events = harness.clock_events();
         assert_eq!(events.len(), 1, "{events:?}");
         assert_eq!(*state_of(&events[0]), state);
-        assert_eq!(tick_read(&bench), None);
+        assert_eq!(tick_read(&harness), None);
     }
 }
 
@@ -810,78 +819,78 @@ fn the_answer_to_a_move_takes_no_clock_back_that_was_told_meanwhile() {
         clock(8, paced()),
         clock(7, DomainClockObservedState::StoppedDomainClock),
     ] {
-        let (mut bench, conn) = following();
-        bench.frame(conn, clock_ticked("d", 7, 10));
-        bench.clock_event();
-        let (next, ..) = moved(&mut bench, conn);
-        let (id, _) = bench.clock_attach(next);
+        let (mut harness, conn) = following();
+        harness.frame(conn, clock_ticked("d", 7, 10));
+        harness.clock_event();
+        let (next, ..) = moved(&mut harness, conn);
+        let (id, _) = harness.clock_attach(next);
         // The answer was given before this, and arrives after it, since it comes another way.
-        bench.frame(conn, clock_observed("d", state.clone()));
-        assert_eq!(*state_of(&bench.clock_event()), state);
-        bench.reply(next, id, clock_attached("d", clock(7, paced())));
-        bench.frame(next, clock_ticked("d", 7, 10));
-        bench.no_clock_event();
-        assert_eq!(bench.engine.domain_clock("d").unwrap().clock, state);
-        assert_eq!(tick_read(&bench), None);
-        bench.frame(next, clock_observed("d", state.clone()));
-        for event in bench.clock_events() {
+        harness.frame(conn, clock_observed("d", state.clone()));
+        assert_eq!(*state_of(&harness.clock_event()), state);
+        harness.reply(next, id, clock_attached("d", clock(7, paced())));
+        harness.frame(next, clock_ticked("d", 7, 10));
+        harness.no_clock_event();
+        assert_eq!(harness.engine.domain_clock("d").unwrap().clock, state);
+        assert_eq!(tick_read(&harness), None);
+        harness.frame(next, clock_observed("d", state.clone()));
+        for event in harness.clock_events() {
             assert_eq!(*state_of(&event), state);
         }
         // The new session tells what comes next.
-        bench.frame(next, clock_observed("d", clock(9, paced())));
-        bench.frame(next, clock_ticked("d", 9, 1));
-        assert_eq!(*state_of(&bench.clock_event()), clock(9, paced()));
-        assert_eq!(tick_of(&bench.clock_event()), (9, 1));
+        harness.frame(next, clock_observed("d", clock(9, paced())));
+        harness.frame(next, clock_ticked("d", 9, 1));
+        assert_eq!(*state_of(&harness.clock_event()), clock(9, paced()));
+        assert_eq!(tick_of(&harness.clock_event()), (9, 1));
     }
 }
 
 // rule: K-5, K-1
 #[test]
 fn a_redirect_during_a_detach_attaches_nothing() {
-    let (mut bench, conn) = following();
-    let (detach, ..) = bench.execute(DETACH);
-    let (id, _) = bench.clock_detach(conn);
+    let (mut harness, conn) = following();
+    let (detach, ..) = harness.execute(DETACH);
+    let (id, _) = harness.clock_detach(conn);
     let (next, _) = {
-        bench.frame(
+        harness.frame(
             conn,
             ending(SessionEndReason::LeaderRedirect(LeaderRedirect {
                 leader: Some(endpoints("b", Some("http://b:2"))),
             })),
         );
-        bench.suggest("S");
-        bench.reopened()
+        harness.suggest("S");
+        harness.reopened()
     };
-    bench.greet(next);
-    bench.pass(20 * MS);
-    for message in bench.all_sent(next) {
+    harness.greet(next);
+    harness.pass(20 * MS);
+    for message in harness.all_sent(next) {
         match message.request {
             ClientRequest::SuggestRequest(_) => {}
             ClientRequest::DetachDomainClockRequest(_) => {
-                bench.reply(next, message.request_id, clock_not_attached("d"));
+                harness.reply(next, message.request_id, clock_not_attached("d"));
             }
             other => panic!("{other:?} for {id}"),
         }
     }
-    bench.outcome(detach);
-    assert!(bench.engine.domain_clock("d").is_none());
+    harness.outcome(detach);
+    assert!(harness.engine.domain_clock("d").is_none());
 }
 
 // rule: K-5, B-11
 #[test]
 fn an_attach_whose_session_is_lost_is_sent_again() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute(ATTACH);
-    bench.clock_attach(conn);
-    bench.lose(conn);
-    assert!(bench.is_waiting(call));
-    let conn = bench.reconnected();
-    let (id, _) = bench.clock_attach(conn);
-    bench.sends_nothing(conn);
-    bench.reply(conn, id, clock_attached("d", clock(7, paced())));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
-    assert!(bench.engine.domain_clock("d").is_some());
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute(ATTACH);
+    harness.clock_attach(conn);
+    harness.lose(conn);
+    assert!(harness.is_waiting(call));
+    let conn = harness.reconnected();
+    let (id, _) = harness.clock_attach(conn);
+    harness.sends_nothing(conn);
+    harness.reply(conn, id, clock_attached("d", clock(7, paced())));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
+    assert!(harness.engine.domain_clock("d").is_some());
     // There was no gap in a clock that was never followed.
-    bench.no_clock_event();
+    harness.no_clock_event();
 }
 
 // rule: B-11, B-1
@@ -892,15 +901,15 @@ fn an_attach_nobody_waited_for_is_answered_to_the_next() {
         (Stop::Deadline, ErrorKind::Deadline),
     ] {
         for cancels in [false, true] {
-            let (mut bench, conn) = Bench::connected();
-            let (call, execution, _) = bench.execute(ATTACH);
-            let (id, _) = bench.clock_attach(conn);
-            bench.stop(call, why);
-            bench.fails(call, kind);
-            let again = bench.call(Call::Execute(execution));
+            let (mut harness, conn) = Harness::connected();
+            let (call, execution, _) = harness.execute(ATTACH);
+            let (id, _) = harness.clock_attach(conn);
+            harness.stop(call, why);
+            harness.fails(call, kind);
+            let again = harness.call(Call::Execute(execution));
             let mut attached = false;
             for _ in 0..10 {
-                for message in bench.all_sent(conn) {
+                for message in harness.all_sent(conn) {
                     match message.request {
                         ClientRequest::CancelRequest(cancel) => {
                             assert_eq!(cancel.target_request_id, id);
@@ -916,8 +925,8 @@ fn an_attach_nobody_waited_for_is_answered_to_the_next() {
                                     clock_attached("d", clock(7, paced())),
                                 )
                             };
-                            bench.reply(conn, id, answer);
-                            bench.reply(conn, message.request_id, cancel_outcome(id, state));
+                            harness.reply(conn, id, answer);
+                            harness.reply(conn, message.request_id, cancel_outcome(id, state));
                         }
                         ClientRequest::AttachDomainClockRequest(_) => {
                             let answer = if attached {
@@ -926,26 +935,26 @@ fn an_attach_nobody_waited_for_is_answered_to_the_next() {
                                 attached = true;
                                 clock_attached("d", clock(7, paced()))
                             };
-                            bench.reply(conn, message.request_id, answer);
+                            harness.reply(conn, message.request_id, answer);
                         }
                         other => panic!("{other:?}"),
                     }
                 }
-                bench.pass(100 * MS);
+                harness.pass(100 * MS);
             }
             if !attached {
                 // It never asked for a cancellation: the first attach is answered late.
-                bench.reply(conn, id, clock_attached("d", clock(7, paced())));
+                harness.reply(conn, id, clock_attached("d", clock(7, paced())));
             }
-            let outcome = bench.outcome(again);
+            let outcome = harness.outcome(again);
             assert!(matches!(
                 outcome.disposition,
                 Disposition::Completed | Disposition::Failed
             ));
-            let read = bench.engine.domain_clock("d").unwrap();
+            let read = harness.engine.domain_clock("d").unwrap();
             assert_eq!(read.clock, clock(7, paced()), "the session follows it");
-            bench.frame(conn, clock_ticked("d", 7, 1));
-            assert_eq!(tick_of(&bench.clock_event()), (7, 1));
+            harness.frame(conn, clock_ticked("d", 7, 1));
+            assert_eq!(tick_of(&harness.clock_event()), (7, 1));
         }
     }
 }
@@ -953,14 +962,14 @@ fn an_attach_nobody_waited_for_is_answered_to_the_next() {
 // rule: B-9
 #[test]
 fn clocks_of_two_domains_do_not_mix() {
-    let (mut bench, conn) = following();
-    let (call, ..) = bench.execute("USE e;");
-    bench.outcome(call);
-    bench.follow(conn, "e", clock(3, paced()));
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    bench.frame(conn, clock_ticked("e", 3, 10));
-    bench.frame(conn, clock_ticked("d", 7, 11));
-    let mut seen: Vec<_> = bench
+    let (mut harness, conn) = following();
+    let (call, ..) = harness.execute("USE e;");
+    harness.outcome(call);
+    harness.follow(conn, "e", clock(3, paced()));
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    harness.frame(conn, clock_ticked("e", 3, 10));
+    harness.frame(conn, clock_ticked("d", 7, 11));
+    let mut seen: Vec<_> = harness
         .clock_events()
         .iter()
         .map(|event| (event.domain.to_string(), tick_of(event)))
@@ -968,47 +977,47 @@ fn clocks_of_two_domains_do_not_mix() {
     seen.sort();
     assert_eq!(seen, [("d".to_owned(), (7, 11)), ("e".to_owned(), (3, 10))]);
     // A detach of the selected one leaves the other.
-    let (call, ..) = bench.execute(DETACH);
-    let (id, domain) = bench.clock_detach(conn);
+    let (call, ..) = harness.execute(DETACH);
+    let (id, domain) = harness.clock_detach(conn);
     assert_eq!(domain, "e");
-    bench.reply(conn, id, clock_detached("e"));
-    bench.outcome(call);
-    bench.frame(conn, clock_ticked("e", 3, 11));
-    bench.frame(conn, clock_ticked("d", 7, 12));
-    let event = bench.clock_event();
+    harness.reply(conn, id, clock_detached("e"));
+    harness.outcome(call);
+    harness.frame(conn, clock_ticked("e", 3, 11));
+    harness.frame(conn, clock_ticked("d", 7, 12));
+    let event = harness.clock_event();
     assert_eq!((&*event.domain, tick_of(&event)), ("d", (7, 12)));
-    bench.no_clock_event();
+    harness.no_clock_event();
 }
 
 // rule: B-9
 #[test]
 fn a_reader_of_a_session_that_follows_nothing_waits() {
-    let (mut bench, conn) = Bench::connected();
-    let reader = bench.call(Call::NextClockEvent);
-    assert!(bench.is_waiting(reader));
-    bench.follow(conn, "d", clock(7, paced()));
-    bench.frame(conn, clock_ticked("d", 7, 1));
-    assert_eq!(tick_of(&read(&mut bench, reader)), (7, 1));
-    let reader = bench.call(Call::NextClockEvent);
-    bench.shut_down();
-    bench.fails(reader, ErrorKind::Closed);
+    let (mut harness, conn) = Harness::connected();
+    let reader = harness.call(Call::NextClockEvent);
+    assert!(harness.is_waiting(reader));
+    harness.follow(conn, "d", clock(7, paced()));
+    harness.frame(conn, clock_ticked("d", 7, 1));
+    assert_eq!(tick_of(&read(&mut harness, reader)), (7, 1));
+    let reader = harness.call(Call::NextClockEvent);
+    harness.shut_down();
+    harness.fails(reader, ErrorKind::Closed);
 }
 
 // rule: B-9, K-5
 #[test]
 fn gaps_are_told_once_each_and_do_not_pile_up() {
-    let (mut bench, conn) = following();
+    let (mut harness, conn) = following();
     let mut conn = conn;
     for round in 0..10 {
-        bench.lose(conn);
-        bench.suggest("S");
-        conn = bench.reconnected();
-        let (id, _) = bench.clock_attach(conn);
-        bench.all_sent(conn);
-        bench.reply(conn, id, clock_attached("d", clock(8 + round, paced())));
-        bench.frame(conn, clock_ticked("d", 8 + round, 1));
+        harness.lose(conn);
+        harness.suggest("S");
+        conn = harness.reconnected();
+        let (id, _) = harness.clock_attach(conn);
+        harness.all_sent(conn);
+        harness.reply(conn, id, clock_attached("d", clock(8 + round, paced())));
+        harness.frame(conn, clock_ticked("d", 8 + round, 1));
     }
-    let events = bench.clock_events();
+    let events = harness.clock_events();
     assert_eq!(events[0].kind, ClockEventKind::Interrupted);
     assert_eq!(*state_of(&events[1]), clock(17, paced()));
     assert_eq!(tick_of(&events[2]), (17, 1));
@@ -1018,8 +1027,8 @@ fn gaps_are_told_once_each_and_do_not_pile_up() {
 // rule: CL-1, S-5
 #[test]
 fn rows_without_domain_time_are_a_gap_like_any() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
     let frame = server(ServerBody::SubscriptionRowsSkipped(
         SubscriptionRowsSkipped {
             subscription: handle("s", 1),
@@ -1028,15 +1037,15 @@ fn rows_without_domain_time_are_a_gap_like_any() {
             message: "the domain has no time".into(),
         },
     ));
-    bench.frame(conn, frame);
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    match bench.event().kind {
+    harness.frame(conn, frame);
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    match harness.event().kind {
         EventKind::RowsSkipped { rows, cause, .. } => {
             assert_eq!((rows, cause), (4, RowsSkippedCause::DomainTimeUnavailable));
         }
         other => panic!("{other:?}"),
     }
-    assert!(matches!(bench.event().kind, EventKind::Rows(_)));
+    assert!(matches!(harness.event().kind, EventKind::Rows(_)));
 }
 
 // ---- projections
@@ -1304,7 +1313,7 @@ proptest! {
     // rule: K-2, K-3, K-5, B-9, B-11
     #[test]
     fn what_is_unread_of_a_clock_is_what_the_model_says(steps in steps()) {
-        let (mut bench, mut conn) = following();
+        let (mut harness, mut conn) = following();
         let mut model = Model {
             clock: clock(7, paced()),
             tick: None,
@@ -1319,13 +1328,13 @@ proptest! {
             match step {
                 Step::Observed { newer, paced } if model.attached => {
                     let observed = model.next(newer, paced);
-                    bench.frame(conn, clock_observed("d", observed.clone()));
+                    harness.frame(conn, clock_observed("d", observed.clone()));
                     model.install(observed);
                 }
                 Step::Ticked { ahead, generations } if model.attached => {
                     let generation = model.clock.generation.saturating_add_signed(generations.into());
                     let id = (model.tick.unwrap_or(0) + ahead).max(1);
-                    bench.frame(conn, clock_ticked("d", generation, id));
+                    harness.frame(conn, clock_ticked("d", generation, id));
                     // Of a later generation it waits until that one is observed.
                     if generation == model.clock.generation
                         && model.is_paced()
@@ -1338,9 +1347,9 @@ proptest! {
                 }
                 Step::Lost => {
                     let held = model.attached;
-                    bench.lose(conn);
-                    bench.suggest("S");
-                    conn = bench.reconnected();
+                    harness.lose(conn);
+                    harness.suggest("S");
+                    conn = harness.reconnected();
                     if held {
                         (model.gap, model.refused, model.state) = (true, false, false);
                     }
@@ -1349,13 +1358,13 @@ proptest! {
                 }
                 Step::Restored { .. } | Step::AlreadyAttached | Step::Refused if !model.attached => {
                     let attach = loop {
-                        let sent = bench.quiet(conn, 100 * MS);
+                        let sent = harness.quiet(conn, 100 * MS);
                         let attach = sent.iter().find(|message| {
                             matches!(message.request, ClientRequest::AttachDomainClockRequest(_))
                         });
                         for message in &sent {
                             if let ClientRequest::SuggestRequest(_) = message.request {
-                                bench.reply(conn, message.request_id, suggestions(&["x"]));
+                                harness.reply(conn, message.request_id, suggestions(&["x"]));
                             }
                         }
                         if let Some(attach) = attach {
@@ -1365,31 +1374,31 @@ proptest! {
                     match step {
                         Step::Restored { newer, paced } => {
                             let observed = model.next(newer, paced);
-                            bench.reply(conn, attach, clock_attached("d", observed.clone()));
+                            harness.reply(conn, attach, clock_attached("d", observed.clone()));
                             model.install(observed);
                             model.attached = true;
                         }
                         Step::AlreadyAttached => {
-                            bench.reply(conn, attach, clock_already_attached("d"));
+                            harness.reply(conn, attach, clock_already_attached("d"));
                             model.attached = true;
                         }
                         _ => {
-                            bench.reply(conn, attach, clock_attach_failed("not now"));
+                            harness.reply(conn, attach, clock_attach_failed("not now"));
                             model.refused = true;
                         }
                     }
                 }
                 Step::Read => {
-                    let events = bench.clock_events();
+                    let events = harness.clock_events();
                     prop_assert_eq!(told(&events), model.take());
                 }
                 _ => {}
             }
-            let read = bench.engine.domain_clock("d").unwrap();
+            let read = harness.engine.domain_clock("d").unwrap();
             prop_assert_eq!(&read.clock, &model.clock);
             prop_assert_eq!(read.tick.map(|tick| tick.id), model.tick);
         }
-        let events = bench.clock_events();
+        let events = harness.clock_events();
         prop_assert_eq!(told(&events), model.take());
     }
 }
@@ -1397,32 +1406,32 @@ proptest! {
 // rule: D-5, K-5
 #[test]
 fn a_wait_after_a_refusal_ends_with_the_session_that_refused() {
-    let (mut bench, conn) = following();
-    let (conn, _) = again(&mut bench, conn);
-    let (id, _) = bench.clock_attach(conn);
-    bench.reply(conn, id, clock_attach_failed("not now"));
-    let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = bench.command(conn);
+    let (mut harness, conn) = following();
+    let (conn, _) = again(&mut harness, conn);
+    let (id, _) = harness.clock_attach(conn);
+    harness.reply(conn, id, clock_attach_failed("not now"));
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
-    bench.reply(conn, id, redirect(&reference, leader));
-    let (next, _) = bench.opened();
-    bench.greet(next);
-    assert_eq!(bench.clock_attach(next).1, "d", "ahead of the command");
-    let (id, _) = bench.command(next);
-    bench.reply(next, id, completed(&reference));
-    bench.outcome(call);
+    harness.reply(conn, id, redirect(&reference, leader));
+    let (next, _) = harness.opened();
+    harness.greet(next);
+    assert_eq!(harness.clock_attach(next).1, "d", "ahead of the command");
+    let (id, _) = harness.command(next);
+    harness.reply(next, id, completed(&reference));
+    harness.outcome(call);
 }
 
 // rule: K-5, B-9
 #[test]
 fn a_move_whose_attach_is_refused_is_a_gap() {
-    let (mut bench, conn) = following();
-    bench.frame(conn, clock_ticked("d", 7, 10));
-    bench.clock_event();
-    let (next, ..) = moved(&mut bench, conn);
-    let (id, _) = bench.clock_attach(next);
-    bench.reply(next, id, clock_attach_failed("not now"));
-    let kinds: Vec<_> = bench.clock_events().into_iter().map(|e| e.kind).collect();
+    let (mut harness, conn) = following();
+    harness.frame(conn, clock_ticked("d", 7, 10));
+    harness.clock_event();
+    let (next, ..) = moved(&mut harness, conn);
+    let (id, _) = harness.clock_attach(next);
+    harness.reply(next, id, clock_attach_failed("not now"));
+    let kinds: Vec<_> = harness.clock_events().into_iter().map(|e| e.kind).collect();
     assert!(matches!(
         kinds[..],
         [
@@ -1430,63 +1439,63 @@ fn a_move_whose_attach_is_refused_is_a_gap() {
             ClockEventKind::RestorationFailed { .. }
         ]
     ));
-    assert_eq!(tick_read(&bench), None);
-    bench.frame(conn, clock_ticked("d", 7, 11));
-    bench.no_clock_event();
+    assert_eq!(tick_read(&harness), None);
+    harness.frame(conn, clock_ticked("d", 7, 11));
+    harness.no_clock_event();
 }
 
 // rule: K-1
 #[test]
 fn an_attach_waits_for_the_answer_to_an_abandoned_detach() {
-    let (mut bench, conn) = following();
-    let (call, ..) = bench.execute(DETACH);
-    let (detach, _) = bench.clock_detach(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.all_sent(conn);
-    let (call, ..) = bench.execute(ATTACH);
-    bench.pass(SEC);
-    bench.sends_nothing(conn);
-    bench.reply(conn, detach, clock_detached("d"));
-    let (attach, _) = bench.clock_attach(conn);
-    bench.reply(conn, attach, clock_attached("d", clock(7, paced())));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
-    assert!(bench.engine.domain_clock("d").is_some());
+    let (mut harness, conn) = following();
+    let (call, ..) = harness.execute(DETACH);
+    let (detach, _) = harness.clock_detach(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.all_sent(conn);
+    let (call, ..) = harness.execute(ATTACH);
+    harness.pass(SEC);
+    harness.sends_nothing(conn);
+    harness.reply(conn, detach, clock_detached("d"));
+    let (attach, _) = harness.clock_attach(conn);
+    harness.reply(conn, attach, clock_attached("d", clock(7, paced())));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
+    assert!(harness.engine.domain_clock("d").is_some());
 }
 
 // rule: B-9, B-11
 #[test]
 fn the_clock_of_an_abandoned_attach_is_told() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute(ATTACH);
-    let (asked, _) = bench.clock_attach(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.reply(conn, asked, clock_attached("d", clock(8, paced())));
-    bench.frame(conn, clock_ticked("d", 8, 3));
-    assert_eq!(*state_of(&bench.clock_event()), clock(8, paced()));
-    assert_eq!(tick_of(&bench.clock_event()), (8, 3));
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute(ATTACH);
+    let (asked, _) = harness.clock_attach(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.reply(conn, asked, clock_attached("d", clock(8, paced())));
+    harness.frame(conn, clock_ticked("d", 8, 3));
+    assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
+    assert_eq!(tick_of(&harness.clock_event()), (8, 3));
 }
 
 // rule: B-9, B-11, K-5
 #[test]
 fn the_clock_that_an_abandoned_attach_restored_is_told() {
-    let (mut bench, conn) = following();
-    let (conn, reader) = again(&mut bench, conn);
-    let (own, _) = bench.clock_attach(conn);
-    let (call, ..) = bench.execute(ATTACH);
-    let (asked, _) = bench.clock_attach(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.reply(conn, own, clock_attach_failed("not now"));
+    let (mut harness, conn) = following();
+    let (conn, reader) = again(&mut harness, conn);
+    let (own, _) = harness.clock_attach(conn);
+    let (call, ..) = harness.execute(ATTACH);
+    let (asked, _) = harness.clock_attach(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.reply(conn, own, clock_attach_failed("not now"));
     assert!(matches!(
-        read(&mut bench, reader).kind,
+        read(&mut harness, reader).kind,
         ClockEventKind::RestorationFailed { .. }
     ));
-    bench.reply(conn, asked, clock_attached("d", clock(8, paced())));
-    bench.frame(conn, clock_ticked("d", 8, 3));
-    assert_eq!(*state_of(&bench.clock_event()), clock(8, paced()));
-    assert_eq!(tick_of(&bench.clock_event()), (8, 3));
+    harness.reply(conn, asked, clock_attached("d", clock(8, paced())));
+    harness.frame(conn, clock_ticked("d", 8, 3));
+    assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
+    assert_eq!(tick_of(&harness.clock_event()), (8, 3));
 }
 
 // rule: K-1, K-5, D-1
@@ -1500,35 +1509,35 @@ fn an_attach_that_a_session_left_behind_answers_late_changes_nothing() {
         rejected(RequestRejection::ServerBusy),
         cancelled(CancellationStage::AfterAdmission),
     ] {
-        let (mut bench, first) = following();
-        bench.frame(first, clock_ticked("d", 7, 10));
-        bench.clock_event();
-        let (second, call, reference) = moved(&mut bench, first);
-        let (left, _) = bench.clock_attach(second);
+        let (mut harness, first) = following();
+        harness.frame(first, clock_ticked("d", 7, 10));
+        harness.clock_event();
+        let (second, call, reference) = moved(&mut harness, first);
+        let (left, _) = harness.clock_attach(second);
         // The command is redirected once more, ahead of that answer.
-        let (id, _) = bench.command(second);
+        let (id, _) = harness.command(second);
         let leader = Some(endpoints("c", Some("http://c:3")));
-        bench.reply(second, id, redirect(&reference, leader));
-        let (third, _) = bench.opened();
-        bench.greet(third);
-        let (attach, _) = bench.clock_attach(third);
-        bench.reply(second, left, late.clone());
-        bench.frame(second, clock_observed("d", clock(9, paced())));
-        bench.frame(second, clock_ticked("d", 9, 50));
-        bench.frame(second, clock_ended("d"));
-        bench.no_clock_event();
+        harness.reply(second, id, redirect(&reference, leader));
+        let (third, _) = harness.opened();
+        harness.greet(third);
+        let (attach, _) = harness.clock_attach(third);
+        harness.reply(second, left, late.clone());
+        harness.frame(second, clock_observed("d", clock(9, paced())));
+        harness.frame(second, clock_ticked("d", 9, 50));
+        harness.frame(second, clock_ended("d"));
+        harness.no_clock_event();
         // The first session holds it until the third one does.
-        bench.frame(first, clock_ticked("d", 7, 11));
-        assert_eq!(tick_of(&bench.clock_event()), (7, 11), "{late:?}");
-        bench.reply(third, attach, clock_attached("d", clock(7, paced())));
-        assert_eq!(tick_read(&bench), Some(11), "{late:?}");
-        bench.no_clock_event();
-        bench.frame(third, clock_ticked("d", 7, 12));
-        assert_eq!(tick_of(&bench.clock_event()), (7, 12), "{late:?}");
-        assert!(bench.is_reset(first) && bench.is_reset(second));
-        bench.pass(5 * SEC);
-        bench.complete(third, call, &reference);
-        bench.sends_nothing(third);
+        harness.frame(first, clock_ticked("d", 7, 11));
+        assert_eq!(tick_of(&harness.clock_event()), (7, 11), "{late:?}");
+        harness.reply(third, attach, clock_attached("d", clock(7, paced())));
+        assert_eq!(tick_read(&harness), Some(11), "{late:?}");
+        harness.no_clock_event();
+        harness.frame(third, clock_ticked("d", 7, 12));
+        assert_eq!(tick_of(&harness.clock_event()), (7, 12), "{late:?}");
+        assert!(harness.is_reset(first) && harness.is_reset(second));
+        harness.pass(5 * SEC);
+        harness.complete(third, call, &reference);
+        harness.sends_nothing(third);
     }
 }
 
@@ -1536,39 +1545,39 @@ fn an_attach_that_a_session_left_behind_answers_late_changes_nothing() {
 #[test]
 fn a_detach_waits_for_the_attach_that_is_unanswered_on_the_session_left_behind() {
     for attached in [true, false] {
-        let (mut bench, conn) = Bench::connected();
-        let (call, ..) = bench.execute(ATTACH);
-        let (asked, _) = bench.clock_attach(conn);
-        bench.stop(call, Stop::Cancelled);
-        bench.fails(call, ErrorKind::Cancelled);
-        let (next, call, reference) = moved(&mut bench, conn);
-        bench.complete(next, call, &reference);
-        let (detach, ..) = bench.execute(DETACH);
-        bench.pass(SEC);
-        bench.sends_nothing(next);
-        assert!(bench.is_waiting(detach), "what it ends is not known yet");
+        let (mut harness, conn) = Harness::connected();
+        let (call, ..) = harness.execute(ATTACH);
+        let (asked, _) = harness.clock_attach(conn);
+        harness.stop(call, Stop::Cancelled);
+        harness.fails(call, ErrorKind::Cancelled);
+        let (next, call, reference) = moved(&mut harness, conn);
+        harness.complete(next, call, &reference);
+        let (detach, ..) = harness.execute(DETACH);
+        harness.pass(SEC);
+        harness.sends_nothing(next);
+        assert!(harness.is_waiting(detach), "what it ends is not known yet");
         if attached {
-            bench.reply(conn, asked, clock_attached("d", clock(7, paced())));
+            harness.reply(conn, asked, clock_attached("d", clock(7, paced())));
             // What moves the clock goes ahead of what ends it.
-            let (moving, _) = bench.clock_attach(next);
-            let (id, _) = bench.clock_detach(next);
-            bench.reply(next, moving, clock_attached("d", clock(7, paced())));
-            bench.reply(next, id, clock_detached("d"));
-            assert_eq!(bench.outcome(detach).disposition, Disposition::Completed);
+            let (moving, _) = harness.clock_attach(next);
+            let (id, _) = harness.clock_detach(next);
+            harness.reply(next, moving, clock_attached("d", clock(7, paced())));
+            harness.reply(next, id, clock_detached("d"));
+            assert_eq!(harness.outcome(detach).disposition, Disposition::Completed);
         } else {
-            bench.reply(conn, asked, clock_attach_failed("not now"));
-            let (id, _) = bench.clock_detach(next);
-            bench.reply(next, id, clock_not_attached("d"));
-            assert_eq!(bench.outcome(detach).disposition, Disposition::Failed);
+            harness.reply(conn, asked, clock_attach_failed("not now"));
+            let (id, _) = harness.clock_detach(next);
+            harness.reply(next, id, clock_not_attached("d"));
+            assert_eq!(harness.outcome(detach).disposition, Disposition::Failed);
         }
-        assert!(bench.engine.domain_clock("d").is_none());
-        assert!(bench.is_reset(conn));
-        bench.frame(next, clock_ticked("d", 7, 1));
-        assert!(bench
+        assert!(harness.engine.domain_clock("d").is_none());
+        assert!(harness.is_reset(conn));
+        harness.frame(next, clock_ticked("d", 7, 1));
+        assert!(harness
             .clock_events()
             .iter()
             .all(|event| !matches!(event.kind, ClockEventKind::Tick { .. })));
-        is_forgotten(&mut bench, next);
+        is_forgotten(&mut harness, next);
     }
 }
 
@@ -1576,129 +1585,133 @@ fn a_detach_waits_for_the_attach_that_is_unanswered_on_the_session_left_behind()
 #[test]
 fn what_asks_for_a_clock_waits_for_the_detach_that_is_unanswered_on_the_session_left_behind() {
     for again in [ATTACH, DETACH] {
-        let (mut bench, conn) = following();
-        let (call, ..) = bench.execute(DETACH);
-        let (detach, _) = bench.clock_detach(conn);
-        bench.stop(call, Stop::Cancelled);
-        bench.fails(call, ErrorKind::Cancelled);
-        let (next, call, reference) = moved(&mut bench, conn);
-        bench.complete(next, call, &reference);
-        let (call, ..) = bench.execute(again);
-        bench.pass(SEC);
-        bench.sends_nothing(next);
-        assert!(bench.is_waiting(call), "{again}");
-        bench.reply(conn, detach, clock_detached("d"));
+        let (mut harness, conn) = following();
+        let (call, ..) = harness.execute(DETACH);
+        let (detach, _) = harness.clock_detach(conn);
+        harness.stop(call, Stop::Cancelled);
+        harness.fails(call, ErrorKind::Cancelled);
+        let (next, call, reference) = moved(&mut harness, conn);
+        harness.complete(next, call, &reference);
+        let (call, ..) = harness.execute(again);
+        harness.pass(SEC);
+        harness.sends_nothing(next);
+        assert!(harness.is_waiting(call), "{again}");
+        harness.reply(conn, detach, clock_detached("d"));
         let follows = again == ATTACH;
         if follows {
-            let (id, _) = bench.clock_attach(next);
-            bench.reply(next, id, clock_attached("d", clock(8, paced())));
+            let (id, _) = harness.clock_attach(next);
+            harness.reply(next, id, clock_attached("d", clock(8, paced())));
         } else {
-            let (id, _) = bench.clock_detach(next);
-            bench.reply(next, id, clock_not_attached("d"));
+            let (id, _) = harness.clock_detach(next);
+            harness.reply(next, id, clock_not_attached("d"));
         }
-        let disposition = bench.outcome(call).disposition;
+        let disposition = harness.outcome(call).disposition;
         assert_eq!(disposition == Disposition::Completed, follows);
-        assert_eq!(bench.engine.domain_clock("d").is_some(), follows);
-        bench.sends_nothing(next);
-        bench.frame(next, clock_ticked("d", 8, 1));
-        assert_eq!(bench.clock_events().len(), usize::from(follows), "{again}");
+        assert_eq!(harness.engine.domain_clock("d").is_some(), follows);
+        harness.sends_nothing(next);
+        harness.frame(next, clock_ticked("d", 8, 1));
+        assert_eq!(
+            harness.clock_events().len(),
+            usize::from(follows),
+            "{again}"
+        );
     }
 }
 
 // rule: K-1, D-1
 #[test]
 fn a_clock_command_of_another_domain_waits_for_none_on_the_session_left_behind() {
-    let (mut bench, conn) = following();
-    let (call, ..) = bench.execute(DETACH);
-    bench.clock_detach(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    let (next, call, reference) = moved(&mut bench, conn);
-    bench.complete(next, call, &reference);
-    let (call, ..) = bench.execute("USE e;");
-    bench.outcome(call);
-    bench.follow(next, "e", clock(1, paced()));
-    bench.frame(next, clock_ticked("e", 1, 1));
-    assert_eq!(tick_of(&bench.clock_event()), (1, 1));
+    let (mut harness, conn) = following();
+    let (call, ..) = harness.execute(DETACH);
+    harness.clock_detach(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    let (next, call, reference) = moved(&mut harness, conn);
+    harness.complete(next, call, &reference);
+    let (call, ..) = harness.execute("USE e;");
+    harness.outcome(call);
+    harness.follow(next, "e", clock(1, paced()));
+    harness.frame(next, clock_ticked("e", 1, 1));
+    assert_eq!(tick_of(&harness.clock_event()), (1, 1));
 }
 
 // ---- readers of their own
 
-fn next(bench: &mut Bench, of: ClockId) -> Option<Done> {
-    let call = bench.call(Call::NextClockEventOf(of));
-    if bench.is_waiting(call) {
-        bench.stop(call, Stop::Deadline);
-        bench.fails(call, ErrorKind::Deadline);
+fn next(harness: &mut Harness, of: ClockId) -> Option<CallResult> {
+    let call = harness.call(Call::NextClockEventOf(of));
+    if harness.is_waiting(call) {
+        harness.stop(call, Stop::Deadline);
+        harness.fails(call, ErrorKind::Deadline);
         return None;
     }
-    Some(bench.result(call).unwrap())
+    Some(harness.result(call).unwrap())
 }
 
 // rule: K-3, B-9
 #[test]
 fn a_clock_with_a_reader_of_its_own_is_read_by_nobody_else() {
-    let (mut bench, conn) = following();
-    bench.execute("USE e;");
-    bench.follow(conn, "e", clock(3, paced()));
-    assert!(bench.engine.hold_clock("nowhere").is_none());
-    let own = bench.engine.hold_clock("d").unwrap();
+    let (mut harness, conn) = following();
+    harness.execute("USE e;");
+    harness.follow(conn, "e", clock(3, paced()));
+    assert!(harness.engine.hold_clock("nowhere").is_none());
+    let own = harness.engine.hold_clock("d").unwrap();
     for tick in 1..=3 {
-        bench.frame(conn, clock_ticked("d", 7, tick));
-        bench.frame(conn, clock_ticked("e", 3, tick));
+        harness.frame(conn, clock_ticked("d", 7, tick));
+        harness.frame(conn, clock_ticked("e", 3, tick));
     }
-    let others = bench.clock_events();
+    let others = harness.clock_events();
     assert_eq!(others.len(), 1, "{others:?}");
     assert_eq!((&*others[0].domain, tick_of(&others[0])), ("e", (3, 3)));
-    let newest = next(&mut bench, own);
-    assert!(matches!(newest, Some(Done::ClockEvent(event)) if tick_of(&event) == (7, 3)));
-    assert!(next(&mut bench, own).is_none());
+    let newest = next(&mut harness, own);
+    assert!(matches!(newest, Some(CallResult::ClockEvent(event)) if tick_of(&event) == (7, 3)));
+    assert!(next(&mut harness, own).is_none());
     // Without its reader, its events are for whoever reads those of the session.
-    bench.frame(conn, clock_ticked("d", 7, 4));
-    bench.engine.release_clock(bench.time(), own);
-    assert_eq!(tick_of(&bench.clock_event()), (7, 4));
+    harness.frame(conn, clock_ticked("d", 7, 4));
+    harness.engine.release_clock(harness.time(), own);
+    assert_eq!(tick_of(&harness.clock_event()), (7, 4));
 }
 
 // rule: K-2, K-3
 #[test]
 fn a_reader_of_a_clock_is_over_with_its_attachment() {
     for detached in [false, true] {
-        let (mut bench, conn) = following();
-        let own = bench.engine.hold_clock("d").unwrap();
-        bench.frame(conn, clock_ticked("d", 7, 1));
+        let (mut harness, conn) = following();
+        let own = harness.engine.hold_clock("d").unwrap();
+        harness.frame(conn, clock_ticked("d", 7, 1));
         if detached {
-            let (detach, ..) = bench.execute(DETACH);
-            let (id, _) = bench.clock_detach(conn);
-            bench.reply(conn, id, clock_detached("d"));
-            bench.outcome(detach);
+            let (detach, ..) = harness.execute(DETACH);
+            let (id, _) = harness.clock_detach(conn);
+            harness.reply(conn, id, clock_detached("d"));
+            harness.outcome(detach);
         } else {
-            bench.frame(conn, clock_ended("d"));
-            let end = next(&mut bench, own);
+            harness.frame(conn, clock_ended("d"));
+            let end = next(&mut harness, own);
             assert!(
-                matches!(&end, Some(Done::ClockEvent(event)) if matches!(event.kind, ClockEventKind::Ended(_))),
+                matches!(&end, Some(CallResult::ClockEvent(event)) if matches!(event.kind, ClockEventKind::Ended(_))),
                 "{end:?}"
             );
         }
-        assert!(matches!(next(&mut bench, own), Some(Done::Over)));
+        assert!(matches!(next(&mut harness, own), Some(CallResult::Over)));
         // What is attached next is another one.
-        bench.follow(conn, "d", clock(8, paced()));
-        bench.frame(conn, clock_ticked("d", 8, 1));
-        assert!(matches!(next(&mut bench, own), Some(Done::Over)));
-        assert_eq!(tick_of(&bench.clock_event()), (8, 1));
+        harness.follow(conn, "d", clock(8, paced()));
+        harness.frame(conn, clock_ticked("d", 8, 1));
+        assert!(matches!(next(&mut harness, own), Some(CallResult::Over)));
+        assert_eq!(tick_of(&harness.clock_event()), (8, 1));
     }
 }
 
 // ---- sleeping
 
 /// A sleep of so many nanoseconds by the clock as it is known now.
-fn sleep(bench: &mut Bench, time: u64) -> CallId {
-    let planned = bench.engine.domain_clock("d").unwrap();
-    let now = i64::try_from(bench.time().unix_millis).unwrap() * 1_000_000;
-    bench.call(Call::SleepUntil(planned, now + time as i64))
+fn sleep(harness: &mut Harness, time: u64) -> CallId {
+    let planned = harness.engine.domain_clock("d").unwrap();
+    let now = i64::try_from(harness.time().unix_millis).unwrap() * 1_000_000;
+    harness.call(Call::SleepUntil(planned, now + time as i64))
 }
 
-fn came(bench: &mut Bench, sleeper: CallId) -> bool {
-    match bench.result(sleeper) {
-        Ok(Done::Slept(came)) => came,
+fn came(harness: &mut Harness, sleeper: CallId) -> bool {
+    match harness.result(sleeper) {
+        Ok(CallResult::Slept(came)) => came,
         other => panic!("{other:?}"),
     }
 }
@@ -1706,18 +1719,22 @@ fn came(bench: &mut Bench, sleeper: CallId) -> bool {
 // rule: B-11
 #[test]
 fn a_sleep_ends_with_its_time() {
-    let (mut bench, conn) = following();
-    let sleeper = sleep(&mut bench, 5 * SEC);
-    bench.pass(5 * SEC - MS);
+    let (mut harness, conn) = following();
+    let sleeper = sleep(&mut harness, 5 * SEC);
+    harness.pass(5 * SEC - MS);
     // Ticks and the same clock again change nothing.
-    bench.frame(conn, clock_ticked("d", 7, 1));
-    bench.frame(conn, clock_observed("d", clock(7, paced())));
-    assert!(bench.is_waiting(sleeper));
-    bench.pass(MS);
-    assert!(came(&mut bench, sleeper));
-    let past = sleep(&mut bench, 0);
-    assert!(came(&mut bench, past));
-    assert_eq!(bench.clock_events().len(), 2, "the sleeper reads no event");
+    harness.frame(conn, clock_ticked("d", 7, 1));
+    harness.frame(conn, clock_observed("d", clock(7, paced())));
+    assert!(harness.is_waiting(sleeper));
+    harness.pass(MS);
+    assert!(came(&mut harness, sleeper));
+    let past = sleep(&mut harness, 0);
+    assert!(came(&mut harness, past));
+    assert_eq!(
+        harness.clock_events().len(),
+        2,
+        "the sleeper reads no event"
+    );
 }
 
 // rule: B-11
@@ -1729,38 +1746,38 @@ fn a_sleep_ends_with_the_clock_that_it_is_by() {
         clock_ended("d"),
     ];
     for frame in frames {
-        let (mut bench, conn) = following();
-        let sleeper = sleep(&mut bench, 60 * SEC);
-        bench.frame(conn, frame);
-        assert!(!came(&mut bench, sleeper));
+        let (mut harness, conn) = following();
+        let sleeper = sleep(&mut harness, 60 * SEC);
+        harness.frame(conn, frame);
+        assert!(!came(&mut harness, sleeper));
     }
-    let (mut bench, conn) = following();
-    let sleeper = sleep(&mut bench, 60 * SEC);
-    bench.lose(conn);
-    assert!(!came(&mut bench, sleeper));
+    let (mut harness, conn) = following();
+    let sleeper = sleep(&mut harness, 60 * SEC);
+    harness.lose(conn);
+    assert!(!came(&mut harness, sleeper));
 }
 
 // rule: B-11, K-5
 #[test]
 fn a_sleep_by_a_lost_clock_begins_once_it_is_known_again() {
     for generation in [7, 8] {
-        let (mut bench, conn) = following();
-        bench.lose(conn);
-        let sleeper = sleep(&mut bench, 0);
-        assert!(bench.is_waiting(sleeper));
-        let conn = bench.reconnected();
-        let (id, _) = bench.clock_attach(conn);
-        bench.reply(conn, id, clock_attached("d", clock(generation, paced())));
-        assert_eq!(came(&mut bench, sleeper), generation == 7);
+        let (mut harness, conn) = following();
+        harness.lose(conn);
+        let sleeper = sleep(&mut harness, 0);
+        assert!(harness.is_waiting(sleeper));
+        let conn = harness.reconnected();
+        let (id, _) = harness.clock_attach(conn);
+        harness.reply(conn, id, clock_attached("d", clock(generation, paced())));
+        assert_eq!(came(&mut harness, sleeper), generation == 7);
     }
 }
 
 // rule: B-11
 #[test]
 fn nobody_sleeps_by_a_clock_without_time() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let stopped = DomainClockObservedState::StoppedDomainClock;
-    bench.follow(conn, "d", clock(7, stopped));
-    let sleeper = sleep(&mut bench, 0);
-    bench.fails(sleeper, ErrorKind::Type);
+    harness.follow(conn, "d", clock(7, stopped));
+    let sleeper = sleep(&mut harness, 0);
+    harness.fails(sleeper, ErrorKind::Type);
 }

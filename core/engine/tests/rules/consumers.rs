@@ -1,45 +1,45 @@
 //! Consumers, their deliveries and settlements: EC-1 to EC-6, B-15, B-16.
 
 use nervix_engine::{
-    Call, CallId, ConnId, Decision, Done, EndpointId, EndpointState, ErrorKind, OpenRefusal,
+    Call, CallId, CallResult, ConnId, Decision, EndpointId, EndpointState, ErrorKind, OpenRefusal,
     ReopenReason, Role, Settlement, Stop,
 };
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::{Bench, REQUEST_TIMEOUT};
+use crate::harness::{Harness, REQUEST_TIMEOUT};
 
-fn consuming() -> (Bench, ConnId, EndpointId, u64) {
-    let (mut bench, conn) = Bench::connected();
-    let (consumer, wire) = bench.consumer(conn);
-    (bench, conn, consumer, wire)
+fn consuming() -> (Harness, ConnId, EndpointId, u64) {
+    let (mut harness, conn) = Harness::connected();
+    let (consumer, wire) = harness.consumer(conn);
+    (harness, conn, consumer, wire)
 }
 
 /// Reads the interruption of a lost session and asks again; the next session, and the request that restores.
 fn restoring(
-    bench: &mut Bench,
+    harness: &mut Harness,
     conn: ConnId,
     consumer: EndpointId,
 ) -> (ConnId, CallId, u64, OpenEmitterRequest) {
-    bench.lose(conn);
-    let call = bench.call(Call::NextDelivery(consumer));
-    bench.fails(call, ErrorKind::Interrupted);
-    let call = bench.call(Call::NextDelivery(consumer));
-    assert!(bench.is_waiting(call));
-    let conn = bench.reconnected();
-    let (wire, open) = bench.open_emitter(conn);
+    harness.lose(conn);
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.fails(call, ErrorKind::Interrupted);
+    let call = harness.call(Call::NextDelivery(consumer));
+    assert!(harness.is_waiting(call));
+    let conn = harness.reconnected();
+    let (wire, open) = harness.open_emitter(conn);
     (conn, call, wire, open)
 }
 
-fn is_over(bench: &mut Bench, consumer: EndpointId, reason: ReopenReason) {
+fn is_over(harness: &mut Harness, consumer: EndpointId, reason: ReopenReason) {
     assert_eq!(
-        bench.engine.endpoint_state(consumer),
+        harness.engine.endpoint_state(consumer),
         EndpointState::ReopenRequired
     );
-    assert_eq!(bench.engine.reopen_reason(consumer).unwrap().0, reason);
-    let call = bench.call(Call::NextDelivery(consumer));
-    bench.fails(call, ErrorKind::ReopenRequired);
+    assert_eq!(harness.engine.reopen_reason(consumer).unwrap().0, reason);
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.fails(call, ErrorKind::ReopenRequired);
 }
 
 fn closes(messages: &[ClientMessage], wire: u64) -> usize {
@@ -54,11 +54,11 @@ fn closes(messages: &[ClientMessage], wire: u64) -> usize {
 // rule: EC-1, B-12
 #[test]
 fn an_open_says_exactly_what_it_expects() {
-    let (mut bench, conn) = Bench::connected();
-    let mut wanted = Bench::wanted("orders");
+    let (mut harness, conn) = Harness::connected();
+    let mut wanted = Harness::wanted("orders");
     wanted.fields[0].sensitive = true;
-    let call = bench.call(Call::Open(Role::Consumer, wanted.clone()));
-    let (wire, open) = bench.open_emitter(conn);
+    let call = harness.call(Call::Open(Role::Consumer, wanted.clone()));
+    let (wire, open) = harness.open_emitter(conn);
     assert_eq!((&*open.domain, &*open.emitter), ("d", "orders"));
     assert_eq!(open.expected_fields, wanted.fields);
     assert_eq!(open.max_outstanding_batches, wanted.batches);
@@ -66,8 +66,8 @@ fn an_open_says_exactly_what_it_expects() {
     let mut opened = emitter("d", "orders");
     opened.fields = wanted.fields.clone();
     opened.window = ConsumerWindow::SequentialConsumerWindow;
-    bench.reply(conn, wire, consumer_opened(opened.clone()));
-    let Ok(Done::Endpoint(id, contract)) = bench.result(call) else {
+    harness.reply(conn, wire, consumer_opened(opened.clone()));
+    let Ok(CallResult::Endpoint(id, contract)) = harness.result(call) else {
         panic!()
     };
     assert_eq!(contract.schema.fields, wanted.fields);
@@ -77,9 +77,9 @@ fn an_open_says_exactly_what_it_expects() {
         (contract.max_batch_bytes, contract.max_batch_rows),
         (1000, 100)
     );
-    assert_eq!(bench.engine.endpoint_state(id), EndpointState::Active);
+    assert_eq!(harness.engine.endpoint_state(id), EndpointState::Active);
     // Nothing is read for a host that asks for nothing.
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
 }
 
 // rule: EC-1, B-12
@@ -132,133 +132,133 @@ fn every_refusal_is_told() {
         ),
     ];
     for (wire, expected) in cases {
-        let (mut bench, conn) = Bench::connected();
-        let call = bench.open(Role::Consumer, "e");
-        let (id, _) = bench.open_emitter(conn);
-        bench.reply(conn, id, consumer_refused(wire));
-        let error = bench.fails(call, ErrorKind::Rejected);
+        let (mut harness, conn) = Harness::connected();
+        let call = harness.open(Role::Consumer, "e");
+        let (id, _) = harness.open_emitter(conn);
+        harness.reply(conn, id, consumer_refused(wire));
+        let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.refusal, Some(expected));
-        bench.pass(5 * SEC);
-        bench.sends_nothing(conn);
+        harness.pass(5 * SEC);
+        harness.sends_nothing(conn);
     }
 }
 
 // rule: EC-1
 #[test]
 fn an_open_nobody_waited_for_is_released() {
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.open(Role::Consumer, "e");
-    let (wire, _) = bench.open_emitter(conn);
-    bench.stop(call, Stop::Deadline);
-    bench.fails(call, ErrorKind::Deadline);
-    let mut sent = bench.all_sent(conn);
-    bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-    sent.extend(bench.all_sent(conn));
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.open(Role::Consumer, "e");
+    let (wire, _) = harness.open_emitter(conn);
+    harness.stop(call, Stop::Deadline);
+    harness.fails(call, ErrorKind::Deadline);
+    let mut sent = harness.all_sent(conn);
+    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    sent.extend(harness.all_sent(conn));
     assert_eq!(closes(&sent, wire), 1, "{sent:?}");
 }
 
 // rule: EC-2
 #[test]
 fn a_parked_read_holds_nothing_back() {
-    let (mut bench, conn, consumer, wire) = consuming();
-    let (producer, _) = bench.producer(conn);
-    bench.follow(conn, "d", clock(7, paced()));
-    let earlier = bench.deliver(conn, consumer, 1, 1);
-    let call = bench.call(Call::NextDelivery(consumer));
-    let (read, of) = bench.read(conn);
+    let (mut harness, conn, consumer, wire) = consuming();
+    let (producer, _) = harness.producer(conn);
+    harness.follow(conn, "d", clock(7, paced()));
+    let earlier = harness.deliver(conn, consumer, 1, 1);
+    let call = harness.call(Call::NextDelivery(consumer));
+    let (read, of) = harness.read(conn);
     assert_eq!(of, wire);
-    let submission = bench.submit(producer, 1);
-    let (request, ..) = bench.batch(conn);
-    bench.reply(conn, request, batch_completed());
-    bench.rejoin(producer, submission);
-    bench.frame(conn, clock_ticked("d", 7, 1));
-    bench.clock_event();
-    let settle = bench.settle(&earlier, Decision::Ack);
-    let (id, _) = bench.settlement(conn);
-    bench.reply(conn, id, settled(EmitterSettlement::Confirmed));
-    assert_eq!(bench.settled(settle), Settlement::Confirmed);
-    let (command, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, completed(&reference));
-    bench.outcome(command);
-    assert!(bench.is_waiting(call));
-    bench.reply(conn, read, delivery(2, 2));
-    assert_eq!(bench.delivery(call).identity, sixteen(2));
+    let submission = harness.submit(producer, 1);
+    let (request, ..) = harness.batch(conn);
+    harness.reply(conn, request, batch_completed());
+    harness.rejoin(producer, submission);
+    harness.frame(conn, clock_ticked("d", 7, 1));
+    harness.clock_event();
+    let settle = harness.settle(&earlier, Decision::Ack);
+    let (id, _) = harness.settlement(conn);
+    harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+    assert_eq!(harness.settled(settle), Settlement::Confirmed);
+    let (command, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, completed(&reference));
+    harness.outcome(command);
+    assert!(harness.is_waiting(call));
+    harness.reply(conn, read, delivery(2, 2));
+    assert_eq!(harness.delivery(call).identity, sixteen(2));
 }
 
 // rule: EC-2
 #[test]
 fn one_read_is_parked_and_an_abandoned_one_serves_the_next() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let first = bench.call(Call::NextDelivery(consumer));
-    let (read, _) = bench.read(conn);
-    bench.stop(first, Stop::Cancelled);
-    bench.fails(first, ErrorKind::Cancelled);
-    bench.sends_nothing(conn);
-    let second = bench.call(Call::NextDelivery(consumer));
-    bench.sends_nothing(conn);
-    bench.reply(conn, read, delivery(1, 1));
-    assert_eq!(bench.delivery(second).reference, sixteen(1));
+    let (mut harness, conn, consumer, _) = consuming();
+    let first = harness.call(Call::NextDelivery(consumer));
+    let (read, _) = harness.read(conn);
+    harness.stop(first, Stop::Cancelled);
+    harness.fails(first, ErrorKind::Cancelled);
+    harness.sends_nothing(conn);
+    let second = harness.call(Call::NextDelivery(consumer));
+    harness.sends_nothing(conn);
+    harness.reply(conn, read, delivery(1, 1));
+    assert_eq!(harness.delivery(second).reference, sixteen(1));
     // And when the answer came while nobody waited.
-    let third = bench.call(Call::NextDelivery(consumer));
-    let (read, _) = bench.read(conn);
-    bench.stop(third, Stop::Deadline);
-    bench.fails(third, ErrorKind::Deadline);
-    bench.reply(conn, read, delivery(2, 2));
-    bench.sends_nothing(conn);
-    let fourth = bench.call(Call::NextDelivery(consumer));
-    assert_eq!(bench.delivery(fourth).reference, sixteen(2));
+    let third = harness.call(Call::NextDelivery(consumer));
+    let (read, _) = harness.read(conn);
+    harness.stop(third, Stop::Deadline);
+    harness.fails(third, ErrorKind::Deadline);
+    harness.reply(conn, read, delivery(2, 2));
+    harness.sends_nothing(conn);
+    let fourth = harness.call(Call::NextDelivery(consumer));
+    assert_eq!(harness.delivery(fourth).reference, sixteen(2));
 }
 
 // rule: EC-2
 #[test]
 fn several_waiters_are_served_in_turn() {
-    let (mut bench, conn, consumer, _) = consuming();
+    let (mut harness, conn, consumer, _) = consuming();
     let calls: Vec<_> = (0..3)
-        .map(|_| bench.call(Call::NextDelivery(consumer)))
+        .map(|_| harness.call(Call::NextDelivery(consumer)))
         .collect();
     for (number, call) in calls.into_iter().enumerate() {
-        let (read, _) = bench.read(conn);
-        bench.sends_nothing(conn);
-        bench.reply(conn, read, delivery(number as u64, number as u64));
-        assert_eq!(bench.delivery(call).identity, sixteen(number as u64));
+        let (read, _) = harness.read(conn);
+        harness.sends_nothing(conn);
+        harness.reply(conn, read, delivery(number as u64, number as u64));
+        assert_eq!(harness.delivery(call).identity, sixteen(number as u64));
     }
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
 }
 
 // rule: EC-2, T-8
 #[test]
 fn a_parked_read_outlives_the_request_timeout() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let call = bench.call(Call::NextDelivery(consumer));
-    let (read, _) = bench.read(conn);
-    assert_eq!(bench.quiet(conn, 10 * REQUEST_TIMEOUT), []);
-    assert!(bench.is_waiting(call) && !bench.is_reset(conn));
-    bench.reply(conn, read, delivery(1, 1));
-    bench.delivery(call);
+    let (mut harness, conn, consumer, _) = consuming();
+    let call = harness.call(Call::NextDelivery(consumer));
+    let (read, _) = harness.read(conn);
+    assert_eq!(harness.quiet(conn, 10 * REQUEST_TIMEOUT), []);
+    assert!(harness.is_waiting(call) && !harness.is_reset(conn));
+    harness.reply(conn, read, delivery(1, 1));
+    harness.delivery(call);
     // A connection that swallows everything is noticed all the same.
-    let call = bench.call(Call::NextDelivery(consumer));
-    bench.pass(2 * REQUEST_TIMEOUT + SEC);
-    assert!(bench.is_reset(conn));
-    bench.fails(call, ErrorKind::Interrupted);
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.pass(2 * REQUEST_TIMEOUT + SEC);
+    assert!(harness.is_reset(conn));
+    harness.fails(call, ErrorKind::Interrupted);
 }
 
 // rule: B-16, EC-3
 #[test]
 fn one_of_the_waiting_reads_is_told_of_an_interruption_and_the_others_read_on() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let [first, second, third] = [(); 3].map(|()| bench.call(Call::NextDelivery(consumer)));
-    let (_, _) = bench.read(conn);
-    bench.lose(conn);
-    bench.fails(first, ErrorKind::Interrupted);
-    assert!(bench.is_waiting(second) && bench.is_waiting(third));
-    let conn = bench.reconnected();
-    let (wire, _) = bench.open_emitter(conn);
-    bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    let (mut harness, conn, consumer, _) = consuming();
+    let [first, second, third] = [(); 3].map(|()| harness.call(Call::NextDelivery(consumer)));
+    let (_, _) = harness.read(conn);
+    harness.lose(conn);
+    harness.fails(first, ErrorKind::Interrupted);
+    assert!(harness.is_waiting(second) && harness.is_waiting(third));
+    let conn = harness.reconnected();
+    let (wire, _) = harness.open_emitter(conn);
+    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
     for (call, identity) in [(second, 1), (third, 2)] {
-        let (read, _) = bench.read(conn);
-        bench.reply(conn, read, delivery(identity, identity));
-        bench.delivery(call);
+        let (read, _) = harness.read(conn);
+        harness.reply(conn, read, delivery(identity, identity));
+        harness.delivery(call);
     }
 }
 
@@ -269,16 +269,16 @@ fn a_read_that_was_not_admitted_is_sent_again_after_growing_waits() {
         RequestRejection::TooManyRequestsInFlight,
         RequestRejection::ServerBusy,
     ] {
-        let (mut bench, conn, consumer, wire) = consuming();
-        let call = bench.call(Call::NextDelivery(consumer));
-        let (mut read, _) = bench.read(conn);
+        let (mut harness, conn, consumer, wire) = consuming();
+        let call = harness.call(Call::NextDelivery(consumer));
+        let (mut read, _) = harness.read(conn);
         let mut waits = Vec::new();
         for _ in 0..4 {
-            bench.reply(conn, read, rejected(rejection));
-            assert!(bench.is_waiting(call));
-            let since = bench.now;
+            harness.reply(conn, read, rejected(rejection));
+            assert!(harness.is_waiting(call));
+            let since = harness.now;
             read = loop {
-                if let Some(message) = bench.quiet(conn, 5 * MS).pop() {
+                if let Some(message) = harness.quiet(conn, 5 * MS).pop() {
                     assert_eq!(
                         message.request,
                         ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
@@ -287,24 +287,24 @@ fn a_read_that_was_not_admitted_is_sent_again_after_growing_waits() {
                     );
                     break message.request_id;
                 }
-                assert!(bench.now - since < 10 * SEC);
+                assert!(harness.now - since < 10 * SEC);
             };
-            waits.push(bench.now - since);
+            waits.push(harness.now - since);
         }
         assert!(waits[0] >= 20 * MS && waits[3] > waits[0], "{waits:?}");
-        bench.reply(conn, read, delivery(1, 1));
-        bench.delivery(call);
-        bench.sends_nothing(conn);
+        harness.reply(conn, read, delivery(1, 1));
+        harness.delivery(call);
+        harness.sends_nothing(conn);
     }
 }
 
 // rule: EC-3
 #[test]
 fn a_delivery_is_told_as_it_came() {
-    let (mut bench, conn, consumer, _) = consuming();
+    let (mut harness, conn, consumer, _) = consuming();
     for fingerprint in [None, Some([9; 32])] {
-        let call = bench.call(Call::NextDelivery(consumer));
-        let (read, _) = bench.read(conn);
+        let call = harness.call(Call::NextDelivery(consumer));
+        let (read, _) = harness.read(conn);
         let mut body = delivery(5, 6);
         if let ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
             disposition: ReadEmitterDisposition::EmitterBatchReceived(received),
@@ -313,8 +313,8 @@ fn a_delivery_is_told_as_it_came() {
         {
             received.branch_fingerprint = fingerprint;
         }
-        bench.reply(conn, read, body);
-        let delivery = bench.delivery(call);
+        harness.reply(conn, read, body);
+        let delivery = harness.delivery(call);
         assert_eq!(delivery.consumer, consumer);
         assert_eq!(
             (delivery.identity, delivery.reference),
@@ -330,32 +330,32 @@ fn a_delivery_is_told_as_it_came() {
 // rule: EC-3, EC-5, B-16
 #[test]
 fn an_attachment_that_ended_is_an_interruption_and_a_fresh_open() {
-    let (mut bench, conn, consumer, wire) = consuming();
-    let before = bench.deliver(conn, consumer, 1, 1);
-    let call = bench.call(Call::NextDelivery(consumer));
-    let (read, _) = bench.read(conn);
-    bench.reply(conn, read, consumer_ended());
-    bench.fails(call, ErrorKind::Interrupted);
+    let (mut harness, conn, consumer, wire) = consuming();
+    let before = harness.deliver(conn, consumer, 1, 1);
+    let call = harness.call(Call::NextDelivery(consumer));
+    let (read, _) = harness.read(conn);
+    harness.reply(conn, read, consumer_ended());
+    harness.fails(call, ErrorKind::Interrupted);
     assert!(matches!(
-        bench.engine.endpoint_state(consumer),
+        harness.engine.endpoint_state(consumer),
         EndpointState::Interrupted | EndpointState::Restoring
     ));
-    let settle = bench.settle(&before, Decision::Ack);
-    bench.fails(settle, ErrorKind::Rejected);
-    let call = bench.call(Call::NextDelivery(consumer));
-    bench.pass(5 * SEC);
-    let (again, open) = bench.open_emitter(conn);
+    let settle = harness.settle(&before, Decision::Ack);
+    harness.fails(settle, ErrorKind::Rejected);
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.pass(5 * SEC);
+    let (again, open) = harness.open_emitter(conn);
     assert_ne!(again, wire);
     assert_eq!(open.emitter, "e");
-    bench.reply(conn, again, consumer_opened(emitter("d", "e")));
-    let (read, of) = bench.read(conn);
+    harness.reply(conn, again, consumer_opened(emitter("d", "e")));
+    let (read, of) = harness.read(conn);
     assert_eq!(of, again);
-    bench.reply(conn, read, delivery(1, 2));
-    assert_eq!(bench.delivery(call).identity, sixteen(1));
-    assert!(!bench.is_reset(conn));
-    let settle = bench.settle(&before, Decision::Ack);
-    bench.fails(settle, ErrorKind::Rejected);
-    bench.sends_nothing(conn);
+    harness.reply(conn, read, delivery(1, 2));
+    assert_eq!(harness.delivery(call).identity, sixteen(1));
+    assert!(!harness.is_reset(conn));
+    let settle = harness.settle(&before, Decision::Ack);
+    harness.fails(settle, ErrorKind::Rejected);
+    harness.sends_nothing(conn);
 }
 
 // rule: EC-4, B-15, N-6
@@ -382,18 +382,18 @@ fn a_settlement_says_what_the_host_decided() {
     ];
     for (decision, sent, reason) in decisions {
         for (answer, expected) in answers {
-            let (mut bench, conn, consumer, wire) = consuming();
-            let delivery = bench.deliver(conn, consumer, 1, 77);
-            let call = bench.settle(&delivery, decision.clone());
-            let (id, settle) = bench.settlement(conn);
+            let (mut harness, conn, consumer, wire) = consuming();
+            let delivery = harness.deliver(conn, consumer, 1, 77);
+            let call = harness.settle(&delivery, decision.clone());
+            let (id, settle) = harness.settlement(conn);
             assert_eq!(settle.consumer, wire);
             assert_eq!(settle.reference, sixteen(77));
             assert_eq!((settle.decision, &*settle.reason), (sent, reason));
-            bench.pass(SEC);
-            assert!(bench.is_waiting(call), "nothing is confirmed yet");
-            bench.reply(conn, id, settled(answer));
-            assert_eq!(bench.settled(call), expected);
-            bench.sends_nothing(conn);
+            harness.pass(SEC);
+            assert!(harness.is_waiting(call), "nothing is confirmed yet");
+            harness.reply(conn, id, settled(answer));
+            assert_eq!(harness.settled(call), expected);
+            harness.sends_nothing(conn);
         }
     }
 }
@@ -401,171 +401,171 @@ fn a_settlement_says_what_the_host_decided() {
 // rule: EC-4, N-6
 #[test]
 fn nothing_settles_by_itself() {
-    let (mut bench, conn, consumer, _) = consuming();
+    let (mut harness, conn, consumer, _) = consuming();
     for number in 0..3 {
-        drop(bench.deliver(conn, consumer, number, number));
+        drop(harness.deliver(conn, consumer, number, number));
     }
-    assert_eq!(bench.quiet(conn, 60 * SEC), []);
+    assert_eq!(harness.quiet(conn, 60 * SEC), []);
 }
 
 // rule: EC-4, B-15
 #[test]
 fn a_stopped_settlement_may_be_repeated() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let delivery = bench.deliver(conn, consumer, 1, 1);
-    let call = bench.settle(&delivery, Decision::Ack);
-    let (first, _) = bench.settlement(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    let again = bench.settle(&delivery, Decision::Ack);
-    bench.reply(conn, first, settled(EmitterSettlement::Confirmed));
-    for message in bench.all_sent(conn) {
+    let (mut harness, conn, consumer, _) = consuming();
+    let delivery = harness.deliver(conn, consumer, 1, 1);
+    let call = harness.settle(&delivery, Decision::Ack);
+    let (first, _) = harness.settlement(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    let again = harness.settle(&delivery, Decision::Ack);
+    harness.reply(conn, first, settled(EmitterSettlement::Confirmed));
+    for message in harness.all_sent(conn) {
         let answer = match message.request {
             ClientRequest::SettleEmitterBatchRequest(_) => settled(EmitterSettlement::Confirmed),
             ClientRequest::CancelRequest(_) => cancel_outcome(first, CancelState::NotInFlight),
             other => panic!("{other:?}"),
         };
-        bench.reply(conn, message.request_id, answer);
+        harness.reply(conn, message.request_id, answer);
     }
-    assert_eq!(bench.settled(again), Settlement::Confirmed);
+    assert_eq!(harness.settled(again), Settlement::Confirmed);
 }
 
 // rule: EC-5
 #[test]
 fn the_same_batch_may_come_again_under_a_new_reference() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let first = bench.deliver(conn, consumer, 1, 1);
-    let second = bench.deliver(conn, consumer, 1, 2);
+    let (mut harness, conn, consumer, _) = consuming();
+    let first = harness.deliver(conn, consumer, 1, 1);
+    let second = harness.deliver(conn, consumer, 1, 2);
     assert_eq!(
         (first.identity, &first.batch),
         (second.identity, &second.batch)
     );
-    let stale = bench.settle(&first, Decision::Ack);
-    let (id, settle) = bench.settlement(conn);
+    let stale = harness.settle(&first, Decision::Ack);
+    let (id, settle) = harness.settlement(conn);
     assert_eq!(settle.reference, sixteen(1));
-    bench.reply(conn, id, settled(EmitterSettlement::StaleReference));
-    assert_eq!(bench.settled(stale), Settlement::StaleReference);
-    let fresh = bench.settle(&second, Decision::Ack);
-    let (id, settle) = bench.settlement(conn);
+    harness.reply(conn, id, settled(EmitterSettlement::StaleReference));
+    assert_eq!(harness.settled(stale), Settlement::StaleReference);
+    let fresh = harness.settle(&second, Decision::Ack);
+    let (id, settle) = harness.settlement(conn);
     assert_eq!(settle.reference, sixteen(2));
-    bench.reply(conn, id, settled(EmitterSettlement::Confirmed));
-    assert_eq!(bench.settled(fresh), Settlement::Confirmed);
+    harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+    assert_eq!(harness.settled(fresh), Settlement::Confirmed);
 }
 
 // rule: EC-5, EC-6, B-16
 #[test]
 fn a_lost_session_is_told_once_before_anything_new() {
     for waiting in [false, true] {
-        let (mut bench, conn, consumer, _) = consuming();
-        let old = bench.deliver(conn, consumer, 1, 1);
-        let call = waiting.then(|| bench.call(Call::NextDelivery(consumer)));
-        bench.lose(conn);
+        let (mut harness, conn, consumer, _) = consuming();
+        let old = harness.deliver(conn, consumer, 1, 1);
+        let call = waiting.then(|| harness.call(Call::NextDelivery(consumer)));
+        harness.lose(conn);
         assert_eq!(
-            bench.engine.endpoint_state(consumer),
+            harness.engine.endpoint_state(consumer),
             EndpointState::Interrupted
         );
-        let call = call.unwrap_or_else(|| bench.call(Call::NextDelivery(consumer)));
-        bench.fails(call, ErrorKind::Interrupted);
-        let settle = bench.settle(&old, Decision::Ack);
-        bench.fails(settle, ErrorKind::Rejected);
-        let call = bench.call(Call::NextDelivery(consumer));
-        let conn = bench.reconnected();
-        let (wire, _) = bench.open_emitter(conn);
+        let call = call.unwrap_or_else(|| harness.call(Call::NextDelivery(consumer)));
+        harness.fails(call, ErrorKind::Interrupted);
+        let settle = harness.settle(&old, Decision::Ack);
+        harness.fails(settle, ErrorKind::Rejected);
+        let call = harness.call(Call::NextDelivery(consumer));
+        let conn = harness.reconnected();
+        let (wire, _) = harness.open_emitter(conn);
         assert_eq!(
-            bench.engine.endpoint_state(consumer),
+            harness.engine.endpoint_state(consumer),
             EndpointState::Restoring
         );
-        bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-        let (read, of) = bench.read(conn);
+        harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+        let (read, of) = harness.read(conn);
         assert_eq!(of, wire);
-        bench.reply(conn, read, delivery(1, 9));
-        let new = bench.delivery(call);
+        harness.reply(conn, read, delivery(1, 9));
+        let new = harness.delivery(call);
         assert_eq!((new.identity, new.reference), (sixteen(1), sixteen(9)));
         // The old one is settled through nothing else.
-        let settle = bench.settle(&old, Decision::Ack);
-        bench.fails(settle, ErrorKind::Rejected);
-        bench.sends_nothing(conn);
-        let settle = bench.settle(&new, Decision::Ack);
-        let (id, asked) = bench.settlement(conn);
+        let settle = harness.settle(&old, Decision::Ack);
+        harness.fails(settle, ErrorKind::Rejected);
+        harness.sends_nothing(conn);
+        let settle = harness.settle(&new, Decision::Ack);
+        let (id, asked) = harness.settlement(conn);
         assert_eq!((asked.consumer, asked.reference), (wire, sixteen(9)));
-        bench.reply(conn, id, settled(EmitterSettlement::Confirmed));
-        bench.settled(settle);
+        harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+        harness.settled(settle);
     }
 }
 
 // rule: EC-2, EC-6, B-16
 #[test]
 fn a_delivery_read_for_nobody_dies_with_its_attachment() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let call = bench.call(Call::NextDelivery(consumer));
-    let (read, _) = bench.read(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.reply(conn, read, delivery(1, 1));
-    let (conn, call, wire, _) = restoring(&mut bench, conn, consumer);
-    bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-    assert!(bench.is_waiting(call));
-    let (read, _) = bench.read(conn);
-    bench.reply(conn, read, delivery(1, 2));
-    assert_eq!(bench.delivery(call).reference, sixteen(2));
+    let (mut harness, conn, consumer, _) = consuming();
+    let call = harness.call(Call::NextDelivery(consumer));
+    let (read, _) = harness.read(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.reply(conn, read, delivery(1, 1));
+    let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    assert!(harness.is_waiting(call));
+    let (read, _) = harness.read(conn);
+    harness.reply(conn, read, delivery(1, 2));
+    assert_eq!(harness.delivery(call).reference, sixteen(2));
 }
 
 // rule: EC-2, EC-5
 #[test]
 fn prefetch_holds_one_delivery() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let now = bench.time();
-    bench.engine.set_prefetch(now, consumer, true);
-    bench.pass(0);
-    let (read, _) = bench.read(conn);
-    bench.reply(conn, read, delivery(1, 1));
-    bench.sends_nothing(conn);
-    let call = bench.call(Call::NextDelivery(consumer));
-    let first = bench.delivery(call);
+    let (mut harness, conn, consumer, _) = consuming();
+    let now = harness.time();
+    harness.engine.set_prefetch(now, consumer, true);
+    harness.pass(0);
+    let (read, _) = harness.read(conn);
+    harness.reply(conn, read, delivery(1, 1));
+    harness.sends_nothing(conn);
+    let call = harness.call(Call::NextDelivery(consumer));
+    let first = harness.delivery(call);
     assert_eq!(first.identity, sixteen(1));
-    bench.pass(0);
-    let (read, _) = bench.read(conn);
-    bench.reply(conn, read, delivery(2, 2));
+    harness.pass(0);
+    let (read, _) = harness.read(conn);
+    harness.reply(conn, read, delivery(2, 2));
     // What was read before a gap is gone, and nothing comes before the gap is told.
-    bench.lose(conn);
-    let call = bench.call(Call::NextDelivery(consumer));
-    bench.fails(call, ErrorKind::Interrupted);
+    harness.lose(conn);
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.fails(call, ErrorKind::Interrupted);
 }
 
 // rule: EC-5, B-16
 #[test]
 fn every_loss_is_told() {
-    let (mut bench, conn, consumer, _) = consuming();
+    let (mut harness, conn, consumer, _) = consuming();
     let mut conn = conn;
     for round in 0..4 {
-        let (next, call, wire, _) = restoring(&mut bench, conn, consumer);
+        let (next, call, wire, _) = restoring(&mut harness, conn, consumer);
         conn = next;
         if round == 2 {
             // Lost before it was restored: a gap like any.
-            bench.lose(conn);
-            if !bench.is_waiting(call) {
-                bench.fails(call, ErrorKind::Interrupted);
-                let call = bench.call(Call::NextDelivery(consumer));
-                conn = bench.reconnected();
-                let (wire, _) = bench.open_emitter(conn);
-                bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-                let (read, _) = bench.read(conn);
-                bench.reply(conn, read, delivery(round, round));
-                bench.delivery(call);
+            harness.lose(conn);
+            if !harness.is_waiting(call) {
+                harness.fails(call, ErrorKind::Interrupted);
+                let call = harness.call(Call::NextDelivery(consumer));
+                conn = harness.reconnected();
+                let (wire, _) = harness.open_emitter(conn);
+                harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+                let (read, _) = harness.read(conn);
+                harness.reply(conn, read, delivery(round, round));
+                harness.delivery(call);
                 continue;
             }
-            conn = bench.reconnected();
-            let (wire, _) = bench.open_emitter(conn);
-            bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-            let (read, _) = bench.read(conn);
-            bench.reply(conn, read, delivery(round, round));
-            bench.delivery(call);
+            conn = harness.reconnected();
+            let (wire, _) = harness.open_emitter(conn);
+            harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+            let (read, _) = harness.read(conn);
+            harness.reply(conn, read, delivery(round, round));
+            harness.delivery(call);
             continue;
         }
-        bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-        let (read, _) = bench.read(conn);
-        bench.reply(conn, read, delivery(round, round));
-        bench.delivery(call);
+        harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+        let (read, _) = harness.read(conn);
+        harness.reply(conn, read, delivery(round, round));
+        harness.delivery(call);
     }
 }
 
@@ -595,14 +595,14 @@ fn an_endpoint_that_changed_needs_a_new_consumer() {
         (|o| o.max_batch_rows += 1, ReopenReason::ContractChanged),
     ];
     for (change, reason) in changes {
-        let (mut bench, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = restoring(&mut bench, conn, consumer);
+        let (mut harness, conn, consumer, _) = consuming();
+        let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
         let mut opened = emitter("d", "e");
         change(&mut opened);
-        bench.reply(conn, wire, consumer_opened(opened));
-        bench.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut bench, consumer, reason);
-        let sent = bench.quiet(conn, 0);
+        harness.reply(conn, wire, consumer_opened(opened));
+        harness.fails(call, ErrorKind::ReopenRequired);
+        is_over(&mut harness, consumer, reason);
+        let sent = harness.quiet(conn, 0);
         assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
     }
 }
@@ -630,37 +630,37 @@ fn a_refused_restoration_is_final_or_tried_again() {
         (EmitterOpenRefusal::InvalidLimits, ReopenReason::Refused),
     ];
     for (refusal, reason) in last {
-        let (mut bench, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = restoring(&mut bench, conn, consumer);
-        bench.reply(conn, wire, consumer_refused(refusal));
-        bench.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut bench, consumer, reason);
-        assert_eq!(bench.quiet(conn, 10 * SEC), []);
+        let (mut harness, conn, consumer, _) = consuming();
+        let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+        harness.reply(conn, wire, consumer_refused(refusal));
+        harness.fails(call, ErrorKind::ReopenRequired);
+        is_over(&mut harness, consumer, reason);
+        assert_eq!(harness.quiet(conn, 10 * SEC), []);
     }
-    let (mut bench, conn, consumer, _) = consuming();
-    let (conn, call, mut wire, _) = restoring(&mut bench, conn, consumer);
+    let (mut harness, conn, consumer, _) = consuming();
+    let (conn, call, mut wire, _) = restoring(&mut harness, conn, consumer);
     let mut waits = Vec::new();
     for _ in 0..5 {
-        bench.reply(
+        harness.reply(
             conn,
             wire,
             consumer_refused(EmitterOpenRefusal::EndpointUnavailable),
         );
-        let since = bench.now;
+        let since = harness.now;
         wire = loop {
-            assert!(bench.is_waiting(call));
-            if let Some(message) = bench.quiet(conn, 10 * MS).pop() {
+            assert!(harness.is_waiting(call));
+            if let Some(message) = harness.quiet(conn, 10 * MS).pop() {
                 break message.request_id;
             }
-            assert!(bench.now - since < 30 * SEC);
+            assert!(harness.now - since < 30 * SEC);
         };
-        waits.push(bench.now - since);
+        waits.push(harness.now - since);
     }
     assert!(waits[4] > waits[0], "{waits:?}");
-    bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-    let (read, _) = bench.read(conn);
-    bench.reply(conn, read, delivery(1, 1));
-    bench.delivery(call);
+    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    let (read, _) = harness.read(conn);
+    harness.reply(conn, read, delivery(1, 1));
+    harness.delivery(call);
 }
 
 // rule: EC-6
@@ -670,228 +670,234 @@ fn a_close_waits_for_its_reply_and_ends_what_waits() {
         EmitterCloseDisposition::Closed,
         EmitterCloseDisposition::NotOpen,
     ] {
-        let (mut bench, conn, consumer, wire) = consuming();
-        let unsettled = bench.deliver(conn, consumer, 1, 1);
-        let waiting = bench.call(Call::NextDelivery(consumer));
-        let (read, _) = bench.read(conn);
-        let close = bench.call(Call::Close(consumer));
-        let sent = bench.all_sent(conn);
+        let (mut harness, conn, consumer, wire) = consuming();
+        let unsettled = harness.deliver(conn, consumer, 1, 1);
+        let waiting = harness.call(Call::NextDelivery(consumer));
+        let (read, _) = harness.read(conn);
+        let close = harness.call(Call::Close(consumer));
+        let sent = harness.all_sent(conn);
         assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
-        assert!(bench.is_waiting(close));
-        let late = bench.call(Call::NextDelivery(consumer));
-        bench.fails(late, ErrorKind::Closed);
-        bench.reply(conn, read, consumer_ended());
-        bench.fails(waiting, ErrorKind::Closed);
-        bench.reply(conn, sent[0].request_id, consumer_closed(answer));
-        assert!(matches!(bench.result(close), Ok(Done::Closed)));
-        assert_eq!(bench.engine.endpoint_state(consumer), EndpointState::Closed);
-        let settle = bench.settle(&unsettled, Decision::Ack);
-        bench.fails(settle, ErrorKind::Rejected);
-        bench.sends_nothing(conn);
-        let again = bench.call(Call::Close(consumer));
-        assert!(matches!(bench.result(again), Ok(Done::Closed)));
+        assert!(harness.is_waiting(close));
+        let late = harness.call(Call::NextDelivery(consumer));
+        harness.fails(late, ErrorKind::Closed);
+        harness.reply(conn, read, consumer_ended());
+        harness.fails(waiting, ErrorKind::Closed);
+        harness.reply(conn, sent[0].request_id, consumer_closed(answer));
+        assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
+        assert_eq!(
+            harness.engine.endpoint_state(consumer),
+            EndpointState::Closed
+        );
+        let settle = harness.settle(&unsettled, Decision::Ack);
+        harness.fails(settle, ErrorKind::Rejected);
+        harness.sends_nothing(conn);
+        let again = harness.call(Call::Close(consumer));
+        assert!(matches!(harness.result(again), Ok(CallResult::Closed)));
     }
 }
 
 // rule: EC-6, C-6, C-8
 #[test]
 fn a_close_that_was_not_admitted_is_sent_again() {
-    let (mut bench, conn, consumer, wire) = consuming();
-    let unsettled = bench.deliver(conn, consumer, 1, 1);
-    let close = bench.call(Call::Close(consumer));
+    let (mut harness, conn, consumer, wire) = consuming();
+    let unsettled = harness.deliver(conn, consumer, 1, 1);
+    let close = harness.call(Call::Close(consumer));
     for _ in 0..3 {
-        let sent = bench.quiet(conn, 2 * SEC);
+        let sent = harness.quiet(conn, 2 * SEC);
         assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
-        bench.reply(
+        harness.reply(
             conn,
             sent[0].request_id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
-        assert!(bench.is_waiting(close), "the server still holds it");
-        let settle = bench.settle(&unsettled, Decision::Ack);
-        bench.fails(settle, ErrorKind::Rejected);
+        assert!(harness.is_waiting(close), "the server still holds it");
+        let settle = harness.settle(&unsettled, Decision::Ack);
+        harness.fails(settle, ErrorKind::Rejected);
     }
-    let sent = bench.quiet(conn, 2 * SEC);
-    bench.reply(
+    let sent = harness.quiet(conn, 2 * SEC);
+    harness.reply(
         conn,
         sent[0].request_id,
         consumer_closed(EmitterCloseDisposition::Closed),
     );
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
 }
 
 // rule: C-8, EC-6, N-6
 #[test]
 fn a_settlement_whose_answer_could_not_be_carried_is_uncertain() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let delivery = bench.deliver(conn, consumer, 1, 1);
-    let call = bench.settle(&delivery, Decision::Ack);
-    let (id, _) = bench.settlement(conn);
-    bench.reply(conn, id, rejected(RequestRejection::ReplyTooLarge));
-    bench.fails(call, ErrorKind::Uncertain);
+    let (mut harness, conn, consumer, _) = consuming();
+    let delivery = harness.deliver(conn, consumer, 1, 1);
+    let call = harness.settle(&delivery, Decision::Ack);
+    let (id, _) = harness.settlement(conn);
+    harness.reply(conn, id, rejected(RequestRejection::ReplyTooLarge));
+    harness.fails(call, ErrorKind::Uncertain);
 }
 
 // rule: EC-6, T-8
 #[test]
 fn a_close_that_a_silent_session_does_not_answer_ends_with_it() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let close = bench.call(Call::Close(consumer));
-    bench.pass(2 * REQUEST_TIMEOUT + SEC);
-    assert!(bench.is_reset(conn));
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
+    let (mut harness, conn, consumer, _) = consuming();
+    let close = harness.call(Call::Close(consumer));
+    harness.pass(2 * REQUEST_TIMEOUT + SEC);
+    assert!(harness.is_reset(conn));
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
 }
 
 // rule: EC-6
 #[test]
 fn a_freed_consumer_is_closed_without_waiting() {
-    let (mut bench, conn, consumer, wire) = consuming();
-    let unsettled = bench.deliver(conn, consumer, 1, 1);
-    let now = bench.time();
-    bench.engine.free_endpoint(now, consumer);
-    bench.pass(0);
-    let sent = bench.all_sent(conn);
+    let (mut harness, conn, consumer, wire) = consuming();
+    let unsettled = harness.deliver(conn, consumer, 1, 1);
+    let now = harness.time();
+    harness.engine.free_endpoint(now, consumer);
+    harness.pass(0);
+    let sent = harness.all_sent(conn);
     assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
-    bench.reply(
+    harness.reply(
         conn,
         sent[0].request_id,
         consumer_closed(EmitterCloseDisposition::Closed),
     );
-    let settle = bench.settle(&unsettled, Decision::Ack);
-    bench.fails(settle, ErrorKind::Rejected);
-    bench.sends_nothing(conn);
+    let settle = harness.settle(&unsettled, Decision::Ack);
+    harness.fails(settle, ErrorKind::Rejected);
+    harness.sends_nothing(conn);
 }
 
 // rule: EC-5, C-8
 #[test]
 fn a_restoration_that_the_server_calls_defective_is_not_sent_again() {
     for defect in DEFECTS {
-        let (mut bench, conn, consumer, _) = consuming();
-        let (conn, call, wire, _) = restoring(&mut bench, conn, consumer);
-        bench.reply(conn, wire, rejected(defect));
-        bench.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut bench, consumer, ReopenReason::ProtocolViolated);
-        assert_eq!(bench.quiet(conn, 30 * SEC), []);
+        let (mut harness, conn, consumer, _) = consuming();
+        let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+        harness.reply(conn, wire, rejected(defect));
+        harness.fails(call, ErrorKind::ReopenRequired);
+        is_over(&mut harness, consumer, ReopenReason::ProtocolViolated);
+        assert_eq!(harness.quiet(conn, 30 * SEC), []);
     }
 }
 
 // rule: EC-6
 #[test]
 fn a_close_wins_over_a_restoration_in_flight() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let (conn, call, wire, _) = restoring(&mut bench, conn, consumer);
-    let close = bench.call(Call::Close(consumer));
-    bench.fails(call, ErrorKind::Closed);
-    let mut sent = bench.all_sent(conn);
-    bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
-    sent.extend(bench.all_sent(conn));
+    let (mut harness, conn, consumer, _) = consuming();
+    let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
+    let close = harness.call(Call::Close(consumer));
+    harness.fails(call, ErrorKind::Closed);
+    let mut sent = harness.all_sent(conn);
+    harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
+    sent.extend(harness.all_sent(conn));
     assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
-    bench.reply(
+    harness.reply(
         conn,
         sent[0].request_id,
         consumer_closed(EmitterCloseDisposition::Closed),
     );
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
-    assert_eq!(bench.engine.endpoint_state(consumer), EndpointState::Closed);
-    assert_eq!(bench.quiet(conn, 5 * SEC), []);
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
+    assert_eq!(
+        harness.engine.endpoint_state(consumer),
+        EndpointState::Closed
+    );
+    assert_eq!(harness.quiet(conn, 5 * SEC), []);
 }
 
 // rule: EC-6, B-15, N-6
 #[test]
 fn a_settlement_whose_answer_is_lost_is_uncertain() {
     for violation in [false, true] {
-        let (mut bench, conn, consumer, _) = consuming();
-        let delivery = bench.deliver(conn, consumer, 1, 1);
-        let call = bench.settle(&delivery, Decision::Ack);
-        bench.settlement(conn);
+        let (mut harness, conn, consumer, _) = consuming();
+        let delivery = harness.deliver(conn, consumer, 1, 1);
+        let call = harness.settle(&delivery, Decision::Ack);
+        harness.settlement(conn);
         if violation {
-            bench.frame(conn, b"no frame");
+            harness.frame(conn, b"no frame");
         } else {
-            bench.lose(conn);
+            harness.lose(conn);
         }
-        let error = bench.fails(call, ErrorKind::Uncertain);
+        let error = harness.fails(call, ErrorKind::Uncertain);
         assert_eq!(error.reference, None, "no command");
-        let again = bench.settle(&delivery, Decision::Ack);
-        bench.fails(again, ErrorKind::Rejected);
+        let again = harness.settle(&delivery, Decision::Ack);
+        harness.fails(again, ErrorKind::Rejected);
     }
 }
 
 // rule: EC-6, D-1
 #[test]
 fn a_consumer_stays_on_its_session_when_commands_move() {
-    let (mut bench, conn, consumer, wire) = consuming();
-    let old = bench.deliver(conn, consumer, 1, 1);
-    let next_call = bench.call(Call::NextDelivery(consumer));
-    let (read, _) = bench.read(conn);
-    let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = bench.command(conn);
+    let (mut harness, conn, consumer, wire) = consuming();
+    let old = harness.deliver(conn, consumer, 1, 1);
+    let next_call = harness.call(Call::NextDelivery(consumer));
+    let (read, _) = harness.read(conn);
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
-    bench.reply(conn, id, redirect(&reference, leader));
-    let (next, _) = bench.opened();
-    bench.greet(next);
-    let (id, _) = bench.command(next);
-    bench.reply(next, id, completed(&reference));
-    bench.outcome(call);
-    bench.quiet(conn, 5 * SEC);
-    assert!(!bench.is_reset(conn));
-    let settle = bench.settle(&old, Decision::Ack);
-    let (id, asked) = bench.settlement(conn);
+    harness.reply(conn, id, redirect(&reference, leader));
+    let (next, _) = harness.opened();
+    harness.greet(next);
+    let (id, _) = harness.command(next);
+    harness.reply(next, id, completed(&reference));
+    harness.outcome(call);
+    harness.quiet(conn, 5 * SEC);
+    assert!(!harness.is_reset(conn));
+    let settle = harness.settle(&old, Decision::Ack);
+    let (id, asked) = harness.settlement(conn);
     assert_eq!(asked.consumer, wire);
-    bench.reply(conn, id, settled(EmitterSettlement::Confirmed));
-    bench.settled(settle);
-    bench.reply(conn, read, delivery(2, 2));
-    let held = bench.delivery(next_call);
-    bench.sends_nothing(next);
+    harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+    harness.settled(settle);
+    harness.reply(conn, read, delivery(2, 2));
+    let held = harness.delivery(next_call);
+    harness.sends_nothing(next);
     // Its session lost, it restores on the newest, and what it held is void.
-    bench.lose(conn);
-    let call = bench.call(Call::NextDelivery(consumer));
-    bench.fails(call, ErrorKind::Interrupted);
-    let call = bench.call(Call::NextDelivery(consumer));
-    bench.pass(SEC);
-    let (again, _) = bench.open_emitter(next);
-    bench.reply(next, again, consumer_opened(emitter("d", "e")));
-    let (read, _) = bench.read(next);
-    bench.reply(next, read, delivery(2, 5));
-    bench.delivery(call);
-    let settle = bench.settle(&held, Decision::Ack);
-    bench.fails(settle, ErrorKind::Rejected);
-    bench.sends_nothing(next);
+    harness.lose(conn);
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.fails(call, ErrorKind::Interrupted);
+    let call = harness.call(Call::NextDelivery(consumer));
+    harness.pass(SEC);
+    let (again, _) = harness.open_emitter(next);
+    harness.reply(next, again, consumer_opened(emitter("d", "e")));
+    let (read, _) = harness.read(next);
+    harness.reply(next, read, delivery(2, 5));
+    harness.delivery(call);
+    let settle = harness.settle(&held, Decision::Ack);
+    harness.fails(settle, ErrorKind::Rejected);
+    harness.sends_nothing(next);
 }
 
 // rule: EC-6
 #[test]
 fn producers_and_consumers_share_a_session() {
-    let (mut bench, conn, consumer, wire) = consuming();
-    let (producer, other) = bench.producer(conn);
+    let (mut harness, conn, consumer, wire) = consuming();
+    let (producer, other) = harness.producer(conn);
     assert_ne!(wire, other);
-    let submission = bench.submit(producer, 1);
-    let (request, ..) = bench.batch(conn);
-    let delivery = bench.deliver(conn, consumer, 1, 1);
-    let settle = bench.settle(&delivery, Decision::Ack);
-    let (id, _) = bench.settlement(conn);
-    bench.reply(conn, id, settled(EmitterSettlement::Confirmed));
-    bench.settled(settle);
-    bench.reply(conn, request, batch_completed());
-    bench.rejoin(producer, submission);
+    let submission = harness.submit(producer, 1);
+    let (request, ..) = harness.batch(conn);
+    let delivery = harness.deliver(conn, consumer, 1, 1);
+    let settle = harness.settle(&delivery, Decision::Ack);
+    let (id, _) = harness.settlement(conn);
+    harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+    harness.settled(settle);
+    harness.reply(conn, request, batch_completed());
+    harness.rejoin(producer, submission);
 }
 
 // rule: EC-6
 #[test]
 fn the_end_of_everything_answers_everyone() {
-    let (mut bench, conn, consumer, _) = consuming();
-    let delivery = bench.deliver(conn, consumer, 1, 1);
-    let settle = bench.settle(&delivery, Decision::Ack);
-    let next = bench.call(Call::NextDelivery(consumer));
-    bench.shut_down();
-    bench.fails(settle, ErrorKind::Uncertain);
-    bench.fails(next, ErrorKind::Closed);
-    let after = bench.call(Call::NextDelivery(consumer));
-    bench.fails(after, ErrorKind::Closed);
-    let after = bench.settle(&delivery, Decision::Ack);
-    bench.fails(after, ErrorKind::Rejected);
-    bench.sends_nothing_since(conn);
+    let (mut harness, conn, consumer, _) = consuming();
+    let delivery = harness.deliver(conn, consumer, 1, 1);
+    let settle = harness.settle(&delivery, Decision::Ack);
+    let next = harness.call(Call::NextDelivery(consumer));
+    harness.shut_down();
+    harness.fails(settle, ErrorKind::Uncertain);
+    harness.fails(next, ErrorKind::Closed);
+    let after = harness.call(Call::NextDelivery(consumer));
+    harness.fails(after, ErrorKind::Closed);
+    let after = harness.settle(&delivery, Decision::Ack);
+    harness.fails(after, ErrorKind::Rejected);
+    harness.sends_nothing_since(conn);
 }
 
-impl Bench {
+impl Harness {
     /// Only what was sent before the end.
     fn sends_nothing_since(&mut self, conn: ConnId) {
         for message in self.all_sent(conn) {
@@ -910,13 +916,13 @@ impl Bench {
 // rule: EC-5
 #[test]
 fn a_server_that_ends_every_attachment_at_once_is_asked_at_a_bounded_rate() {
-    let (mut bench, conn) = Bench::connected();
-    let (consumer, _) = bench.consumer(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (consumer, _) = harness.consumer(conn);
     let mut opened = 0;
-    let start = bench.now;
-    let mut read = bench.call(Call::NextDelivery(consumer));
-    while bench.now - start < 60 * SEC {
-        for message in bench.quiet(conn, 10 * MS) {
+    let start = harness.now;
+    let mut read = harness.call(Call::NextDelivery(consumer));
+    while harness.now - start < 60 * SEC {
+        for message in harness.quiet(conn, 10 * MS) {
             let answer = match message.request {
                 ClientRequest::OpenEmitterRequest(_) => {
                     opened += 1;
@@ -925,12 +931,12 @@ fn a_server_that_ends_every_attachment_at_once_is_asked_at_a_bounded_rate() {
                 ClientRequest::ReadEmitterBatchRequest(_) => consumer_ended(),
                 other => panic!("{other:?}"),
             };
-            bench.reply(conn, message.request_id, answer);
+            harness.reply(conn, message.request_id, answer);
         }
         // A host that reads on, as it is told to.
-        if !bench.is_waiting(read) {
-            bench.fails(read, ErrorKind::Interrupted);
-            read = bench.call(Call::NextDelivery(consumer));
+        if !harness.is_waiting(read) {
+            harness.fails(read, ErrorKind::Interrupted);
+            read = harness.call(Call::NextDelivery(consumer));
         }
     }
     assert!((30..200).contains(&opened), "{opened} in a minute");

@@ -1,12 +1,12 @@
 //! Frames that break the protocol, and replies in parts: F-3, F-4, F-7, F-8.
 
 use bytes::Bytes;
-use nervix_engine::{Call, Done, ErrorKind, EventKind};
+use nervix_engine::{Call, CallResult, ErrorKind, EventKind};
 use nervix_wire::encode_server_reply_parts;
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
-use crate::harness::Bench;
+use crate::harness::Harness;
 
 fn part(id: u64, total_bytes: u64, offset: u64, chunk: &[u8]) -> Vec<u8> {
     reply(
@@ -22,12 +22,12 @@ fn part(id: u64, total_bytes: u64, offset: u64, chunk: &[u8]) -> Vec<u8> {
 // rule: F-7
 #[test]
 fn parts_are_joined_among_other_frames() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let first = bench.suggest("a");
-    let second = bench.suggest("b");
-    let one = bench.sent(conn).request_id;
-    let two = bench.sent(conn).request_id;
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let first = harness.suggest("a");
+    let second = harness.suggest("b");
+    let one = harness.sent(conn).request_id;
+    let two = harness.sent(conn).request_id;
     let parts = |id, value: &str| {
         encode_server_reply_parts(
             &reply_message(id, suggestions(&[value])),
@@ -39,27 +39,27 @@ fn parts_are_joined_among_other_frames() {
     let (a, b) = (parts(one, "one"), parts(two, "two"));
     assert!(a.len() > 3 && a.len() == b.len());
     for (place, (left, right)) in a.iter().zip(&b).enumerate() {
-        assert!(bench.is_waiting(first) && bench.is_waiting(second));
-        bench.frame(conn, left);
-        bench.frame(conn, rows("s", 1, 1, place as u64..place as u64 + 1));
-        bench.frame(conn, notice("between"));
-        bench.frame(conn, right);
+        assert!(harness.is_waiting(first) && harness.is_waiting(second));
+        harness.frame(conn, left);
+        harness.frame(conn, rows("s", 1, 1, place as u64..place as u64 + 1));
+        harness.frame(conn, notice("between"));
+        harness.frame(conn, right);
     }
     for (call, expected) in [(first, "one"), (second, "two")] {
-        match bench.result(call) {
-            Ok(Done::Suggestions(page)) => assert_eq!(page.suggestions[0].value, expected),
+        match harness.result(call) {
+            Ok(CallResult::Suggestions(page)) => assert_eq!(page.suggestions[0].value, expected),
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(bench.events().len(), a.len());
+    assert_eq!(harness.events().len(), a.len());
 }
 
 // rule: F-7, S-2
 #[test]
 fn rows_follow_an_opening_reply_in_parts() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = bench.subscribe(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (id, _) = harness.subscribe(conn);
     for part in encode_server_reply_parts(
         &reply_message(id, opened("s", 3, numbers())),
         &nervix_wire::Dialect::default(),
@@ -67,12 +67,12 @@ fn rows_follow_an_opening_reply_in_parts() {
     )
     .unwrap()
     {
-        assert!(bench.is_waiting(call));
-        bench.frame(conn, part);
+        assert!(harness.is_waiting(call));
+        harness.frame(conn, part);
     }
-    bench.frame(conn, rows("s", 3, 1, 0..2));
-    bench.outcome(call);
-    assert!(matches!(bench.event().kind, EventKind::Rows(rows) if rows.row_count() == 2));
+    harness.frame(conn, rows("s", 3, 1, 0..2));
+    harness.outcome(call);
+    assert!(matches!(harness.event().kind, EventKind::Rows(rows) if rows.row_count() == 2));
 }
 
 /// What a malformed frame may be, given the identity of a request in flight.
@@ -136,22 +136,22 @@ fn hostile(id: u64) -> Vec<(&'static str, Vec<Vec<u8>>)> {
 #[test]
 fn a_violation_ends_the_session_and_tells_its_waiters() {
     for case in 0..hostile(1).len() {
-        let (mut bench, conn) = Bench::connected();
-        bench.subscription(conn, "s", 1);
-        let suggest = bench.suggest("S");
-        let id = bench.sent(conn).request_id;
+        let (mut harness, conn) = Harness::connected();
+        harness.subscription(conn, "s", 1);
+        let suggest = harness.suggest("S");
+        let id = harness.sent(conn).request_id;
         let (name, frames) = hostile(id).swap_remove(case);
-        let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-        let (_, command) = bench.command(conn);
-        let reader = bench.call(Call::NextEvent);
+        let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+        let (_, command) = harness.command(conn);
+        let reader = harness.call(Call::NextEvent);
         for frame in frames {
-            assert!(!bench.is_reset(conn), "{name}: too early");
-            bench.frame(conn, frame);
+            assert!(!harness.is_reset(conn), "{name}: too early");
+            harness.frame(conn, frame);
         }
-        assert!(bench.is_reset(conn), "{name}");
-        bench.fails(suggest, ErrorKind::Protocol);
-        match bench.result(reader) {
-            Ok(Done::Event(event)) => {
+        assert!(harness.is_reset(conn), "{name}");
+        harness.fails(suggest, ErrorKind::Protocol);
+        match harness.result(reader) {
+            Ok(CallResult::Event(event)) => {
                 assert!(
                     matches!(event.kind, EventKind::Interrupted { .. }),
                     "{name}"
@@ -160,18 +160,18 @@ fn a_violation_ends_the_session_and_tells_its_waiters() {
             other => panic!("{name}: {other:?}"),
         }
         assert!(
-            bench.is_waiting(call),
+            harness.is_waiting(call),
             "{name}: a violation ends no execute"
         );
         // Nothing is read after it.
-        bench.frame(conn, rows("s", 1, 1, 0..1));
-        bench.no_event();
-        let conn = bench.reconnected();
-        bench.subscribe(conn);
-        let (id, same) = bench.command(conn);
+        harness.frame(conn, rows("s", 1, 1, 0..1));
+        harness.no_event();
+        let conn = harness.reconnected();
+        harness.subscribe(conn);
+        let (id, same) = harness.command(conn);
         assert_eq!(same, command);
-        bench.reply(conn, id, completed(&reference));
-        bench.outcome(call);
+        harness.reply(conn, id, completed(&reference));
+        harness.outcome(call);
     }
 }
 
@@ -179,24 +179,24 @@ fn a_violation_ends_the_session_and_tells_its_waiters() {
 #[test]
 fn parts_for_nobody_keep_no_memory_and_no_session() {
     // Refused or discarded, but never joined to another request's reply.
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.suggest("S");
-    let id = bench.sent(conn).request_id;
-    bench.frame(conn, part(id + 7, 100, 0, b"x"));
-    if bench.is_reset(conn) {
-        bench.fails(call, ErrorKind::Protocol);
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.suggest("S");
+    let id = harness.sent(conn).request_id;
+    harness.frame(conn, part(id + 7, 100, 0, b"x"));
+    if harness.is_reset(conn) {
+        harness.fails(call, ErrorKind::Protocol);
         return;
     }
-    bench.reply(conn, id, suggestions(&["x"]));
-    bench.result(call).unwrap();
+    harness.reply(conn, id, suggestions(&["x"]));
+    harness.result(call).unwrap();
 }
 
 // rule: F-7
 #[test]
 fn a_partial_reply_is_never_delivered() {
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.suggest("S");
-    let id = bench.sent(conn).request_id;
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.suggest("S");
+    let id = harness.sent(conn).request_id;
     let parts = encode_server_reply_parts(
         &reply_message(id, suggestions(&["x"])),
         &nervix_wire::Dialect::default(),
@@ -204,43 +204,43 @@ fn a_partial_reply_is_never_delivered() {
     )
     .unwrap();
     for part in &parts[..parts.len() - 1] {
-        bench.frame(conn, part);
+        harness.frame(conn, part);
     }
-    assert!(bench.is_waiting(call));
-    bench.lose(conn);
-    if bench.is_waiting(call) {
+    assert!(harness.is_waiting(call));
+    harness.lose(conn);
+    if harness.is_waiting(call) {
         // On the next session its parts begin anew.
-        let conn = bench.reconnected();
-        let id = bench.sent(conn).request_id;
-        bench.reply(conn, id, suggestions(&["y"]));
-        match bench.result(call) {
-            Ok(Done::Suggestions(page)) => assert_eq!(page.suggestions[0].value, "y"),
+        let conn = harness.reconnected();
+        let id = harness.sent(conn).request_id;
+        harness.reply(conn, id, suggestions(&["y"]));
+        match harness.result(call) {
+            Ok(CallResult::Suggestions(page)) => assert_eq!(page.suggestions[0].value, "y"),
             other => panic!("{other:?}"),
         }
     } else {
-        bench.fails(call, ErrorKind::Transport);
+        harness.fails(call, ErrorKind::Transport);
     }
 }
 
 // rule: F-8, C-4
 #[test]
 fn what_arrives_late_on_a_finished_connection_is_ignored() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = bench.command(conn);
-    bench.frame(conn, b"garbage");
-    bench.reply(conn, id, completed(&reference));
-    bench.frame(conn, b"garbage");
-    bench.lose(conn);
-    bench.lose(conn);
-    assert!(bench.is_waiting(call));
-    let next = bench.reconnected();
-    bench.frame(conn, ending(SessionEndReason::ServerShuttingDown));
-    bench.lose(conn);
-    let (id, _) = bench.command(next);
-    bench.reply(next, id, completed(&reference));
-    bench.outcome(call);
+    let (mut harness, conn) = Harness::connected();
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.command(conn);
+    harness.frame(conn, b"garbage");
+    harness.reply(conn, id, completed(&reference));
+    harness.frame(conn, b"garbage");
+    harness.lose(conn);
+    harness.lose(conn);
+    assert!(harness.is_waiting(call));
+    let next = harness.reconnected();
+    harness.frame(conn, ending(SessionEndReason::ServerShuttingDown));
+    harness.lose(conn);
+    let (id, _) = harness.command(next);
+    harness.reply(next, id, completed(&reference));
+    harness.outcome(call);
     // One nobody opened.
-    bench.frame(nervix_engine::ConnId(9_999), notice("x"));
-    bench.lose(nervix_engine::ConnId(9_999));
+    harness.frame(nervix_engine::ConnId(9_999), notice("x"));
+    harness.lose(nervix_engine::ConnId(9_999));
 }

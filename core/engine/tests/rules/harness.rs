@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use nervix_engine::{
-    ArchiveStep, Call, CallId, Cause, ClockEvent, Config, ConnId, Decision, Delivery, Done,
-    EndpointId, Engine, Error, ErrorKind, Event, ExecutionId, Given, Input, Limits, Now,
-    OpenRequest, Origin, Outcome, Output, Role, Settlement, Stop, SubmissionOutcome,
+    ArchiveStep, Call, CallId, CallResult, Cause, ClockEvent, Config, ConnId, Decision, Delivery,
+    EndpointId, Engine, Error, ErrorKind, Event, ExecutionId, Input, Limits, Now, OpenRequest,
+    Origin, Outcome, Output, PrepareOptions, Role, Settlement, Stop, SubmissionOutcome,
     SubscriptionId,
 };
 use nervix_wire::types::*;
@@ -20,7 +20,7 @@ pub const REQUEST_TIMEOUT: u64 = 10 * SEC;
 pub const RETRY_TIMEOUT: u64 = 40 * SEC;
 pub const ARCHIVE_TIMEOUT: u64 = 600 * SEC;
 
-pub struct Bench {
+pub struct Harness {
     pub engine: Engine,
     pub now: u64,
     pub watch: Watch,
@@ -30,12 +30,12 @@ pub struct Bench {
     pub steps: VecDeque<(ConnId, ArchiveStep)>,
     pub given_up: Vec<ConnId>,
     pub forgotten: Vec<ExecutionId>,
-    results: HashMap<CallId, Result<Done, Error>>,
+    results: HashMap<CallId, Result<CallResult, Error>>,
     next_call: u64,
     rng: Rng,
 }
 
-impl Bench {
+impl Harness {
     pub fn new(seeds: &[&str]) -> Self {
         Self::with(seeds, Some("d"))
     }
@@ -61,12 +61,12 @@ impl Bench {
             subscription: bytes,
             total: 8 * bytes,
         };
-        let mut bench = Self {
+        let mut harness = Self {
             engine: Engine::with_limits(config, limits),
             ..Self::new(&["http://a:1"])
         };
-        let conn = bench.connect();
-        (bench, conn)
+        let conn = harness.connect();
+        (harness, conn)
     }
 
     fn config(seeds: &[&str], domain: Option<&str>, retry_timeout: u64, seed: u64) -> Config {
@@ -101,16 +101,16 @@ impl Bench {
 
     /// An engine with a session on a server that leads.
     pub fn connected() -> (Self, ConnId) {
-        let mut bench = Self::new(&["http://a:1"]);
-        let conn = bench.connect();
-        (bench, conn)
+        let mut harness = Self::new(&["http://a:1"]);
+        let conn = harness.connect();
+        (harness, conn)
     }
 
     pub fn connect(&mut self) -> ConnId {
         let call = self.call(Call::Connect);
         let (conn, _) = self.opened();
         self.greet(conn);
-        assert!(matches!(self.result(call), Ok(Done::Connected)));
+        assert!(matches!(self.result(call), Ok(CallResult::Connected)));
         conn
     }
 
@@ -176,7 +176,7 @@ impl Bench {
         (id, reference.to_string())
     }
 
-    pub fn prepare_with(&mut self, query: &str, given: Given) -> (ExecutionId, String) {
+    pub fn prepare_with(&mut self, query: &str, given: PrepareOptions) -> (ExecutionId, String) {
         let entropy = self.rng.entropy();
         let now = self.time();
         let (id, reference) = self
@@ -230,7 +230,7 @@ impl Bench {
         !self.results.contains_key(&call)
     }
 
-    pub fn result(&mut self, call: CallId) -> Result<Done, Error> {
+    pub fn result(&mut self, call: CallId) -> Result<CallResult, Error> {
         self.results
             .remove(&call)
             .unwrap_or_else(|| panic!("{call:?} is still waiting"))
@@ -238,7 +238,7 @@ impl Bench {
 
     pub fn outcome(&mut self, call: CallId) -> Arc<Outcome> {
         match self.result(call) {
-            Ok(Done::Outcome(outcome)) => outcome,
+            Ok(CallResult::Outcome(outcome)) => outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -257,7 +257,7 @@ impl Bench {
     pub fn event(&mut self) -> Event {
         let call = self.call(Call::NextEvent);
         match self.result(call) {
-            Ok(Done::Event(event)) => event,
+            Ok(CallResult::Event(event)) => event,
             other => panic!("{other:?}"),
         }
     }
@@ -280,7 +280,7 @@ impl Bench {
                 return events;
             }
             match self.result(call) {
-                Ok(Done::Event(event)) => events.push(event),
+                Ok(CallResult::Event(event)) => events.push(event),
                 other => panic!("{other:?}"),
             }
         }
@@ -306,7 +306,7 @@ impl Bench {
         self.reopens().expect("no connection, and no wake-up")
     }
 
-    /// As [`Bench::reopened`], unless the engine waits for nothing any more.
+    /// As [`Harness::reopened`], unless the engine waits for nothing any more.
     pub fn reopens(&mut self) -> Option<(ConnId, String)> {
         for _ in 0..1000 {
             if self.will_open() {
@@ -318,7 +318,7 @@ impl Bench {
         panic!("no connection within 1000 wake-ups");
     }
 
-    /// As [`Bench::reopened`], and the server says that it leads.
+    /// As [`Harness::reopened`], and the server says that it leads.
     pub fn reconnected(&mut self) -> ConnId {
         let (conn, _) = self.reopened();
         self.greet(conn);
@@ -459,7 +459,7 @@ impl Bench {
     pub fn clock_event(&mut self) -> ClockEvent {
         let call = self.call(Call::NextClockEvent);
         match self.result(call) {
-            Ok(Done::ClockEvent(event)) => event,
+            Ok(CallResult::ClockEvent(event)) => event,
             other => panic!("{other:?}"),
         }
     }
@@ -480,7 +480,7 @@ impl Bench {
                 return events;
             }
             match self.result(call) {
-                Ok(Done::ClockEvent(event)) => events.push(event),
+                Ok(CallResult::ClockEvent(event)) => events.push(event),
                 other => panic!("{other:?}"),
             }
         }
@@ -504,7 +504,7 @@ impl Bench {
 
     pub fn endpoint(&mut self, call: CallId) -> EndpointId {
         match self.result(call) {
-            Ok(Done::Endpoint(id, _)) => id,
+            Ok(CallResult::Endpoint(id, _)) => id,
             other => panic!("{other:?}"),
         }
     }
@@ -552,7 +552,7 @@ impl Bench {
 
     pub fn submitted(&mut self, call: CallId) -> u64 {
         match self.result(call) {
-            Ok(Done::Submitted(submission)) => submission,
+            Ok(CallResult::Submitted(submission)) => submission,
             other => panic!("{other:?}"),
         }
     }
@@ -576,7 +576,7 @@ impl Bench {
 
     pub fn submission(&mut self, call: CallId) -> SubmissionOutcome {
         match self.result(call) {
-            Ok(Done::Submission(outcome)) => outcome,
+            Ok(CallResult::Submission(outcome)) => outcome,
             other => panic!("{other:?}"),
         }
     }
@@ -591,7 +591,7 @@ impl Bench {
 
     pub fn delivery(&mut self, call: CallId) -> Delivery {
         match self.result(call) {
-            Ok(Done::Delivery(delivery)) => delivery,
+            Ok(CallResult::Delivery(delivery)) => delivery,
             other => panic!("{other:?}"),
         }
     }
@@ -624,7 +624,7 @@ impl Bench {
 
     pub fn settled(&mut self, call: CallId) -> Settlement {
         match self.result(call) {
-            Ok(Done::Settled(settlement)) => settlement,
+            Ok(CallResult::Settled(settlement)) => settlement,
             other => panic!("{other:?}"),
         }
     }

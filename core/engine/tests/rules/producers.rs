@@ -1,51 +1,51 @@
 //! Producers and their batches: P-1 to P-8, B-14, and their state machines.
 
 use nervix_engine::{
-    Call, CallId, ConnId, Done, EndpointId, EndpointState, ErrorKind, OpenRefusal, ReopenReason,
-    Role, Stop, SubmissionResult, Uncertainty,
+    Call, CallId, CallResult, ConnId, EndpointId, EndpointState, ErrorKind, OpenRefusal,
+    ReopenReason, Role, Stop, SubmissionResult, Uncertainty,
 };
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::{Bench, REQUEST_TIMEOUT, RETRY_TIMEOUT};
+use crate::harness::{Harness, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
-fn producing() -> (Bench, ConnId, EndpointId, u64) {
-    let (mut bench, conn) = Bench::connected();
-    let (producer, wire) = bench.producer(conn);
-    (bench, conn, producer, wire)
+fn producing() -> (Harness, ConnId, EndpointId, u64) {
+    let (mut harness, conn) = Harness::connected();
+    let (producer, wire) = harness.producer(conn);
+    (harness, conn, producer, wire)
 }
 
-fn result(bench: &mut Bench, producer: EndpointId, submission: u64) -> SubmissionResult {
-    bench.rejoin(producer, submission).result
+fn result(harness: &mut Harness, producer: EndpointId, submission: u64) -> SubmissionResult {
+    harness.rejoin(producer, submission).result
 }
 
 /// Loses the session and asks for the producer again; the next session, and the request that restores it.
 fn restoring(
-    bench: &mut Bench,
+    harness: &mut Harness,
     conn: ConnId,
     producer: EndpointId,
 ) -> (ConnId, CallId, u64, OpenIngestorRequest) {
-    bench.lose(conn);
-    let call = bench.call(Call::Submit(producer, content(1000)));
-    assert!(bench.is_waiting(call));
-    let conn = bench.reconnected();
-    let (wire, open) = bench.open_ingestor(conn);
+    harness.lose(conn);
+    let call = harness.call(Call::Submit(producer, content(1000)));
+    assert!(harness.is_waiting(call));
+    let conn = harness.reconnected();
+    let (wire, open) = harness.open_ingestor(conn);
     (conn, call, wire, open)
 }
 
-fn is_over(bench: &mut Bench, producer: EndpointId, reason: ReopenReason) {
+fn is_over(harness: &mut Harness, producer: EndpointId, reason: ReopenReason) {
     assert_eq!(
-        bench.engine.endpoint_state(producer),
+        harness.engine.endpoint_state(producer),
         EndpointState::ReopenRequired
     );
-    assert_eq!(bench.engine.reopen_reason(producer).unwrap().0, reason);
+    assert_eq!(harness.engine.reopen_reason(producer).unwrap().0, reason);
     assert_eq!(
-        bench.engine.admission(producer),
+        harness.engine.admission(producer),
         ProducerAdmission::Suspended
     );
-    let call = bench.call(Call::Submit(producer, content(1)));
-    bench.fails(call, ErrorKind::ReopenRequired);
+    let call = harness.call(Call::Submit(producer, content(1)));
+    harness.fails(call, ErrorKind::ReopenRequired);
 }
 
 // rule: P-1, EC-1, F-8
@@ -58,36 +58,36 @@ fn what_is_opened_is_what_was_asked_for() {
         |o| o.fields[1].nullable = true,
     ];
     for (which, change) in changes.into_iter().enumerate() {
-        let (mut bench, conn) = Bench::connected();
-        let call = bench.open(Role::Producer, "orders");
-        let (wire, _) = bench.open_ingestor(conn);
+        let (mut harness, conn) = Harness::connected();
+        let call = harness.open(Role::Producer, "orders");
+        let (wire, _) = harness.open_ingestor(conn);
         let mut opened = ingestor("d", "orders");
         change(&mut opened);
-        bench.reply(conn, wire, producer_opened(opened));
-        assert!(bench.is_reset(conn), "{which}");
-        bench.fails(call, ErrorKind::Protocol);
+        harness.reply(conn, wire, producer_opened(opened));
+        assert!(harness.is_reset(conn), "{which}");
+        harness.fails(call, ErrorKind::Protocol);
     }
 }
 
 // rule: P-1, P-2, B-12
 #[test]
 fn an_open_says_exactly_what_it_expects() {
-    let (mut bench, conn) = Bench::connected();
-    let mut wanted = Bench::wanted("orders");
+    let (mut harness, conn) = Harness::connected();
+    let mut wanted = Harness::wanted("orders");
     wanted.fields[1].nullable = true;
     wanted.fields[1].sensitive = true;
     wanted.batches = 1024;
     wanted.bytes = 32 << 20;
-    let call = bench.call(Call::Open(Role::Producer, wanted.clone()));
-    let (wire, open) = bench.open_ingestor(conn);
+    let call = harness.call(Call::Open(Role::Producer, wanted.clone()));
+    let (wire, open) = harness.open_ingestor(conn);
     assert_eq!((&*open.domain, &*open.ingestor), ("d", "orders"));
     assert_eq!(open.expected_fields, wanted.fields);
     assert_eq!(open.max_outstanding_batches, 1024);
     assert_eq!(open.max_outstanding_bytes, 32 << 20);
     let mut opened = ingestor("d", "orders");
     opened.fields = wanted.fields.clone();
-    bench.reply(conn, wire, producer_opened(opened.clone()));
-    let Ok(Done::Endpoint(id, contract)) = bench.result(call) else {
+    harness.reply(conn, wire, producer_opened(opened.clone()));
+    let Ok(CallResult::Endpoint(id, contract)) = harness.result(call) else {
         panic!()
     };
     assert_eq!(contract.schema.fields, wanted.fields);
@@ -99,20 +99,20 @@ fn an_open_says_exactly_what_it_expects() {
     assert_eq!(contract.ack_timeout_nanos, opened.ack_timeout_nanos);
     assert_eq!((contract.batches, contract.bytes), (2, 1000));
     assert_eq!(contract.max_batch_rows, 65_536);
-    assert_eq!(bench.engine.endpoint_contract(id), Some(contract));
-    assert_eq!(bench.engine.endpoint_state(id), EndpointState::Active);
-    assert_eq!(bench.engine.admission(id), ProducerAdmission::Open);
-    assert_eq!(bench.engine.pending(id), []);
+    assert_eq!(harness.engine.endpoint_contract(id), Some(contract));
+    assert_eq!(harness.engine.endpoint_state(id), EndpointState::Active);
+    assert_eq!(harness.engine.admission(id), ProducerAdmission::Open);
+    assert_eq!(harness.engine.pending(id), []);
 }
 
 // rule: P-1
 #[test]
 fn an_open_names_its_own_domain() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute("USE other;");
-    bench.outcome(call);
-    bench.open(Role::Producer, "i");
-    assert_eq!(bench.open_ingestor(conn).1.domain, "d");
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute("USE other;");
+    harness.outcome(call);
+    harness.open(Role::Producer, "i");
+    assert_eq!(harness.open_ingestor(conn).1.domain, "d");
 }
 
 // rule: P-1, B-12
@@ -150,32 +150,32 @@ fn every_refusal_is_told() {
         (ProducerRefusal::InTransaction, OpenRefusal::InTransaction),
     ];
     for (wire, expected) in cases {
-        let (mut bench, conn) = Bench::connected();
-        let call = bench.open(Role::Producer, "i");
-        let (id, _) = bench.open_ingestor(conn);
-        bench.reply(conn, id, producer_refused(wire));
-        let error = bench.fails(call, ErrorKind::Rejected);
+        let (mut harness, conn) = Harness::connected();
+        let call = harness.open(Role::Producer, "i");
+        let (id, _) = harness.open_ingestor(conn);
+        harness.reply(conn, id, producer_refused(wire));
+        let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.refusal, Some(expected));
-        bench.frame(conn, admission(id, ProducerAdmission::Suspended));
-        bench.frame(conn, producer_ended(id, ProducerEndReason::Relocated));
-        bench.pass(5 * SEC);
-        bench.sends_nothing(conn);
-        assert!(!bench.is_reset(conn));
+        harness.frame(conn, admission(id, ProducerAdmission::Suspended));
+        harness.frame(conn, producer_ended(id, ProducerEndReason::Relocated));
+        harness.pass(5 * SEC);
+        harness.sends_nothing(conn);
+        assert!(!harness.is_reset(conn));
     }
 }
 
 // rule: P-1, C-7
 #[test]
 fn what_a_server_says_of_a_refused_open_is_cut() {
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.open(Role::Producer, "i");
-    let (id, _) = bench.open_ingestor(conn);
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.open(Role::Producer, "i");
+    let (id, _) = harness.open_ingestor(conn);
     let mut refusal = producer_refused(ProducerRefusal::DomainStopped);
     if let ReplyBody::OpenIngestorOutcome(outcome) = &mut refusal {
         outcome.message = "m".repeat(300_000);
     }
-    bench.reply(conn, id, refusal);
-    let error = bench.fails(call, ErrorKind::Rejected);
+    harness.reply(conn, id, refusal);
+    let error = harness.fails(call, ErrorKind::Rejected);
     assert!(error.message.contains(": mmm"), "{error}");
     assert!(error.message.len() < 2000, "{}", error.message.len());
 }
@@ -183,64 +183,67 @@ fn what_a_server_says_of_a_refused_open_is_cut() {
 // rule: P-2
 #[test]
 fn frames_right_behind_the_opening_find_their_producer() {
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.open(Role::Producer, "i");
-    let (wire, _) = bench.open_ingestor(conn);
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.open(Role::Producer, "i");
+    let (wire, _) = harness.open_ingestor(conn);
     // Nobody is followed yet.
-    bench.frame(
+    harness.frame(
         conn,
         producer_ended(wire + 5, ProducerEndReason::DomainStopped),
     );
-    bench.frame(conn, admission(wire + 5, ProducerAdmission::Suspended));
-    bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
-    bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    let producer = bench.endpoint(call);
+    harness.frame(conn, admission(wire + 5, ProducerAdmission::Suspended));
+    harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let producer = harness.endpoint(call);
     assert_eq!(
-        bench.engine.admission(producer),
+        harness.engine.admission(producer),
         ProducerAdmission::Suspended
     );
-    bench.frame(conn, admission(wire + 1, ProducerAdmission::Open));
+    harness.frame(conn, admission(wire + 1, ProducerAdmission::Open));
     assert_eq!(
-        bench.engine.admission(producer),
+        harness.engine.admission(producer),
         ProducerAdmission::Suspended,
         "another's"
     );
-    bench.frame(
+    harness.frame(
         conn,
         producer_ended(wire + 1, ProducerEndReason::DomainStopped),
     );
-    assert_eq!(bench.engine.endpoint_state(producer), EndpointState::Active);
-    bench.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
-    is_over(&mut bench, producer, ReopenReason::DomainStopped);
-    assert!(!bench.is_reset(conn));
+    assert_eq!(
+        harness.engine.endpoint_state(producer),
+        EndpointState::Active
+    );
+    harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
+    is_over(&mut harness, producer, ReopenReason::DomainStopped);
+    assert!(!harness.is_reset(conn));
 }
 
 // rule: P-2, P-6
 #[test]
 fn a_producer_opened_while_suspended_sends_nothing_yet() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.admission = ProducerAdmission::Suspended;
-    let (producer, wire) = bench.producer_of(conn, opened);
-    bench.submit(producer, 1);
-    bench.pass(SEC);
-    bench.sends_nothing(conn);
-    bench.frame(conn, admission(wire, ProducerAdmission::Open));
-    assert_eq!(bench.batch(conn).2, content(1));
+    let (producer, wire) = harness.producer_of(conn, opened);
+    harness.submit(producer, 1);
+    harness.pass(SEC);
+    harness.sends_nothing(conn);
+    harness.frame(conn, admission(wire, ProducerAdmission::Open));
+    assert_eq!(harness.batch(conn).2, content(1));
 }
 
 // rule: P-2, P-8
 #[test]
 fn an_open_nobody_waited_for_is_released() {
     for answer_first in [false, true] {
-        let (mut bench, conn) = Bench::connected();
-        let call = bench.open(Role::Producer, "i");
-        let (wire, _) = bench.open_ingestor(conn);
-        bench.stop(call, Stop::Cancelled);
-        bench.fails(call, ErrorKind::Cancelled);
-        let cancel = bench.quiet(conn, 0);
+        let (mut harness, conn) = Harness::connected();
+        let call = harness.open(Role::Producer, "i");
+        let (wire, _) = harness.open_ingestor(conn);
+        harness.stop(call, Stop::Cancelled);
+        harness.fails(call, ErrorKind::Cancelled);
+        let cancel = harness.quiet(conn, 0);
         if answer_first {
-            bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
+            harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
         }
         for message in cancel {
             let ClientRequest::CancelRequest(cancel) = message.request else {
@@ -248,172 +251,172 @@ fn an_open_nobody_waited_for_is_released() {
             };
             assert_eq!(cancel.target_request_id, wire);
             let body = cancel_outcome(wire, CancelState::NotInFlight);
-            bench.reply(conn, message.request_id, body);
+            harness.reply(conn, message.request_id, body);
         }
         if !answer_first {
-            bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
+            harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
         }
-        let released = bench.quiet(conn, 0);
+        let released = harness.quiet(conn, 0);
         assert!(
             matches!(&released[..], [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
                 if close.producer == wire),
             "{released:?}"
         );
-        bench.reply(conn, released[0].request_id, producer_closed());
-        assert_eq!(bench.quiet(conn, 5 * SEC), []);
+        harness.reply(conn, released[0].request_id, producer_closed());
+        assert_eq!(harness.quiet(conn, 5 * SEC), []);
     }
 }
 
 // rule: P-3, P-4
 #[test]
 fn a_batch_that_can_never_fit_is_never_sent() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.max_batch_bytes = 500;
-    let (producer, _) = bench.producer_of(conn, opened);
+    let (producer, _) = harness.producer_of(conn, opened);
     for length in [0, 501, 5000] {
-        let call = bench.call(Call::Submit(producer, vec![1; length].into()));
-        bench.fails(call, ErrorKind::InvalidArgument);
-        bench.sends_nothing(conn);
+        let call = harness.call(Call::Submit(producer, vec![1; length].into()));
+        harness.fails(call, ErrorKind::InvalidArgument);
+        harness.sends_nothing(conn);
     }
-    assert_eq!(bench.engine.pending(producer), []);
-    let call = bench.call(Call::Submit(producer, vec![1; 500].into()));
-    bench.submitted(call);
-    assert_eq!(bench.batch(conn).2.len(), 500);
+    assert_eq!(harness.engine.pending(producer), []);
+    let call = harness.call(Call::Submit(producer, vec![1; 500].into()));
+    harness.submitted(call);
+    assert_eq!(harness.batch(conn).2.len(), 500);
 }
 
 // rule: P-4, B-14
 #[test]
 fn a_batch_holds_its_credit_until_its_outcome_is_taken() {
-    let (mut bench, conn, producer, wire) = producing();
-    let first = bench.submit(producer, 1);
-    let second = bench.submit(producer, 2);
+    let (mut harness, conn, producer, wire) = producing();
+    let first = harness.submit(producer, 1);
+    let second = harness.submit(producer, 2);
     assert_ne!(first, second);
-    let (request, of, bytes) = bench.batch(conn);
+    let (request, of, bytes) = harness.batch(conn);
     assert_eq!((of, bytes), (wire, content(1)));
-    assert_eq!(bench.batch(conn).2, content(2));
-    let third = bench.call(Call::Submit(producer, content(3)));
-    let fourth = bench.call(Call::Submit(producer, content(4)));
-    assert!(bench.is_waiting(third) && bench.is_waiting(fourth));
+    assert_eq!(harness.batch(conn).2, content(2));
+    let third = harness.call(Call::Submit(producer, content(3)));
+    let fourth = harness.call(Call::Submit(producer, content(4)));
+    assert!(harness.is_waiting(third) && harness.is_waiting(fourth));
     assert_eq!(
-        bench.engine.pending(producer),
+        harness.engine.pending(producer),
         [(first, false), (second, false)]
     );
-    bench.reply(conn, request, batch_completed());
+    harness.reply(conn, request, batch_completed());
     // The outcome is there, and nobody took it.
-    assert!(bench.is_waiting(third));
-    bench.sends_nothing(conn);
+    assert!(harness.is_waiting(third));
+    harness.sends_nothing(conn);
     assert_eq!(
-        bench.engine.pending(producer),
+        harness.engine.pending(producer),
         [(first, true), (second, false)]
     );
-    let outcome = bench.rejoin(producer, first);
+    let outcome = harness.rejoin(producer, first);
     assert_eq!(outcome.result, SubmissionResult::Completed);
     assert_eq!(outcome.message, "");
-    let third = bench.submitted(third);
-    assert!(bench.is_waiting(fourth));
-    assert_eq!(bench.batch(conn).2, content(3));
+    let third = harness.submitted(third);
+    assert!(harness.is_waiting(fourth));
+    assert_eq!(harness.batch(conn).2, content(3));
     assert_eq!(
-        bench.engine.pending(producer),
+        harness.engine.pending(producer),
         [(second, false), (third, false)]
     );
-    let call = bench.call(Call::Rejoin(producer, first));
-    bench.fails(call, ErrorKind::InvalidArgument);
-    bench.stop(fourth, Stop::Cancelled);
-    bench.fails(fourth, ErrorKind::Cancelled);
+    let call = harness.call(Call::Rejoin(producer, first));
+    harness.fails(call, ErrorKind::InvalidArgument);
+    harness.stop(fourth, Stop::Cancelled);
+    harness.fails(fourth, ErrorKind::Cancelled);
 }
 
 // rule: P-4, B-14
 #[test]
 fn submit_waits_for_credit_past_the_retry_timeout() {
-    let (mut bench, conn, producer, _) = producing();
-    bench.submit(producer, 1);
-    bench.submit(producer, 2);
-    bench.all_sent(conn);
-    let third = bench.call(Call::Submit(producer, content(3)));
-    bench.quiet(conn, RETRY_TIMEOUT + SEC);
-    assert!(bench.is_waiting(third));
+    let (mut harness, conn, producer, _) = producing();
+    harness.submit(producer, 1);
+    harness.submit(producer, 2);
+    harness.all_sent(conn);
+    let third = harness.call(Call::Submit(producer, content(3)));
+    harness.quiet(conn, RETRY_TIMEOUT + SEC);
+    assert!(harness.is_waiting(third));
     // The retry timeout starts when the connection is lost.
-    bench.lose(conn);
-    bench.pass(RETRY_TIMEOUT - SEC);
-    assert!(bench.is_waiting(third));
-    bench.pass(2 * SEC);
-    bench.fails(third, ErrorKind::Transport);
+    harness.lose(conn);
+    harness.pass(RETRY_TIMEOUT - SEC);
+    assert!(harness.is_waiting(third));
+    harness.pass(2 * SEC);
+    harness.fails(third, ErrorKind::Transport);
 }
 
 // rule: P-4
 #[test]
 fn bytes_are_credit_too() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 100;
-    let (producer, _) = bench.producer_of(conn, opened);
+    let (producer, _) = harness.producer_of(conn, opened);
     let mut submissions = Vec::new();
     for _ in 0..2 {
-        let call = bench.call(Call::Submit(producer, vec![7; 400].into()));
-        submissions.push(bench.submitted(call));
+        let call = harness.call(Call::Submit(producer, vec![7; 400].into()));
+        submissions.push(harness.submitted(call));
     }
-    let big = bench.call(Call::Submit(producer, vec![8; 201].into()));
-    assert!(bench.is_waiting(big));
+    let big = harness.call(Call::Submit(producer, vec![8; 201].into()));
+    assert!(harness.is_waiting(big));
     // Order is kept: what would fit does not overtake what waits.
-    let (request, ..) = bench.batch(conn);
-    bench.batch(conn);
-    bench.sends_nothing(conn);
-    bench.reply(conn, request, batch_completed());
-    bench.rejoin(producer, submissions[0]);
-    bench.submitted(big);
-    assert_eq!(bench.batch(conn).2.len(), 201);
+    let (request, ..) = harness.batch(conn);
+    harness.batch(conn);
+    harness.sends_nothing(conn);
+    harness.reply(conn, request, batch_completed());
+    harness.rejoin(producer, submissions[0]);
+    harness.submitted(big);
+    assert_eq!(harness.batch(conn).2.len(), 201);
 }
 
 // rule: P-4, B-14
 #[test]
 fn a_released_submission_gives_its_credit_back() {
-    let (mut bench, conn, producer, _) = producing();
-    let first = bench.submit(producer, 1);
-    let second = bench.submit(producer, 2);
-    let (one, ..) = bench.batch(conn);
-    bench.batch(conn);
-    bench.reply(conn, one, batch_completed());
-    let now = bench.time();
-    let taken = bench.engine.release_submission(now, producer, first);
+    let (mut harness, conn, producer, _) = producing();
+    let first = harness.submit(producer, 1);
+    let second = harness.submit(producer, 2);
+    let (one, ..) = harness.batch(conn);
+    harness.batch(conn);
+    harness.reply(conn, one, batch_completed());
+    let now = harness.time();
+    let taken = harness.engine.release_submission(now, producer, first);
     assert_eq!(taken.unwrap().unwrap().result, SubmissionResult::Completed);
-    assert!(bench
+    assert!(harness
         .engine
         .release_submission(now, producer, first)
         .is_none());
     assert_eq!(
-        bench.engine.release_submission(now, producer, second),
+        harness.engine.release_submission(now, producer, second),
         Some(None)
     );
-    assert_eq!(bench.engine.pending(producer), []);
-    let call = bench.call(Call::Rejoin(producer, second));
-    bench.fails(call, ErrorKind::InvalidArgument);
+    assert_eq!(harness.engine.pending(producer), []);
+    let call = harness.call(Call::Rejoin(producer, second));
+    harness.fails(call, ErrorKind::InvalidArgument);
     // One is back, the other comes with its outcome.
-    let third = bench.submit(producer, 3);
-    let fourth = bench.call(Call::Submit(producer, content(4)));
-    assert!(bench.is_waiting(fourth));
-    let (three, ..) = bench.batch(conn);
-    bench.reply(conn, three, batch_completed());
-    bench.rejoin(producer, third);
-    bench.submitted(fourth);
-    bench.batch(conn);
+    let third = harness.submit(producer, 3);
+    let fourth = harness.call(Call::Submit(producer, content(4)));
+    assert!(harness.is_waiting(fourth));
+    let (three, ..) = harness.batch(conn);
+    harness.reply(conn, three, batch_completed());
+    harness.rejoin(producer, third);
+    harness.submitted(fourth);
+    harness.batch(conn);
 }
 
 // rule: P-4, B-14
 #[test]
 fn the_credit_of_a_released_submission_returns_with_its_outcome() {
-    let (mut bench, conn, producer, _) = producing();
-    let first = bench.submit(producer, 1);
-    bench.submit(producer, 2);
-    let (one, ..) = bench.batch(conn);
-    bench.batch(conn);
-    let now = bench.time();
-    bench.engine.release_submission(now, producer, first);
-    let third = bench.call(Call::Submit(producer, content(3)));
-    assert!(bench.is_waiting(third));
-    bench.reply(conn, one, batch_unknown(OutcomeUncertainty::Interrupted));
-    bench.submitted(third);
-    assert_eq!(bench.batch(conn).2, content(3));
+    let (mut harness, conn, producer, _) = producing();
+    let first = harness.submit(producer, 1);
+    harness.submit(producer, 2);
+    let (one, ..) = harness.batch(conn);
+    harness.batch(conn);
+    let now = harness.time();
+    harness.engine.release_submission(now, producer, first);
+    let third = harness.call(Call::Submit(producer, content(3)));
+    assert!(harness.is_waiting(third));
+    harness.reply(conn, one, batch_unknown(OutcomeUncertainty::Interrupted));
+    harness.submitted(third);
+    assert_eq!(harness.batch(conn).2, content(3));
 }
 
 // rule: P-5, P-7, C-8, N-8, SM-5
@@ -463,19 +466,19 @@ fn every_outcome_is_told_as_it_is_and_nothing_is_sent_again() {
             .map(|refusal| (batch_refused(refusal), refused(refusal))),
     );
     for (body, expected) in cases {
-        let (mut bench, conn, producer, _) = producing();
-        let submission = bench.submit(producer, 1);
-        let waiting = bench.call(Call::Rejoin(producer, submission));
-        let (request, ..) = bench.batch(conn);
-        assert!(bench.is_waiting(waiting), "receipt is no outcome");
-        bench.reply(conn, request, body);
-        let outcome = bench.submission(waiting);
+        let (mut harness, conn, producer, _) = producing();
+        let submission = harness.submit(producer, 1);
+        let waiting = harness.call(Call::Rejoin(producer, submission));
+        let (request, ..) = harness.batch(conn);
+        assert!(harness.is_waiting(waiting), "receipt is no outcome");
+        harness.reply(conn, request, body);
+        let outcome = harness.submission(waiting);
         assert_eq!(outcome.result, expected);
         if expected == SubmissionResult::Completed {
             assert_eq!(outcome.message, "");
         }
-        assert_eq!(bench.quiet(conn, 30 * SEC), []);
-        assert_eq!(bench.engine.pending(producer), []);
+        assert_eq!(harness.quiet(conn, 30 * SEC), []);
+        assert_eq!(harness.engine.pending(producer), []);
     }
 }
 
@@ -483,17 +486,17 @@ fn every_outcome_is_told_as_it_is_and_nothing_is_sent_again() {
 #[test]
 fn busy_and_suspended_are_sent_again_after_the_declared_backoff() {
     for refusal in [SubmissionRefusal::Busy, SubmissionRefusal::Suspended] {
-        let (mut bench, conn, producer, _) = producing();
-        let submission = bench.submit(producer, 1);
-        let call = bench.call(Call::Rejoin(producer, submission));
-        let (mut request, ..) = bench.batch(conn);
+        let (mut harness, conn, producer, _) = producing();
+        let submission = harness.submit(producer, 1);
+        let call = harness.call(Call::Rejoin(producer, submission));
+        let (mut request, ..) = harness.batch(conn);
         let mut waits = Vec::new();
         for _ in 0..5 {
-            bench.reply(conn, request, batch_refused(refusal));
-            assert!(bench.is_waiting(call));
-            let since = bench.now;
+            harness.reply(conn, request, batch_refused(refusal));
+            assert!(harness.is_waiting(call));
+            let since = harness.now;
             request = loop {
-                if let Some(message) = bench.quiet(conn, 0).pop() {
+                if let Some(message) = harness.quiet(conn, 0).pop() {
                     let ClientRequest::SubmitBatchRequest(batch) = message.request else {
                         panic!()
                     };
@@ -501,79 +504,82 @@ fn busy_and_suspended_are_sent_again_after_the_declared_backoff() {
                     assert_ne!(message.request_id, request);
                     break message.request_id;
                 }
-                bench.pass(MS);
-                assert!(bench.now - since < 10 * SEC);
+                harness.pass(MS);
+                assert!(harness.now - since < 10 * SEC);
             };
-            waits.push((bench.now - since) / MS);
+            waits.push((harness.now - since) / MS);
         }
         for (wait, least) in waits.iter().zip([100, 200, 400, 400, 400]) {
             assert!((least..=least + least / 2 + 2).contains(wait), "{waits:?}");
         }
-        bench.reply(conn, request, batch_completed());
-        assert_eq!(bench.submission(call).result, SubmissionResult::Completed);
+        harness.reply(conn, request, batch_completed());
+        assert_eq!(harness.submission(call).result, SubmissionResult::Completed);
     }
 }
 
 // rule: P-5, P-6
 #[test]
 fn a_retry_waits_for_admission() {
-    let (mut bench, conn, producer, wire) = producing();
-    bench.submit(producer, 1);
-    let (request, ..) = bench.batch(conn);
-    bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    bench.reply(conn, request, batch_refused(SubmissionRefusal::Suspended));
-    assert_eq!(bench.quiet(conn, 20 * SEC), []);
-    bench.frame(conn, admission(wire, ProducerAdmission::Open));
-    bench.pass(500 * MS);
-    assert_eq!(bench.batch(conn).2, content(1));
-    bench.sends_nothing(conn);
+    let (mut harness, conn, producer, wire) = producing();
+    harness.submit(producer, 1);
+    let (request, ..) = harness.batch(conn);
+    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    harness.reply(conn, request, batch_refused(SubmissionRefusal::Suspended));
+    assert_eq!(harness.quiet(conn, 20 * SEC), []);
+    harness.frame(conn, admission(wire, ProducerAdmission::Open));
+    harness.pass(500 * MS);
+    assert_eq!(harness.batch(conn).2, content(1));
+    harness.sends_nothing(conn);
 }
 
 // rule: P-5
 #[test]
 fn a_batch_sent_again_holds_its_credit_meanwhile() {
-    let (mut bench, conn, producer, _) = producing();
-    bench.submit(producer, 1);
-    bench.submit(producer, 2);
-    let (request, ..) = bench.batch(conn);
-    bench.batch(conn);
-    bench.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
-    let third = bench.call(Call::Submit(producer, content(3)));
-    assert!(bench.is_waiting(third));
-    bench.pass(SEC);
-    assert_eq!(bench.batch(conn).2, content(1));
-    assert!(bench.is_waiting(third));
+    let (mut harness, conn, producer, _) = producing();
+    harness.submit(producer, 1);
+    harness.submit(producer, 2);
+    let (request, ..) = harness.batch(conn);
+    harness.batch(conn);
+    harness.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
+    let third = harness.call(Call::Submit(producer, content(3)));
+    assert!(harness.is_waiting(third));
+    harness.pass(SEC);
+    assert_eq!(harness.batch(conn).2, content(1));
+    assert!(harness.is_waiting(third));
 }
 
 // rule: P-6, SM-5
 #[test]
 fn nothing_new_is_sent_while_admission_is_suspended() {
-    let (mut bench, conn, producer, wire) = producing();
-    let first = bench.submit(producer, 1);
-    let (request, ..) = bench.batch(conn);
-    bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let (mut harness, conn, producer, wire) = producing();
+    let first = harness.submit(producer, 1);
+    let (request, ..) = harness.batch(conn);
+    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
     assert_eq!(
-        bench.engine.admission(producer),
+        harness.engine.admission(producer),
         ProducerAdmission::Suspended
     );
-    assert_eq!(bench.engine.endpoint_state(producer), EndpointState::Active);
-    let second = bench.submit(producer, 2);
-    assert_eq!(bench.quiet(conn, 30 * SEC), []);
-    // Outcomes go on arriving.
-    bench.reply(conn, request, batch_completed());
     assert_eq!(
-        result(&mut bench, producer, first),
+        harness.engine.endpoint_state(producer),
+        EndpointState::Active
+    );
+    let second = harness.submit(producer, 2);
+    assert_eq!(harness.quiet(conn, 30 * SEC), []);
+    // Outcomes go on arriving.
+    harness.reply(conn, request, batch_completed());
+    assert_eq!(
+        result(&mut harness, producer, first),
         SubmissionResult::Completed
     );
-    bench.submit(producer, 3);
-    bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    bench.sends_nothing(conn);
-    bench.frame(conn, admission(wire, ProducerAdmission::Open));
-    bench.frame(conn, admission(wire, ProducerAdmission::Open));
-    assert_eq!(bench.batch(conn).2, content(2));
-    assert_eq!(bench.batch(conn).2, content(3));
-    bench.sends_nothing(conn);
-    assert_eq!(bench.engine.pending(producer)[0].0, second);
+    harness.submit(producer, 3);
+    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    harness.sends_nothing(conn);
+    harness.frame(conn, admission(wire, ProducerAdmission::Open));
+    harness.frame(conn, admission(wire, ProducerAdmission::Open));
+    assert_eq!(harness.batch(conn).2, content(2));
+    assert_eq!(harness.batch(conn).2, content(3));
+    harness.sends_nothing(conn);
+    assert_eq!(harness.engine.pending(producer)[0].0, second);
 }
 
 // rule: P-6, SM-5
@@ -598,40 +604,43 @@ fn an_end_is_final_or_a_restoration() {
         ),
     ];
     for (reason, expected) in over {
-        let (mut bench, conn, producer, wire) = producing();
-        bench.frame(conn, producer_ended(wire, reason));
-        is_over(&mut bench, producer, expected);
-        bench.pass(5 * SEC);
-        bench.sends_nothing(conn);
-        assert!(!bench.is_reset(conn), "the session goes on");
+        let (mut harness, conn, producer, wire) = producing();
+        harness.frame(conn, producer_ended(wire, reason));
+        is_over(&mut harness, producer, expected);
+        harness.pass(5 * SEC);
+        harness.sends_nothing(conn);
+        assert!(!harness.is_reset(conn), "the session goes on");
         // Nothing after the last frame.
-        bench.frame(conn, admission(wire, ProducerAdmission::Open));
-        is_over(&mut bench, producer, expected);
+        harness.frame(conn, admission(wire, ProducerAdmission::Open));
+        is_over(&mut harness, producer, expected);
     }
     for reason in [
         ProducerEndReason::Relocated,
         ProducerEndReason::ShuttingDown,
         ProducerEndReason::OwnerLost,
     ] {
-        let (mut bench, conn, producer, wire) = producing();
-        bench.frame(conn, producer_ended(wire, reason));
+        let (mut harness, conn, producer, wire) = producing();
+        harness.frame(conn, producer_ended(wire, reason));
         assert!(matches!(
-            bench.engine.endpoint_state(producer),
+            harness.engine.endpoint_state(producer),
             EndpointState::Interrupted | EndpointState::Restoring
         ));
         // Nobody has to call it.
-        bench.pass(5 * SEC);
-        let (again, open) = bench.open_ingestor(conn);
+        harness.pass(5 * SEC);
+        let (again, open) = harness.open_ingestor(conn);
         assert_ne!(again, wire, "under a fresh identity");
         assert_eq!(open.ingestor, "i");
         assert_eq!(
-            bench.engine.endpoint_state(producer),
+            harness.engine.endpoint_state(producer),
             EndpointState::Restoring
         );
-        bench.reply(conn, again, producer_opened(ingestor("d", "i")));
-        assert_eq!(bench.engine.endpoint_state(producer), EndpointState::Active);
-        bench.submit(producer, 1);
-        let (_, of, _) = bench.batch(conn);
+        harness.reply(conn, again, producer_opened(ingestor("d", "i")));
+        assert_eq!(
+            harness.engine.endpoint_state(producer),
+            EndpointState::Active
+        );
+        harness.submit(producer, 1);
+        let (_, of, _) = harness.batch(conn);
         assert_eq!(of, again);
     }
 }
@@ -639,15 +648,15 @@ fn an_end_is_final_or_a_restoration() {
 // rule: P-6, P-5
 #[test]
 fn what_was_never_sent_when_a_producer_ends_was_not_admitted() {
-    let (mut bench, conn, producer, wire) = producing();
-    bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    let kept = bench.submit(producer, 1);
-    bench.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
+    let (mut harness, conn, producer, wire) = producing();
+    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let kept = harness.submit(producer, 1);
+    harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
     assert_eq!(
-        result(&mut bench, producer, kept),
+        result(&mut harness, producer, kept),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
     );
-    is_over(&mut bench, producer, ReopenReason::DomainStopped);
+    is_over(&mut harness, producer, ReopenReason::DomainStopped);
 }
 
 // rule: P-7, B-14
@@ -657,18 +666,18 @@ fn waiting_may_end_and_the_outcome_stays() {
         (Stop::Cancelled, ErrorKind::Cancelled),
         (Stop::Deadline, ErrorKind::Deadline),
     ] {
-        let (mut bench, conn, producer, _) = producing();
-        let submission = bench.submit(producer, 1);
-        let call = bench.call(Call::Rejoin(producer, submission));
-        let (request, ..) = bench.batch(conn);
-        bench.stop(call, why);
-        bench.fails(call, kind);
-        bench.sends_nothing(conn);
-        bench.reply(conn, request, batch_completed());
-        bench.stop(call, why);
-        assert_eq!(bench.engine.pending(producer), [(submission, true)]);
+        let (mut harness, conn, producer, _) = producing();
+        let submission = harness.submit(producer, 1);
+        let call = harness.call(Call::Rejoin(producer, submission));
+        let (request, ..) = harness.batch(conn);
+        harness.stop(call, why);
+        harness.fails(call, kind);
+        harness.sends_nothing(conn);
+        harness.reply(conn, request, batch_completed());
+        harness.stop(call, why);
+        assert_eq!(harness.engine.pending(producer), [(submission, true)]);
         assert_eq!(
-            result(&mut bench, producer, submission),
+            result(&mut harness, producer, submission),
             SubmissionResult::Completed
         );
     }
@@ -677,62 +686,65 @@ fn waiting_may_end_and_the_outcome_stays() {
 // rule: B-14
 #[test]
 fn a_stopped_submit_submitted_nothing() {
-    let (mut bench, conn, producer, _) = producing();
-    let first = bench.submit(producer, 1);
-    bench.submit(producer, 2);
-    let (request, ..) = bench.batch(conn);
-    bench.batch(conn);
-    let stopped = bench.call(Call::Submit(producer, content(3)));
-    bench.stop(stopped, Stop::Deadline);
-    bench.fails(stopped, ErrorKind::Deadline);
-    bench.reply(conn, request, batch_completed());
-    bench.rejoin(producer, first);
-    bench.pass(SEC);
-    bench.sends_nothing(conn);
-    assert_eq!(bench.engine.pending(producer).len(), 1);
-    bench.submit(producer, 3);
-    assert_eq!(bench.batch(conn).2, content(3));
+    let (mut harness, conn, producer, _) = producing();
+    let first = harness.submit(producer, 1);
+    harness.submit(producer, 2);
+    let (request, ..) = harness.batch(conn);
+    harness.batch(conn);
+    let stopped = harness.call(Call::Submit(producer, content(3)));
+    harness.stop(stopped, Stop::Deadline);
+    harness.fails(stopped, ErrorKind::Deadline);
+    harness.reply(conn, request, batch_completed());
+    harness.rejoin(producer, first);
+    harness.pass(SEC);
+    harness.sends_nothing(conn);
+    assert_eq!(harness.engine.pending(producer).len(), 1);
+    harness.submit(producer, 3);
+    assert_eq!(harness.batch(conn).2, content(3));
 }
 
 // rule: P-8, SM-5
 #[test]
 fn a_close_waits_for_every_outcome_and_its_reply() {
-    let (mut bench, conn, producer, wire) = producing();
-    let first = bench.submit(producer, 1);
-    let (request, ..) = bench.batch(conn);
-    let close = bench.call(Call::Close(producer));
-    let message = bench.sent(conn);
+    let (mut harness, conn, producer, wire) = producing();
+    let first = harness.submit(producer, 1);
+    let (request, ..) = harness.batch(conn);
+    let close = harness.call(Call::Close(producer));
+    let message = harness.sent(conn);
     let ClientRequest::CloseIngestorRequest(asked) = message.request else {
         panic!("{message:?}")
     };
     assert_eq!(asked.producer, wire);
-    assert!(bench.is_waiting(close));
-    let late = bench.call(Call::Submit(producer, content(2)));
-    bench.fails(late, ErrorKind::Closed);
-    bench.reply(conn, request, batch_completed());
-    assert!(bench.is_waiting(close));
-    bench.reply(conn, message.request_id, producer_closed());
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
-    assert_eq!(bench.engine.endpoint_state(producer), EndpointState::Closed);
+    assert!(harness.is_waiting(close));
+    let late = harness.call(Call::Submit(producer, content(2)));
+    harness.fails(late, ErrorKind::Closed);
+    harness.reply(conn, request, batch_completed());
+    assert!(harness.is_waiting(close));
+    harness.reply(conn, message.request_id, producer_closed());
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
     assert_eq!(
-        result(&mut bench, producer, first),
+        harness.engine.endpoint_state(producer),
+        EndpointState::Closed
+    );
+    assert_eq!(
+        result(&mut harness, producer, first),
         SubmissionResult::Completed,
         "until it is freed"
     );
-    let again = bench.call(Call::Close(producer));
-    assert!(matches!(bench.result(again), Ok(Done::Closed)));
-    bench.sends_nothing(conn);
+    let again = harness.call(Call::Close(producer));
+    assert!(matches!(harness.result(again), Ok(CallResult::Closed)));
+    harness.sends_nothing(conn);
 }
 
 /// The next request on the connection, which comes after a wait.
-fn later(bench: &mut Bench, conn: ConnId) -> ClientMessage {
-    let since = bench.now;
+fn later(harness: &mut Harness, conn: ConnId) -> ClientMessage {
+    let since = harness.now;
     loop {
-        if let Some(message) = bench.quiet(conn, 10 * MS).pop() {
-            assert!(bench.now - since >= 20 * MS, "sent again at once");
+        if let Some(message) = harness.quiet(conn, 10 * MS).pop() {
+            assert!(harness.now - since >= 20 * MS, "sent again at once");
             return message;
         }
-        assert!(bench.now - since < 10 * SEC, "never sent again");
+        assert!(harness.now - since < 10 * SEC, "never sent again");
     }
 }
 
@@ -743,189 +755,192 @@ fn a_close_that_was_not_admitted_is_sent_again() {
         RequestRejection::TooManyRequestsInFlight,
         RequestRejection::ServerBusy,
     ] {
-        let (mut bench, conn, producer, _) = producing();
-        let submission = bench.submit(producer, 1);
-        let (request, ..) = bench.batch(conn);
-        let close = bench.call(Call::Close(producer));
-        let mut asked = bench.sent(conn);
+        let (mut harness, conn, producer, _) = producing();
+        let submission = harness.submit(producer, 1);
+        let (request, ..) = harness.batch(conn);
+        let close = harness.call(Call::Close(producer));
+        let mut asked = harness.sent(conn);
         for _ in 0..3 {
-            bench.reply(conn, asked.request_id, rejected(rejection));
-            assert!(bench.is_waiting(close), "the server has not released it");
-            let again = later(&mut bench, conn);
+            harness.reply(conn, asked.request_id, rejected(rejection));
+            assert!(harness.is_waiting(close), "the server has not released it");
+            let again = later(&mut harness, conn);
             assert_eq!(again.request, asked.request);
             assert_ne!(again.request_id, asked.request_id);
             asked = again;
         }
-        bench.reply(conn, request, batch_completed());
-        bench.reply(conn, asked.request_id, producer_closed());
-        assert!(matches!(bench.result(close), Ok(Done::Closed)));
+        harness.reply(conn, request, batch_completed());
+        harness.reply(conn, asked.request_id, producer_closed());
+        assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
         assert_eq!(
-            result(&mut bench, producer, submission),
+            result(&mut harness, producer, submission),
             SubmissionResult::Completed
         );
-        assert_eq!(bench.quiet(conn, 5 * SEC), []);
+        assert_eq!(harness.quiet(conn, 5 * SEC), []);
     }
 }
 
 // rule: P-8, C-6, C-8
 #[test]
 fn what_was_opened_for_nobody_is_released_although_the_server_was_busy() {
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.open(Role::Producer, "i");
-    let (wire, _) = bench.open_ingestor(conn);
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.open(Role::Producer, "i");
+    let (wire, _) = harness.open_ingestor(conn);
     // It may have been opened: only the answer could not be carried.
-    bench.reply(conn, wire, rejected(RequestRejection::ReplyTooLarge));
-    bench.fails(call, ErrorKind::Rejected);
-    let mut asked = bench.sent(conn);
+    harness.reply(conn, wire, rejected(RequestRejection::ReplyTooLarge));
+    harness.fails(call, ErrorKind::Rejected);
+    let mut asked = harness.sent(conn);
     for _ in 0..3 {
         assert_eq!(
             asked.request,
             ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer: wire })
         );
-        bench.reply(
+        harness.reply(
             conn,
             asked.request_id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
-        asked = later(&mut bench, conn);
+        asked = later(&mut harness, conn);
     }
-    bench.reply(conn, asked.request_id, producer_closed());
-    assert_eq!(bench.quiet(conn, 5 * SEC), []);
+    harness.reply(conn, asked.request_id, producer_closed());
+    assert_eq!(harness.quiet(conn, 5 * SEC), []);
 }
 
 // rule: P-8
 #[test]
 fn a_close_of_what_the_server_does_not_hold_is_complete() {
-    let (mut bench, conn, producer, _) = producing();
-    let close = bench.call(Call::Close(producer));
-    let id = bench.sent(conn).request_id;
-    bench.reply(conn, id, producer_not_open());
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
+    let (mut harness, conn, producer, _) = producing();
+    let close = harness.call(Call::Close(producer));
+    let id = harness.sent(conn).request_id;
+    harness.reply(conn, id, producer_not_open());
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
 }
 
 // rule: P-8
 #[test]
 fn a_close_nobody_waits_for_goes_on() {
-    let (mut bench, conn, producer, _) = producing();
-    let close = bench.call(Call::Close(producer));
-    bench.stop(close, Stop::Cancelled);
-    bench.fails(close, ErrorKind::Cancelled);
-    let sent = bench.all_sent(conn);
+    let (mut harness, conn, producer, _) = producing();
+    let close = harness.call(Call::Close(producer));
+    harness.stop(close, Stop::Cancelled);
+    harness.fails(close, ErrorKind::Cancelled);
+    let sent = harness.all_sent(conn);
     assert_eq!(sent.len(), 1, "no cancellation of a close: {sent:?}");
-    bench.reply(conn, sent[0].request_id, producer_closed());
-    assert_eq!(bench.engine.endpoint_state(producer), EndpointState::Closed);
+    harness.reply(conn, sent[0].request_id, producer_closed());
+    assert_eq!(
+        harness.engine.endpoint_state(producer),
+        EndpointState::Closed
+    );
 }
 
 // rule: P-8, T-8
 #[test]
 fn a_close_outlives_the_request_timeout_while_the_session_lives() {
-    let (mut bench, conn, producer, _) = producing();
-    bench.submit(producer, 1);
-    bench.batch(conn);
-    let close = bench.call(Call::Close(producer));
-    let id = bench.sent(conn).request_id;
+    let (mut harness, conn, producer, _) = producing();
+    harness.submit(producer, 1);
+    harness.batch(conn);
+    let close = harness.call(Call::Close(producer));
+    let id = harness.sent(conn).request_id;
     for _ in 0..40 {
-        bench.pass(REQUEST_TIMEOUT / 4);
-        for message in bench.all_sent(conn) {
+        harness.pass(REQUEST_TIMEOUT / 4);
+        for message in harness.all_sent(conn) {
             assert_eq!(message.request, ClientRequest::ListDomainsRequest);
-            bench.reply(conn, message.request_id, domain_list(&["d"]));
+            harness.reply(conn, message.request_id, domain_list(&["d"]));
         }
-        assert!(!bench.is_reset(conn));
-        assert!(bench.is_waiting(close));
+        assert!(!harness.is_reset(conn));
+        assert!(harness.is_waiting(close));
     }
-    bench.reply(conn, id, producer_closed());
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
+    harness.reply(conn, id, producer_closed());
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
 }
 
 // rule: P-8
 #[test]
 fn a_freed_producer_is_closed_without_waiting() {
-    let (mut bench, conn, producer, wire) = producing();
-    let now = bench.time();
-    bench.engine.free_endpoint(now, producer);
-    bench.pass(0);
-    let message = bench.sent(conn);
+    let (mut harness, conn, producer, wire) = producing();
+    let now = harness.time();
+    harness.engine.free_endpoint(now, producer);
+    harness.pass(0);
+    let message = harness.sent(conn);
     assert_eq!(
         message.request,
         ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer: wire })
     );
-    bench.reply(conn, message.request_id, producer_closed());
+    harness.reply(conn, message.request_id, producer_closed());
 }
 
 // rule: P-8, N-8, SM-5
 #[test]
 fn a_lost_session_leaves_what_was_sent_unknown_and_nothing_is_sent_again() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 10;
-    let (producer, wire) = bench.producer_of(conn, opened.clone());
-    let sent = bench.submit(producer, 1);
-    let busy = bench.submit(producer, 2);
-    bench.batch(conn);
-    let (request, ..) = bench.batch(conn);
-    bench.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
-    bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    let kept = bench.submit(producer, 3);
-    let waiting = bench.call(Call::Rejoin(producer, sent));
-    bench.lose(conn);
+    let (producer, wire) = harness.producer_of(conn, opened.clone());
+    let sent = harness.submit(producer, 1);
+    let busy = harness.submit(producer, 2);
+    harness.batch(conn);
+    let (request, ..) = harness.batch(conn);
+    harness.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
+    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let kept = harness.submit(producer, 3);
+    let waiting = harness.call(Call::Rejoin(producer, sent));
+    harness.lose(conn);
     assert_eq!(
-        bench.submission(waiting).result,
+        harness.submission(waiting).result,
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
     assert_eq!(
-        result(&mut bench, producer, kept),
+        result(&mut harness, producer, kept),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
     );
     // It was refused, and nothing of it is in the server.
     assert!(matches!(
-        result(&mut bench, producer, busy),
+        result(&mut harness, producer, busy),
         SubmissionResult::NotAdmitted(_)
     ));
     assert_eq!(
-        bench.engine.endpoint_state(producer),
+        harness.engine.endpoint_state(producer),
         EndpointState::Interrupted
     );
     assert_eq!(
-        bench.engine.admission(producer),
+        harness.engine.admission(producer),
         ProducerAdmission::Suspended
     );
-    let next = bench.call(Call::Submit(producer, content(4)));
-    let conn = bench.reconnected();
-    let (wire, open) = bench.open_ingestor(conn);
-    let wanted = Bench::wanted("orders").batches;
+    let next = harness.call(Call::Submit(producer, content(4)));
+    let conn = harness.reconnected();
+    let (wire, open) = harness.open_ingestor(conn);
+    let wanted = Harness::wanted("orders").batches;
     assert_eq!(open.max_outstanding_batches, wanted, "what was asked for");
-    bench.reply(conn, wire, producer_opened(opened));
-    bench.submitted(next);
-    let (_, of, bytes) = bench.batch(conn);
+    harness.reply(conn, wire, producer_opened(opened));
+    harness.submitted(next);
+    let (_, of, bytes) = harness.batch(conn);
     assert_eq!((of, bytes), (wire, content(4)));
-    bench.pass(SEC);
-    bench.sends_nothing(conn);
+    harness.pass(SEC);
+    harness.sends_nothing(conn);
 }
 
 // rule: P-8, P-4
 #[test]
 fn credit_is_whole_again_after_a_restoration() {
-    let (mut bench, conn, producer, _) = producing();
+    let (mut harness, conn, producer, _) = producing();
     let mut conn = conn;
     for round in 0..3 {
-        let one = bench.submit(producer, round);
-        let two = bench.submit(producer, 100 + round);
-        bench.all_sent(conn);
-        bench.lose(conn);
+        let one = harness.submit(producer, round);
+        let two = harness.submit(producer, 100 + round);
+        harness.all_sent(conn);
+        harness.lose(conn);
         for submission in [one, two] {
             assert_eq!(
-                result(&mut bench, producer, submission),
+                result(&mut harness, producer, submission),
                 SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
             );
         }
-        let call = bench.call(Call::Submit(producer, content(200 + round)));
-        conn = bench.reconnected();
-        let (wire, _) = bench.open_ingestor(conn);
-        bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
-        let third = bench.submitted(call);
-        let (request, ..) = bench.batch(conn);
-        bench.reply(conn, request, batch_completed());
-        bench.rejoin(producer, third);
+        let call = harness.call(Call::Submit(producer, content(200 + round)));
+        conn = harness.reconnected();
+        let (wire, _) = harness.open_ingestor(conn);
+        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+        let third = harness.submitted(call);
+        let (request, ..) = harness.batch(conn);
+        harness.reply(conn, request, batch_completed());
+        harness.rejoin(producer, third);
     }
 }
 
@@ -954,22 +969,22 @@ fn an_endpoint_that_changed_needs_a_new_producer() {
         (|o| o.max_batch_rows -= 1, ReopenReason::ContractChanged),
     ];
     for (change, reason) in changes {
-        let (mut bench, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut bench, conn, producer);
+        let (mut harness, conn, producer, _) = producing();
+        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
         let mut opened = ingestor("d", "i");
         change(&mut opened);
-        bench.reply(conn, wire, producer_opened(opened));
-        bench.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut bench, producer, reason);
-        assert_eq!(bench.engine.reopen_reason(producer), Some((reason, None)));
+        harness.reply(conn, wire, producer_opened(opened));
+        harness.fails(call, ErrorKind::ReopenRequired);
+        is_over(&mut harness, producer, reason);
+        assert_eq!(harness.engine.reopen_reason(producer), Some((reason, None)));
         // What was opened in vain is released.
-        let released = bench.quiet(conn, 0);
+        let released = harness.quiet(conn, 0);
         assert!(
             matches!(&released[..], [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
                 if close.producer == wire),
             "{released:?}"
         );
-        let contract = bench.engine.endpoint_contract(producer).unwrap();
+        let contract = harness.engine.endpoint_contract(producer).unwrap();
         assert_eq!(contract.generation, 7, "never changes on a handle");
     }
 }
@@ -1000,12 +1015,12 @@ fn a_refused_restoration_is_final_or_tried_again() {
         ),
     ];
     for (refusal, expected) in last {
-        let (mut bench, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut bench, conn, producer);
-        bench.reply(conn, wire, producer_refused(refusal));
-        bench.fails(call, ErrorKind::ReopenRequired);
-        assert_eq!(bench.engine.reopen_reason(producer), Some(expected));
-        assert_eq!(bench.quiet(conn, 10 * SEC), []);
+        let (mut harness, conn, producer, _) = producing();
+        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
+        harness.reply(conn, wire, producer_refused(refusal));
+        harness.fails(call, ErrorKind::ReopenRequired);
+        assert_eq!(harness.engine.reopen_reason(producer), Some(expected));
+        assert_eq!(harness.quiet(conn, 10 * SEC), []);
     }
     for refusal in [
         ProducerRefusal::EndpointUnavailable,
@@ -1013,25 +1028,25 @@ fn a_refused_restoration_is_final_or_tried_again() {
         ProducerRefusal::SessionCapacityExhausted,
         ProducerRefusal::NodeCapacityExhausted,
     ] {
-        let (mut bench, conn, producer, _) = producing();
-        let (conn, call, mut wire, _) = restoring(&mut bench, conn, producer);
+        let (mut harness, conn, producer, _) = producing();
+        let (conn, call, mut wire, _) = restoring(&mut harness, conn, producer);
         let mut waits = Vec::new();
         for _ in 0..4 {
-            bench.reply(conn, wire, producer_refused(refusal));
-            let since = bench.now;
+            harness.reply(conn, wire, producer_refused(refusal));
+            let since = harness.now;
             wire = loop {
-                assert!(bench.is_waiting(call));
-                if let Some(message) = bench.quiet(conn, 0).pop() {
+                assert!(harness.is_waiting(call));
+                if let Some(message) = harness.quiet(conn, 0).pop() {
                     break message.request_id;
                 }
-                bench.pass(10 * MS);
-                assert!(bench.now - since < 30 * SEC);
+                harness.pass(10 * MS);
+                assert!(harness.now - since < 30 * SEC);
             };
-            waits.push(bench.now - since);
+            waits.push(harness.now - since);
         }
         assert!(waits[0] >= 10 * MS && waits[3] > waits[0], "{waits:?}");
-        bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
-        bench.submitted(call);
+        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+        harness.submitted(call);
     }
 }
 
@@ -1039,12 +1054,12 @@ fn a_refused_restoration_is_final_or_tried_again() {
 #[test]
 fn a_restoration_that_the_server_calls_defective_is_not_sent_again() {
     for defect in DEFECTS {
-        let (mut bench, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut bench, conn, producer);
-        bench.reply(conn, wire, rejected(defect));
-        bench.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut bench, producer, ReopenReason::ProtocolViolated);
-        assert_eq!(bench.quiet(conn, 30 * SEC), []);
+        let (mut harness, conn, producer, _) = producing();
+        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
+        harness.reply(conn, wire, rejected(defect));
+        harness.fails(call, ErrorKind::ReopenRequired);
+        is_over(&mut harness, producer, ReopenReason::ProtocolViolated);
+        assert_eq!(harness.quiet(conn, 30 * SEC), []);
     }
 }
 
@@ -1052,50 +1067,53 @@ fn a_restoration_that_the_server_calls_defective_is_not_sent_again() {
 #[test]
 fn a_close_wins_over_a_restoration_in_flight() {
     for free in [false, true] {
-        let (mut bench, conn, producer, _) = producing();
-        let (conn, call, wire, _) = restoring(&mut bench, conn, producer);
+        let (mut harness, conn, producer, _) = producing();
+        let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
         if free {
-            let now = bench.time();
-            bench.engine.free_endpoint(now, producer);
-            bench.pass(0);
+            let now = harness.time();
+            harness.engine.free_endpoint(now, producer);
+            harness.pass(0);
         } else {
-            let close = bench.call(Call::Close(producer));
-            if bench.is_waiting(close) {
-                bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
-                let message = bench.sent(conn);
-                bench.reply(conn, message.request_id, producer_closed());
+            let close = harness.call(Call::Close(producer));
+            if harness.is_waiting(close) {
+                harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+                let message = harness.sent(conn);
+                harness.reply(conn, message.request_id, producer_closed());
             }
-            assert!(matches!(bench.result(close), Ok(Done::Closed)));
+            assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
         }
-        bench.fails(call, ErrorKind::Closed);
-        assert_eq!(bench.engine.endpoint_state(producer), EndpointState::Closed);
-        let before = bench.quiet(conn, 0);
-        bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
-        let after = bench.quiet(conn, 0);
+        harness.fails(call, ErrorKind::Closed);
+        assert_eq!(
+            harness.engine.endpoint_state(producer),
+            EndpointState::Closed
+        );
+        let before = harness.quiet(conn, 0);
+        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+        let after = harness.quiet(conn, 0);
         let closes = before.iter().chain(&after).filter(|message| {
             matches!(&message.request, ClientRequest::CloseIngestorRequest(close) if close.producer == wire)
         });
         assert_eq!(closes.count(), 1, "{before:?} {after:?}");
-        assert_eq!(bench.quiet(conn, 5 * SEC), []);
+        assert_eq!(harness.quiet(conn, 5 * SEC), []);
     }
 }
 
 // rule: P-8
 #[test]
 fn a_close_without_an_attachment_is_at_once() {
-    let (mut bench, conn, producer, _) = producing();
-    let sent = bench.submit(producer, 1);
-    bench.all_sent(conn);
-    bench.lose(conn);
-    let close = bench.call(Call::Close(producer));
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
+    let (mut harness, conn, producer, _) = producing();
+    let sent = harness.submit(producer, 1);
+    harness.all_sent(conn);
+    harness.lose(conn);
+    let close = harness.call(Call::Close(producer));
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
     assert_eq!(
-        result(&mut bench, producer, sent),
+        result(&mut harness, producer, sent),
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
-    bench.suggest("S");
-    let conn = bench.reconnected();
-    for message in bench.all_sent(conn) {
+    harness.suggest("S");
+    let conn = harness.reconnected();
+    for message in harness.all_sent(conn) {
         assert!(matches!(message.request, ClientRequest::SuggestRequest(_)));
     }
 }
@@ -1103,13 +1121,13 @@ fn a_close_without_an_attachment_is_at_once() {
 // rule: P-8
 #[test]
 fn a_close_whose_session_is_lost_is_complete() {
-    let (mut bench, conn, producer, _) = producing();
-    let sent = bench.submit(producer, 1);
-    let close = bench.call(Call::Close(producer));
-    bench.lose(conn);
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
+    let (mut harness, conn, producer, _) = producing();
+    let sent = harness.submit(producer, 1);
+    let close = harness.call(Call::Close(producer));
+    harness.lose(conn);
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
     assert_eq!(
-        result(&mut bench, producer, sent),
+        result(&mut harness, producer, sent),
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
 }
@@ -1117,82 +1135,85 @@ fn a_close_whose_session_is_lost_is_complete() {
 // rule: P-8, D-1, D-5
 #[test]
 fn a_producer_stays_on_its_session_when_commands_move() {
-    let (mut bench, conn, producer, wire) = producing();
-    let first = bench.submit(producer, 1);
-    let (request, ..) = bench.batch(conn);
-    let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = bench.command(conn);
+    let (mut harness, conn, producer, wire) = producing();
+    let first = harness.submit(producer, 1);
+    let (request, ..) = harness.batch(conn);
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
-    bench.reply(conn, id, redirect(&reference, leader));
-    let (next, _) = bench.opened();
-    bench.greet(next);
-    let (id, _) = bench.command(next);
-    bench.sends_nothing(next);
-    bench.reply(next, id, completed(&reference));
-    bench.outcome(call);
-    bench.pass(5 * SEC);
-    assert!(!bench.is_reset(conn), "kept while a producer is attached");
-    bench.reply(conn, request, batch_completed());
+    harness.reply(conn, id, redirect(&reference, leader));
+    let (next, _) = harness.opened();
+    harness.greet(next);
+    let (id, _) = harness.command(next);
+    harness.sends_nothing(next);
+    harness.reply(next, id, completed(&reference));
+    harness.outcome(call);
+    harness.pass(5 * SEC);
+    assert!(!harness.is_reset(conn), "kept while a producer is attached");
+    harness.reply(conn, request, batch_completed());
     assert_eq!(
-        result(&mut bench, producer, first),
+        result(&mut harness, producer, first),
         SubmissionResult::Completed
     );
-    bench.submit(producer, 2);
-    let (_, of, _) = bench.batch(conn);
+    harness.submit(producer, 2);
+    let (_, of, _) = harness.batch(conn);
     assert_eq!(of, wire);
-    bench.sends_nothing(next);
-    assert_eq!(bench.engine.endpoint_state(producer), EndpointState::Active);
+    harness.sends_nothing(next);
+    assert_eq!(
+        harness.engine.endpoint_state(producer),
+        EndpointState::Active
+    );
     // When it is lost, the producer restores on the newest one.
-    bench.lose(conn);
-    let call = bench.call(Call::Submit(producer, content(3)));
-    bench.pass(SEC);
-    let (wire, _) = bench.open_ingestor(next);
-    bench.reply(next, wire, producer_opened(ingestor("d", "i")));
-    bench.submitted(call);
-    assert_eq!(bench.batch(next).2, content(3));
-    bench.opens_nothing();
+    harness.lose(conn);
+    let call = harness.call(Call::Submit(producer, content(3)));
+    harness.pass(SEC);
+    let (wire, _) = harness.open_ingestor(next);
+    harness.reply(next, wire, producer_opened(ingestor("d", "i")));
+    harness.submitted(call);
+    assert_eq!(harness.batch(next).2, content(3));
+    harness.opens_nothing();
 }
 
 // rule: D-1
 #[test]
 fn a_session_that_only_a_producer_keeps_ends_with_it() {
-    let (mut bench, conn, producer, _) = producing();
-    let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    let (id, _) = bench.command(conn);
+    let (mut harness, conn, producer, _) = producing();
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let (id, _) = harness.command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
-    bench.reply(conn, id, redirect(&reference, leader));
-    let (next, _) = bench.opened();
-    bench.greet(next);
-    let (id, _) = bench.command(next);
-    bench.reply(next, id, completed(&reference));
-    bench.outcome(call);
-    let close = bench.call(Call::Close(producer));
-    let id = bench.sent(conn).request_id;
-    bench.reply(conn, id, producer_closed());
-    assert!(matches!(bench.result(close), Ok(Done::Closed)));
-    bench.pass(SEC);
-    assert!(bench.is_reset(conn));
-    assert!(!bench.is_reset(next));
+    harness.reply(conn, id, redirect(&reference, leader));
+    let (next, _) = harness.opened();
+    harness.greet(next);
+    let (id, _) = harness.command(next);
+    harness.reply(next, id, completed(&reference));
+    harness.outcome(call);
+    let close = harness.call(Call::Close(producer));
+    let id = harness.sent(conn).request_id;
+    harness.reply(conn, id, producer_closed());
+    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
+    harness.pass(SEC);
+    assert!(harness.is_reset(conn));
+    assert!(!harness.is_reset(next));
 }
 
 // rule: D-5, P-8
 #[test]
 fn endpoints_are_restored_after_subscriptions_and_before_commands() {
-    let (mut bench, conn, producer, _) = producing();
-    let (consumer, _) = bench.consumer(conn);
-    bench.subscription(conn, "s", 1);
-    bench.follow(conn, "d", clock(1, paced()));
-    let (command, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    bench.command(conn);
-    bench.lose(conn);
-    let submit = bench.call(Call::Submit(producer, content(1)));
-    let next = bench.call(Call::NextDelivery(consumer));
-    bench.fails(next, ErrorKind::Interrupted);
-    let next = bench.call(Call::NextDelivery(consumer));
-    let conn = bench.reconnected();
+    let (mut harness, conn, producer, _) = producing();
+    let (consumer, _) = harness.consumer(conn);
+    harness.subscription(conn, "s", 1);
+    harness.follow(conn, "d", clock(1, paced()));
+    let (command, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    harness.command(conn);
+    harness.lose(conn);
+    let submit = harness.call(Call::Submit(producer, content(1)));
+    let next = harness.call(Call::NextDelivery(consumer));
+    harness.fails(next, ErrorKind::Interrupted);
+    let next = harness.call(Call::NextDelivery(consumer));
+    let conn = harness.reconnected();
     let mut seen = Vec::new();
     for _ in 0..20 {
-        for message in bench.quiet(conn, 0) {
+        for message in harness.quiet(conn, 0) {
             let id = message.request_id;
             let (what, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -1213,48 +1234,48 @@ fn endpoints_are_restored_after_subscriptions_and_before_commands() {
             if !what.is_empty() {
                 seen.push(what);
             }
-            bench.reply(conn, id, body);
+            harness.reply(conn, id, body);
         }
-        bench.pass(100 * MS);
+        harness.pass(100 * MS);
     }
     assert_eq!(
         seen,
         ["clock", "subscription", "endpoint", "endpoint", "command"]
     );
-    bench.submitted(submit);
-    bench.delivery(next);
-    bench.outcome(command);
+    harness.submitted(submit);
+    harness.delivery(next);
+    harness.outcome(command);
 }
 
 // rule: D-6, F-8
 #[test]
 fn an_open_in_flight_ends_with_its_session() {
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.open(Role::Producer, "i");
-    bench.open_ingestor(conn);
-    bench.frame(conn, b"no frame");
-    assert!(bench.is_reset(conn));
-    bench.fails(call, ErrorKind::Protocol);
-    let (mut bench, conn) = Bench::connected();
-    let call = bench.open(Role::Producer, "i");
-    bench.open_ingestor(conn);
-    bench.lose(conn);
-    bench.fails(call, ErrorKind::Transport);
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.open(Role::Producer, "i");
+    harness.open_ingestor(conn);
+    harness.frame(conn, b"no frame");
+    assert!(harness.is_reset(conn));
+    harness.fails(call, ErrorKind::Protocol);
+    let (mut harness, conn) = Harness::connected();
+    let call = harness.open(Role::Producer, "i");
+    harness.open_ingestor(conn);
+    harness.lose(conn);
+    harness.fails(call, ErrorKind::Transport);
 }
 
 // rule: F-8, P-8
 #[test]
 fn a_violation_leaves_batches_unknown() {
-    let (mut bench, conn, producer, _) = producing();
-    let sent = bench.submit(producer, 1);
-    bench.all_sent(conn);
-    bench.frame(conn, b"no frame");
+    let (mut harness, conn, producer, _) = producing();
+    let sent = harness.submit(producer, 1);
+    harness.all_sent(conn);
+    harness.frame(conn, b"no frame");
     assert_eq!(
-        result(&mut bench, producer, sent),
+        result(&mut harness, producer, sent),
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
     assert_eq!(
-        bench.engine.endpoint_state(producer),
+        harness.engine.endpoint_state(producer),
         EndpointState::Interrupted
     );
 }
@@ -1262,55 +1283,55 @@ fn a_violation_leaves_batches_unknown() {
 // rule: P-7, B-14
 #[test]
 fn every_call_that_waits_for_an_outcome_gets_it() {
-    let (mut bench, conn, producer, _) = producing();
-    let sent = bench.submit(producer, 1);
-    let request = bench.batch(conn).0;
-    let waiting = [(); 3].map(|()| bench.call(Call::Rejoin(producer, sent)));
+    let (mut harness, conn, producer, _) = producing();
+    let sent = harness.submit(producer, 1);
+    let request = harness.batch(conn).0;
+    let waiting = [(); 3].map(|()| harness.call(Call::Rejoin(producer, sent)));
     // Letting it go meanwhile leaves nobody waiting for ever.
-    let now = bench.time();
+    let now = harness.time();
     assert_eq!(
-        bench.engine.release_submission(now, producer, sent),
+        harness.engine.release_submission(now, producer, sent),
         Some(None)
     );
-    bench.reply(conn, request, batch_completed());
+    harness.reply(conn, request, batch_completed());
     for call in waiting {
-        assert_eq!(bench.submission(call).result, SubmissionResult::Completed);
+        assert_eq!(harness.submission(call).result, SubmissionResult::Completed);
     }
-    assert_eq!(bench.engine.pending(producer), []);
+    assert_eq!(harness.engine.pending(producer), []);
 }
 
 // rule: P-8
 #[test]
 fn the_end_of_everything_answers_everyone() {
-    let (mut bench, conn, producer, _) = producing();
-    let sent = bench.submit(producer, 1);
-    bench.submit(producer, 2);
-    bench.all_sent(conn);
-    let rejoin = bench.call(Call::Rejoin(producer, sent));
-    let submit = bench.call(Call::Submit(producer, content(3)));
-    let open = bench.open(Role::Producer, "j");
-    bench.shut_down();
+    let (mut harness, conn, producer, _) = producing();
+    let sent = harness.submit(producer, 1);
+    harness.submit(producer, 2);
+    harness.all_sent(conn);
+    let rejoin = harness.call(Call::Rejoin(producer, sent));
+    let submit = harness.call(Call::Submit(producer, content(3)));
+    let open = harness.open(Role::Producer, "j");
+    harness.shut_down();
     assert_eq!(
-        bench.submission(rejoin).result,
+        harness.submission(rejoin).result,
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
-    bench.fails(submit, ErrorKind::Closed);
-    bench.fails(open, ErrorKind::Closed);
+    harness.fails(submit, ErrorKind::Closed);
+    harness.fails(open, ErrorKind::Closed);
 }
 
 // rule: P-5, C-6
 #[test]
 fn batches_are_bound_by_credit_and_not_by_the_requests_in_flight() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 60;
     opened.granted_bytes = 10_000;
-    let (producer, _) = bench.producer_of(conn, opened);
+    let (producer, _) = harness.producer_of(conn, opened);
     for number in 0..60 {
-        bench.submit(producer, number);
+        harness.submit(producer, number);
     }
     for number in 0..60 {
-        assert_eq!(bench.batch(conn).2, content(number));
+        assert_eq!(harness.batch(conn).2, content(number));
     }
 }
 
@@ -1325,14 +1346,14 @@ fn an_opened_producer_of_other_fields_or_limits_breaks_the_protocol() {
         |o| o.fields.clear(),
     ];
     for change in changes {
-        let (mut bench, conn) = Bench::connected();
-        let call = bench.open(Role::Producer, "i");
-        let (wire, _) = bench.open_ingestor(conn);
+        let (mut harness, conn) = Harness::connected();
+        let call = harness.open(Role::Producer, "i");
+        let (wire, _) = harness.open_ingestor(conn);
         let mut opened = ingestor("d", "i");
         change(&mut opened);
-        bench.reply(conn, wire, producer_opened(opened));
-        assert!(bench.is_reset(conn));
-        bench.fails(call, ErrorKind::Protocol);
+        harness.reply(conn, wire, producer_opened(opened));
+        assert!(harness.is_reset(conn));
+        harness.fails(call, ErrorKind::Protocol);
     }
 }
 
@@ -1355,23 +1376,23 @@ fn a_batch_that_crosses_the_end_of_its_producer_has_the_outcome_it_is_answered()
             ProducerEndReason::Relocated,
             ProducerEndReason::DomainStopped,
         ] {
-            let (mut bench, conn, producer, wire) = producing();
-            let submission = bench.submit(producer, 1);
-            let call = bench.call(Call::Rejoin(producer, submission));
-            let (request, ..) = bench.batch(conn);
-            bench.frame(conn, producer_ended(wire, reason));
-            assert!(bench.is_waiting(call));
+            let (mut harness, conn, producer, wire) = producing();
+            let submission = harness.submit(producer, 1);
+            let call = harness.call(Call::Rejoin(producer, submission));
+            let (request, ..) = harness.batch(conn);
+            harness.frame(conn, producer_ended(wire, reason));
+            assert!(harness.is_waiting(call));
             if reason == ProducerEndReason::Relocated {
-                let again = bench.call(Call::Submit(producer, content(2)));
-                bench.pass(SEC);
-                let (wire, _) = bench.open_ingestor(conn);
-                bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
-                bench.submitted(again);
-                bench.batch(conn);
+                let again = harness.call(Call::Submit(producer, content(2)));
+                harness.pass(SEC);
+                let (wire, _) = harness.open_ingestor(conn);
+                harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
+                harness.submitted(again);
+                harness.batch(conn);
             }
-            bench.reply(conn, request, answer.clone());
-            assert_eq!(bench.submission(call).result, expected);
-            assert_eq!(bench.quiet(conn, 5 * SEC), []);
+            harness.reply(conn, request, answer.clone());
+            assert_eq!(harness.submission(call).result, expected);
+            assert_eq!(harness.quiet(conn, 5 * SEC), []);
         }
     }
 }
@@ -1379,13 +1400,13 @@ fn a_batch_that_crosses_the_end_of_its_producer_has_the_outcome_it_is_answered()
 // rule: P-8
 #[test]
 fn what_a_crossing_batch_is_not_answered_is_lost_with_its_own_session() {
-    let (mut bench, conn, producer, wire) = producing();
-    let submission = bench.submit(producer, 1);
-    bench.batch(conn);
-    bench.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
-    bench.lose(conn);
+    let (mut harness, conn, producer, wire) = producing();
+    let submission = harness.submit(producer, 1);
+    harness.batch(conn);
+    harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
+    harness.lose(conn);
     assert_eq!(
-        result(&mut bench, producer, submission),
+        result(&mut harness, producer, submission),
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
 }
@@ -1393,13 +1414,13 @@ fn what_a_crossing_batch_is_not_answered_is_lost_with_its_own_session() {
 // rule: T-8
 #[test]
 fn a_silent_session_that_batches_wait_on_is_noticed() {
-    let (mut bench, conn, producer, wire) = producing();
-    bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    let kept = bench.submit(producer, 1);
-    bench.pass(2 * REQUEST_TIMEOUT + SEC);
-    assert!(bench.is_reset(conn));
+    let (mut harness, conn, producer, wire) = producing();
+    harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+    let kept = harness.submit(producer, 1);
+    harness.pass(2 * REQUEST_TIMEOUT + SEC);
+    assert!(harness.is_reset(conn));
     assert_eq!(
-        result(&mut bench, producer, kept),
+        result(&mut harness, producer, kept),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
     );
 }
@@ -1407,21 +1428,21 @@ fn a_silent_session_that_batches_wait_on_is_noticed() {
 // rule: P-8, C-6
 #[test]
 fn what_was_opened_for_nobody_is_released_when_there_is_room() {
-    let (mut bench, conn, producer, _) = producing();
-    let (conn, _, wire, _) = restoring(&mut bench, conn, producer);
+    let (mut harness, conn, producer, _) = producing();
+    let (conn, _, wire, _) = restoring(&mut harness, conn, producer);
     for _ in 0..70 {
-        bench.suggest("S");
+        harness.suggest("S");
     }
-    let suggests = bench.quiet(conn, 0);
+    let suggests = harness.quiet(conn, 0);
     let mut opened = ingestor("d", "i");
     opened.generation += 1;
-    bench.reply(conn, wire, producer_opened(opened));
+    harness.reply(conn, wire, producer_opened(opened));
     let mut released = 0;
     let mut waiting: std::collections::VecDeque<_> = suggests.into();
     while let Some(message) = waiting.pop_front() {
         match message.request {
             ClientRequest::SuggestRequest(_) => {
-                bench.reply(conn, message.request_id, suggestions(&["x"]));
+                harness.reply(conn, message.request_id, suggestions(&["x"]));
             }
             ClientRequest::CloseIngestorRequest(close) => {
                 assert_eq!(close.producer, wire);
@@ -1429,7 +1450,7 @@ fn what_was_opened_for_nobody_is_released_when_there_is_room() {
             }
             other => panic!("{other:?}"),
         }
-        waiting.extend(bench.quiet(conn, 0));
+        waiting.extend(harness.quiet(conn, 0));
     }
     assert_eq!(released, 1);
 }
@@ -1442,48 +1463,55 @@ fn an_identity_means_another_endpoint_on_each_session() {
         (Role::Producer, false),
         (Role::Consumer, true),
     ] {
-        let (mut bench, conn) = Bench::connected();
+        let (mut harness, conn) = Harness::connected();
         // So that the two identities are one.
-        let suggest = bench.suggest("S");
-        let id = bench.sent(conn).request_id;
-        bench.reply(conn, id, suggestions(&["x"]));
-        bench.result(suggest).unwrap();
+        let suggest = harness.suggest("S");
+        let id = harness.sent(conn).request_id;
+        harness.reply(conn, id, suggestions(&["x"]));
+        harness.result(suggest).unwrap();
         let (left, left_wire) = match other {
-            Role::Producer => bench.producer(conn),
-            Role::Consumer => bench.consumer(conn),
+            Role::Producer => harness.producer(conn),
+            Role::Consumer => harness.consumer(conn),
         };
-        let (next, call, reference) = bench.redirected(conn, "http://b:2");
-        bench.complete(next, call, &reference);
-        let (here, wire) = bench.producer(next);
+        let (next, call, reference) = harness.redirected(conn, "http://b:2");
+        harness.complete(next, call, &reference);
+        let (here, wire) = harness.producer(next);
         assert_eq!(wire, left_wire);
-        let admissions =
-            |bench: &Bench| (bench.engine.admission(left), bench.engine.admission(here));
-        let (before, _) = admissions(&bench);
-        bench.frame(next, admission(wire, ProducerAdmission::Suspended));
+        let admissions = |harness: &Harness| {
+            (
+                harness.engine.admission(left),
+                harness.engine.admission(here),
+            )
+        };
+        let (before, _) = admissions(&harness);
+        harness.frame(next, admission(wire, ProducerAdmission::Suspended));
         assert_eq!(
-            admissions(&bench),
+            admissions(&harness),
             (before, ProducerAdmission::Suspended),
             "{other:?}"
         );
-        bench.frame(next, admission(wire, ProducerAdmission::Open));
-        bench.frame(conn, admission(wire, ProducerAdmission::Suspended));
-        assert_eq!(bench.engine.admission(here), ProducerAdmission::Open);
-        bench.frame(conn, admission(wire, ProducerAdmission::Open));
-        assert_eq!(admissions(&bench), (before, ProducerAdmission::Open));
+        harness.frame(next, admission(wire, ProducerAdmission::Open));
+        harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
+        assert_eq!(harness.engine.admission(here), ProducerAdmission::Open);
+        harness.frame(conn, admission(wire, ProducerAdmission::Open));
+        assert_eq!(admissions(&harness), (before, ProducerAdmission::Open));
         let (ending, ended, goes_on) = if ends_here {
             (next, here, left)
         } else {
             (conn, left, here)
         };
-        bench.frame(
+        harness.frame(
             ending,
             producer_ended(wire, ProducerEndReason::DomainStopped),
         );
-        is_over(&mut bench, ended, ReopenReason::DomainStopped);
-        assert_eq!(bench.engine.endpoint_state(goes_on), EndpointState::Active);
+        is_over(&mut harness, ended, ReopenReason::DomainStopped);
+        assert_eq!(
+            harness.engine.endpoint_state(goes_on),
+            EndpointState::Active
+        );
         if other == Role::Producer {
-            bench.submit(goes_on, 1);
-            let (_, of, _) = bench.batch(if ends_here { conn } else { next });
+            harness.submit(goes_on, 1);
+            let (_, of, _) = harness.batch(if ends_here { conn } else { next });
             assert_eq!(of, wire);
         }
     }
@@ -1516,26 +1544,26 @@ fn an_open_that_was_cancelled_is_released_where_it_may_have_happened() {
     for role in [Role::Producer, Role::Consumer] {
         for (stage, happened) in STAGES {
             for stopped in [false, true] {
-                let (mut bench, conn) = Bench::connected();
-                let call = bench.open(role, "x");
-                let wire = bench.sent(conn).request_id;
+                let (mut harness, conn) = Harness::connected();
+                let call = harness.open(role, "x");
+                let wire = harness.sent(conn).request_id;
                 if stopped {
-                    bench.stop(call, Stop::Cancelled);
-                    let cancel = bench.sent(conn).request_id;
+                    harness.stop(call, Stop::Cancelled);
+                    let cancel = harness.sent(conn).request_id;
                     let body = cancel_outcome(wire, CancelState::Requested);
-                    bench.reply(conn, cancel, body);
+                    harness.reply(conn, cancel, body);
                 }
-                bench.reply(conn, wire, cancelled(stage));
-                bench.fails(call, ErrorKind::Cancelled);
-                let sent = bench.quiet(conn, 0);
+                harness.reply(conn, wire, cancelled(stage));
+                harness.fails(call, ErrorKind::Cancelled);
+                let sent = harness.quiet(conn, 0);
                 let released: Vec<_> = sent.iter().map(releases).collect();
                 let expected: &[_] = if happened { &[Some((role, wire))] } else { &[] };
                 assert_eq!(released, expected, "{role:?}, {stage:?}");
                 for message in sent {
-                    bench.reply(conn, message.request_id, release_answer(role));
+                    harness.reply(conn, message.request_id, release_answer(role));
                 }
-                assert_eq!(bench.quiet(conn, 5 * SEC), []);
-                assert!(!bench.is_reset(conn));
+                assert_eq!(harness.quiet(conn, 5 * SEC), []);
+                assert!(!harness.is_reset(conn));
             }
         }
     }
@@ -1547,41 +1575,41 @@ fn a_restoration_that_was_cancelled_is_released_where_it_may_have_happened_and_a
     for role in [Role::Producer, Role::Consumer] {
         for (stage, happened) in STAGES {
             for closed in [false, true] {
-                let (mut bench, conn) = Bench::connected();
+                let (mut harness, conn) = Harness::connected();
                 let (endpoint, _) = match role {
-                    Role::Producer => bench.producer(conn),
-                    Role::Consumer => bench.consumer(conn),
+                    Role::Producer => harness.producer(conn),
+                    Role::Consumer => harness.consumer(conn),
                 };
-                bench.lose(conn);
+                harness.lose(conn);
                 let call = match role {
-                    Role::Producer => bench.call(Call::Submit(endpoint, content(1))),
+                    Role::Producer => harness.call(Call::Submit(endpoint, content(1))),
                     Role::Consumer => {
-                        let told = bench.call(Call::NextDelivery(endpoint));
-                        bench.fails(told, ErrorKind::Interrupted);
-                        bench.call(Call::NextDelivery(endpoint))
+                        let told = harness.call(Call::NextDelivery(endpoint));
+                        harness.fails(told, ErrorKind::Interrupted);
+                        harness.call(Call::NextDelivery(endpoint))
                     }
                 };
-                let conn = bench.reconnected();
-                let wire = bench.sent(conn).request_id;
+                let conn = harness.reconnected();
+                let wire = harness.sent(conn).request_id;
                 if closed {
-                    let close = bench.call(Call::Close(endpoint));
-                    assert!(matches!(bench.result(close), Ok(Done::Closed)));
-                    bench.fails(call, ErrorKind::Closed);
+                    let close = harness.call(Call::Close(endpoint));
+                    assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
+                    harness.fails(call, ErrorKind::Closed);
                 }
-                bench.reply(conn, wire, cancelled(stage));
-                let sent = bench.quiet(conn, 0);
+                harness.reply(conn, wire, cancelled(stage));
+                let sent = harness.quiet(conn, 0);
                 let released: Vec<_> = sent.iter().map(releases).collect();
                 let expected: &[_] = if happened { &[Some((role, wire))] } else { &[] };
                 assert_eq!(released, expected, "{role:?}, {stage:?}, {closed}");
                 for message in sent {
-                    bench.reply(conn, message.request_id, release_answer(role));
+                    harness.reply(conn, message.request_id, release_answer(role));
                 }
-                let asked = bench.quiet(conn, 5 * SEC);
+                let asked = harness.quiet(conn, 5 * SEC);
                 if closed {
                     assert_eq!(asked, []);
                     continue;
                 }
-                assert!(bench.is_waiting(call));
+                assert!(harness.is_waiting(call));
                 assert_eq!(asked.len(), 1, "{asked:?}");
                 let again = asked[0].request_id;
                 assert_ne!(again, wire);
@@ -1589,8 +1617,11 @@ fn a_restoration_that_was_cancelled_is_released_where_it_may_have_happened_and_a
                     Role::Producer => producer_opened(ingestor("d", "i")),
                     Role::Consumer => consumer_opened(emitter("d", "e")),
                 };
-                bench.reply(conn, again, body);
-                assert_eq!(bench.engine.endpoint_state(endpoint), EndpointState::Active);
+                harness.reply(conn, again, body);
+                assert_eq!(
+                    harness.engine.endpoint_state(endpoint),
+                    EndpointState::Active
+                );
             }
         }
     }
@@ -1600,27 +1631,27 @@ fn a_restoration_that_was_cancelled_is_released_where_it_may_have_happened_and_a
 #[test]
 fn a_freed_endpoint_whose_restoration_was_cancelled_is_released_as_what_it_was() {
     for role in [Role::Producer, Role::Consumer] {
-        let (mut bench, conn) = Bench::connected();
+        let (mut harness, conn) = Harness::connected();
         let (endpoint, _) = match role {
-            Role::Producer => bench.producer(conn),
-            Role::Consumer => bench.consumer(conn),
+            Role::Producer => harness.producer(conn),
+            Role::Consumer => harness.consumer(conn),
         };
-        bench.lose(conn);
+        harness.lose(conn);
         match role {
             Role::Producer => {
-                bench.call(Call::Submit(endpoint, content(1)));
+                harness.call(Call::Submit(endpoint, content(1)));
             }
             Role::Consumer => {
-                let told = bench.call(Call::NextDelivery(endpoint));
-                bench.fails(told, ErrorKind::Interrupted);
-                bench.call(Call::NextDelivery(endpoint));
+                let told = harness.call(Call::NextDelivery(endpoint));
+                harness.fails(told, ErrorKind::Interrupted);
+                harness.call(Call::NextDelivery(endpoint));
             }
         }
-        let conn = bench.reconnected();
-        let wire = bench.sent(conn).request_id;
-        bench.engine.free_endpoint(bench.time(), endpoint);
-        bench.reply(conn, wire, cancelled(CancellationStage::AfterAdmission));
-        let sent = bench.quiet(conn, 0);
+        let conn = harness.reconnected();
+        let wire = harness.sent(conn).request_id;
+        harness.engine.free_endpoint(harness.time(), endpoint);
+        harness.reply(conn, wire, cancelled(CancellationStage::AfterAdmission));
+        let sent = harness.quiet(conn, 0);
         let released: Vec<_> = sent.iter().map(releases).collect();
         assert_eq!(released, [Some((role, wire))]);
     }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use nervix_engine::{
-    Call, CallId, Cause, ClockEventKind, ConnId, Done, EndpointId, EndpointState, ErrorKind,
+    Call, CallId, CallResult, Cause, ClockEventKind, ConnId, EndpointId, EndpointState, ErrorKind,
     EventKind, Role,
 };
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::{Bench, REQUEST_TIMEOUT, RETRY_TIMEOUT};
+use crate::harness::{Harness, REQUEST_TIMEOUT, RETRY_TIMEOUT};
 
 const HOSTS: u64 = 100;
 const MINUTE: u64 = 60 * SEC;
@@ -55,47 +55,47 @@ struct Opened {
     endpoint: Option<EndpointId>,
 }
 
-fn open(bench: &mut Bench, conn: ConnId, what: Open) -> Opened {
+fn open(harness: &mut Harness, conn: ConnId, what: Open) -> Opened {
     let (mut call, mut endpoint) = (None, None);
     match what {
         Open::Subscription | Open::ReadSubscription => {
-            bench.subscription(conn, "s", 1);
+            harness.subscription(conn, "s", 1);
             if what == Open::ReadSubscription {
-                call = Some(bench.call(Call::NextEvent));
+                call = Some(harness.call(Call::NextEvent));
             }
         }
         Open::Clock | Open::ReadClock => {
-            bench.follow(conn, "d", clock(1, paced()));
+            harness.follow(conn, "d", clock(1, paced()));
             if what == Open::ReadClock {
-                call = Some(bench.call(Call::NextClockEvent));
+                call = Some(harness.call(Call::NextClockEvent));
             }
         }
         Open::Producer | Open::SentBatch | Open::ClosingProducer => {
-            let (id, _) = bench.producer(conn);
+            let (id, _) = harness.producer(conn);
             endpoint = Some(id);
             if what != Open::Producer {
-                let submission = bench.submit(id, 1);
-                bench.batch(conn);
-                call = Some(bench.call(Call::Rejoin(id, submission)));
+                let submission = harness.submit(id, 1);
+                harness.batch(conn);
+                call = Some(harness.call(Call::Rejoin(id, submission)));
             }
             if what == Open::ClosingProducer {
-                call = Some(bench.call(Call::Close(id)));
-                bench.sent(conn);
+                call = Some(harness.call(Call::Close(id)));
+                harness.sent(conn);
             }
         }
         Open::Consumer | Open::ReadConsumer | Open::ClosingConsumer => {
-            let (id, _) = bench.consumer(conn);
+            let (id, _) = harness.consumer(conn);
             endpoint = Some(id);
             if what == Open::ReadConsumer {
-                call = Some(bench.call(Call::NextDelivery(id)));
-                bench.read(conn);
+                call = Some(harness.call(Call::NextDelivery(id)));
+                harness.read(conn);
             } else if what == Open::ClosingConsumer {
-                call = Some(bench.call(Call::Close(id)));
-                bench.sent(conn);
+                call = Some(harness.call(Call::Close(id)));
+                harness.sent(conn);
             }
         }
     }
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
     Opened { call, endpoint }
 }
 
@@ -116,20 +116,20 @@ fn a_hundred_sessions_cut_at_once_come_back_spread_out() {
     let mut later = Vec::new();
     let mut cut = 0;
     for lots in 0..HOSTS {
-        let mut bench = Bench::one_of_many(lots);
-        let conn = bench.connect();
-        bench.subscription(conn, "s", 1);
-        bench.quiet(conn, MINUTE);
-        bench.call(Call::NextEvent);
-        cut = bench.now;
-        bench.lose(conn);
-        let (conn, _) = bench.reopened();
-        first.push(bench.now);
-        bench.close(conn, refused());
-        while bench.now < cut + 10 * SEC {
-            let (conn, _) = bench.reopened();
-            later.push(bench.now);
-            bench.close(conn, refused());
+        let mut harness = Harness::one_of_many(lots);
+        let conn = harness.connect();
+        harness.subscription(conn, "s", 1);
+        harness.quiet(conn, MINUTE);
+        harness.call(Call::NextEvent);
+        cut = harness.now;
+        harness.lose(conn);
+        let (conn, _) = harness.reopened();
+        first.push(harness.now);
+        harness.close(conn, refused());
+        while harness.now < cut + 10 * SEC {
+            let (conn, _) = harness.reopened();
+            later.push(harness.now);
+            harness.close(conn, refused());
         }
     }
     let tenths = parts(&first, cut, WINDOW / 10);
@@ -147,17 +147,17 @@ fn a_hundred_sessions_cut_at_once_come_back_spread_out() {
 }
 
 /// Ten minutes of a node that does this with every connection; how many there were.
-fn ten_minutes(bench: &mut Bench, mut node: impl FnMut(&mut Bench, ConnId)) -> usize {
-    let end = bench.now + 10 * MINUTE;
+fn ten_minutes(harness: &mut Harness, mut node: impl FnMut(&mut Harness, ConnId)) -> usize {
+    let end = harness.now + 10 * MINUTE;
     let mut attempts = 0;
     loop {
-        while bench.will_open() {
-            let (conn, _) = bench.opened();
+        while harness.will_open() {
+            let (conn, _) = harness.opened();
             attempts += 1;
-            node(bench, conn);
+            node(harness, conn);
         }
-        match bench.engine.wakeup() {
-            Some(at) if at < end => bench.pass(at.saturating_sub(bench.now)),
+        match harness.engine.wakeup() {
+            Some(at) if at < end => harness.pass(at.saturating_sub(harness.now)),
             _ => return attempts,
         }
     }
@@ -177,27 +177,27 @@ fn a_node_that_stays_away_is_asked_at_a_bounded_rate() {
         (Open::Producer, &idle),
         (Open::Consumer, &idle),
     ] {
-        let (mut bench, conn) = Bench::connected();
-        let opened = open(&mut bench, conn, what);
-        bench.quiet(conn, MINUTE);
-        bench.lose(conn);
+        let (mut harness, conn) = Harness::connected();
+        let opened = open(&mut harness, conn, what);
+        harness.quiet(conn, MINUTE);
+        harness.lose(conn);
         // A gap is told, and the host reads on.
-        match opened.call.map(|call| bench.result(call)) {
-            Some(Ok(Done::Event(event))) => {
+        match opened.call.map(|call| harness.result(call)) {
+            Some(Ok(CallResult::Event(event))) => {
                 assert!(matches!(event.kind, EventKind::Interrupted { .. }));
-                bench.call(Call::NextEvent);
+                harness.call(Call::NextEvent);
             }
-            Some(Ok(Done::ClockEvent(event))) => {
+            Some(Ok(CallResult::ClockEvent(event))) => {
                 assert_eq!(event.kind, ClockEventKind::Interrupted);
-                bench.call(Call::NextClockEvent);
+                harness.call(Call::NextClockEvent);
             }
             Some(Err(error)) => {
                 assert_eq!(error.kind, ErrorKind::Interrupted);
-                bench.call(Call::NextDelivery(opened.endpoint.unwrap()));
+                harness.call(Call::NextDelivery(opened.endpoint.unwrap()));
             }
             other => assert!(other.is_none(), "{what:?}: {other:?}"),
         }
-        let attempts = ten_minutes(&mut bench, |bench, conn| bench.close(conn, refused()));
+        let attempts = ten_minutes(&mut harness, |harness, conn| harness.close(conn, refused()));
         println!("{what:?}: {attempts} attempts in ten minutes");
         assert!(expected.contains(&attempts), "{what:?}: {attempts}");
     }
@@ -206,32 +206,32 @@ fn a_node_that_stays_away_is_asked_at_a_bounded_rate() {
 // rule: D-2, D-6, T-5
 #[test]
 fn a_node_that_ends_every_session_is_asked_no_more_than_one_that_is_away() {
-    type Node = fn(&mut Bench, ConnId);
+    type Node = fn(&mut Harness, ConnId);
     let nodes: [(&str, Node); 5] = [
-        ("greets and resets", |bench, conn| {
-            bench.greet(conn);
-            bench.lose(conn);
+        ("greets and resets", |harness, conn| {
+            harness.greet(conn);
+            harness.lose(conn);
         }),
-        ("greets and shuts down", |bench, conn| {
-            bench.greet(conn);
-            bench.frame(conn, ending(SessionEndReason::ServerShuttingDown));
+        ("greets and shuts down", |harness, conn| {
+            harness.greet(conn);
+            harness.frame(conn, ending(SessionEndReason::ServerShuttingDown));
         }),
-        ("greets and breaks the protocol", |bench, conn| {
-            bench.greet(conn);
-            bench.frame(conn, b"nonsense, long enough");
+        ("greets and breaks the protocol", |harness, conn| {
+            harness.greet(conn);
+            harness.frame(conn, b"nonsense, long enough");
         }),
-        ("finds the restoration malformed", |bench, conn| {
-            bench.greet(conn);
-            bench.subscribe(conn);
+        ("finds the restoration malformed", |harness, conn| {
+            harness.greet(conn);
+            harness.subscribe(conn);
             let (code, message) = (13, "malformed".into());
-            bench.close(conn, Cause::Status { code, message });
+            harness.close(conn, Cause::Status { code, message });
         }),
-        ("restores and resets", |bench, conn| {
-            bench.greet(conn);
-            let (id, _) = bench.subscribe(conn);
+        ("restores and resets", |harness, conn| {
+            harness.greet(conn);
+            let (id, _) = harness.subscribe(conn);
             let generation = 1000 + conn.0;
-            bench.reply(conn, id, opened("s", generation, numbers()));
-            bench.lose(conn);
+            harness.reply(conn, id, opened("s", generation, numbers()));
+            harness.lose(conn);
         }),
     ];
     for (name, node) in nodes {
@@ -239,23 +239,23 @@ fn a_node_that_ends_every_session_is_asked_no_more_than_one_that_is_away() {
             (Open::ReadSubscription, 600..=1215),
             (Open::Subscription, 40..=95),
         ] {
-            let (mut bench, conn) = Bench::connected();
-            let mut reader = open(&mut bench, conn, what).call;
-            bench.quiet(conn, MINUTE);
-            bench.lose(conn);
+            let (mut harness, conn) = Harness::connected();
+            let mut reader = open(&mut harness, conn, what).call;
+            harness.quiet(conn, MINUTE);
+            harness.lose(conn);
             let (mut gaps, mut ends) = (0, 1);
-            let attempts = ten_minutes(&mut bench, |bench, conn| {
-                node(bench, conn);
+            let attempts = ten_minutes(&mut harness, |harness, conn| {
+                node(harness, conn);
                 ends += 1;
-                while let Some(call) = reader.filter(|call| !bench.is_waiting(*call)) {
-                    match bench.result(call) {
-                        Ok(Done::Event(event)) => {
+                while let Some(call) = reader.filter(|call| !harness.is_waiting(*call)) {
+                    match harness.result(call) {
+                        Ok(CallResult::Event(event)) => {
                             gaps +=
                                 usize::from(matches!(event.kind, EventKind::Interrupted { .. }));
                         }
                         other => panic!("{other:?}"),
                     }
-                    reader = Some(bench.call(Call::NextEvent));
+                    reader = Some(harness.call(Call::NextEvent));
                 }
             });
             println!("{name}, {what:?}: {attempts} attempts in ten minutes, {gaps} gaps told");
@@ -275,47 +275,47 @@ fn a_node_that_ends_every_session_is_asked_no_more_than_one_that_is_away() {
 // rule: D-3, D-2
 #[test]
 fn a_server_that_ends_every_session_keeps_nobody_from_the_others() {
-    let mut bench = Bench::new(&["http://a:1", "http://b:2"]);
-    let conn = bench.connect();
-    bench.subscription(conn, "s", 1);
-    bench.quiet(conn, MINUTE);
-    bench.lose(conn);
+    let mut harness = Harness::new(&["http://a:1", "http://b:2"]);
+    let conn = harness.connect();
+    harness.subscription(conn, "s", 1);
+    harness.quiet(conn, MINUTE);
+    harness.lose(conn);
     let mut tried = Vec::new();
     let conn = loop {
-        let (conn, origin) = bench.reopened();
+        let (conn, origin) = harness.reopened();
         tried.push(origin.clone());
-        bench.greet(conn);
+        harness.greet(conn);
         if origin == "http://b:2" {
             break conn;
         }
         assert!(tried.len() < 4, "{tried:?}");
-        bench.lose(conn);
+        harness.lose(conn);
     };
     assert_eq!(tried, ["http://a:1", "http://b:2"]);
-    let (id, _) = bench.subscribe(conn);
-    bench.reply(conn, id, opened("s", 2, numbers()));
+    let (id, _) = harness.subscribe(conn);
+    harness.reply(conn, id, opened("s", 2, numbers()));
 }
 
 // rule: D-2
 #[test]
 fn a_host_that_asks_again_and_again_makes_no_storm() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.quiet(conn, MINUTE);
-    bench.lose(conn);
-    bench.event();
-    let end = bench.now + 10 * MINUTE;
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.quiet(conn, MINUTE);
+    harness.lose(conn);
+    harness.event();
+    let end = harness.now + 10 * MINUTE;
     let mut attempts = 0;
-    while bench.now < end {
+    while harness.now < end {
         // Each call asks for a session at once, and waits for it no longer than a moment.
-        let call = bench.call(Call::NextEvent);
-        bench.pass(20 * MS);
-        bench.stop(call, nervix_engine::Stop::Deadline);
-        bench.fails(call, ErrorKind::Deadline);
-        while bench.will_open() {
+        let call = harness.call(Call::NextEvent);
+        harness.pass(20 * MS);
+        harness.stop(call, nervix_engine::Stop::Deadline);
+        harness.fails(call, ErrorKind::Deadline);
+        while harness.will_open() {
             attempts += 1;
-            let (conn, _) = bench.opened();
-            bench.close(conn, refused());
+            let (conn, _) = harness.opened();
+            harness.close(conn, refused());
         }
     }
     println!("{attempts} attempts in ten minutes");
@@ -325,18 +325,18 @@ fn a_host_that_asks_again_and_again_makes_no_storm() {
 // rule: D-2
 #[test]
 fn a_session_that_answered_a_call_is_followed_by_the_next_at_once() {
-    let (mut bench, mut conn) = Bench::connected();
+    let (mut harness, mut conn) = Harness::connected();
     for _ in 0..20 {
-        let (call, _, reference) = bench.execute(CREATE);
-        let (id, _) = bench.command(conn);
-        bench.reply(conn, id, completed(&reference));
-        bench.outcome(call);
-        let cut = bench.now;
-        bench.lose(conn);
-        bench.call(Call::NextEvent);
-        let (next, _) = bench.reopened();
-        assert!(bench.now - cut <= 250 * MS, "{}", bench.now - cut);
-        bench.greet(next);
+        let (call, _, reference) = harness.execute(CREATE);
+        let (id, _) = harness.command(conn);
+        harness.reply(conn, id, completed(&reference));
+        harness.outcome(call);
+        let cut = harness.now;
+        harness.lose(conn);
+        harness.call(Call::NextEvent);
+        let (next, _) = harness.reopened();
+        assert!(harness.now - cut <= 250 * MS, "{}", harness.now - cut);
+        harness.greet(next);
         conn = next;
     }
 }
@@ -344,17 +344,17 @@ fn a_session_that_answered_a_call_is_followed_by_the_next_at_once() {
 // rule: D-2
 #[test]
 fn a_session_that_lasted_is_followed_by_the_next_at_once() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.call(Call::NextEvent);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.call(Call::NextEvent);
     let mut conn = conn;
     for _ in 0..20 {
-        bench.quiet(conn, 2 * SEC);
-        let cut = bench.now;
-        bench.lose(conn);
-        let (next, _) = bench.reopened();
-        assert!(bench.now - cut <= 250 * MS, "{}", bench.now - cut);
-        bench.greet(next);
+        harness.quiet(conn, 2 * SEC);
+        let cut = harness.now;
+        harness.lose(conn);
+        let (next, _) = harness.reopened();
+        assert!(harness.now - cut <= 250 * MS, "{}", harness.now - cut);
+        harness.greet(next);
         conn = next;
     }
 }
@@ -362,33 +362,36 @@ fn a_session_that_lasted_is_followed_by_the_next_at_once() {
 // rule: S-7, K-5, P-8, EC-5, B-7, B-9, B-16
 #[test]
 fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.follow(conn, "d", clock(1, paced()));
-    let (producer, _) = bench.producer(conn);
-    let (consumer, _) = bench.consumer(conn);
-    bench.lose(conn);
-    assert!(matches!(bench.event().kind, EventKind::Interrupted { .. }));
-    assert_eq!(bench.clock_event().kind, ClockEventKind::Interrupted);
-    let next = bench.call(Call::NextDelivery(consumer));
-    bench.fails(next, ErrorKind::Interrupted);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.follow(conn, "d", clock(1, paced()));
+    let (producer, _) = harness.producer(conn);
+    let (consumer, _) = harness.consumer(conn);
+    harness.lose(conn);
+    assert!(matches!(
+        harness.event().kind,
+        EventKind::Interrupted { .. }
+    ));
+    assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
+    let next = harness.call(Call::NextDelivery(consumer));
+    harness.fails(next, ErrorKind::Interrupted);
     let (mut reader, mut clocks) = (
-        bench.call(Call::NextEvent),
-        bench.call(Call::NextClockEvent),
+        harness.call(Call::NextEvent),
+        harness.call(Call::NextClockEvent),
     );
-    let next = bench.call(Call::NextDelivery(consumer));
-    let conn = bench.reconnected();
-    let end = bench.now + 10 * MINUTE;
-    let mut submit = bench.call(Call::Submit(producer, content(1)));
+    let next = harness.call(Call::NextDelivery(consumer));
+    let conn = harness.reconnected();
+    let end = harness.now + 10 * MINUTE;
+    let mut submit = harness.call(Call::Submit(producer, content(1)));
     let mut asked: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     let (mut told, mut told_clock) = (0, 0);
-    while bench.now < end {
-        if !bench.is_waiting(submit) {
+    while harness.now < end {
+        if !harness.is_waiting(submit) {
             // Nothing was submitted within the call's own time, and the host tries again.
-            bench.fails(submit, ErrorKind::Transport);
-            submit = bench.call(Call::Submit(producer, content(1)));
+            harness.fails(submit, ErrorKind::Transport);
+            submit = harness.call(Call::Submit(producer, content(1)));
         }
-        for message in bench.quiet(conn, 0) {
+        for message in harness.quiet(conn, 0) {
             let (what, body) = match message.request {
                 ClientRequest::SubscribeRequest(_) => ("subscription", not_opened("not now")),
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -404,22 +407,22 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
                 ),
                 other => panic!("{other:?}"),
             };
-            asked.entry(what).or_default().push(bench.now);
-            bench.reply(conn, message.request_id, body);
+            asked.entry(what).or_default().push(harness.now);
+            harness.reply(conn, message.request_id, body);
         }
-        if !bench.is_waiting(reader) {
-            match bench.result(reader) {
-                Ok(Done::Event(event)) => {
+        if !harness.is_waiting(reader) {
+            match harness.result(reader) {
+                Ok(CallResult::Event(event)) => {
                     assert!(matches!(event.kind, EventKind::RestorationFailed { .. }));
                 }
                 other => panic!("{other:?}"),
             }
             told += 1;
-            reader = bench.call(Call::NextEvent);
+            reader = harness.call(Call::NextEvent);
         }
-        if !bench.is_waiting(clocks) {
-            match bench.result(clocks) {
-                Ok(Done::ClockEvent(event)) => {
+        if !harness.is_waiting(clocks) {
+            match harness.result(clocks) {
+                Ok(CallResult::ClockEvent(event)) => {
                     assert!(matches!(
                         event.kind,
                         ClockEventKind::RestorationFailed { .. }
@@ -428,11 +431,11 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
                 other => panic!("{other:?}"),
             }
             told_clock += 1;
-            clocks = bench.call(Call::NextClockEvent);
+            clocks = harness.call(Call::NextClockEvent);
         }
-        bench.pass(10 * MS);
+        harness.pass(10 * MS);
     }
-    assert!(bench.is_waiting(next) && !bench.is_reset(conn));
+    assert!(harness.is_waiting(next) && !harness.is_reset(conn));
     assert_eq!(asked.len(), 4, "{asked:?}");
     for (what, times) in &asked {
         println!("{what}: asked for {} times in ten minutes", times.len());
@@ -459,13 +462,13 @@ fn what_is_idle_outlives_ten_request_timeouts_on_one_session() {
         if what == Open::ClosingConsumer {
             continue;
         }
-        let (mut bench, conn) = Bench::connected();
-        let opened = open(&mut bench, conn, what);
-        assert_eq!(bench.quiet(conn, 10 * REQUEST_TIMEOUT), [], "{what:?}");
-        assert!(!bench.is_reset(conn), "{what:?}");
-        bench.opens_nothing();
+        let (mut harness, conn) = Harness::connected();
+        let opened = open(&mut harness, conn, what);
+        assert_eq!(harness.quiet(conn, 10 * REQUEST_TIMEOUT), [], "{what:?}");
+        assert!(!harness.is_reset(conn), "{what:?}");
+        harness.opens_nothing();
         assert!(
-            opened.call.is_none_or(|call| bench.is_waiting(call)),
+            opened.call.is_none_or(|call| harness.is_waiting(call)),
             "{what:?}"
         );
     }
@@ -476,40 +479,45 @@ fn what_is_idle_outlives_ten_request_timeouts_on_one_session() {
 fn a_connection_that_carries_nothing_any_more_is_over_within_two_request_timeouts() {
     for what in ALL {
         for idle in [0, 1, 25] {
-            let (mut bench, conn) = Bench::connected();
-            let opened = open(&mut bench, conn, what);
+            let (mut harness, conn) = Harness::connected();
+            let opened = open(&mut harness, conn, what);
             if what != Open::ClosingConsumer {
-                bench.quiet(conn, idle * REQUEST_TIMEOUT / 10);
+                harness.quiet(conn, idle * REQUEST_TIMEOUT / 10);
             }
-            bench.pass(2 * REQUEST_TIMEOUT);
-            assert!(bench.is_reset(conn), "{what:?} after {idle}");
+            harness.pass(2 * REQUEST_TIMEOUT);
+            assert!(harness.is_reset(conn), "{what:?} after {idle}");
             match what {
                 Open::Subscription => {
-                    assert!(matches!(bench.event().kind, EventKind::Interrupted { .. }));
+                    assert!(matches!(
+                        harness.event().kind,
+                        EventKind::Interrupted { .. }
+                    ));
                 }
-                Open::Clock => assert_eq!(bench.clock_event().kind, ClockEventKind::Interrupted),
+                Open::Clock => assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted),
                 Open::Producer | Open::Consumer => {
-                    let state = bench.engine.endpoint_state(opened.endpoint.unwrap());
+                    let state = harness.engine.endpoint_state(opened.endpoint.unwrap());
                     assert_eq!(state, EndpointState::Interrupted);
                 }
-                _ => match (what, bench.result(opened.call.unwrap())) {
-                    (Open::ReadSubscription, Ok(Done::Event(event))) => {
+                _ => match (what, harness.result(opened.call.unwrap())) {
+                    (Open::ReadSubscription, Ok(CallResult::Event(event))) => {
                         assert!(matches!(event.kind, EventKind::Interrupted { .. }));
                     }
-                    (Open::ReadClock, Ok(Done::ClockEvent(event))) => {
+                    (Open::ReadClock, Ok(CallResult::ClockEvent(event))) => {
                         assert_eq!(event.kind, ClockEventKind::Interrupted);
                     }
-                    (Open::SentBatch, Ok(Done::Submission(_))) => {}
-                    (Open::ClosingProducer | Open::ClosingConsumer, Ok(Done::Closed)) => continue,
+                    (Open::SentBatch, Ok(CallResult::Submission(_))) => {}
+                    (Open::ClosingProducer | Open::ClosingConsumer, Ok(CallResult::Closed)) => {
+                        continue
+                    }
                     (Open::ReadConsumer, Err(error)) => {
                         assert_eq!(error.kind, ErrorKind::Interrupted);
-                        bench.call(Call::NextDelivery(opened.endpoint.unwrap()));
+                        harness.call(Call::NextDelivery(opened.endpoint.unwrap()));
                     }
                     (_, other) => panic!("{what:?}: {other:?}"),
                 },
             }
-            let conn = bench.reconnected();
-            assert_eq!(bench.all_sent(conn).len(), 1, "{what:?} is restored");
+            let conn = harness.reconnected();
+            assert_eq!(harness.all_sent(conn).len(), 1, "{what:?} is restored");
         }
     }
 }
@@ -517,61 +525,63 @@ fn a_connection_that_carries_nothing_any_more_is_over_within_two_request_timeout
 // rule: T-8, C-6
 #[test]
 fn silence_is_found_out_even_when_only_what_may_take_any_time_fills_the_session() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let mut calls = Vec::new();
     for _ in 0..32 {
-        let (consumer, _) = bench.consumer(conn);
-        calls.push(bench.call(Call::NextDelivery(consumer)));
-        bench.read(conn);
-        let (producer, _) = bench.producer(conn);
-        bench.call(Call::Close(producer));
-        bench.sent(conn);
+        let (consumer, _) = harness.consumer(conn);
+        calls.push(harness.call(Call::NextDelivery(consumer)));
+        harness.read(conn);
+        let (producer, _) = harness.producer(conn);
+        harness.call(Call::Close(producer));
+        harness.sent(conn);
     }
-    bench.watch.asks_without_room = true;
-    bench.pass(2 * REQUEST_TIMEOUT);
-    assert!(bench.is_reset(conn));
+    harness.watch.asks_without_room = true;
+    harness.pass(2 * REQUEST_TIMEOUT);
+    assert!(harness.is_reset(conn));
     for call in calls {
-        bench.fails(call, ErrorKind::Interrupted);
+        harness.fails(call, ErrorKind::Interrupted);
     }
 }
 
 // rule: EC-6, T-8
 #[test]
 fn the_release_of_a_consumer_is_answered_within_the_request_timeout_or_its_session_is_over() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let closing = open(&mut bench, conn, Open::ClosingConsumer).call.unwrap();
-    let end = bench.now + REQUEST_TIMEOUT;
-    while bench.now < end {
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let closing = open(&mut harness, conn, Open::ClosingConsumer)
+        .call
+        .unwrap();
+    let end = harness.now + REQUEST_TIMEOUT;
+    while harness.now < end {
         // The session is alive, and this request alone is forgotten.
-        assert!(bench.is_waiting(closing) && !bench.is_reset(conn));
-        bench.frame(conn, rows("s", 1, 1, 0..1));
-        bench.pass(SEC);
+        assert!(harness.is_waiting(closing) && !harness.is_reset(conn));
+        harness.frame(conn, rows("s", 1, 1, 0..1));
+        harness.pass(SEC);
     }
-    assert!(bench.is_reset(conn));
-    assert!(matches!(bench.result(closing), Ok(Done::Closed)));
+    assert!(harness.is_reset(conn));
+    assert!(matches!(harness.result(closing), Ok(CallResult::Closed)));
 }
 
 // rule: P-5, P-7, T-8, B-14
 #[test]
 fn a_batch_that_is_never_answered_is_never_given_up_nor_sent_again() {
     // No time is promised for its outcome, so its session is not taken for lost: the wait is the host's to bound.
-    let (mut bench, conn) = Bench::connected();
-    let (producer, _) = bench.producer(conn);
-    let submission = bench.submit(producer, 1);
-    let (batch, ..) = bench.batch(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (producer, _) = harness.producer(conn);
+    let submission = harness.submit(producer, 1);
+    let (batch, ..) = harness.batch(conn);
     for _ in 0..10 {
-        let call = bench.call(Call::Rejoin(producer, submission));
-        assert_eq!(bench.quiet(conn, REQUEST_TIMEOUT), []);
-        bench.stop(call, nervix_engine::Stop::Deadline);
-        let error = bench.fails(call, ErrorKind::Deadline);
+        let call = harness.call(Call::Rejoin(producer, submission));
+        assert_eq!(harness.quiet(conn, REQUEST_TIMEOUT), []);
+        harness.stop(call, nervix_engine::Stop::Deadline);
+        let error = harness.fails(call, ErrorKind::Deadline);
         assert!(error.message.contains("stays with the producer"), "{error}");
-        assert_eq!(bench.engine.pending(producer), [(submission, false)]);
+        assert_eq!(harness.engine.pending(producer), [(submission, false)]);
     }
-    assert!(!bench.is_reset(conn));
-    bench.reply(conn, batch, batch_completed());
+    assert!(!harness.is_reset(conn));
+    harness.reply(conn, batch, batch_completed());
     assert_eq!(
-        bench.rejoin(producer, submission).result,
+        harness.rejoin(producer, submission).result,
         nervix_engine::SubmissionResult::Completed
     );
 }
@@ -579,109 +589,112 @@ fn a_batch_that_is_never_answered_is_never_given_up_nor_sent_again() {
 // rule: D-4, T-8
 #[test]
 fn every_call_of_a_session_that_never_comes_back_ends_by_itself_in_its_own_time() {
-    let (mut bench, conn) = Bench::connected();
-    let (producer, _) = bench.producer(conn);
-    let (written, _, reference) = bench.execute(CREATE);
-    bench.command(conn);
-    bench.lose(conn);
-    let start = bench.now;
-    let (unwritten, ..) = bench.execute("CREATE SCHEMA b (b I64);");
+    let (mut harness, conn) = Harness::connected();
+    let (producer, _) = harness.producer(conn);
+    let (written, _, reference) = harness.execute(CREATE);
+    harness.command(conn);
+    harness.lose(conn);
+    let start = harness.now;
+    let (unwritten, ..) = harness.execute("CREATE SCHEMA b (b I64);");
     let calls = [
         (written, ErrorKind::Uncertain),
         (unwritten, ErrorKind::Connect),
-        (bench.suggest("S"), ErrorKind::Connect),
-        (bench.open(Role::Consumer, "e"), ErrorKind::Transport),
-        (bench.open(Role::Producer, "i"), ErrorKind::Transport),
+        (harness.suggest("S"), ErrorKind::Connect),
+        (harness.open(Role::Consumer, "e"), ErrorKind::Transport),
+        (harness.open(Role::Producer, "i"), ErrorKind::Transport),
         (
-            bench.call(Call::Submit(producer, content(1))),
+            harness.call(Call::Submit(producer, content(1))),
             ErrorKind::Transport,
         ),
     ];
-    while bench.now < start + RETRY_TIMEOUT {
-        match bench.reopens() {
-            Some((conn, _)) => bench.close(conn, refused()),
+    while harness.now < start + RETRY_TIMEOUT {
+        match harness.reopens() {
+            Some((conn, _)) => harness.close(conn, refused()),
             None => break,
         }
     }
     for (call, kind) in calls {
-        let error = bench.fails(call, kind);
+        let error = harness.fails(call, kind);
         if call == written {
             assert_eq!(error.reference.as_deref(), Some(&*reference));
         }
     }
     // Only the producer wants the session back.
-    bench.engine.free_endpoint(bench.time(), producer);
-    bench.opens_nothing();
-    assert_eq!(bench.engine.wakeup(), None, "nothing is left to do");
+    harness.engine.free_endpoint(harness.time(), producer);
+    harness.opens_nothing();
+    assert_eq!(harness.engine.wakeup(), None, "nothing is left to do");
 }
 
 // rule: D-6, D-5, F-8, E-3
 #[test]
 fn however_a_session_ends_everything_on_it_is_told_alike() {
-    type End = fn(&mut Bench, ConnId);
+    type End = fn(&mut Harness, ConnId);
     let ends: [End; 6] = [
-        |bench, conn| bench.lose(conn),
-        |bench, conn| {
+        |harness, conn| harness.lose(conn),
+        |harness, conn| {
             let (code, message) = (14, "away".into());
-            bench.close(conn, Cause::Status { code, message });
+            harness.close(conn, Cause::Status { code, message });
         },
-        |bench, conn| bench.frame(conn, ending(SessionEndReason::ServerShuttingDown)),
-        |bench, conn| {
+        |harness, conn| harness.frame(conn, ending(SessionEndReason::ServerShuttingDown)),
+        |harness, conn| {
             let redirect = LeaderRedirect { leader: None };
-            bench.frame(conn, ending(SessionEndReason::LeaderRedirect(redirect)));
+            harness.frame(conn, ending(SessionEndReason::LeaderRedirect(redirect)));
         },
-        |bench, conn| {
+        |harness, conn| {
             let message = "says the server".to_owned();
             let violated = ProtocolViolated { message };
-            bench.frame(conn, ending(SessionEndReason::ProtocolViolated(violated)));
+            harness.frame(conn, ending(SessionEndReason::ProtocolViolated(violated)));
         },
-        |bench, conn| bench.frame(conn, b"nonsense, long enough"),
+        |harness, conn| harness.frame(conn, b"nonsense, long enough"),
     ];
     for end in ends {
-        let (mut bench, conn) = Bench::connected();
-        bench.follow(conn, "d", clock(1, paced()));
-        bench.subscription(conn, "s", 1);
-        let (producer, _) = bench.producer(conn);
-        let (consumer, _) = bench.consumer(conn);
-        let submission = bench.submit(producer, 1);
-        bench.batch(conn);
-        let delivery = bench.deliver(conn, consumer, 1, 1);
-        let settle = bench.settle(&delivery, nervix_engine::Decision::Ack);
-        bench.settlement(conn);
-        let next = bench.call(Call::NextDelivery(consumer));
-        bench.read(conn);
-        let (command, _, reference) = bench.execute(CREATE);
-        let (_, first) = bench.command(conn);
-        let suggest = bench.suggest("S");
-        bench.sent(conn);
-        end(&mut bench, conn);
-        bench.sends_nothing(conn);
-        assert!(bench.is_waiting(command), "repeated until it is known");
-        let suggest = bench.error(suggest);
+        let (mut harness, conn) = Harness::connected();
+        harness.follow(conn, "d", clock(1, paced()));
+        harness.subscription(conn, "s", 1);
+        let (producer, _) = harness.producer(conn);
+        let (consumer, _) = harness.consumer(conn);
+        let submission = harness.submit(producer, 1);
+        harness.batch(conn);
+        let delivery = harness.deliver(conn, consumer, 1, 1);
+        let settle = harness.settle(&delivery, nervix_engine::Decision::Ack);
+        harness.settlement(conn);
+        let next = harness.call(Call::NextDelivery(consumer));
+        harness.read(conn);
+        let (command, _, reference) = harness.execute(CREATE);
+        let (_, first) = harness.command(conn);
+        let suggest = harness.suggest("S");
+        harness.sent(conn);
+        end(&mut harness, conn);
+        harness.sends_nothing(conn);
+        assert!(harness.is_waiting(command), "repeated until it is known");
+        let suggest = harness.error(suggest);
         assert!(matches!(
             suggest.kind,
             ErrorKind::Transport | ErrorKind::Protocol
         ));
-        bench.fails(settle, ErrorKind::Uncertain);
-        bench.fails(next, ErrorKind::Interrupted);
+        harness.fails(settle, ErrorKind::Uncertain);
+        harness.fails(next, ErrorKind::Interrupted);
         assert_eq!(
-            bench.rejoin(producer, submission).result,
+            harness.rejoin(producer, submission).result,
             nervix_engine::SubmissionResult::OutcomeUnknown(
                 nervix_engine::Uncertainty::SessionLost
             )
         );
-        assert!(matches!(bench.event().kind, EventKind::Interrupted { .. }));
-        assert_eq!(bench.clock_event().kind, ClockEventKind::Interrupted);
+        assert!(matches!(
+            harness.event().kind,
+            EventKind::Interrupted { .. }
+        ));
+        assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
         // The host gives up before the next session: not known, and by which reference to ask.
-        let conn = bench.reconnected();
-        bench.clock_attach(conn);
-        bench.subscribe(conn);
-        bench.open_ingestor(conn);
-        bench.open_emitter(conn);
-        let (_, same) = bench.command(conn);
+        let conn = harness.reconnected();
+        harness.clock_attach(conn);
+        harness.subscribe(conn);
+        harness.open_ingestor(conn);
+        harness.open_emitter(conn);
+        let (_, same) = harness.command(conn);
         assert_eq!(same, first);
-        bench.shut_down();
-        let error = bench.fails(command, ErrorKind::Uncertain);
+        harness.shut_down();
+        let error = harness.fails(command, ErrorKind::Uncertain);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
     }
 }
@@ -689,11 +702,11 @@ fn however_a_session_ends_everything_on_it_is_told_alike() {
 // rule: X-9
 #[test]
 fn a_read_is_asked_anew_each_time_and_nothing_follows_from_what_it_said() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let show = "SHOW CREATE RELAY r;";
-    let read = |bench: &mut Bench, answer: &str| {
-        let (call, _, reference) = bench.execute(show);
-        let (id, sent) = bench.command(conn);
+    let read = |harness: &mut Harness, answer: &str| {
+        let (call, _, reference) = harness.execute(show);
+        let (id, sent) = harness.command(conn);
         assert_eq!(
             (&*sent.query, sent.expected_transaction_position),
             (show, None)
@@ -702,73 +715,73 @@ fn a_read_is_asked_anew_each_time_and_nothing_follows_from_what_it_said() {
         if let ReplyBody::CommandOutcome(outcome) = &mut body {
             outcome.message = answer.into();
         }
-        bench.reply(conn, id, body);
-        bench.outcome(call)
+        harness.reply(conn, id, body);
+        harness.outcome(call)
     };
-    assert_eq!(read(&mut bench, "as it was").message, "as it was");
-    let (call, _, reference) = bench.execute("ALTER RELAY r SET CAPACITY 5;");
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, completed(&reference));
-    bench.outcome(call);
+    assert_eq!(read(&mut harness, "as it was").message, "as it was");
+    let (call, _, reference) = harness.execute("ALTER RELAY r SET CAPACITY 5;");
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, completed(&reference));
+    harness.outcome(call);
     // A node that lags may say what was before, even after it said more, and neither is made one with the other.
     for answer in ["as it is", "as it was", "as it is"] {
-        assert_eq!(read(&mut bench, answer).message, answer);
+        assert_eq!(read(&mut harness, answer).message, answer);
     }
     // A read that another node answers is that node's: it is followed to no leader and repeated for no other answer.
-    bench.frame(conn, leadership(led_by("http://b:2")));
-    assert_eq!(read(&mut bench, "as it was").message, "as it was");
-    bench.opens_nothing();
-    assert_eq!(bench.quiet(conn, MINUTE), []);
+    harness.frame(conn, leadership(led_by("http://b:2")));
+    assert_eq!(read(&mut harness, "as it was").message, "as it was");
+    harness.opens_nothing();
+    assert_eq!(harness.quiet(conn, MINUTE), []);
 }
 
 /// Answers the request that restores an endpoint, which has to be the next one.
-fn restored(bench: &mut Bench, conn: ConnId, what: Open) {
+fn restored(harness: &mut Harness, conn: ConnId, what: Open) {
     if what == Open::Producer {
-        let (wire, _) = bench.open_ingestor(conn);
-        bench.reply(conn, wire, producer_opened(ingestor("d", "i")));
+        let (wire, _) = harness.open_ingestor(conn);
+        harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
     } else {
-        let (wire, _) = bench.open_emitter(conn);
-        bench.reply(conn, wire, consumer_opened(emitter("d", "e")));
+        let (wire, _) = harness.open_emitter(conn);
+        harness.reply(conn, wire, consumer_opened(emitter("d", "e")));
     }
 }
 
 // rule: P-8, EC-5, D-5, B-16, SM-5
 #[test]
 fn an_endpoint_that_nobody_calls_is_restored_whoever_opens_the_next_session() {
-    type Opener = fn(&mut Bench);
+    type Opener = fn(&mut Harness);
     let openers: [(&str, Opener); 4] = [
         ("nobody", |_| {}),
-        ("a command", |bench| {
-            bench.execute(CREATE);
+        ("a command", |harness| {
+            harness.execute(CREATE);
         }),
-        ("a reader of events", |bench| {
-            bench.call(Call::NextEvent);
+        ("a reader of events", |harness| {
+            harness.call(Call::NextEvent);
         }),
-        ("an open", |bench| {
-            bench.open(Role::Producer, "other");
+        ("an open", |harness| {
+            harness.open(Role::Producer, "other");
         }),
     ];
     for what in [Open::Producer, Open::Consumer] {
         for (who, opener) in openers {
-            let (mut bench, conn) = Bench::connected();
-            let endpoint = open(&mut bench, conn, what).endpoint.unwrap();
-            bench.lose(conn);
-            let state = bench.engine.endpoint_state(endpoint);
+            let (mut harness, conn) = Harness::connected();
+            let endpoint = open(&mut harness, conn, what).endpoint.unwrap();
+            harness.lose(conn);
+            let state = harness.engine.endpoint_state(endpoint);
             assert_eq!(state, EndpointState::Interrupted);
-            opener(&mut bench);
-            let conn = bench.reconnected();
-            let state = bench.engine.endpoint_state(endpoint);
+            opener(&mut harness);
+            let conn = harness.reconnected();
+            let state = harness.engine.endpoint_state(endpoint);
             assert_eq!(state, EndpointState::Restoring, "{what:?}, {who}");
-            restored(&mut bench, conn, what);
-            let state = bench.engine.endpoint_state(endpoint);
+            restored(&mut harness, conn, what);
+            let state = harness.engine.endpoint_state(endpoint);
             assert_eq!(state, EndpointState::Active, "{what:?}, {who}");
             if what == Open::Producer {
-                let admission = bench.engine.admission(endpoint);
+                let admission = harness.engine.admission(endpoint);
                 assert_eq!(admission, ProducerAdmission::Open);
             } else {
                 // Its reader learns of the gap all the same.
-                let next = bench.call(Call::NextDelivery(endpoint));
-                bench.fails(next, ErrorKind::Interrupted);
+                let next = harness.call(Call::NextDelivery(endpoint));
+                harness.fails(next, ErrorKind::Interrupted);
             }
         }
     }
@@ -778,13 +791,13 @@ fn an_endpoint_that_nobody_calls_is_restored_whoever_opens_the_next_session() {
 #[test]
 fn an_endpoint_that_nobody_calls_is_restored_on_the_session_that_commands_moved_to() {
     for what in [Open::Producer, Open::Consumer] {
-        let (mut bench, conn) = Bench::connected();
-        let endpoint = open(&mut bench, conn, what).endpoint.unwrap();
-        let (next, call, reference) = bench.redirected(conn, "http://b:2");
-        bench.complete(next, call, &reference);
-        bench.lose(conn);
-        restored(&mut bench, next, what);
-        let state = bench.engine.endpoint_state(endpoint);
+        let (mut harness, conn) = Harness::connected();
+        let endpoint = open(&mut harness, conn, what).endpoint.unwrap();
+        let (next, call, reference) = harness.redirected(conn, "http://b:2");
+        harness.complete(next, call, &reference);
+        harness.lose(conn);
+        restored(&mut harness, next, what);
+        let state = harness.engine.endpoint_state(endpoint);
         assert_eq!(state, EndpointState::Active, "{what:?}");
     }
 }
@@ -794,25 +807,25 @@ fn an_endpoint_that_nobody_calls_is_restored_on_the_session_that_commands_moved_
 fn an_endpoint_whose_restoration_ends_each_call_is_restored_after_growing_waits() {
     for what in [Open::Producer, Open::ReadConsumer] {
         for (code, grows) in [(11, true), (13, true), (14, false)] {
-            let (mut bench, mut conn) = Bench::connected();
-            let opened = open(&mut bench, conn, what);
-            bench.quiet(conn, MINUTE);
-            bench.lose(conn);
+            let (mut harness, mut conn) = Harness::connected();
+            let opened = open(&mut harness, conn, what);
+            harness.quiet(conn, MINUTE);
+            harness.lose(conn);
             if let Some(call) = opened.call {
-                bench.fails(call, ErrorKind::Interrupted);
+                harness.fails(call, ErrorKind::Interrupted);
             }
             let mut waits = Vec::new();
             for _ in 0..6 {
-                conn = bench.reconnected();
-                let back = bench.now;
-                while bench.all_sent(conn).is_empty() {
-                    bench.pass(10 * MS);
+                conn = harness.reconnected();
+                let back = harness.now;
+                while harness.all_sent(conn).is_empty() {
+                    harness.pass(10 * MS);
                 }
-                waits.push(bench.now - back);
+                waits.push(harness.now - back);
                 // Long enough that the session itself counts as one that lasted.
-                bench.pass(3 * SEC);
+                harness.pass(3 * SEC);
                 let message = "no good".into();
-                bench.close(conn, Cause::Status { code, message });
+                harness.close(conn, Cause::Status { code, message });
             }
             println!("{what:?} after {code}: waits {waits:?}");
             assert_eq!(waits[0], 0);

@@ -1,14 +1,14 @@
 //! Subscriptions and their rows: S-1 to S-9, R-1, R-2, B-7.
 
 use nervix_engine::{
-    Call, ConnId, Disposition, Done, ErrorKind, Event, EventKind, Stop, SubscriptionId,
+    Call, CallResult, ConnId, Disposition, ErrorKind, Event, EventKind, Stop, SubscriptionId,
 };
 use nervix_wire::types::*;
 use nervix_wire::{encode_rows, encode_server_reply_parts, CellRef, Part};
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::{Bench, REQUEST_TIMEOUT};
+use crate::harness::{Harness, REQUEST_TIMEOUT};
 
 fn places(event: &Event) -> Vec<u64> {
     let EventKind::Rows(rows) = &event.kind else {
@@ -32,36 +32,36 @@ fn is_gap(event: &Event) -> bool {
 }
 
 /// Loses the session and gets the next.
-fn again(bench: &mut Bench, conn: nervix_engine::ConnId) -> nervix_engine::ConnId {
-    bench.lose(conn);
-    let call = bench.call(Call::NextEvent);
-    let event = match bench.result(call) {
-        Ok(Done::Event(event)) => event,
+fn again(harness: &mut Harness, conn: nervix_engine::ConnId) -> nervix_engine::ConnId {
+    harness.lose(conn);
+    let call = harness.call(Call::NextEvent);
+    let event = match harness.result(call) {
+        Ok(CallResult::Event(event)) => event,
         other => panic!("{other:?}"),
     };
     assert!(matches!(event.kind, EventKind::Interrupted { .. }));
-    let reader = bench.call(Call::NextEvent);
-    let conn = bench.reconnected();
-    if bench.is_waiting(reader) {
-        bench.stop(reader, Stop::Cancelled);
+    let reader = harness.call(Call::NextEvent);
+    let conn = harness.reconnected();
+    if harness.is_waiting(reader) {
+        harness.stop(reader, Stop::Cancelled);
     }
-    let _ = bench.result(reader);
+    let _ = harness.result(reader);
     conn
 }
 
 // rule: S-1
 #[test]
 fn a_subscription_is_asked_for_with_its_own_request() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let statement = "CREATE SUBSCRIPTION s TO r DROPPING WHERE a = 'x;y'";
-    let (call, _, _) = bench.execute(&format!(" {statement} ; "));
-    let (id, subscribe) = bench.subscribe(conn);
+    let (call, _, _) = harness.execute(&format!(" {statement} ; "));
+    let (id, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.domain, "d");
     assert_eq!(subscribe.subscription_type, SubscriptionType::Row);
     let sent = subscribe.statement.trim().trim_end_matches(';').trim();
     assert_eq!(sent, statement, "exactly that statement");
-    bench.reply(conn, id, opened("s", 4, numbers()));
-    let outcome = bench.outcome(call);
+    harness.reply(conn, id, opened("s", 4, numbers()));
+    let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Completed);
     let opened = outcome.subscription.as_ref().unwrap();
     assert_eq!((&*opened.name, opened.generation), ("s", 4));
@@ -71,30 +71,30 @@ fn a_subscription_is_asked_for_with_its_own_request() {
 // rule: S-1
 #[test]
 fn a_subscription_needs_a_domain() {
-    let mut bench = Bench::with(&["http://a:1"], None);
-    let conn = bench.connect();
-    let (call, ..) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
-    bench.sends_nothing(conn);
+    let mut harness = Harness::with(&["http://a:1"], None);
+    let conn = harness.connect();
+    let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+    harness.sends_nothing(conn);
 }
 
 // rule: S-1
 #[test]
 fn a_refused_opening_is_a_failed_outcome() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = bench.subscribe(conn);
-    bench.reply(conn, id, not_opened("there is no relay r"));
-    let outcome = bench.outcome(call);
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (id, _) = harness.subscribe(conn);
+    harness.reply(conn, id, not_opened("there is no relay r"));
+    let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Failed);
     assert_eq!(outcome.message, "there is no relay r");
     assert_eq!(outcome.diagnostics.len(), 1);
     assert!(outcome.subscription.is_none());
     // It is no subscription: nothing is opened on the next session.
-    bench.lose(conn);
-    bench.suggest("S");
-    let conn = bench.reconnected();
-    for message in bench.all_sent(conn) {
+    harness.lose(conn);
+    harness.suggest("S");
+    let conn = harness.reconnected();
+    for message in harness.all_sent(conn) {
         assert!(!matches!(
             message.request,
             ClientRequest::SubscribeRequest(_)
@@ -105,61 +105,61 @@ fn a_refused_opening_is_a_failed_outcome() {
 // rule: S-2, R-1
 #[test]
 fn rows_that_follow_the_reply_at_once_are_read() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     // Rows before the schema belong to nobody.
-    bench.frame(conn, rows("s", 3, 1, 0..1));
-    let (call, ..) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = bench.subscribe(conn);
-    bench.frame(conn, rows("s", 3, 1, 1..2));
-    bench.reply(conn, id, opened("s", 3, numbers()));
-    bench.frame(conn, rows("s", 3, 1, 2..4));
-    bench.outcome(call);
-    assert!(!bench.is_reset(conn));
-    let event = bench.event();
+    harness.frame(conn, rows("s", 3, 1, 0..1));
+    let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (id, _) = harness.subscribe(conn);
+    harness.frame(conn, rows("s", 3, 1, 1..2));
+    harness.reply(conn, id, opened("s", 3, numbers()));
+    harness.frame(conn, rows("s", 3, 1, 2..4));
+    harness.outcome(call);
+    assert!(!harness.is_reset(conn));
+    let event = harness.event();
     assert_eq!((&*event.name, event.generation), ("s", 3));
     assert_eq!(places(&event), [2, 3]);
-    bench.no_event();
+    harness.no_event();
 }
 
 // rule: S-3
 #[test]
 fn frames_of_handles_nobody_holds_are_ignored() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 5);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 5);
     for (name, generation) in [("s", 4), ("s", 6), ("t", 5), ("S", 5), ("", 5)] {
-        bench.frame(conn, rows(name, generation, 1, 0..1));
-        bench.frame(conn, delivery_lost(name, generation, 1));
-        bench.frame(conn, rows_skipped(name, generation, 1));
-        bench.frame(
+        harness.frame(conn, rows(name, generation, 1, 0..1));
+        harness.frame(conn, delivery_lost(name, generation, 1));
+        harness.frame(conn, rows_skipped(name, generation, 1));
+        harness.frame(
             conn,
             ended(name, generation, SubscriptionEndReason::RelayChanged),
         );
     }
-    assert!(!bench.is_reset(conn));
-    bench.frame(conn, rows("s", 5, 1, 7..8));
-    assert_eq!(places(&bench.event()), [7]);
-    bench.no_event();
+    assert!(!harness.is_reset(conn));
+    harness.frame(conn, rows("s", 5, 1, 7..8));
+    assert_eq!(places(&harness.event()), [7]);
+    harness.no_event();
 }
 
 // rule: S-3
 #[test]
 fn the_end_of_an_earlier_generation_may_come_after_a_later_opening() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let (call, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    let (id, name) = bench.unsubscribe(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    let (id, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s");
-    bench.reply(conn, id, deleted("s", 1));
-    bench.outcome(call);
-    bench.subscription(conn, "s", 2);
-    bench.frame(conn, ended("s", 1, SubscriptionEndReason::RelayChanged));
-    bench.frame(conn, rows("s", 2, 1, 0..1));
-    let event = bench.event();
+    harness.reply(conn, id, deleted("s", 1));
+    harness.outcome(call);
+    harness.subscription(conn, "s", 2);
+    harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayChanged));
+    harness.frame(conn, rows("s", 2, 1, 0..1));
+    let event = harness.event();
     assert_eq!((places(&event), event.generation), (vec![0], 2));
-    bench.no_event();
+    harness.no_event();
     // The later generation is kept.
-    let conn = again(&mut bench, conn);
-    bench.subscribe(conn);
+    let conn = again(&mut harness, conn);
+    harness.subscribe(conn);
 }
 
 // rule: S-4, B-7
@@ -169,14 +169,14 @@ fn the_end_is_the_last_of_a_generation_and_is_not_opened_again() {
         SubscriptionEndReason::RelayChanged,
         SubscriptionEndReason::RelayRemoved,
     ] {
-        let (mut bench, conn) = Bench::connected();
-        bench.subscription(conn, "s", 1);
-        bench.frame(conn, rows("s", 1, 1, 0..1));
-        bench.frame(conn, ended("s", 1, reason));
-        bench.frame(conn, rows("s", 1, 1, 1..2));
-        bench.frame(conn, delivery_lost("s", 1, 4));
-        assert_eq!(places(&bench.event()), [0]);
-        match bench.event().kind {
+        let (mut harness, conn) = Harness::connected();
+        harness.subscription(conn, "s", 1);
+        harness.frame(conn, rows("s", 1, 1, 0..1));
+        harness.frame(conn, ended("s", 1, reason));
+        harness.frame(conn, rows("s", 1, 1, 1..2));
+        harness.frame(conn, delivery_lost("s", 1, 4));
+        assert_eq!(places(&harness.event()), [0]);
+        match harness.event().kind {
             EventKind::Ended {
                 reason: told,
                 message,
@@ -186,20 +186,20 @@ fn the_end_is_the_last_of_a_generation_and_is_not_opened_again() {
             }
             other => panic!("{other:?}"),
         }
-        bench.no_event();
-        bench.lose(conn);
-        bench.suggest("S");
-        let conn = bench.reconnected();
-        for message in bench.all_sent(conn) {
+        harness.no_event();
+        harness.lose(conn);
+        harness.suggest("S");
+        let conn = harness.reconnected();
+        for message in harness.all_sent(conn) {
             assert!(matches!(message.request, ClientRequest::SuggestRequest(_)));
         }
-        bench.no_event();
+        harness.no_event();
         // A new subscribe under the name opens a new generation, under the schema of now.
         let mut changed = numbers();
         changed.fields.pop();
-        bench.subscription_of(conn, "s", 9, changed);
+        harness.subscription_of(conn, "s", 9, changed);
         let row = [vec![number(1)]];
-        bench.frame(
+        harness.frame(
             conn,
             encode_rows(
                 &handle("s", 9),
@@ -209,40 +209,40 @@ fn the_end_is_the_last_of_a_generation_and_is_not_opened_again() {
             )
             .unwrap(),
         );
-        assert!(matches!(bench.event().kind, EventKind::Rows(_)));
+        assert!(matches!(harness.event().kind, EventKind::Rows(_)));
     }
 }
 
 // rule: S-4
 #[test]
 fn an_ended_subscription_can_be_deleted() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
-    let (call, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    if bench.is_waiting(call) {
-        let (id, _) = bench.unsubscribe(conn);
-        bench.reply(conn, id, deleted("s", 1));
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
+    let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    if harness.is_waiting(call) {
+        let (id, _) = harness.unsubscribe(conn);
+        harness.reply(conn, id, deleted("s", 1));
     }
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
-    bench.subscription(conn, "s", 2);
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
+    harness.subscription(conn, "s", 2);
 }
 
 // rule: S-5
 #[test]
 fn losses_are_told_with_their_counts_in_their_place() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.frame(conn, rows("s", 1, 1, 0..2));
-    bench.frame(conn, delivery_lost("s", 1, u64::MAX));
-    bench.frame(conn, delivery_lost("s", 1, 2));
-    bench.frame(conn, rows("s", 1, 1, 9..10));
-    bench.frame(conn, rows_skipped("s", 1, 3));
-    bench.frame(conn, rows("s", 1, 1, 20..21));
-    assert_eq!(places(&bench.event()), [0, 1]);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.frame(conn, rows("s", 1, 1, 0..2));
+    harness.frame(conn, delivery_lost("s", 1, u64::MAX));
+    harness.frame(conn, delivery_lost("s", 1, 2));
+    harness.frame(conn, rows("s", 1, 1, 9..10));
+    harness.frame(conn, rows_skipped("s", 1, 3));
+    harness.frame(conn, rows("s", 1, 1, 20..21));
+    assert_eq!(places(&harness.event()), [0, 1]);
     let mut lost = 0u64;
     loop {
-        let event = bench.event();
+        let event = harness.event();
         match event.kind {
             EventKind::DeliveryLost { rows } => lost = lost.saturating_add(rows),
             _ => {
@@ -252,7 +252,7 @@ fn losses_are_told_with_their_counts_in_their_place() {
         }
     }
     assert_eq!(lost, u64::MAX);
-    match bench.event().kind {
+    match harness.event().kind {
         EventKind::RowsSkipped {
             rows,
             cause,
@@ -263,76 +263,76 @@ fn losses_are_told_with_their_counts_in_their_place() {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(places(&bench.event()), [20]);
+    assert_eq!(places(&harness.event()), [20]);
 }
 
 // rule: S-6
 #[test]
 fn nothing_follows_a_deletion() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    let (call, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    let (id, _) = bench.unsubscribe(conn);
-    bench.frame(conn, rows("s", 1, 1, 1..2));
-    bench.reply(conn, id, deleted("s", 1));
-    let outcome = bench.outcome(call);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    let (id, _) = harness.unsubscribe(conn);
+    harness.frame(conn, rows("s", 1, 1, 1..2));
+    harness.reply(conn, id, deleted("s", 1));
+    let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Completed);
-    bench.no_event();
-    bench.frame(conn, rows("s", 1, 1, 2..3));
-    bench.no_event();
+    harness.no_event();
+    harness.frame(conn, rows("s", 1, 1, 2..3));
+    harness.no_event();
     // The name is free at once.
-    bench.subscription(conn, "s", 2);
-    bench.frame(conn, rows("s", 2, 2, 0..1));
-    assert_eq!(bench.event().generation, 2);
+    harness.subscription(conn, "s", 2);
+    harness.frame(conn, rows("s", 2, 2, 0..1));
+    assert_eq!(harness.event().generation, 2);
     // And the first is not opened again.
-    let conn = again(&mut bench, conn);
-    bench.subscribe(conn);
-    bench.sends_nothing(conn);
+    let conn = again(&mut harness, conn);
+    harness.subscribe(conn);
+    harness.sends_nothing(conn);
 }
 
 // rule: S-6
 #[test]
 fn deleting_what_does_not_exist_fails() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute("DELETE SUBSCRIPTION nobody;");
-    if bench.is_waiting(call) {
-        let (id, name) = bench.unsubscribe(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute("DELETE SUBSCRIPTION nobody;");
+    if harness.is_waiting(call) {
+        let (id, name) = harness.unsubscribe(conn);
         assert_eq!(name, "nobody");
-        bench.reply(conn, id, not_deleted("there is no such subscription"));
+        harness.reply(conn, id, not_deleted("there is no such subscription"));
     }
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
 }
 
 // rule: S-7, B-7, D-5
 #[test]
 fn a_lost_session_is_a_gap_and_a_new_generation() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    let reader = bench.call(Call::NextEvent);
-    bench.result(reader).unwrap();
-    let reader = bench.call(Call::NextEvent);
-    bench.frame(conn, rows("s", 1, 1, 1..2));
-    bench.result(reader).unwrap();
-    bench.frame(conn, rows("s", 1, 1, 2..3));
-    bench.lose(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    let reader = harness.call(Call::NextEvent);
+    harness.result(reader).unwrap();
+    let reader = harness.call(Call::NextEvent);
+    harness.frame(conn, rows("s", 1, 1, 1..2));
+    harness.result(reader).unwrap();
+    harness.frame(conn, rows("s", 1, 1, 2..3));
+    harness.lose(conn);
     // What was queued is handed out, then the gap.
-    assert_eq!(places(&bench.event()), [2]);
-    let gap = bench.event();
+    assert_eq!(places(&harness.event()), [2]);
+    let gap = harness.event();
     assert!(matches!(gap.kind, EventKind::Interrupted { .. }));
     assert_eq!(gap.generation, 1);
-    let reader = bench.call(Call::NextEvent);
-    let conn = bench.reconnected();
-    let (id, subscribe) = bench.subscribe(conn);
+    let reader = harness.call(Call::NextEvent);
+    let conn = harness.reconnected();
+    let (id, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.domain, "d");
     // The server numbers its generations for itself: the same number is another generation.
-    bench.frame(conn, rows("s", 1, 1, 7..8));
-    assert!(bench.is_waiting(reader));
-    bench.reply(conn, id, opened("s", 1, numbers()));
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    match bench.result(reader) {
-        Ok(Done::Event(event)) => assert_eq!(places(&event), [0]),
+    harness.frame(conn, rows("s", 1, 1, 7..8));
+    assert!(harness.is_waiting(reader));
+    harness.reply(conn, id, opened("s", 1, numbers()));
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    match harness.result(reader) {
+        Ok(CallResult::Event(event)) => assert_eq!(places(&event), [0]),
         other => panic!("{other:?}"),
     }
 }
@@ -340,30 +340,30 @@ fn a_lost_session_is_a_gap_and_a_new_generation() {
 // rule: S-7, L-1
 #[test]
 fn a_subscription_is_opened_again_in_its_own_domain() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let (call, ..) = bench.execute("USE other;");
-    bench.outcome(call);
-    let conn = again(&mut bench, conn);
-    let (_, subscribe) = bench.subscribe(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let (call, ..) = harness.execute("USE other;");
+    harness.outcome(call);
+    let conn = again(&mut harness, conn);
+    let (_, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.domain, "d");
 }
 
 // rule: S-7, R-1
 #[test]
 fn a_new_generation_has_its_own_schema() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    bench.lose(conn);
-    let first = bench.event();
-    let second = bench.event();
-    let reader = bench.call(Call::NextEvent);
-    let conn = bench.reconnected();
-    let (id, _) = bench.subscribe(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    harness.lose(conn);
+    let first = harness.event();
+    let second = harness.event();
+    let reader = harness.call(Call::NextEvent);
+    let conn = harness.reconnected();
+    let (id, _) = harness.subscribe(conn);
     let mut schema = numbers();
     schema.fields.push(scalar("more", ScalarType::String));
-    bench.reply(conn, id, opened("s", 2, schema.clone()));
+    harness.reply(conn, id, opened("s", 2, schema.clone()));
     let row = [vec![
         number(1),
         number(2),
@@ -371,7 +371,7 @@ fn a_new_generation_has_its_own_schema() {
             value: "x\0y".into(),
         }),
     ]];
-    bench.frame(
+    harness.frame(
         conn,
         encode_rows(
             &handle("s", 2),
@@ -381,8 +381,8 @@ fn a_new_generation_has_its_own_schema() {
         )
         .unwrap(),
     );
-    let third = match bench.result(reader) {
-        Ok(Done::Event(event)) => event,
+    let third = match harness.result(reader) {
+        Ok(CallResult::Event(event)) => event,
         other => panic!("{other:?}"),
     };
     assert!(is_gap(&second));
@@ -393,41 +393,41 @@ fn a_new_generation_has_its_own_schema() {
         }
         other => panic!("{other:?}"),
     }
-    assert!(!bench.is_reset(conn));
+    assert!(!harness.is_reset(conn));
 }
 
 // rule: S-7, B-7
 #[test]
 fn a_refused_reopening_is_told_and_repeated_after_growing_waits() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let conn = again(&mut bench, conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let conn = again(&mut harness, conn);
     let mut times = Vec::new();
-    let reader = bench.call(Call::NextEvent);
+    let reader = harness.call(Call::NextEvent);
     let mut reader = reader;
     for attempt in 0..5 {
         let mut sent = Vec::new();
         while sent.is_empty() {
-            bench.pass(20 * MS);
-            for message in bench.all_sent(conn) {
+            harness.pass(20 * MS);
+            for message in harness.all_sent(conn) {
                 if matches!(message.request, ClientRequest::ListDomainsRequest) {
-                    bench.reply(conn, message.request_id, domain_list(&[]));
+                    harness.reply(conn, message.request_id, domain_list(&[]));
                 } else {
                     sent.push(message);
                 }
             }
-            assert!(bench.now < 1000 * SEC, "never repeated");
+            assert!(harness.now < 1000 * SEC, "never repeated");
         }
         assert_eq!(sent.len(), 1);
         let ClientRequest::SubscribeRequest(subscribe) = &sent[0].request else {
             panic!("{sent:?}")
         };
         assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r;");
-        times.push(bench.now);
+        times.push(harness.now);
         if attempt < 4 {
-            bench.reply(conn, sent[0].request_id, not_opened("not ready"));
-            match bench.result(reader) {
-                Ok(Done::Event(event)) => match event.kind {
+            harness.reply(conn, sent[0].request_id, not_opened("not ready"));
+            match harness.result(reader) {
+                Ok(CallResult::Event(event)) => match event.kind {
                     EventKind::RestorationFailed { message, .. } => {
                         assert!(message.contains("not ready"), "{message}");
                     }
@@ -435,12 +435,12 @@ fn a_refused_reopening_is_told_and_repeated_after_growing_waits() {
                 },
                 other => panic!("{other:?}"),
             }
-            reader = bench.call(Call::NextEvent);
+            reader = harness.call(Call::NextEvent);
         } else {
-            bench.reply(conn, sent[0].request_id, opened("s", 3, numbers()));
-            bench.frame(conn, rows("s", 3, 1, 0..1));
-            match bench.result(reader) {
-                Ok(Done::Event(event)) => assert_eq!(places(&event), [0]),
+            harness.reply(conn, sent[0].request_id, opened("s", 3, numbers()));
+            harness.frame(conn, rows("s", 3, 1, 0..1));
+            match harness.result(reader) {
+                Ok(CallResult::Event(event)) => assert_eq!(places(&event), [0]),
                 other => panic!("{other:?}"),
             }
         }
@@ -452,60 +452,60 @@ fn a_refused_reopening_is_told_and_repeated_after_growing_waits() {
 // rule: S-7
 #[test]
 fn an_unanswered_reopening_is_told_and_repeated() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let conn = again(&mut bench, conn);
-    bench.subscribe(conn);
-    let reader = bench.call(Call::NextEvent);
-    bench.pass(REQUEST_TIMEOUT + SEC);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let conn = again(&mut harness, conn);
+    harness.subscribe(conn);
+    let reader = harness.call(Call::NextEvent);
+    harness.pass(REQUEST_TIMEOUT + SEC);
     // A request that outlives its timeout ends its session.
-    assert!(bench.is_reset(conn));
-    match bench.result(reader) {
-        Ok(Done::Event(event)) => assert!(is_gap(&event), "{event:?}"),
+    assert!(harness.is_reset(conn));
+    match harness.result(reader) {
+        Ok(CallResult::Event(event)) => assert!(is_gap(&event), "{event:?}"),
         other => panic!("{other:?}"),
     }
-    bench.call(Call::NextEvent);
-    let conn = bench.reconnected();
-    bench.subscribe(conn);
+    harness.call(Call::NextEvent);
+    let conn = harness.reconnected();
+    harness.subscribe(conn);
 }
 
 // rule: S-7
 #[test]
 fn deleting_while_reopening_lets_the_late_opening_go() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let conn = again(&mut bench, conn);
-    let (opening, _) = bench.subscribe(conn);
-    let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    let (create, ..) = bench.execute("CREATE SUBSCRIPTION s TO r2;");
-    let early = bench.all_sent(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let conn = again(&mut harness, conn);
+    let (opening, _) = harness.subscribe(conn);
+    let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
+    let early = harness.all_sent(conn);
     assert!(
         !early
             .iter()
             .any(|message| matches!(message.request, ClientRequest::SubscribeRequest(_))),
         "the name is used before the late opening is known"
     );
-    bench.reply(conn, opening, opened("s", 2, numbers()));
-    bench.frame(conn, rows("s", 2, 1, 0..1));
-    let mut sent: Vec<_> = early.into_iter().chain(bench.all_sent(conn)).collect();
+    harness.reply(conn, opening, opened("s", 2, numbers()));
+    harness.frame(conn, rows("s", 2, 1, 0..1));
+    let mut sent: Vec<_> = early.into_iter().chain(harness.all_sent(conn)).collect();
     let unsubscribe = sent.remove(0);
     assert!(matches!(
         unsubscribe.request,
         ClientRequest::UnsubscribeRequest(_)
     ));
-    bench.reply(conn, unsubscribe.request_id, deleted("s", 2));
-    assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
-    sent.extend(bench.all_sent(conn));
+    harness.reply(conn, unsubscribe.request_id, deleted("s", 2));
+    assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
+    sent.extend(harness.all_sent(conn));
     assert_eq!(sent.len(), 1, "{sent:?}");
     let ClientRequest::SubscribeRequest(subscribe) = &sent[0].request else {
         panic!("{sent:?}")
     };
     assert!(subscribe.statement.contains("r2"));
-    bench.reply(conn, sent[0].request_id, opened("s", 3, numbers()));
-    bench.outcome(create);
-    bench.frame(conn, rows("s", 2, 1, 1..2));
-    bench.frame(conn, rows("s", 3, 1, 5..6));
-    let events = bench.events();
+    harness.reply(conn, sent[0].request_id, opened("s", 3, numbers()));
+    harness.outcome(create);
+    harness.frame(conn, rows("s", 2, 1, 1..2));
+    harness.frame(conn, rows("s", 3, 1, 5..6));
+    let events = harness.events();
     assert_eq!(events.len(), 1, "{events:?}");
     assert_eq!(events[0].generation, 3);
 }
@@ -514,83 +514,83 @@ fn deleting_while_reopening_lets_the_late_opening_go() {
 #[test]
 fn deleting_what_no_session_holds_completes_at_once() {
     // Refused to be opened again on this session.
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let conn = again(&mut bench, conn);
-    let (opening, _) = bench.subscribe(conn);
-    bench.reply(conn, opening, not_opened("not ready"));
-    let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
-    bench.sends_nothing(conn);
-    let later = bench.events();
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let conn = again(&mut harness, conn);
+    let (opening, _) = harness.subscribe(conn);
+    harness.reply(conn, opening, not_opened("not ready"));
+    let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
+    harness.sends_nothing(conn);
+    let later = harness.events();
     assert!(later.is_empty(), "{later:?}");
-    bench.pass(60 * SEC);
-    for message in bench.all_sent(conn) {
+    harness.pass(60 * SEC);
+    for message in harness.all_sent(conn) {
         assert_eq!(message.request, ClientRequest::ListDomainsRequest);
     }
-    bench.suggest("S");
+    harness.suggest("S");
 
     // The session that held it is gone.
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.lose(conn);
-    let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    if bench.is_waiting(delete) {
-        let conn = bench.reconnected();
-        for message in bench.all_sent(conn) {
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.lose(conn);
+    let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    if harness.is_waiting(delete) {
+        let conn = harness.reconnected();
+        for message in harness.all_sent(conn) {
             assert!(!matches!(
                 message.request,
                 ClientRequest::UnsubscribeRequest(_)
             ));
         }
     }
-    assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
+    assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
 }
 
 // rule: S-7
 #[test]
 fn a_deletion_whose_session_ends_is_complete() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    bench.unsubscribe(conn);
-    bench.lose(conn);
-    assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
-    let (create, ..) = bench.execute("CREATE SUBSCRIPTION s TO r2;");
-    let conn = bench.reconnected();
-    let (id, subscribe) = bench.subscribe(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    harness.unsubscribe(conn);
+    harness.lose(conn);
+    assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
+    let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
+    let conn = harness.reconnected();
+    let (id, subscribe) = harness.subscribe(conn);
     assert!(subscribe.statement.contains("r2"));
-    bench.sends_nothing(conn);
-    bench.reply(conn, id, opened("s", 2, numbers()));
-    bench.outcome(create);
+    harness.sends_nothing(conn);
+    harness.reply(conn, id, opened("s", 2, numbers()));
+    harness.outcome(create);
 }
 
 // rule: S-7, C-10, B-1
 #[test]
 fn a_stopped_create_takes_its_first_requests_answer() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, _) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = bench.subscribe(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.sends_nothing(conn);
-    let again = bench.call(Call::Execute(execution));
-    bench.sends_nothing(conn);
-    bench.reply(conn, id, opened("s", 3, numbers()));
-    let outcome = bench.outcome(again);
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (id, _) = harness.subscribe(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.sends_nothing(conn);
+    let again = harness.call(Call::Execute(execution));
+    harness.sends_nothing(conn);
+    harness.reply(conn, id, opened("s", 3, numbers()));
+    let outcome = harness.outcome(again);
     assert_eq!(outcome.subscription.as_ref().unwrap().generation, 3);
-    bench.frame(conn, rows("s", 3, 1, 0..1));
-    assert_eq!(places(&bench.event()), [0]);
+    harness.frame(conn, rows("s", 3, 1, 0..1));
+    assert_eq!(places(&harness.event()), [0]);
 }
 
 // rule: S-7, B-1
 #[test]
 fn a_stopped_create_is_answered_after_its_answer_came() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, _) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (id, _) = bench.subscribe(conn);
-    bench.stop(call, Stop::Deadline);
-    bench.fails(call, ErrorKind::Deadline);
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (id, _) = harness.subscribe(conn);
+    harness.stop(call, Stop::Deadline);
+    harness.fails(call, ErrorKind::Deadline);
     for part in encode_server_reply_parts(
         &reply_message(id, opened("s", 3, numbers())),
         &nervix_wire::Dialect::default(),
@@ -598,41 +598,41 @@ fn a_stopped_create_is_answered_after_its_answer_came() {
     )
     .unwrap()
     {
-        bench.frame(conn, part);
+        harness.frame(conn, part);
     }
-    let again = bench.call(Call::Execute(execution));
-    let outcome = bench.outcome(again);
+    let again = harness.call(Call::Execute(execution));
+    let outcome = harness.outcome(again);
     assert_eq!(outcome.disposition, Disposition::Completed);
     assert_eq!(outcome.subscription.as_ref().unwrap().generation, 3);
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
 }
 
 // rule: S-7, D-6
 #[test]
 fn a_create_whose_session_ends_is_sent_again() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, ..) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (_, first) = bench.subscribe(conn);
-    bench.lose(conn);
-    assert!(bench.is_waiting(call));
-    let conn = bench.reconnected();
-    let (id, same) = bench.subscribe(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (_, first) = harness.subscribe(conn);
+    harness.lose(conn);
+    assert!(harness.is_waiting(call));
+    let conn = harness.reconnected();
+    let (id, same) = harness.subscribe(conn);
     assert_eq!(same, first);
-    bench.sends_nothing(conn);
-    bench.reply(conn, id, opened("s", 3, numbers()));
-    bench.outcome(call);
-    assert!(bench.events().iter().all(|event| !is_gap(event)));
+    harness.sends_nothing(conn);
+    harness.reply(conn, id, opened("s", 3, numbers()));
+    harness.outcome(call);
+    assert!(harness.events().iter().all(|event| !is_gap(event)));
 }
 
 /// A session whose host has room for some 100 events of one row.
-fn tight() -> (Bench, ConnId) {
-    Bench::with_room_for(64 << 10)
+fn tight() -> (Harness, ConnId) {
+    Harness::with_room_for(64 << 10)
 }
 
 /// More for a subscription that nobody reads than there is room for; how many rows that was.
-fn overrun(bench: &mut Bench, conn: ConnId) -> u64 {
+fn overrun(harness: &mut Harness, conn: ConnId) -> u64 {
     for place in 0..200 {
-        bench.frame(conn, rows("s", 1, 1, place..place + 1));
+        harness.frame(conn, rows("s", 1, 1, place..place + 1));
     }
     200
 }
@@ -647,18 +647,18 @@ fn dropped(event: &Event) -> u64 {
 // rule: S-8, C-7, B-7
 #[test]
 fn a_reader_too_slow_loses_its_queue_and_is_told() {
-    let (mut bench, conn) = tight();
-    bench.subscription(conn, "s", 1);
-    bench.subscription(conn, "t", 2);
-    bench.frame(conn, rows("t", 2, 2, 0..1));
-    let pushed = overrun(&mut bench, conn);
-    let (id, name) = bench.unsubscribe(conn);
+    let (mut harness, conn) = tight();
+    harness.subscription(conn, "s", 1);
+    harness.subscription(conn, "t", 2);
+    harness.frame(conn, rows("t", 2, 2, 0..1));
+    let pushed = overrun(&mut harness, conn);
+    let (id, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s");
     // What comes until the server knows is dropped and counted, too.
-    bench.frame(conn, rows("s", 1, 1, 200..203));
-    bench.reply(conn, id, deleted("s", 1));
-    bench.frame(conn, rows("t", 2, 2, 1..2));
-    let events = bench.events();
+    harness.frame(conn, rows("s", 1, 1, 200..203));
+    harness.reply(conn, id, deleted("s", 1));
+    harness.frame(conn, rows("t", 2, 2, 1..2));
+    let events = harness.events();
     let told: Vec<_> = events.iter().filter(|event| &*event.name == "s").collect();
     assert_eq!(told.len(), 1, "{told:?}");
     assert_eq!(dropped(told[0]), pushed + 3);
@@ -669,12 +669,12 @@ fn a_reader_too_slow_loses_its_queue_and_is_told() {
         .collect();
     assert_eq!(others, [0, 1], "no other subscription suffers");
     // Not again on this session, and again on the next.
-    assert_eq!(bench.quiet(conn, 60 * SEC), []);
-    bench.lose(conn);
-    bench.events();
-    bench.call(Call::NextEvent);
-    let conn = bench.reconnected();
-    let sent = bench.all_sent(conn);
+    assert_eq!(harness.quiet(conn, 60 * SEC), []);
+    harness.lose(conn);
+    harness.events();
+    harness.call(Call::NextEvent);
+    let conn = harness.reconnected();
+    let sent = harness.all_sent(conn);
     assert_eq!(sent.len(), 2, "{sent:?}");
 }
 
@@ -683,30 +683,30 @@ fn a_reader_too_slow_loses_its_queue_and_is_told() {
 fn an_overflow_comes_after_the_gaps_before_it() {
     for before in [0, 1, 40, 60, 63, 100, 126] {
         for refused in [false, true] {
-            let (mut bench, conn) = tight();
-            bench.subscription(conn, "s", 1);
+            let (mut harness, conn) = tight();
+            harness.subscription(conn, "s", 1);
             let mut conn = conn;
             for generation in [2, 3] {
                 for place in 0..before / (generation - 1) {
-                    bench.frame(conn, rows("s", generation - 1, 1, place..place + 1));
+                    harness.frame(conn, rows("s", generation - 1, 1, place..place + 1));
                 }
-                bench.lose(conn);
-                bench.suggest("S");
-                conn = bench.reconnected();
-                let (mut id, _) = bench.subscribe(conn);
+                harness.lose(conn);
+                harness.suggest("S");
+                conn = harness.reconnected();
+                let (mut id, _) = harness.subscribe(conn);
                 if refused {
-                    bench.reply(conn, id, not_opened("not ready"));
-                    let suggest = bench.sent(conn).request_id;
-                    bench.reply(conn, suggest, suggestions(&["x"]));
-                    bench.pass(SEC);
-                    id = bench.subscribe(conn).0;
+                    harness.reply(conn, id, not_opened("not ready"));
+                    let suggest = harness.sent(conn).request_id;
+                    harness.reply(conn, suggest, suggestions(&["x"]));
+                    harness.pass(SEC);
+                    id = harness.subscribe(conn).0;
                 }
-                bench.reply(conn, id, opened("s", generation, numbers()));
+                harness.reply(conn, id, opened("s", generation, numbers()));
             }
             for place in 0..200 {
-                bench.frame(conn, rows("s", 3, 1, place..place + 1));
+                harness.frame(conn, rows("s", 3, 1, place..place + 1));
             }
-            let events = bench.events();
+            let events = harness.events();
             let generations: Vec<_> = events.iter().map(|event| event.generation).collect();
             assert!(
                 generations.is_sorted(),
@@ -743,16 +743,16 @@ fn big(name: &str, generation: u64, bytes: usize) -> Vec<u8> {
 // rule: S-8
 #[test]
 fn a_subscription_holds_thirty_two_mebibytes() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription_of(conn, "s", 1, wide());
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription_of(conn, "s", 1, wide());
     let nearly = (4 << 20) - 4096;
     for _ in 0..8 {
-        bench.frame(conn, big("s", 1, nearly));
-        bench.sends_nothing(conn);
+        harness.frame(conn, big("s", 1, nearly));
+        harness.sends_nothing(conn);
     }
-    bench.frame(conn, big("s", 1, 64 << 10));
-    bench.unsubscribe(conn);
-    let events = bench.events();
+    harness.frame(conn, big("s", 1, 64 << 10));
+    harness.unsubscribe(conn);
+    let events = harness.events();
     assert_eq!(events.len(), 1, "{events:?}");
     assert!(matches!(events[0].kind, EventKind::Overflow { .. }));
 }
@@ -760,47 +760,47 @@ fn a_subscription_holds_thirty_two_mebibytes() {
 // rule: S-8
 #[test]
 fn reading_makes_room() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription_of(conn, "s", 1, wide());
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription_of(conn, "s", 1, wide());
     let nearly = (4 << 20) - 4096;
     for _ in 0..20 {
-        bench.frame(conn, big("s", 1, nearly));
-        assert!(matches!(bench.event().kind, EventKind::Rows(_)));
+        harness.frame(conn, big("s", 1, nearly));
+        assert!(matches!(harness.event().kind, EventKind::Rows(_)));
     }
     for round in 0..1000 {
-        bench.frame(conn, big("s", 1, 10));
+        harness.frame(conn, big("s", 1, 10));
         if round >= 100 {
-            assert!(matches!(bench.event().kind, EventKind::Rows(_)));
+            assert!(matches!(harness.event().kind, EventKind::Rows(_)));
         }
     }
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
 }
 
 // rule: S-8
 #[test]
 fn all_subscriptions_hold_64_mebibytes_and_the_largest_gives_way() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let names: Vec<String> = (0..10).map(|index| format!("s{index}")).collect();
     for (index, name) in names.iter().enumerate() {
-        bench.subscription_of(conn, name, index as u64 + 1, wide());
+        harness.subscription_of(conn, name, index as u64 + 1, wide());
     }
     // s0 holds most, 7.5 MiB; the others 6 MiB each.
     let half = 1 << 19;
     for (index, name) in names.iter().enumerate() {
         for _ in 0..if index == 0 { 15 } else { 12 } {
-            bench.frame(conn, big(name, index as u64 + 1, half));
+            harness.frame(conn, big(name, index as u64 + 1, half));
         }
     }
     for index in [6, 7, 8, 9] {
-        bench.frame(conn, big(&names[index], index as u64 + 1, half));
+        harness.frame(conn, big(&names[index], index as u64 + 1, half));
     }
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
     // The 128th half MiB, with what its frame takes besides, is too much.
-    bench.frame(conn, big("s5", 6, half));
-    let (_, name) = bench.unsubscribe(conn);
+    harness.frame(conn, big("s5", 6, half));
+    let (_, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s0");
-    bench.sends_nothing(conn);
-    let events = bench.events();
+    harness.sends_nothing(conn);
+    let events = harness.events();
     let overflows: Vec<_> = events
         .iter()
         .filter(|event| matches!(event.kind, EventKind::Overflow { .. }))
@@ -813,17 +813,17 @@ fn all_subscriptions_hold_64_mebibytes_and_the_largest_gives_way() {
 // rule: S-8
 #[test]
 fn the_bound_on_all_is_never_exceeded() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let nearly = (4 << 20) - 4096;
     for index in 0..40u64 {
         let name = format!("s{index}");
-        bench.subscription_of(conn, &name, index + 1, wide());
-        bench.frame(conn, big(&name, index + 1, nearly));
-        for message in bench.all_sent(conn) {
-            bench.reply(conn, message.request_id, deleted("whichever", 1));
+        harness.subscription_of(conn, &name, index + 1, wide());
+        harness.frame(conn, big(&name, index + 1, nearly));
+        for message in harness.all_sent(conn) {
+            harness.reply(conn, message.request_id, deleted("whichever", 1));
         }
     }
-    let held: usize = bench
+    let held: usize = harness
         .events()
         .iter()
         .map(|event| match &event.kind {
@@ -839,25 +839,25 @@ fn the_bound_on_all_is_never_exceeded() {
 #[test]
 fn an_overflowed_subscription_can_be_deleted_and_its_name_used() {
     for answered in [true, false] {
-        let (mut bench, conn) = tight();
-        bench.subscription(conn, "s", 1);
-        overrun(&mut bench, conn);
-        let (id, _) = bench.unsubscribe(conn);
+        let (mut harness, conn) = tight();
+        harness.subscription(conn, "s", 1);
+        overrun(&mut harness, conn);
+        let (id, _) = harness.unsubscribe(conn);
         if answered {
-            bench.reply(conn, id, deleted("s", 1));
+            harness.reply(conn, id, deleted("s", 1));
         }
-        let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
+        let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
         if !answered {
-            bench.reply(conn, id, deleted("s", 1));
+            harness.reply(conn, id, deleted("s", 1));
         }
-        for message in bench.all_sent(conn) {
-            bench.reply(conn, message.request_id, not_deleted("it is gone already"));
+        for message in harness.all_sent(conn) {
+            harness.reply(conn, message.request_id, not_deleted("it is gone already"));
         }
-        assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
-        bench.no_event();
-        bench.subscription(conn, "s", 2);
-        bench.frame(conn, rows("s", 2, 1, 0..1));
-        assert_eq!(bench.event().generation, 2);
+        assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
+        harness.no_event();
+        harness.subscription(conn, "s", 2);
+        harness.frame(conn, rows("s", 2, 1, 0..1));
+        assert_eq!(harness.event().generation, 2);
     }
 }
 
@@ -865,29 +865,29 @@ fn an_overflowed_subscription_can_be_deleted_and_its_name_used() {
 #[test]
 fn an_unsubscribe_that_was_not_admitted_is_sent_again() {
     for overflowed in [false, true] {
-        let (mut bench, conn) = tight();
-        bench.subscription(conn, "s", 1);
+        let (mut harness, conn) = tight();
+        harness.subscription(conn, "s", 1);
         let mut delete = None;
         if overflowed {
-            overrun(&mut bench, conn);
+            overrun(&mut harness, conn);
         } else {
-            delete = Some(bench.execute("DELETE SUBSCRIPTION s;").0);
+            delete = Some(harness.execute("DELETE SUBSCRIPTION s;").0);
         }
         for _ in 0..3 {
-            let (id, name) = bench.unsubscribe(conn);
+            let (id, name) = harness.unsubscribe(conn);
             assert_eq!(name, "s");
-            bench.reply(
+            harness.reply(
                 conn,
                 id,
                 rejected(RequestRejection::TooManyRequestsInFlight),
             );
-            bench.pass(2 * SEC);
+            harness.pass(2 * SEC);
         }
-        let delete = delete.unwrap_or_else(|| bench.execute("DELETE SUBSCRIPTION s;").0);
-        bench.pass(2 * SEC);
-        let (id, _) = bench.unsubscribe(conn);
-        bench.reply(conn, id, deleted("s", 1));
-        assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
+        let delete = delete.unwrap_or_else(|| harness.execute("DELETE SUBSCRIPTION s;").0);
+        harness.pass(2 * SEC);
+        let (id, _) = harness.unsubscribe(conn);
+        harness.reply(conn, id, deleted("s", 1));
+        assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     }
 }
 
@@ -895,65 +895,65 @@ fn an_unsubscribe_that_was_not_admitted_is_sent_again() {
 #[test]
 fn an_unsubscribe_that_the_server_calls_defective_is_not_sent_again() {
     for defect in DEFECTS {
-        let (mut bench, conn) = tight();
-        bench.subscription(conn, "s", 1);
-        overrun(&mut bench, conn);
-        let (id, _) = bench.unsubscribe(conn);
-        bench.reply(conn, id, rejected(defect));
-        assert_eq!(bench.quiet(conn, 60 * SEC), []);
-        bench.frame(conn, rows("s", 1, 1, 200..201));
-        assert!(matches!(bench.event().kind, EventKind::Overflow { .. }));
-        bench.no_event();
+        let (mut harness, conn) = tight();
+        harness.subscription(conn, "s", 1);
+        overrun(&mut harness, conn);
+        let (id, _) = harness.unsubscribe(conn);
+        harness.reply(conn, id, rejected(defect));
+        assert_eq!(harness.quiet(conn, 60 * SEC), []);
+        harness.frame(conn, rows("s", 1, 1, 200..201));
+        assert!(matches!(harness.event().kind, EventKind::Overflow { .. }));
+        harness.no_event();
         // Its host may still ask for it.
-        let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-        let (id, _) = bench.unsubscribe(conn);
-        bench.reply(conn, id, deleted("s", 1));
-        assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
+        let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+        let (id, _) = harness.unsubscribe(conn);
+        harness.reply(conn, id, deleted("s", 1));
+        assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     }
 }
 
 // rule: S-7, C-6
 #[test]
 fn a_reopening_that_was_not_admitted_is_sent_again() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let conn = again(&mut bench, conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let conn = again(&mut harness, conn);
     for _ in 0..3 {
-        let (id, _) = bench.subscribe(conn);
-        bench.reply(
+        let (id, _) = harness.subscribe(conn);
+        harness.reply(
             conn,
             id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
-        bench.pass(8 * SEC);
+        harness.pass(8 * SEC);
     }
-    let (id, _) = bench.subscribe(conn);
-    bench.reply(conn, id, opened("s", 2, numbers()));
-    bench.frame(conn, rows("s", 2, 1, 0..1));
-    let events = bench.events();
+    let (id, _) = harness.subscribe(conn);
+    harness.reply(conn, id, opened("s", 2, numbers()));
+    harness.frame(conn, rows("s", 2, 1, 0..1));
+    let events = harness.events();
     assert_eq!(places(events.last().unwrap()), [0]);
 }
 
 // rule: S-8, C-7
 #[test]
 fn gaps_do_not_pile_up_without_a_reader() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
     let mut conn = conn;
     for generation in 2..400 {
-        bench.lose(conn);
-        bench.suggest("S");
-        conn = bench.reconnected();
-        for message in bench.all_sent(conn) {
+        harness.lose(conn);
+        harness.suggest("S");
+        conn = harness.reconnected();
+        for message in harness.all_sent(conn) {
             match message.request {
                 ClientRequest::SubscribeRequest(_) => {
-                    bench.reply(conn, message.request_id, opened("s", generation, numbers()));
+                    harness.reply(conn, message.request_id, opened("s", generation, numbers()));
                 }
-                _ => bench.reply(conn, message.request_id, suggestions(&["x"])),
+                _ => harness.reply(conn, message.request_id, suggestions(&["x"])),
             }
         }
     }
-    let events = bench.events();
+    let events = harness.events();
     assert!(events.len() <= 3, "{} events held", events.len());
     let generations: Vec<_> = events.iter().map(|event| event.generation).collect();
     assert!(generations.is_sorted(), "{generations:?}");
@@ -962,63 +962,63 @@ fn gaps_do_not_pile_up_without_a_reader() {
 // rule: S-3, S-5
 #[test]
 fn several_readers_share_the_events_in_order() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let readers: Vec<_> = (0..3).map(|_| bench.call(Call::NextEvent)).collect();
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let readers: Vec<_> = (0..3).map(|_| harness.call(Call::NextEvent)).collect();
     for place in 0..3 {
-        bench.frame(conn, rows("s", 1, 1, place..place + 1));
+        harness.frame(conn, rows("s", 1, 1, place..place + 1));
     }
     for (place, reader) in readers.into_iter().enumerate() {
-        match bench.result(reader) {
-            Ok(Done::Event(event)) => assert_eq!(places(&event), [place as u64]),
+        match harness.result(reader) {
+            Ok(CallResult::Event(event)) => assert_eq!(places(&event), [place as u64]),
             other => panic!("{other:?}"),
         }
     }
     // A reader that stopped takes nothing with it.
-    let reader = bench.call(Call::NextEvent);
-    bench.stop(reader, Stop::Deadline);
-    bench.fails(reader, ErrorKind::Deadline);
-    bench.frame(conn, rows("s", 1, 1, 3..4));
-    assert_eq!(places(&bench.event()), [3]);
+    let reader = harness.call(Call::NextEvent);
+    harness.stop(reader, Stop::Deadline);
+    harness.fails(reader, ErrorKind::Deadline);
+    harness.frame(conn, rows("s", 1, 1, 3..4));
+    assert_eq!(places(&harness.event()), [3]);
 }
 
 // rule: D-5, S-7
 #[test]
 fn a_reader_alone_brings_the_session_back() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.lose(conn);
-    assert!(is_gap(&bench.event()));
-    let reader = bench.call(Call::NextEvent);
-    let conn = bench.reconnected();
-    let (id, _) = bench.subscribe(conn);
-    bench.reply(conn, id, opened("s", 2, numbers()));
-    bench.frame(conn, rows("s", 2, 1, 0..1));
-    bench.result(reader).unwrap();
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.lose(conn);
+    assert!(is_gap(&harness.event()));
+    let reader = harness.call(Call::NextEvent);
+    let conn = harness.reconnected();
+    let (id, _) = harness.subscribe(conn);
+    harness.reply(conn, id, opened("s", 2, numbers()));
+    harness.frame(conn, rows("s", 2, 1, 0..1));
+    harness.result(reader).unwrap();
 }
 
 // ---- readers of their own
 
 /// A subscription with a reader of its own.
-fn held(bench: &mut Bench, conn: ConnId, name: &str, generation: u64) -> Call {
-    bench.subscription(conn, name, generation);
-    Call::NextEventOf(bench.engine.hold_subscription(name, generation).unwrap())
+fn held(harness: &mut Harness, conn: ConnId, name: &str, generation: u64) -> Call {
+    harness.subscription(conn, name, generation);
+    Call::NextEventOf(harness.engine.hold_subscription(name, generation).unwrap())
 }
 
 /// What a reader finds at once; none while there is nothing.
-fn found(bench: &mut Bench, of: &Call) -> Option<Done> {
-    let call = bench.call(of.clone());
-    if bench.is_waiting(call) {
-        bench.stop(call, Stop::Deadline);
-        bench.fails(call, ErrorKind::Deadline);
+fn found(harness: &mut Harness, of: &Call) -> Option<CallResult> {
+    let call = harness.call(of.clone());
+    if harness.is_waiting(call) {
+        harness.stop(call, Stop::Deadline);
+        harness.fails(call, ErrorKind::Deadline);
         return None;
     }
-    Some(bench.result(call).unwrap())
+    Some(harness.result(call).unwrap())
 }
 
-fn found_event(bench: &mut Bench, of: &Call) -> Event {
-    match found(bench, of) {
-        Some(Done::Event(event)) => event,
+fn found_event(harness: &mut Harness, of: &Call) -> Event {
+    match found(harness, of) {
+        Some(CallResult::Event(event)) => event,
         other => panic!("{other:?}"),
     }
 }
@@ -1033,11 +1033,11 @@ fn id_of(of: &Call) -> SubscriptionId {
 // rule: S-3, B-7
 #[test]
 fn a_subscription_with_a_reader_of_its_own_is_read_by_nobody_else() {
-    let (mut bench, conn) = Bench::connected();
-    let s = held(&mut bench, conn, "s", 1);
-    bench.subscription(conn, "t", 2);
-    bench.subscription(conn, "u", 3);
-    let waiting = bench.call(s.clone());
+    let (mut harness, conn) = Harness::connected();
+    let s = held(&mut harness, conn, "s", 1);
+    harness.subscription(conn, "t", 2);
+    harness.subscription(conn, "u", 3);
+    let waiting = harness.call(s.clone());
     for (place, name, generation) in [
         (0, "s", 1),
         (0, "u", 3),
@@ -1045,73 +1045,79 @@ fn a_subscription_with_a_reader_of_its_own_is_read_by_nobody_else() {
         (0, "t", 2),
         (1, "u", 3),
     ] {
-        bench.frame(conn, rows(name, generation, 1, place..place + 1));
+        harness.frame(conn, rows(name, generation, 1, place..place + 1));
     }
-    assert!(matches!(bench.result(waiting), Ok(Done::Event(event)) if places(&event) == [0]));
+    assert!(
+        matches!(harness.result(waiting), Ok(CallResult::Event(event)) if places(&event) == [0])
+    );
     // The others come in the order in which they arrived.
-    let others: Vec<_> = bench
+    let others: Vec<_> = harness
         .events()
         .iter()
         .map(|event| event.name.to_string())
         .collect();
     assert_eq!(others, ["u", "t", "u"]);
-    assert_eq!(places(&found_event(&mut bench, &s)), [1]);
-    assert!(found(&mut bench, &s).is_none());
+    assert_eq!(places(&found_event(&mut harness, &s)), [1]);
+    assert!(found(&mut harness, &s).is_none());
     // Without its reader, its events are for whoever reads those of the session.
-    bench.frame(conn, rows("s", 1, 1, 2..3));
-    let reader = bench.call(Call::NextEvent);
-    assert!(bench.is_waiting(reader));
-    bench.release_subscription(id_of(&s));
-    assert!(matches!(bench.result(reader), Ok(Done::Event(event)) if places(&event) == [2]));
-    bench.sends_nothing(conn);
+    harness.frame(conn, rows("s", 1, 1, 2..3));
+    let reader = harness.call(Call::NextEvent);
+    assert!(harness.is_waiting(reader));
+    harness.release_subscription(id_of(&s));
+    assert!(
+        matches!(harness.result(reader), Ok(CallResult::Event(event)) if places(&event) == [2])
+    );
+    harness.sends_nothing(conn);
 }
 
 // rule: S-4, S-6
 #[test]
 fn a_reader_is_over_once_it_read_what_came_before_the_end() {
     for deleted_by_host in [false, true] {
-        let (mut bench, conn) = Bench::connected();
-        let s = held(&mut bench, conn, "s", 1);
-        bench.frame(conn, rows("s", 1, 1, 0..1));
+        let (mut harness, conn) = Harness::connected();
+        let s = held(&mut harness, conn, "s", 1);
+        harness.frame(conn, rows("s", 1, 1, 0..1));
         if deleted_by_host {
-            let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-            let (id, _) = bench.unsubscribe(conn);
-            bench.reply(conn, id, deleted("s", 1));
-            bench.outcome(delete);
+            let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+            let (id, _) = harness.unsubscribe(conn);
+            harness.reply(conn, id, deleted("s", 1));
+            harness.outcome(delete);
         } else {
-            bench.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
-            assert_eq!(places(&found_event(&mut bench, &s)), [0]);
-            let event = found_event(&mut bench, &s);
+            harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
+            assert_eq!(places(&found_event(&mut harness, &s)), [0]);
+            let event = found_event(&mut harness, &s);
             assert!(matches!(event.kind, EventKind::Ended { .. }));
         }
-        assert!(matches!(found(&mut bench, &s), Some(Done::Over)));
+        assert!(matches!(found(&mut harness, &s), Some(CallResult::Over)));
         // Whoever has its name now is another subscription.
-        bench.subscription(conn, "s", 2);
-        bench.frame(conn, rows("s", 2, 1, 0..1));
-        assert!(matches!(found(&mut bench, &s), Some(Done::Over)));
-        assert_eq!(bench.event().generation, 2);
+        harness.subscription(conn, "s", 2);
+        harness.frame(conn, rows("s", 2, 1, 0..1));
+        assert!(matches!(found(&mut harness, &s), Some(CallResult::Over)));
+        assert_eq!(harness.event().generation, 2);
     }
 }
 
 // rule: S-8, S-7, B-7
 #[test]
 fn a_subscription_with_a_reader_of_its_own_goes_on_after_an_overflow() {
-    let (mut bench, conn) = tight();
-    let s = held(&mut bench, conn, "s", 1);
-    let pushed = overrun(&mut bench, conn);
-    let (id, name) = bench.unsubscribe(conn);
+    let (mut harness, conn) = tight();
+    let s = held(&mut harness, conn, "s", 1);
+    let pushed = overrun(&mut harness, conn);
+    let (id, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s");
-    bench.reply(conn, id, deleted("s", 1));
+    harness.reply(conn, id, deleted("s", 1));
     // A reader that does not come back costs the server nothing.
-    assert_eq!(bench.quiet(conn, 60 * SEC), []);
-    assert_eq!(dropped(&found_event(&mut bench, &s)), pushed);
-    let reader = bench.call(s.clone());
-    let (id, subscribe) = bench.subscribe(conn);
+    assert_eq!(harness.quiet(conn, 60 * SEC), []);
+    assert_eq!(dropped(&found_event(&mut harness, &s)), pushed);
+    let reader = harness.call(s.clone());
+    let (id, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r;");
-    bench.reply(conn, id, opened("s", 2, numbers()));
-    bench.frame(conn, rows("s", 2, 1, 0..1));
-    match bench.result(reader) {
-        Ok(Done::Event(event)) => assert_eq!((places(&event), event.generation), (vec![0], 2)),
+    harness.reply(conn, id, opened("s", 2, numbers()));
+    harness.frame(conn, rows("s", 2, 1, 0..1));
+    match harness.result(reader) {
+        Ok(CallResult::Event(event)) => {
+            assert_eq!((places(&event), event.generation), (vec![0], 2))
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -1119,17 +1125,19 @@ fn a_subscription_with_a_reader_of_its_own_goes_on_after_an_overflow() {
 // rule: S-8, L-3
 #[test]
 fn a_transaction_is_over_before_an_overflow_is_made_good() {
-    let (mut bench, conn) = tight();
-    let s = held(&mut bench, conn, "s", 1);
-    bench.begin(conn, "t1");
-    let pushed = overrun(&mut bench, conn);
-    let reader = bench.call(s.clone());
-    assert!(matches!(bench.result(reader), Ok(Done::Event(event)) if dropped(&event) == pushed));
-    let reader = bench.call(s);
-    assert_eq!(bench.quiet(conn, 5 * SEC), []);
-    let (revert, _, reference) = bench.execute("REVERT;");
-    let (id, _) = bench.command(conn);
-    bench.reply(
+    let (mut harness, conn) = tight();
+    let s = held(&mut harness, conn, "s", 1);
+    harness.begin(conn, "t1");
+    let pushed = overrun(&mut harness, conn);
+    let reader = harness.call(s.clone());
+    assert!(
+        matches!(harness.result(reader), Ok(CallResult::Event(event)) if dropped(&event) == pushed)
+    );
+    let reader = harness.call(s);
+    assert_eq!(harness.quiet(conn, 5 * SEC), []);
+    let (revert, _, reference) = harness.execute("REVERT;");
+    let (id, _) = harness.command(conn);
+    harness.reply(
         conn,
         id,
         bound(
@@ -1137,34 +1145,36 @@ fn a_transaction_is_over_before_an_overflow_is_made_good() {
             transaction_in("t1", TransactionState::TransactionReverted, 0),
         ),
     );
-    bench.outcome(revert);
-    let (id, _) = bench.unsubscribe(conn);
-    bench.reply(conn, id, deleted("s", 1));
-    let (id, _) = bench.subscribe(conn);
-    bench.reply(conn, id, opened("s", 2, numbers()));
-    bench.frame(conn, rows("s", 2, 1, 0..1));
-    assert!(matches!(bench.result(reader), Ok(Done::Event(event)) if places(&event) == [0]));
+    harness.outcome(revert);
+    let (id, _) = harness.unsubscribe(conn);
+    harness.reply(conn, id, deleted("s", 1));
+    let (id, _) = harness.subscribe(conn);
+    harness.reply(conn, id, opened("s", 2, numbers()));
+    harness.frame(conn, rows("s", 2, 1, 0..1));
+    assert!(
+        matches!(harness.result(reader), Ok(CallResult::Event(event)) if places(&event) == [0])
+    );
 }
 
 // rule: S-6, S-7
 #[test]
 fn a_closed_subscription_ends_at_once_here_and_as_soon_as_possible_there() {
     for lost in [false, true] {
-        let (mut bench, conn) = Bench::connected();
-        let s = held(&mut bench, conn, "s", 1);
-        bench.frame(conn, rows("s", 1, 1, 0..1));
-        found_event(&mut bench, &s);
-        let reader = bench.call(s.clone());
-        bench.close_subscription(id_of(&s));
-        assert!(matches!(bench.result(reader), Ok(Done::Over)));
-        let (id, name) = bench.unsubscribe(conn);
+        let (mut harness, conn) = Harness::connected();
+        let s = held(&mut harness, conn, "s", 1);
+        harness.frame(conn, rows("s", 1, 1, 0..1));
+        found_event(&mut harness, &s);
+        let reader = harness.call(s.clone());
+        harness.close_subscription(id_of(&s));
+        assert!(matches!(harness.result(reader), Ok(CallResult::Over)));
+        let (id, name) = harness.unsubscribe(conn);
         assert_eq!(name, "s");
-        bench.frame(conn, rows("s", 1, 1, 1..2));
+        harness.frame(conn, rows("s", 1, 1, 1..2));
         if lost {
-            bench.lose(conn);
-            bench.suggest("S");
-            let conn = bench.reconnected();
-            let sent = bench.all_sent(conn);
+            harness.lose(conn);
+            harness.suggest("S");
+            let conn = harness.reconnected();
+            let sent = harness.all_sent(conn);
             assert!(
                 matches!(
                     sent[..],
@@ -1176,12 +1186,12 @@ fn a_closed_subscription_ends_at_once_here_and_as_soon_as_possible_there() {
                 "{sent:?}"
             );
         } else {
-            bench.reply(conn, id, deleted("s", 1));
-            bench.subscription(conn, "s", 2);
-            bench.close_subscription(id_of(&s));
-            bench.sends_nothing(conn);
+            harness.reply(conn, id, deleted("s", 1));
+            harness.subscription(conn, "s", 2);
+            harness.close_subscription(id_of(&s));
+            harness.sends_nothing(conn);
         }
-        bench.no_event();
+        harness.no_event();
     }
 }
 
@@ -1189,22 +1199,22 @@ fn a_closed_subscription_ends_at_once_here_and_as_soon_as_possible_there() {
 #[test]
 fn a_subscription_that_is_closed_while_it_is_opened_again_is_deleted_then() {
     for opens in [true, false] {
-        let (mut bench, conn) = Bench::connected();
-        let s = held(&mut bench, conn, "s", 1);
-        bench.lose(conn);
-        let conn = bench.reconnected();
-        let (reopening, _) = bench.subscribe(conn);
-        bench.close_subscription(id_of(&s));
-        bench.sends_nothing(conn);
+        let (mut harness, conn) = Harness::connected();
+        let s = held(&mut harness, conn, "s", 1);
+        harness.lose(conn);
+        let conn = harness.reconnected();
+        let (reopening, _) = harness.subscribe(conn);
+        harness.close_subscription(id_of(&s));
+        harness.sends_nothing(conn);
         if opens {
-            bench.reply(conn, reopening, opened("s", 2, numbers()));
-            let (id, _) = bench.unsubscribe(conn);
-            bench.reply(conn, id, deleted("s", 2));
+            harness.reply(conn, reopening, opened("s", 2, numbers()));
+            let (id, _) = harness.unsubscribe(conn);
+            harness.reply(conn, id, deleted("s", 2));
         } else {
-            bench.reply(conn, reopening, not_opened("not ready"));
+            harness.reply(conn, reopening, not_opened("not ready"));
         }
-        assert_eq!(bench.quiet(conn, 60 * SEC), []);
-        bench.no_event();
+        assert_eq!(harness.quiet(conn, 60 * SEC), []);
+        harness.no_event();
     }
 }
 
@@ -1329,8 +1339,8 @@ fn rows_that_do_not_conform_break_the_protocol() {
         ("a null element", false, None, with(3, null_in_list)),
     ];
     for (name, branched, key, row) in bad {
-        let (mut bench, conn) = Bench::connected();
-        bench.subscription_of(conn, "s", 1, varied(branched));
+        let (mut harness, conn) = Harness::connected();
+        harness.subscription_of(conn, "s", 1, varied(branched));
         let frame = encode_rows(
             &handle("s", 1),
             &nervix_wire::Dialect::default(),
@@ -1338,20 +1348,20 @@ fn rows_that_do_not_conform_break_the_protocol() {
             &[good_row(), row],
         )
         .unwrap();
-        let suggest = bench.suggest("S");
-        bench.frame(conn, frame);
-        assert!(bench.is_reset(conn), "{name}");
-        bench.fails(suggest, ErrorKind::Protocol);
+        let suggest = harness.suggest("S");
+        harness.frame(conn, frame);
+        assert!(harness.is_reset(conn), "{name}");
+        harness.fails(suggest, ErrorKind::Protocol);
         // Not one value of the batch is exposed, not even its good row.
-        let events = bench.events();
+        let events = harness.events();
         assert_eq!(events.len(), 1, "{name}: {events:?}");
         assert!(matches!(events[0].kind, EventKind::Interrupted { .. }));
     }
     for branched in [false, true] {
-        let (mut bench, conn) = Bench::connected();
-        bench.subscription_of(conn, "s", 1, varied(branched));
+        let (mut harness, conn) = Harness::connected();
+        harness.subscription_of(conn, "s", 1, varied(branched));
         let key = branched.then_some(&key[..]);
-        bench.frame(
+        harness.frame(
             conn,
             encode_rows(
                 &handle("s", 1),
@@ -1361,7 +1371,7 @@ fn rows_that_do_not_conform_break_the_protocol() {
             )
             .unwrap(),
         );
-        match bench.event().kind {
+        match harness.event().kind {
             EventKind::Rows(rows) => {
                 assert_eq!((rows.row_count(), rows.has_key()), (2, branched));
             }
@@ -1373,24 +1383,24 @@ fn rows_that_do_not_conform_break_the_protocol() {
 // rule: R-2, S-3
 #[test]
 fn rows_of_nobody_are_not_checked_against_anybodys_schema() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription_of(conn, "s", 2, varied(false));
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription_of(conn, "s", 2, varied(false));
     // Of an earlier generation, which had another schema.
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    assert!(!bench.is_reset(conn));
-    bench.no_event();
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    assert!(!harness.is_reset(conn));
+    harness.no_event();
 }
 
 // rule: B-3
 #[test]
 fn an_event_outlives_its_session() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.frame(conn, rows("s", 1, 1, 0..3));
-    let event = bench.event();
-    bench.lose(conn);
-    bench.shut_down();
-    drop(bench);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.frame(conn, rows("s", 1, 1, 0..3));
+    let event = harness.event();
+    harness.lose(conn);
+    harness.shut_down();
+    drop(harness);
     assert_eq!(places(&event), [0, 1, 2]);
 }
 
@@ -1398,33 +1408,33 @@ fn an_event_outlives_its_session() {
 #[test]
 fn one_that_overflows_is_not_deleted_behind_the_opening_of_the_next() {
     for opens in [true, false] {
-        let (mut bench, conn) = tight();
-        bench.subscription(conn, "s", 1);
+        let (mut harness, conn) = tight();
+        harness.subscription(conn, "s", 1);
         let deleting = opens.then(|| {
-            let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-            let (deleting, _) = bench.unsubscribe(conn);
-            bench.stop(delete, Stop::Deadline);
-            bench.error(delete);
+            let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+            let (deleting, _) = harness.unsubscribe(conn);
+            harness.stop(delete, Stop::Deadline);
+            harness.error(delete);
             deleting
         });
-        let (create, ..) = bench.execute("CREATE SUBSCRIPTION s TO r2;");
-        let (creating, _) = bench.subscribe(conn);
-        overrun(&mut bench, conn);
-        bench.sends_nothing(conn);
+        let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
+        let (creating, _) = harness.subscribe(conn);
+        overrun(&mut harness, conn);
+        harness.sends_nothing(conn);
         if let Some(deleting) = deleting {
-            bench.reply(conn, deleting, deleted("s", 1));
-            bench.reply(conn, creating, opened("s", 2, numbers()));
-            assert_eq!(bench.outcome(create).disposition, Disposition::Completed);
-            assert!(bench.quiet(conn, 5 * SEC).is_empty());
-            bench.frame(conn, rows("s", 2, 1, 0..1));
-            assert!(bench
+            harness.reply(conn, deleting, deleted("s", 1));
+            harness.reply(conn, creating, opened("s", 2, numbers()));
+            assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
+            assert!(harness.quiet(conn, 5 * SEC).is_empty());
+            harness.frame(conn, rows("s", 2, 1, 0..1));
+            assert!(harness
                 .events()
                 .iter()
                 .any(|event| event.generation == 2 && matches!(event.kind, EventKind::Rows(_))));
         } else {
-            bench.reply(conn, creating, not_opened("s is there"));
-            assert_eq!(bench.outcome(create).disposition, Disposition::Failed);
-            let (_, name) = bench.unsubscribe(conn);
+            harness.reply(conn, creating, not_opened("s is there"));
+            assert_eq!(harness.outcome(create).disposition, Disposition::Failed);
+            let (_, name) = harness.unsubscribe(conn);
             assert_eq!(name, "s", "the one that overflowed is deleted then");
         }
     }
@@ -1434,40 +1444,40 @@ fn one_that_overflows_is_not_deleted_behind_the_opening_of_the_next() {
 #[test]
 fn one_whose_name_was_taken_is_not_opened_again() {
     for late in [false, true] {
-        let (mut bench, conn) = Bench::connected();
-        bench.subscription(conn, "s", 1);
-        bench.lose(conn);
-        let conn = bench.reconnected();
-        let (mut reopening, _) = bench.subscribe(conn);
+        let (mut harness, conn) = Harness::connected();
+        harness.subscription(conn, "s", 1);
+        harness.lose(conn);
+        let conn = harness.reconnected();
+        let (mut reopening, _) = harness.subscribe(conn);
         let (create, ..) = if late {
-            bench.reply(conn, reopening, not_opened("no relay r"));
-            let create = bench.execute("CREATE SUBSCRIPTION s TO r2;");
-            let (creating, _) = bench.subscribe(conn);
+            harness.reply(conn, reopening, not_opened("no relay r"));
+            let create = harness.execute("CREATE SUBSCRIPTION s TO r2;");
+            let (creating, _) = harness.subscribe(conn);
             assert!(
-                bench.quiet(conn, SEC).is_empty(),
+                harness.quiet(conn, SEC).is_empty(),
                 "it would take the name before its answer is there"
             );
             reopening = creating;
             create
         } else {
-            bench.execute("CREATE SUBSCRIPTION s TO r2;")
+            harness.execute("CREATE SUBSCRIPTION s TO r2;")
         };
         if late {
-            bench.reply(conn, reopening, opened("s", 2, numbers()));
+            harness.reply(conn, reopening, opened("s", 2, numbers()));
         } else {
-            let (creating, _) = bench.subscribe(conn);
-            bench.reply(conn, creating, opened("s", 2, numbers()));
-            bench.reply(conn, reopening, not_opened("s exists"));
+            let (creating, _) = harness.subscribe(conn);
+            harness.reply(conn, creating, opened("s", 2, numbers()));
+            harness.reply(conn, reopening, not_opened("s exists"));
         }
-        assert_eq!(bench.outcome(create).disposition, Disposition::Completed);
-        let asked = bench.quiet(conn, 8 * SEC);
+        assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
+        let asked = harness.quiet(conn, 8 * SEC);
         assert!(asked.is_empty(), "{asked:?}");
-        bench.events();
-        bench.lose(conn);
-        let conn = bench.reconnected();
-        let (_, again) = bench.subscribe(conn);
+        harness.events();
+        harness.lose(conn);
+        let conn = harness.reconnected();
+        let (_, again) = harness.subscribe(conn);
         assert_eq!(again.statement, "CREATE SUBSCRIPTION s TO r2;");
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
     }
 }
 
@@ -1475,66 +1485,69 @@ fn one_whose_name_was_taken_is_not_opened_again() {
 #[test]
 fn deleting_during_an_opening_lets_the_late_opening_go() {
     for opens in [true, false] {
-        let (mut bench, conn) = Bench::connected();
-        let (create, ..) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-        let (opening, _) = bench.subscribe(conn);
-        bench.stop(create, Stop::Cancelled);
-        bench.fails(create, ErrorKind::Cancelled);
-        let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-        let (create, ..) = bench.execute("CREATE SUBSCRIPTION s TO r2;");
-        bench.pass(SEC);
-        bench.sends_nothing(conn);
-        assert!(bench.is_waiting(delete), "what it deletes is not known yet");
+        let (mut harness, conn) = Harness::connected();
+        let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+        let (opening, _) = harness.subscribe(conn);
+        harness.stop(create, Stop::Cancelled);
+        harness.fails(create, ErrorKind::Cancelled);
+        let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+        let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
+        harness.pass(SEC);
+        harness.sends_nothing(conn);
+        assert!(
+            harness.is_waiting(delete),
+            "what it deletes is not known yet"
+        );
         if opens {
-            bench.reply(conn, opening, opened("s", 1, numbers()));
-            bench.frame(conn, rows("s", 1, 1, 0..1));
-            let (deleting, name) = bench.unsubscribe(conn);
+            harness.reply(conn, opening, opened("s", 1, numbers()));
+            harness.frame(conn, rows("s", 1, 1, 0..1));
+            let (deleting, name) = harness.unsubscribe(conn);
             assert_eq!(name, "s");
-            bench.sends_nothing(conn);
-            bench.reply(conn, deleting, deleted("s", 1));
-            assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
+            harness.sends_nothing(conn);
+            harness.reply(conn, deleting, deleted("s", 1));
+            assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
         } else {
-            bench.reply(conn, opening, not_opened("no relay r"));
-            assert_eq!(bench.outcome(delete).disposition, Disposition::Failed);
+            harness.reply(conn, opening, not_opened("no relay r"));
+            assert_eq!(harness.outcome(delete).disposition, Disposition::Failed);
         }
         // Only now its name is used again.
-        let (opening, subscribe) = bench.subscribe(conn);
+        let (opening, subscribe) = harness.subscribe(conn);
         assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r2;");
-        bench.reply(conn, opening, opened("s", 2, numbers()));
-        assert_eq!(bench.outcome(create).disposition, Disposition::Completed);
-        bench.frame(conn, rows("s", 1, 1, 1..2));
-        bench.frame(conn, rows("s", 2, 1, 5..6));
-        let events = bench.events();
+        harness.reply(conn, opening, opened("s", 2, numbers()));
+        assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
+        harness.frame(conn, rows("s", 1, 1, 1..2));
+        harness.frame(conn, rows("s", 2, 1, 5..6));
+        let events = harness.events();
         assert_eq!(events.len(), 1, "{events:?}");
         assert_eq!((places(&events[0]), events[0].generation), (vec![5], 2));
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
     }
 }
 
 // rule: S-7, S-6
 #[test]
 fn deleting_during_the_opening_of_the_next_deletes_the_next() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let (create, ..) = bench.execute("CREATE SUBSCRIPTION s TO r2;");
-    let (opening, _) = bench.subscribe(conn);
-    bench.stop(create, Stop::Deadline);
-    bench.fails(create, ErrorKind::Deadline);
-    let (delete, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    bench.pass(SEC);
-    bench.sends_nothing(conn);
-    bench.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
-    bench.reply(conn, opening, opened("s", 2, numbers()));
-    let (deleting, _) = bench.unsubscribe(conn);
-    bench.reply(conn, deleting, deleted("s", 2));
-    assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
-    bench.events();
-    bench.frame(conn, rows("s", 2, 1, 0..1));
-    bench.no_event();
-    bench.lose(conn);
-    bench.suggest("S");
-    let conn = bench.reconnected();
-    for message in bench.all_sent(conn) {
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
+    let (opening, _) = harness.subscribe(conn);
+    harness.stop(create, Stop::Deadline);
+    harness.fails(create, ErrorKind::Deadline);
+    let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    harness.pass(SEC);
+    harness.sends_nothing(conn);
+    harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
+    harness.reply(conn, opening, opened("s", 2, numbers()));
+    let (deleting, _) = harness.unsubscribe(conn);
+    harness.reply(conn, deleting, deleted("s", 2));
+    assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
+    harness.events();
+    harness.frame(conn, rows("s", 2, 1, 0..1));
+    harness.no_event();
+    harness.lose(conn);
+    harness.suggest("S");
+    let conn = harness.reconnected();
+    for message in harness.all_sent(conn) {
         assert!(matches!(message.request, ClientRequest::SuggestRequest(_)));
     }
 }
@@ -1542,23 +1555,26 @@ fn deleting_during_the_opening_of_the_next_deletes_the_next() {
 // rule: S-3, R-1, D-1
 #[test]
 fn the_frames_of_a_session_left_behind_are_of_no_generation_of_the_next() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
     // Keeps the session that is left alive.
-    bench.producer(conn);
-    let (next, call, reference) = bench.redirected(conn, "http://b:2");
-    assert!(matches!(bench.event().kind, EventKind::Interrupted { .. }));
+    harness.producer(conn);
+    let (next, call, reference) = harness.redirected(conn, "http://b:2");
+    assert!(matches!(
+        harness.event().kind,
+        EventKind::Interrupted { .. }
+    ));
     // Generations are counted by each session, and what it reads may be defined otherwise there.
-    let (opening, _) = bench.subscribe(next);
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    bench.reply(next, opening, opened("s", 1, varied(false)));
-    bench.complete(next, call, &reference);
-    bench.frame(conn, rows("s", 1, 1, 1..2));
-    bench.frame(conn, delivery_lost("s", 1, 4));
-    bench.frame(conn, rows_skipped("s", 1, 4));
-    bench.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
-    bench.no_event();
-    assert!(!bench.is_reset(conn) && !bench.is_reset(next));
+    let (opening, _) = harness.subscribe(next);
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    harness.reply(next, opening, opened("s", 1, varied(false)));
+    harness.complete(next, call, &reference);
+    harness.frame(conn, rows("s", 1, 1, 1..2));
+    harness.frame(conn, delivery_lost("s", 1, 4));
+    harness.frame(conn, rows_skipped("s", 1, 4));
+    harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
+    harness.no_event();
+    assert!(!harness.is_reset(conn) && !harness.is_reset(next));
     let frame = encode_rows(
         &handle("s", 1),
         &nervix_wire::Dialect::default(),
@@ -1566,122 +1582,122 @@ fn the_frames_of_a_session_left_behind_are_of_no_generation_of_the_next() {
         &[good_row()],
     )
     .unwrap();
-    bench.frame(next, frame);
-    assert!(matches!(bench.event().kind, EventKind::Rows(_)));
-    bench.frame(next, ended("s", 1, SubscriptionEndReason::RelayRemoved));
-    assert!(matches!(bench.event().kind, EventKind::Ended { .. }));
-    bench.no_event();
+    harness.frame(next, frame);
+    assert!(matches!(harness.event().kind, EventKind::Rows(_)));
+    harness.frame(next, ended("s", 1, SubscriptionEndReason::RelayRemoved));
+    assert!(matches!(harness.event().kind, EventKind::Ended { .. }));
+    harness.no_event();
 }
 
 // rule: D-2
 #[test]
 fn what_a_session_left_behind_says_of_leaders_ends_no_wait_for_one() {
-    let (mut bench, conn) = Bench::connected();
-    bench.producer(conn);
-    let (next, call, reference) = bench.redirected(conn, "http://b:2");
-    bench.complete(next, call, &reference);
-    let (call, _, reference) = bench.execute("CREATE SCHEMA c (d I64);");
-    let (id, _) = bench.command(next);
-    bench.reply(next, id, redirect(&reference, None));
-    bench.frame(conn, leadership(leads_itself()));
-    bench.frame(conn, leadership(led_by("http://b:2")));
-    assert!(!bench.is_reset(conn));
-    bench.sends_nothing(next);
-    bench.opens_nothing();
+    let (mut harness, conn) = Harness::connected();
+    harness.producer(conn);
+    let (next, call, reference) = harness.redirected(conn, "http://b:2");
+    harness.complete(next, call, &reference);
+    let (call, _, reference) = harness.execute("CREATE SCHEMA c (d I64);");
+    let (id, _) = harness.command(next);
+    harness.reply(next, id, redirect(&reference, None));
+    harness.frame(conn, leadership(leads_itself()));
+    harness.frame(conn, leadership(led_by("http://b:2")));
+    assert!(!harness.is_reset(conn));
+    harness.sends_nothing(next);
+    harness.opens_nothing();
     // The session that is there says when somebody leads.
-    bench.frame(next, leadership(leads_itself()));
-    bench.complete(next, call, &reference);
+    harness.frame(next, leadership(leads_itself()));
+    harness.complete(next, call, &reference);
 }
 
 // rule: S-7, D-1
 #[test]
 fn a_deletion_that_is_unanswered_at_a_redirect_is_complete() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.subscription(conn, "kept", 1);
-    bench.producer(conn);
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    let (delete, execution, _) = bench.execute("DELETE SUBSCRIPTION s;");
-    let (deleting, _) = bench.unsubscribe(conn);
-    bench.stop(delete, Stop::Cancelled);
-    bench.fails(delete, ErrorKind::Cancelled);
-    let (next, call, reference) = bench.redirected(conn, "http://b:2");
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.subscription(conn, "kept", 1);
+    harness.producer(conn);
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    let (delete, execution, _) = harness.execute("DELETE SUBSCRIPTION s;");
+    let (deleting, _) = harness.unsubscribe(conn);
+    harness.stop(delete, Stop::Cancelled);
+    harness.fails(delete, ErrorKind::Cancelled);
+    let (next, call, reference) = harness.redirected(conn, "http://b:2");
     // What was not deleted alone is opened again, and told of.
-    let (opening, subscribe) = bench.subscribe(next);
+    let (opening, subscribe) = harness.subscribe(next);
     assert!(subscribe.statement.contains("kept"));
-    bench.reply(next, opening, opened("kept", 1, numbers()));
-    bench.complete(next, call, &reference);
-    let events = bench.events();
+    harness.reply(next, opening, opened("kept", 1, numbers()));
+    harness.complete(next, call, &reference);
+    let events = harness.events();
     assert!(
         events.iter().all(|event| &*event.name == "kept"),
         "{events:?}"
     );
-    let delete = bench.call(Call::Execute(execution));
-    assert_eq!(bench.outcome(delete).disposition, Disposition::Completed);
+    let delete = harness.call(Call::Execute(execution));
+    assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
     // Its name is free, whatever the session that was left says of it.
-    bench.subscription(next, "s", 1);
-    bench.reply(conn, deleting, deleted("s", 1));
-    bench.frame(next, rows("s", 1, 1, 5..6));
-    assert_eq!(places(&bench.event()), [5]);
-    bench.sends_nothing(next);
+    harness.subscription(next, "s", 1);
+    harness.reply(conn, deleting, deleted("s", 1));
+    harness.frame(next, rows("s", 1, 1, 5..6));
+    assert_eq!(places(&harness.event()), [5]);
+    harness.sends_nothing(next);
 }
 
 // rule: S-7, D-1, C-10
 #[test]
 fn an_opening_that_is_unanswered_at_a_redirect_is_asked_for_again() {
-    let (mut bench, conn) = Bench::connected();
-    bench.producer(conn);
-    let (create, execution, _) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let (left, _) = bench.subscribe(conn);
-    bench.stop(create, Stop::Cancelled);
-    bench.fails(create, ErrorKind::Cancelled);
-    let (next, call, reference) = bench.redirected(conn, "http://b:2");
-    bench.complete(next, call, &reference);
-    let create = bench.call(Call::Execute(execution));
-    let (opening, _) = bench.subscribe(next);
-    bench.reply(conn, left, opened("s", 1, numbers()));
+    let (mut harness, conn) = Harness::connected();
+    harness.producer(conn);
+    let (create, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let (left, _) = harness.subscribe(conn);
+    harness.stop(create, Stop::Cancelled);
+    harness.fails(create, ErrorKind::Cancelled);
+    let (next, call, reference) = harness.redirected(conn, "http://b:2");
+    harness.complete(next, call, &reference);
+    let create = harness.call(Call::Execute(execution));
+    let (opening, _) = harness.subscribe(next);
+    harness.reply(conn, left, opened("s", 1, numbers()));
     assert!(
-        bench.is_waiting(create),
+        harness.is_waiting(create),
         "what it opened ends with its session"
     );
-    bench.reply(next, opening, opened("s", 4, numbers()));
-    let outcome = bench.outcome(create);
+    harness.reply(next, opening, opened("s", 4, numbers()));
+    let outcome = harness.outcome(create);
     assert_eq!(outcome.subscription.as_ref().unwrap().generation, 4);
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    bench.frame(next, rows("s", 4, 1, 1..2));
-    assert_eq!(places(&bench.event()), [1]);
-    bench.no_event();
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    harness.frame(next, rows("s", 4, 1, 1..2));
+    assert_eq!(places(&harness.event()), [1]);
+    harness.no_event();
 }
 
 // rule: S-3, F-8
 #[test]
 fn a_generation_that_is_opened_twice_breaks_the_protocol() {
     // For a new subscription.
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    let (create, ..) = bench.execute("CREATE SUBSCRIPTION s TO r2;");
-    let (opening, _) = bench.subscribe(conn);
-    bench.reply(conn, opening, opened("s", 1, numbers()));
-    assert!(bench.is_reset(conn));
-    assert!(bench.is_waiting(create), "asked for again");
-    let event = bench.event();
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
+    let (opening, _) = harness.subscribe(conn);
+    harness.reply(conn, opening, opened("s", 1, numbers()));
+    assert!(harness.is_reset(conn));
+    assert!(harness.is_waiting(create), "asked for again");
+    let event = harness.event();
     assert!(matches!(event.kind, EventKind::Interrupted { .. }));
-    bench.no_event();
+    harness.no_event();
 
     // For one that is opened again.
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.subscription(conn, "u", 1);
-    bench.lose(conn);
-    let told = bench.events();
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.subscription(conn, "u", 1);
+    harness.lose(conn);
+    let told = harness.events();
     assert_eq!(told.len(), 2, "{told:?}");
-    bench.call(Call::NextEvent);
-    let conn = bench.reconnected();
+    harness.call(Call::NextEvent);
+    let conn = harness.reconnected();
     for answered in ["s", "u"] {
-        let (opening, subscribe) = bench.subscribe(conn);
+        let (opening, subscribe) = harness.subscribe(conn);
         assert!(subscribe.statement.contains(answered));
-        assert!(!bench.is_reset(conn));
-        bench.reply(conn, opening, opened("s", 2, numbers()));
+        assert!(!harness.is_reset(conn));
+        harness.reply(conn, opening, opened("s", 2, numbers()));
     }
-    assert!(bench.is_reset(conn));
+    assert!(harness.is_reset(conn));
 }

@@ -2,58 +2,58 @@
 
 use nervix_engine::{
     Call, CallId, Cause, ConnId, Decision, Disposition, EndpointState, ErrorKind, EventKind,
-    ExecutionId, Given, OpenRefusal, Role, Standing, Stop,
+    ExecutionId, OpenRefusal, PrepareOptions, Role, Stop, TransactionBinding,
 };
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
 use crate::common::{MS, SEC};
-use crate::harness::Bench;
+use crate::harness::Harness;
 
 const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
-fn holding() -> (Bench, ConnId) {
-    let (mut bench, conn) = Bench::connected();
-    bench.begin(conn, "t");
-    (bench, conn)
+fn holding() -> (Harness, ConnId) {
+    let (mut harness, conn) = Harness::connected();
+    harness.begin(conn, "t");
+    (harness, conn)
 }
 
 /// Whether the session still holds a transaction: only then is USE refused.
-fn is_held(bench: &mut Bench) -> bool {
-    let (call, ..) = bench.execute("USE d;");
-    let outcome = bench.outcome(call);
+fn is_held(harness: &mut Harness) -> bool {
+    let (call, ..) = harness.execute("USE d;");
+    let outcome = harness.outcome(call);
     assert!(outcome.decided_locally);
     outcome.disposition == Disposition::Failed
 }
 
 /// The session holds it no more, and the host was not asked whether its commands may run outside: none does, until it says so.
-fn is_lost(bench: &mut Bench, conn: ConnId) {
+fn is_lost(harness: &mut Harness, conn: ConnId) {
     for query in [CREATE, "COMMIT;", "USE e;", "CREATE SUBSCRIPTION s TO r;"] {
-        let (call, ..) = bench.execute(query);
-        let outcome = bench.outcome(call);
+        let (call, ..) = harness.execute(query);
+        let outcome = harness.outcome(call);
         assert!(outcome.decided_locally, "{query}");
         assert_ne!(outcome.disposition, Disposition::Completed, "{query}");
     }
-    assert_eq!(bench.quiet(conn, 10 * SEC), []);
-    let (call, ..) = bench.execute("REVERT;");
-    assert!(bench.outcome(call).decided_locally);
-    let (command, _) = run(bench, conn, CREATE, completed);
+    assert_eq!(harness.quiet(conn, 10 * SEC), []);
+    let (call, ..) = harness.execute("REVERT;");
+    assert!(harness.outcome(call).decided_locally);
+    let (command, _) = run(harness, conn, CREATE, completed);
     assert_eq!(command.expected_transaction_position, None);
     assert_eq!(command.domain.as_deref(), Some("d"));
-    assert!(!is_held(bench));
+    assert!(!is_held(harness));
 }
 
 /// Runs a command and answers it.
 fn run(
-    bench: &mut Bench,
+    harness: &mut Harness,
     conn: ConnId,
     query: &str,
     answer: impl FnOnce(&str) -> ReplyBody,
 ) -> (CommandRequest, std::sync::Arc<nervix_engine::Outcome>) {
-    let (call, _, reference) = bench.execute(query);
-    let (id, command) = bench.command(conn);
-    bench.reply(conn, id, answer(&reference));
-    (command, bench.outcome(call))
+    let (call, _, reference) = harness.execute(query);
+    let (id, command) = harness.command(conn);
+    harness.reply(conn, id, answer(&reference));
+    (command, harness.outcome(call))
 }
 
 fn finished(state: TransactionState) -> impl FnOnce(&str) -> ReplyBody {
@@ -63,15 +63,15 @@ fn finished(state: TransactionState) -> impl FnOnce(&str) -> ReplyBody {
 // rule: X-1, X-2, F-5
 #[test]
 fn an_append_carries_the_newest_position() {
-    let (mut bench, conn) = Bench::connected();
-    let (begin, outcome) = run(&mut bench, conn, "BEGIN;", |reference| {
+    let (mut harness, conn) = Harness::connected();
+    let (begin, outcome) = run(&mut harness, conn, "BEGIN;", |reference| {
         bound(completed(reference), transaction("t", 0))
     });
     assert_eq!(begin.domain.as_deref(), Some("d"));
     assert_eq!(begin.expected_transaction_position, None);
     assert_eq!(begin.expected_preview, None);
     assert_eq!(outcome.transaction, Some(transaction("t", 0)));
-    let first = bench.append(conn, "t", 1);
+    let first = harness.append(conn, "t", 1);
     assert_eq!(
         first.expected_transaction_position,
         Some(0),
@@ -79,26 +79,26 @@ fn an_append_carries_the_newest_position() {
     );
     assert_eq!(first.expected_preview, None);
     // The server says how many there are, not the client.
-    let second = bench.append(conn, "t", 5);
+    let second = harness.append(conn, "t", 5);
     assert_eq!(second.expected_transaction_position, Some(1));
-    let third = bench.append(conn, "t", 6);
+    let third = harness.append(conn, "t", 6);
     assert_eq!(third.expected_transaction_position, Some(5));
 }
 
 // rule: X-2
 #[test]
 fn the_position_moves_only_by_what_an_outcome_reports() {
-    let (mut bench, conn) = holding();
-    bench.append(conn, "t", 1);
+    let (mut harness, conn) = holding();
+    harness.append(conn, "t", 1);
     // A failure that reports no status, one that reports the same, and a completion without one.
-    run(&mut bench, conn, CREATE, |reference| {
+    run(&mut harness, conn, CREATE, |reference| {
         command_failed(reference, "no")
     });
-    run(&mut bench, conn, CREATE, |reference| {
+    run(&mut harness, conn, CREATE, |reference| {
         bound(command_failed(reference, "no"), transaction("t", 1))
     });
-    run(&mut bench, conn, "SHOW CLUSTER STATUS;", completed);
-    let next = bench.append(conn, "t", 2);
+    run(&mut harness, conn, "SHOW CLUSTER STATUS;", completed);
+    let next = harness.append(conn, "t", 2);
     assert_eq!(next.expected_transaction_position, Some(1));
 }
 
@@ -111,42 +111,42 @@ fn a_begin_that_completes_without_an_open_transaction_breaks_the_protocol() {
         Some(TransactionState::TransactionExpired),
     ];
     for state in ended {
-        let (mut bench, conn) = Bench::connected();
-        let (call, _, reference) = bench.execute("BEGIN;");
-        let (id, _) = bench.command(conn);
+        let (mut harness, conn) = Harness::connected();
+        let (call, _, reference) = harness.execute("BEGIN;");
+        let (id, _) = harness.command(conn);
         let answer = match &state {
             None => completed(&reference),
             Some(state) => bound(completed(&reference), transaction_in("t", state.clone(), 0)),
         };
-        bench.reply(conn, id, answer);
-        assert!(bench.is_reset(conn), "{state:?}");
+        harness.reply(conn, id, answer);
+        assert!(harness.is_reset(conn), "{state:?}");
         // It may have begun, and is asked about again.
-        assert!(bench.is_waiting(call));
-        let conn = bench.reconnected();
-        let (id, again) = bench.command(conn);
+        assert!(harness.is_waiting(call));
+        let conn = harness.reconnected();
+        let (id, again) = harness.command(conn);
         assert_eq!(again.execution_reference, reference);
-        bench.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-        bench.outcome(call);
-        assert!(is_held(&mut bench));
+        harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
+        harness.outcome(call);
+        assert!(is_held(&mut harness));
     }
 }
 
 // rule: X-3, F-8
 #[test]
 fn an_append_that_another_transaction_accepted_breaks_the_protocol() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, appended(&reference, "other", 1, 9));
-    assert!(bench.is_reset(conn));
-    assert!(bench.is_waiting(call));
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, appended(&reference, "other", 1, 9));
+    assert!(harness.is_reset(conn));
+    assert!(harness.is_waiting(call));
 }
 
 // rule: X-3
 #[test]
 fn an_append_is_told_with_its_admission() {
-    let (mut bench, conn) = holding();
-    let (_, outcome) = run(&mut bench, conn, CREATE, |reference| {
+    let (mut harness, conn) = holding();
+    let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         appended(reference, "t", 1, 9)
     });
     assert_eq!(outcome.disposition, Disposition::Completed);
@@ -154,7 +154,7 @@ fn an_append_is_told_with_its_admission() {
     assert_eq!(admission.operation, 1);
     assert_eq!(admission.preview, preview("t", 1, 9));
     assert_eq!(outcome.transaction.as_ref().unwrap().accepted_operations, 1);
-    let (_, outcome) = run(&mut bench, conn, CREATE, |reference| {
+    let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         bound(command_failed(reference, "no"), transaction("t", 1))
     });
     assert_eq!(
@@ -166,10 +166,10 @@ fn an_append_is_told_with_its_admission() {
 // rule: X-2, L-2, E-7
 #[test]
 fn several_statements_are_one_request_inside_a_transaction() {
-    let (mut bench, conn) = holding();
+    let (mut harness, conn) = holding();
     let query = "CREATE SCHEMA a (b I64); CREATE SCHEMA c (d I64);";
-    let (call, _, reference) = bench.execute(query);
-    let (id, command) = bench.command(conn);
+    let (call, _, reference) = harness.execute(query);
+    let (id, command) = harness.command(conn);
     assert_eq!(command.query, query);
     assert_eq!(command.expected_transaction_position, Some(0));
     let mut body = appended(&reference, "t", 2, 1);
@@ -184,8 +184,8 @@ fn several_statements_are_one_request_inside_a_transaction() {
             })
             .collect();
     }
-    bench.reply(conn, id, body);
-    let outcome = bench.outcome(call);
+    harness.reply(conn, id, body);
+    let outcome = harness.outcome(call);
     let told: Vec<_> = outcome
         .statements
         .iter()
@@ -193,7 +193,7 @@ fn several_statements_are_one_request_inside_a_transaction() {
         .collect();
     assert_eq!(told, [("0", false), ("1", true)]);
     assert_eq!(
-        bench.append(conn, "t", 3).expected_transaction_position,
+        harness.append(conn, "t", 3).expected_transaction_position,
         Some(2)
     );
 }
@@ -201,23 +201,23 @@ fn several_statements_are_one_request_inside_a_transaction() {
 // rule: X-4
 #[test]
 fn a_commit_carries_the_preview_of_the_last_append() {
-    let (mut bench, conn) = holding();
+    let (mut harness, conn) = holding();
     for (accepted, basis) in [(1, 5), (2, 6)] {
-        run(&mut bench, conn, CREATE, |reference| {
+        run(&mut harness, conn, CREATE, |reference| {
             appended(reference, "t", accepted, basis)
         });
     }
     let (commit, outcome) = run(
-        &mut bench,
+        &mut harness,
         conn,
         "COMMIT;",
         finished(TransactionState::TransactionCommitted),
     );
     assert_eq!(commit.expected_preview, Some(preview("t", 2, 6)));
     assert_eq!(outcome.disposition, Disposition::Completed);
-    assert!(!is_held(&mut bench));
+    assert!(!is_held(&mut harness));
     // What follows is in no transaction.
-    let (after, _) = run(&mut bench, conn, CREATE, completed);
+    let (after, _) = run(&mut harness, conn, CREATE, completed);
     assert_eq!(after.expected_transaction_position, None);
     assert_eq!(after.expected_preview, None);
 }
@@ -225,13 +225,13 @@ fn a_commit_carries_the_preview_of_the_last_append() {
 // rule: X-4, E-6
 #[test]
 fn a_stale_preview_is_told_and_never_refreshed_by_itself() {
-    let (mut bench, conn) = holding();
-    run(&mut bench, conn, CREATE, |reference| {
+    let (mut harness, conn) = holding();
+    run(&mut harness, conn, CREATE, |reference| {
         appended(reference, "t", 1, 5)
     });
     let current = preview("t", 1, 77);
     for _ in 0..2 {
-        let (commit, told) = run(&mut bench, conn, "COMMIT;", |reference| {
+        let (commit, told) = run(&mut harness, conn, "COMMIT;", |reference| {
             bound(
                 outcome(
                     reference,
@@ -247,16 +247,16 @@ fn a_stale_preview_is_told_and_never_refreshed_by_itself() {
         });
         assert_ne!(commit.expected_preview.as_ref(), Some(&current));
         assert_eq!(told.disposition, Disposition::PreviewStale);
-        bench.pass(5 * SEC);
-        bench.sends_nothing(conn);
-        assert!(is_held(&mut bench), "the transaction stays open");
+        harness.pass(5 * SEC);
+        harness.sends_nothing(conn);
+        assert!(is_held(&mut harness), "the transaction stays open");
     }
     // Another append brings a preview of its own.
-    run(&mut bench, conn, CREATE, |reference| {
+    run(&mut harness, conn, CREATE, |reference| {
         appended(reference, "t", 2, 8)
     });
     let (commit, _) = run(
-        &mut bench,
+        &mut harness,
         conn,
         "COMMIT;",
         finished(TransactionState::TransactionCommitted),
@@ -274,18 +274,18 @@ fn a_commit_carries_the_preview_of_an_inspection_of_what_is_held_as_it_is() {
         ("u", 2, 2, 5),
         ("u", 1, 1, 5),
     ] {
-        let (mut bench, conn) = holding();
-        bench.append(conn, "t", 1);
-        run(&mut bench, conn, CREATE, |reference| {
+        let (mut harness, conn) = holding();
+        harness.append(conn, "t", 1);
+        run(&mut harness, conn, CREATE, |reference| {
             appended(reference, "t", 2, 5)
         });
-        let (describe, _) = run(&mut bench, conn, "DESCRIBE TRANSACTION;", |reference| {
+        let (describe, _) = run(&mut harness, conn, "DESCRIBE TRANSACTION;", |reference| {
             let told = inspected(reference, transaction(id, accepted), position, 7);
             bound(told, transaction("t", 2))
         });
         assert_eq!(describe.expected_preview, None);
         let (commit, _) = run(
-            &mut bench,
+            &mut harness,
             conn,
             "COMMIT;",
             finished(TransactionState::TransactionCommitted),
@@ -303,37 +303,37 @@ fn a_commit_carries_the_preview_of_an_inspection_of_what_is_held_as_it_is() {
 // rule: X-4
 #[test]
 fn a_commit_of_nothing_expects_no_preview() {
-    let (mut bench, conn) = holding();
+    let (mut harness, conn) = holding();
     let (commit, _) = run(
-        &mut bench,
+        &mut harness,
         conn,
         "COMMIT",
         finished(TransactionState::TransactionCommitted),
     );
     assert_eq!(commit.expected_preview, None);
     // Nor does the next transaction inherit one.
-    bench.begin(conn, "u");
-    bench.append(conn, "u", 1);
-    run(&mut bench, conn, "REVERT;", |reference| {
+    harness.begin(conn, "u");
+    harness.append(conn, "u", 1);
+    run(&mut harness, conn, "REVERT;", |reference| {
         bound(
             completed(reference),
             transaction_in("u", TransactionState::TransactionReverted, 1),
         )
     });
-    bench.begin(conn, "v");
-    let (commit, _) = run(&mut bench, conn, "commit;", completed);
+    harness.begin(conn, "v");
+    let (commit, _) = run(&mut harness, conn, "commit;", completed);
     assert_eq!(commit.expected_preview, None);
 }
 
 // rule: X-5, E-2, E-3
 #[test]
 fn a_commit_that_is_applied_is_waited_for_through_every_interruption() {
-    let (mut bench, conn) = holding();
-    bench.append(conn, "t", 1);
-    let (call, _, reference) = bench.execute("COMMIT;");
-    let (id, first) = bench.command(conn);
+    let (mut harness, conn) = holding();
+    harness.append(conn, "t", 1);
+    let (call, _, reference) = harness.execute("COMMIT;");
+    let (id, first) = harness.command(conn);
     assert_eq!(first.expected_preview, Some(preview("t", 1, 1)));
-    bench.reply(
+    harness.reply(
         conn,
         id,
         bound(
@@ -341,20 +341,20 @@ fn a_commit_that_is_applied_is_waited_for_through_every_interruption() {
             transaction_in("t", TransactionState::TransactionCommitting, 1),
         ),
     );
-    let again = bench.quiet(conn, 2 * SEC);
+    let again = harness.quiet(conn, 2 * SEC);
     assert_eq!(again.len(), 1, "{again:?}");
     assert_eq!(
         again[0].request,
         ClientRequest::CommandRequest(first.clone())
     );
-    assert!(bench.is_waiting(call));
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (attach, id) = bench.transaction_attach(conn);
+    assert!(harness.is_waiting(call));
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (attach, id) = harness.transaction_attach(conn);
     assert_eq!(id, "t");
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
     // Committed, says the attach; of this commit it says nothing (X-3).
-    bench.reply(
+    harness.reply(
         conn,
         attach,
         transaction_finished(transaction_in(
@@ -363,40 +363,40 @@ fn a_commit_that_is_applied_is_waited_for_through_every_interruption() {
             1,
         )),
     );
-    assert!(bench.is_waiting(call));
-    let (id, same) = bench.command(conn);
+    assert!(harness.is_waiting(call));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(
+    harness.reply(
         conn,
         id,
         finished(TransactionState::TransactionCommitted)(&reference),
     );
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
-    assert!(!is_held(&mut bench));
-    let (after, _) = run(&mut bench, conn, CREATE, completed);
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
+    assert!(!is_held(&mut harness));
+    let (after, _) = run(&mut harness, conn, CREATE, completed);
     assert_eq!(after.expected_transaction_position, None);
 }
 
 // rule: X-6, E-2, E-6, D-5
 #[test]
 fn a_detached_transaction_is_attached_again_and_the_command_repeated() {
-    let (mut bench, conn) = holding();
-    bench.append(conn, "t", 1);
-    let (call, _, reference) = bench.execute(CREATE);
-    let (id, first) = bench.command(conn);
-    bench.reply(conn, id, detached(&reference, "t"));
-    bench.pass(2 * SEC);
-    let (attach, id) = bench.transaction_attach(conn);
+    let (mut harness, conn) = holding();
+    harness.append(conn, "t", 1);
+    let (call, _, reference) = harness.execute(CREATE);
+    let (id, first) = harness.command(conn);
+    harness.reply(conn, id, detached(&reference, "t"));
+    harness.pass(2 * SEC);
+    let (attach, id) = harness.transaction_attach(conn);
     assert_eq!(id, "t");
-    bench.sends_nothing(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, same) = bench.command(conn);
+    harness.sends_nothing(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
     assert_eq!(same.expected_transaction_position, Some(1));
-    bench.reply(conn, id, appended(&reference, "t", 2, 1));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
+    harness.reply(conn, id, appended(&reference, "t", 2, 1));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     assert_eq!(
-        bench.append(conn, "t", 3).expected_transaction_position,
+        harness.append(conn, "t", 3).expected_transaction_position,
         Some(2)
     );
 }
@@ -404,21 +404,21 @@ fn a_detached_transaction_is_attached_again_and_the_command_repeated() {
 // rule: X-6, X-2
 #[test]
 fn what_an_attach_reports_moves_no_outstanding_command() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    let (_, first) = bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    let (_, first) = harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
     // It was accepted, and its outcome lost.
-    bench.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    assert!(bench.is_waiting(call), "not inferred from a count (X-3)");
-    let (id, same) = bench.command(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
+    assert!(harness.is_waiting(call), "not inferred from a count (X-3)");
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first, "its original position");
-    bench.reply(conn, id, appended(&reference, "t", 1, 1));
-    bench.outcome(call);
+    harness.reply(conn, id, appended(&reference, "t", 1, 1));
+    harness.outcome(call);
     assert_eq!(
-        bench.append(conn, "t", 2).expected_transaction_position,
+        harness.append(conn, "t", 2).expected_transaction_position,
         Some(1)
     );
 }
@@ -426,22 +426,22 @@ fn what_an_attach_reports_moves_no_outstanding_command() {
 // rule: X-6, L-1
 #[test]
 fn the_domain_of_the_attached_transaction_is_adopted() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    let (id, first) = bench.command(conn);
-    bench.reply(conn, id, detached(&reference, "t"));
-    bench.pass(2 * SEC);
-    let (attach, _) = bench.transaction_attach(conn);
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    let (id, first) = harness.command(conn);
+    harness.reply(conn, id, detached(&reference, "t"));
+    harness.pass(2 * SEC);
+    let (attach, _) = harness.transaction_attach(conn);
     let moved = |accepted| TransactionStatus {
         domain: "other".into(),
         ..transaction("t", accepted)
     };
-    bench.reply(conn, attach, transaction_attached(moved(0)));
-    let (id, same) = bench.command(conn);
+    harness.reply(conn, attach, transaction_attached(moved(0)));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first, "repeated unchanged");
-    bench.reply(conn, id, bound(appended(&reference, "t", 1, 1), moved(1)));
-    bench.outcome(call);
-    let next = bench.append(conn, "t", 2);
+    harness.reply(conn, id, bound(appended(&reference, "t", 1, 1), moved(1)));
+    harness.outcome(call);
+    let next = harness.append(conn, "t", 2);
     assert_eq!(next.domain.as_deref(), Some("other"));
 }
 
@@ -471,53 +471,53 @@ fn after_a_finished_or_failed_attach_commands_ask_for_their_own_outcome() {
         transaction_attach_failed(),
     ];
     for answer in answers {
-        let (mut bench, conn) = holding();
-        let (call, _, reference) = bench.execute(CREATE);
-        let (_, first) = bench.command(conn);
-        bench.lose(conn);
-        let conn = bench.reconnected();
-        let (attach, _) = bench.transaction_attach(conn);
-        bench.reply(conn, attach, answer);
-        assert!(bench.is_waiting(call), "its state is not its outcome");
-        let (id, same) = bench.command(conn);
+        let (mut harness, conn) = holding();
+        let (call, _, reference) = harness.execute(CREATE);
+        let (_, first) = harness.command(conn);
+        harness.lose(conn);
+        let conn = harness.reconnected();
+        let (attach, _) = harness.transaction_attach(conn);
+        harness.reply(conn, attach, answer);
+        assert!(harness.is_waiting(call), "its state is not its outcome");
+        let (id, same) = harness.command(conn);
         assert_eq!(same, first);
-        bench.reply(conn, id, command_failed(&reference, "never admitted"));
-        let outcome = bench.outcome(call);
+        harness.reply(conn, id, command_failed(&reference, "never admitted"));
+        let outcome = harness.outcome(call);
         assert_eq!(
             (outcome.disposition, &*outcome.message),
             (Disposition::Failed, "never admitted")
         );
-        is_lost(&mut bench, conn);
+        is_lost(&mut harness, conn);
     }
 }
 
 // rule: X-6, E-6
 #[test]
 fn a_detached_transaction_that_is_over_ends_the_holding() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    let (id, first) = bench.command(conn);
-    bench.reply(conn, id, detached(&reference, "t"));
-    bench.pass(2 * SEC);
-    let (attach, _) = bench.transaction_attach(conn);
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    let (id, first) = harness.command(conn);
+    harness.reply(conn, id, detached(&reference, "t"));
+    harness.pass(2 * SEC);
+    let (attach, _) = harness.transaction_attach(conn);
     let over = transaction_in("t", TransactionState::TransactionExpired, 0);
-    bench.reply(conn, attach, transaction_finished(over));
-    let (id, same) = bench.command(conn);
+    harness.reply(conn, attach, transaction_finished(over));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(conn, id, command_failed(&reference, "never admitted"));
-    bench.outcome(call);
-    is_lost(&mut bench, conn);
+    harness.reply(conn, id, command_failed(&reference, "never admitted"));
+    harness.outcome(call);
+    is_lost(&mut harness, conn);
 }
 
 // rule: X-6, D-4
 #[test]
 fn a_server_that_detaches_for_ever_is_no_storm() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    let start = bench.now;
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    let start = harness.now;
     let mut commands = 0;
-    while bench.is_waiting(call) {
-        for message in bench.all_sent(conn) {
+    while harness.is_waiting(call) {
+        for message in harness.all_sent(conn) {
             let body = match message.request {
                 ClientRequest::CommandRequest(_) => {
                     commands += 1;
@@ -528,30 +528,30 @@ fn a_server_that_detaches_for_ever_is_no_storm() {
                 }
                 other => panic!("{other:?}"),
             };
-            bench.reply(conn, message.request_id, body);
+            harness.reply(conn, message.request_id, body);
             assert!(commands < 2000, "a storm");
         }
-        bench.pass(20 * MS);
-        assert!(bench.now - start < 100 * SEC);
+        harness.pass(20 * MS);
+        assert!(harness.now - start < 100 * SEC);
     }
-    bench.fails(call, ErrorKind::Uncertain);
+    harness.fails(call, ErrorKind::Uncertain);
     assert!(commands < 400, "{commands} repetitions");
 }
 
 // rule: X-7
 #[test]
 fn the_end_of_a_session_is_a_reset() {
-    let (mut bench, conn) = holding();
-    bench.shut_down();
-    assert!(bench.is_reset(conn));
-    bench.sends_nothing(conn);
+    let (mut harness, conn) = holding();
+    harness.shut_down();
+    assert!(harness.is_reset(conn));
+    harness.sends_nothing(conn);
 }
 
 // rule: X-8, SM-3
 #[test]
 fn a_transaction_that_expired_is_held_no_more() {
-    let (mut bench, conn) = holding();
-    let (_, outcome) = run(&mut bench, conn, CREATE, |reference| {
+    let (mut harness, conn) = holding();
+    let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         bound(
             command_failed(reference, "the transaction expired"),
             transaction_in("t", TransactionState::TransactionExpired, 0),
@@ -562,11 +562,11 @@ fn a_transaction_that_expired_is_held_no_more() {
         outcome.transaction.as_ref().unwrap().state,
         TransactionState::TransactionExpired
     );
-    is_lost(&mut bench, conn);
-    bench.lose(conn);
-    bench.suggest("S");
-    let conn = bench.reconnected();
-    for message in bench.all_sent(conn) {
+    is_lost(&mut harness, conn);
+    harness.lose(conn);
+    harness.suggest("S");
+    let conn = harness.reconnected();
+    for message in harness.all_sent(conn) {
         assert!(matches!(message.request, ClientRequest::SuggestRequest(_)));
     }
 }
@@ -579,94 +579,94 @@ fn what_was_called_for_a_transaction_does_not_run_outside_of_it_once_it_expired(
         TransactionState::TransactionReverted,
         TransactionState::TransactionCommitted,
     ] {
-        let (mut bench, conn) = holding();
-        let (first, _, reference) = bench.execute(CREATE);
-        let (id, _) = bench.command(conn);
+        let (mut harness, conn) = holding();
+        let (first, _, reference) = harness.execute(CREATE);
+        let (id, _) = harness.command(conn);
         // Called while the transaction was held as far as anybody here knew.
-        let (second, ..) = bench.execute("CREATE SCHEMA other (a I64);");
-        let (third, ..) = bench.execute("COMMIT;");
+        let (second, ..) = harness.execute("CREATE SCHEMA other (a I64);");
+        let (third, ..) = harness.execute("COMMIT;");
         let over = transaction_in("t", state, 0);
         let told = bound(command_failed(&reference, "it is over"), over.clone());
-        bench.reply(conn, id, told);
-        assert_eq!(bench.outcome(first).disposition, Disposition::Failed);
+        harness.reply(conn, id, told);
+        assert_eq!(harness.outcome(first).disposition, Disposition::Failed);
         for call in [second, third] {
-            let outcome = bench.outcome(call);
+            let outcome = harness.outcome(call);
             assert!(outcome.decided_locally);
             assert_eq!(outcome.disposition, Disposition::Failed);
             assert_eq!(outcome.transaction.as_ref(), Some(&over));
         }
-        is_lost(&mut bench, conn);
+        is_lost(&mut harness, conn);
     }
 }
 
 // rule: X-1, L-3, SM-3
 #[test]
 fn a_begin_that_is_recovered_holds_the_transaction_that_could_not_be_attached() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, reference) = bench.execute("BEGIN;");
-    let (id, begin) = bench.command(conn);
-    bench.reply(conn, id, unknown(&reference));
-    bench.stop(call, nervix_engine::Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, reference) = harness.execute("BEGIN;");
+    let (id, begin) = harness.command(conn);
+    harness.reply(conn, id, unknown(&reference));
+    harness.stop(call, nervix_engine::Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
     // Another command tells what the session holds.
-    run(&mut bench, conn, CREATE, |reference| {
+    run(&mut harness, conn, CREATE, |reference| {
         bound(command_failed(reference, "no"), transaction("t", 0))
     });
-    assert!(is_held(&mut bench));
-    bench.lose(conn);
+    assert!(is_held(&mut harness));
+    harness.lose(conn);
     // It waits for the attach.
-    let (waiting, ..) = bench.execute(CREATE);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attach_failed());
-    assert!(bench.outcome(waiting).decided_locally);
-    let call = bench.call(Call::Execute(execution));
-    let (id, again) = bench.command(conn);
+    let (waiting, ..) = harness.execute(CREATE);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attach_failed());
+    assert!(harness.outcome(waiting).decided_locally);
+    let call = harness.call(Call::Execute(execution));
+    let (id, again) = harness.command(conn);
     assert_eq!(again, begin);
-    bench.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
-    assert!(is_held(&mut bench));
-    let append = bench.append(conn, "t", 1);
+    harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
+    assert!(is_held(&mut harness));
+    let append = harness.append(conn, "t", 1);
     assert_eq!(append.expected_transaction_position, Some(0));
 }
 
 // rule: E-3, E-6, X-6
 #[test]
 fn a_command_of_a_transaction_that_was_left_is_asked_about_each_time() {
-    let (mut bench, conn) = holding();
-    let (call, execution, reference) = bench.execute(CREATE);
-    let (_, first) = bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attach_failed());
-    let (id, same) = bench.command(conn);
+    let (mut harness, conn) = holding();
+    let (call, execution, reference) = harness.execute(CREATE);
+    let (_, first) = harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attach_failed());
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.stop(call, nervix_engine::Stop::Cancelled);
-    bench.reply(conn, id, unknown(&reference));
-    bench.fails(call, ErrorKind::Cancelled);
-    let (leave, ..) = bench.execute("REVERT;");
-    assert!(bench.outcome(leave).decided_locally);
-    let again = bench.call(Call::Execute(execution));
-    let (id, same) = bench.command(conn);
+    harness.stop(call, nervix_engine::Stop::Cancelled);
+    harness.reply(conn, id, unknown(&reference));
+    harness.fails(call, ErrorKind::Cancelled);
+    let (leave, ..) = harness.execute("REVERT;");
+    assert!(harness.outcome(leave).decided_locally);
+    let again = harness.call(Call::Execute(execution));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(conn, id, detached(&reference, "t"));
-    bench.fails(again, ErrorKind::Uncertain);
+    harness.reply(conn, id, detached(&reference, "t"));
+    harness.fails(again, ErrorKind::Uncertain);
     // Once the transaction is over, the server knows.
-    let again = bench.call(Call::Execute(execution));
-    let (id, same) = bench.command(conn);
+    let again = harness.call(Call::Execute(execution));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(conn, id, command_failed(&reference, "never admitted"));
-    assert_eq!(bench.outcome(again).disposition, Disposition::Failed);
-    let again = bench.call(Call::Execute(execution));
-    assert_eq!(bench.outcome(again).message, "never admitted");
+    harness.reply(conn, id, command_failed(&reference, "never admitted"));
+    assert_eq!(harness.outcome(again).disposition, Disposition::Failed);
+    let again = harness.call(Call::Execute(execution));
+    assert_eq!(harness.outcome(again).message, "never admitted");
 }
 
 // rule: E-6, SM-3
 #[test]
 fn a_transaction_taken_over_is_never_attached_back() {
-    let (mut bench, conn) = holding();
-    let (_, told) = run(&mut bench, conn, CREATE, |reference| {
+    let (mut harness, conn) = holding();
+    let (_, told) = run(&mut harness, conn, CREATE, |reference| {
         outcome(
             reference,
             OutcomeOrigin::Executed,
@@ -677,16 +677,16 @@ fn a_transaction_taken_over_is_never_attached_back() {
         )
     });
     assert_eq!(told.disposition, Disposition::TransactionTakenOver);
-    let (later, ..) = bench.execute(CREATE);
-    let later = bench.outcome(later);
+    let (later, ..) = harness.execute(CREATE);
+    let later = harness.outcome(later);
     assert!(later.decided_locally);
     assert_eq!(later.disposition, Disposition::TransactionTakenOver);
-    assert_eq!(bench.quiet(conn, 10 * SEC), []);
-    bench.lose(conn);
-    bench.suggest("S");
-    let conn = bench.reconnected();
-    bench.pass(SEC);
-    let sent = bench.all_sent(conn);
+    assert_eq!(harness.quiet(conn, 10 * SEC), []);
+    harness.lose(conn);
+    harness.suggest("S");
+    let conn = harness.reconnected();
+    harness.pass(SEC);
+    let sent = harness.all_sent(conn);
     assert!(
         matches!(
             &sent[..],
@@ -697,12 +697,12 @@ fn a_transaction_taken_over_is_never_attached_back() {
         ),
         "{sent:?}"
     );
-    bench.reply(conn, sent[0].request_id, suggestions(&["x"]));
-    is_lost(&mut bench, conn);
+    harness.reply(conn, sent[0].request_id, suggestions(&["x"]));
+    is_lost(&mut harness, conn);
     // A new one may be begun at once, too.
-    bench.begin(conn, "u");
+    harness.begin(conn, "u");
     assert_eq!(
-        bench.append(conn, "u", 1).expected_transaction_position,
+        harness.append(conn, "u", 1).expected_transaction_position,
         Some(0)
     );
 }
@@ -710,8 +710,8 @@ fn a_transaction_taken_over_is_never_attached_back() {
 // rule: E-6
 #[test]
 fn a_conflict_of_positions_is_told_and_never_repeated() {
-    let (mut bench, conn) = holding();
-    let (_, told) = run(&mut bench, conn, CREATE, |reference| {
+    let (mut harness, conn) = holding();
+    let (_, told) = run(&mut harness, conn, CREATE, |reference| {
         bound(
             outcome(
                 reference,
@@ -725,9 +725,9 @@ fn a_conflict_of_positions_is_told_and_never_repeated() {
         )
     });
     assert_eq!(told.disposition, Disposition::ExecutionReferenceConflict);
-    bench.pass(10 * SEC);
-    bench.sends_nothing(conn);
-    assert!(is_held(&mut bench));
+    harness.pass(10 * SEC);
+    harness.sends_nothing(conn);
+    assert!(is_held(&mut harness));
 }
 
 // rule: SM-3, X-3
@@ -745,9 +745,9 @@ fn commits_and_reverts_end_the_holding_by_their_outcome() {
         ),
     ];
     for (query, state) in ends {
-        let (mut bench, conn) = holding();
+        let (mut harness, conn) = holding();
         let failed = matches!(state, TransactionState::TransactionFailed(_));
-        let (_, outcome) = run(&mut bench, conn, query, |reference| {
+        let (_, outcome) = run(&mut harness, conn, query, |reference| {
             let body = if failed {
                 command_failed(reference, "no")
             } else {
@@ -756,21 +756,21 @@ fn commits_and_reverts_end_the_holding_by_their_outcome() {
             bound(body, transaction_in("t", state, 1))
         });
         assert_eq!(outcome.disposition == Disposition::Failed, failed);
-        assert!(!is_held(&mut bench), "{query}");
+        assert!(!is_held(&mut harness), "{query}");
     }
     // An end that reports no status is one as well.
     for query in ["COMMIT;", "REVERT;"] {
-        let (mut bench, conn) = holding();
-        run(&mut bench, conn, query, completed);
-        assert!(!is_held(&mut bench), "{query}");
+        let (mut harness, conn) = holding();
+        run(&mut harness, conn, query, completed);
+        assert!(!is_held(&mut harness), "{query}");
     }
     // A failed end that leaves it open is none.
     for query in ["COMMIT;", "REVERT;"] {
-        let (mut bench, conn) = holding();
-        run(&mut bench, conn, query, |reference| {
+        let (mut harness, conn) = holding();
+        run(&mut harness, conn, query, |reference| {
             bound(command_failed(reference, "not now"), transaction("t", 0))
         });
-        assert!(is_held(&mut bench), "{query}");
+        assert!(is_held(&mut harness), "{query}");
     }
 }
 
@@ -779,13 +779,13 @@ fn commits_and_reverts_end_the_holding_by_their_outcome() {
 fn an_end_that_fails_for_no_told_reason_asks_whether_it_is_over() {
     for query in ["COMMIT;", "REVERT;"] {
         for over in [false, true] {
-            let (mut bench, conn) = holding();
-            let (_, outcome) = run(&mut bench, conn, query, |reference| {
+            let (mut harness, conn) = holding();
+            let (_, outcome) = run(&mut harness, conn, query, |reference| {
                 command_failed(reference, "no transaction")
             });
             assert_eq!(outcome.disposition, Disposition::Failed);
-            bench.pass(SEC);
-            let (attach, id) = bench.transaction_attach(conn);
+            harness.pass(SEC);
+            let (attach, id) = harness.transaction_attach(conn);
             assert_eq!(id, "t");
             let answer = if over {
                 let state = TransactionState::TransactionExpired;
@@ -793,8 +793,8 @@ fn an_end_that_fails_for_no_told_reason_asks_whether_it_is_over() {
             } else {
                 transaction_attached(transaction("t", 0))
             };
-            bench.reply(conn, attach, answer);
-            assert_eq!(is_held(&mut bench), !over);
+            harness.reply(conn, attach, answer);
+            assert_eq!(is_held(&mut harness), !over);
         }
     }
 }
@@ -802,41 +802,41 @@ fn an_end_that_fails_for_no_told_reason_asks_whether_it_is_over() {
 // rule: X-1
 #[test]
 fn a_transaction_begins_in_the_selected_domain_or_not_at_all() {
-    let mut bench = Bench::with(&["http://a:1"], None);
-    let conn = bench.connect();
+    let mut harness = Harness::with(&["http://a:1"], None);
+    let conn = harness.connect();
     for query in ["BEGIN;", "BEGIN; CREATE SCHEMA a (b I64);"] {
-        let (call, ..) = bench.execute(query);
-        let outcome = bench.outcome(call);
+        let (call, ..) = harness.execute(query);
+        let outcome = harness.outcome(call);
         assert!(outcome.decided_locally && outcome.message.contains("USE"));
         assert_eq!(outcome.disposition, Disposition::Failed);
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
     }
-    let (call, ..) = bench.execute("USE e;");
-    bench.outcome(call);
-    let (begin, _) = run(&mut bench, conn, "BEGIN;", |reference| {
+    let (call, ..) = harness.execute("USE e;");
+    harness.outcome(call);
+    let (begin, _) = run(&mut harness, conn, "BEGIN;", |reference| {
         command_failed(reference, "there is no domain e")
     });
     assert_eq!(begin.domain.as_deref(), Some("e"));
-    assert!(!is_held(&mut bench));
+    assert!(!is_held(&mut harness));
 }
 
 // rule: X-1, SM-3
 #[test]
 fn a_begin_that_failed_holds_nothing() {
-    let (mut bench, conn) = Bench::connected();
-    run(&mut bench, conn, "BEGIN;", |reference| {
+    let (mut harness, conn) = Harness::connected();
+    run(&mut harness, conn, "BEGIN;", |reference| {
         command_failed(reference, "no such domain")
     });
-    assert!(!is_held(&mut bench));
+    assert!(!is_held(&mut harness));
 }
 
 // rule: L-3, B-12, P-1, EC-1
 #[test]
 fn what_a_transaction_forbids_is_refused_before_it_is_sent() {
-    let (mut bench, conn) = Bench::connected();
-    bench.subscription(conn, "s", 1);
-    bench.follow(conn, "d", clock(1, paced()));
-    bench.begin(conn, "t");
+    let (mut harness, conn) = Harness::connected();
+    harness.subscription(conn, "s", 1);
+    harness.follow(conn, "d", clock(1, paced()));
+    harness.begin(conn, "t");
     for query in [
         "USE e;",
         "CREATE SUBSCRIPTION u TO r;",
@@ -847,86 +847,86 @@ fn what_a_transaction_forbids_is_refused_before_it_is_sent() {
         "BACKUP CLUSTER TO '/tmp/x';",
         "RESTORE CLUSTER FROM '/tmp/x';",
     ] {
-        let (call, ..) = bench.execute(query);
-        let outcome = bench.outcome(call);
+        let (call, ..) = harness.execute(query);
+        let outcome = harness.outcome(call);
         assert_eq!(outcome.disposition, Disposition::Failed, "{query}");
         assert!(outcome.decided_locally && !outcome.message.is_empty());
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
     }
     for role in [Role::Producer, Role::Consumer] {
-        let call = bench.open(role, "x");
-        let error = bench.fails(call, ErrorKind::Rejected);
+        let call = harness.open(role, "x");
+        let error = harness.fails(call, ErrorKind::Rejected);
         assert_eq!(error.refusal, Some(OpenRefusal::InTransaction));
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
     }
     assert_eq!(
-        bench.append(conn, "t", 1).domain.as_deref(),
+        harness.append(conn, "t", 1).domain.as_deref(),
         Some("d"),
         "the selected domain did not move"
     );
     // What was opened before goes on.
-    bench.frame(conn, rows("s", 1, 1, 0..1));
-    assert!(matches!(bench.event().kind, EventKind::Rows(_)));
-    bench.frame(conn, clock_ticked("d", 1, 1));
-    bench.clock_event();
+    harness.frame(conn, rows("s", 1, 1, 0..1));
+    assert!(matches!(harness.event().kind, EventKind::Rows(_)));
+    harness.frame(conn, clock_ticked("d", 1, 1));
+    harness.clock_event();
     run(
-        &mut bench,
+        &mut harness,
         conn,
         "COMMIT;",
         finished(TransactionState::TransactionCommitted),
     );
-    let (call, ..) = bench.execute("DELETE SUBSCRIPTION s;");
-    let (id, _) = bench.unsubscribe(conn);
-    bench.reply(conn, id, deleted("s", 1));
-    bench.outcome(call);
+    let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
+    let (id, _) = harness.unsubscribe(conn);
+    harness.reply(conn, id, deleted("s", 1));
+    harness.outcome(call);
 }
 
 // rule: L-3
 #[test]
 fn reads_and_endpoints_that_are_open_go_on_inside_a_transaction() {
-    let (mut bench, conn) = Bench::connected();
-    let (producer, _) = bench.producer(conn);
-    let (consumer, _) = bench.consumer(conn);
-    bench.begin(conn, "t");
-    let submission = bench.submit(producer, 1);
-    let (id, ..) = bench.batch(conn);
-    bench.reply(conn, id, batch_completed());
-    bench.rejoin(producer, submission);
-    let delivery = bench.deliver(conn, consumer, 1, 1);
-    let settle = bench.settle(&delivery, Decision::Ack);
-    let (id, _) = bench.settlement(conn);
-    bench.reply(conn, id, settled(EmitterSettlement::Confirmed));
-    bench.settled(settle);
-    bench.suggest("S");
-    bench.sent(conn);
-    let (call, ..) = bench.execute("LIST DOMAINS;");
-    let id = bench.sent(conn).request_id;
-    bench.reply(conn, id, domain_list(&["d"]));
-    bench.outcome(call);
-    let (_, outcome) = run(&mut bench, conn, "DESCRIBE TRANSACTION;", completed);
+    let (mut harness, conn) = Harness::connected();
+    let (producer, _) = harness.producer(conn);
+    let (consumer, _) = harness.consumer(conn);
+    harness.begin(conn, "t");
+    let submission = harness.submit(producer, 1);
+    let (id, ..) = harness.batch(conn);
+    harness.reply(conn, id, batch_completed());
+    harness.rejoin(producer, submission);
+    let delivery = harness.deliver(conn, consumer, 1, 1);
+    let settle = harness.settle(&delivery, Decision::Ack);
+    let (id, _) = harness.settlement(conn);
+    harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
+    harness.settled(settle);
+    harness.suggest("S");
+    harness.sent(conn);
+    let (call, ..) = harness.execute("LIST DOMAINS;");
+    let id = harness.sent(conn).request_id;
+    harness.reply(conn, id, domain_list(&["d"]));
+    harness.outcome(call);
+    let (_, outcome) = run(&mut harness, conn, "DESCRIBE TRANSACTION;", completed);
     assert_eq!(outcome.disposition, Disposition::Completed);
 }
 
 // rule: D-5, X-6
 #[test]
 fn a_next_session_restores_everything_in_its_order() {
-    let (mut bench, conn) = Bench::connected();
-    bench.follow(conn, "d", clock(1, paced()));
-    bench.subscription(conn, "s", 1);
-    let (producer, _) = bench.producer(conn);
-    let (consumer, _) = bench.consumer(conn);
-    bench.begin(conn, "t");
-    let (command, _, reference) = bench.execute(CREATE);
-    bench.command(conn);
-    bench.lose(conn);
-    let next = bench.call(Call::NextDelivery(consumer));
-    bench.fails(next, ErrorKind::Interrupted);
-    let next = bench.call(Call::NextDelivery(consumer));
-    let submit = bench.call(Call::Submit(producer, content(1)));
-    let conn = bench.reconnected();
+    let (mut harness, conn) = Harness::connected();
+    harness.follow(conn, "d", clock(1, paced()));
+    harness.subscription(conn, "s", 1);
+    let (producer, _) = harness.producer(conn);
+    let (consumer, _) = harness.consumer(conn);
+    harness.begin(conn, "t");
+    let (command, _, reference) = harness.execute(CREATE);
+    harness.command(conn);
+    harness.lose(conn);
+    let next = harness.call(Call::NextDelivery(consumer));
+    harness.fails(next, ErrorKind::Interrupted);
+    let next = harness.call(Call::NextDelivery(consumer));
+    let submit = harness.call(Call::Submit(producer, content(1)));
+    let conn = harness.reconnected();
     let mut seen = Vec::new();
     for _ in 0..50 {
-        for message in bench.quiet(conn, 0) {
+        for message in harness.quiet(conn, 0) {
             let id = message.request_id;
             let (what, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -951,9 +951,9 @@ fn a_next_session_restores_everything_in_its_order() {
             if !what.is_empty() {
                 seen.push(what);
             }
-            bench.reply(conn, id, body);
+            harness.reply(conn, id, body);
         }
-        bench.pass(20 * MS);
+        harness.pass(20 * MS);
     }
     assert_eq!(
         seen,
@@ -966,24 +966,24 @@ fn a_next_session_restores_everything_in_its_order() {
             "command"
         ]
     );
-    bench.outcome(command);
-    bench.submitted(submit);
-    bench.delivery(next);
+    harness.outcome(command);
+    harness.submitted(submit);
+    harness.delivery(next);
 }
 
 /// A session that follows a clock, keeps a subscription, and holds a transaction, lost; the next one, where both restorations
 /// were refused and the transaction is attached.
-fn held_with_refused_restorations() -> (Bench, ConnId) {
-    let (mut bench, conn) = Bench::connected();
-    bench.follow(conn, "d", clock(1, paced()));
-    bench.subscription(conn, "s", 1);
-    bench.begin(conn, "t");
-    bench.lose(conn);
-    bench.suggest("S");
-    let conn = bench.reconnected();
+fn held_with_refused_restorations() -> (Harness, ConnId) {
+    let (mut harness, conn) = Harness::connected();
+    harness.follow(conn, "d", clock(1, paced()));
+    harness.subscription(conn, "s", 1);
+    harness.begin(conn, "t");
+    harness.lose(conn);
+    harness.suggest("S");
+    let conn = harness.reconnected();
     let mut attached = false;
     for _ in 0..10 {
-        for message in bench.quiet(conn, 0) {
+        for message in harness.quiet(conn, 0) {
             let body = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => clock_attach_failed("not now"),
                 ClientRequest::SubscribeRequest(_) => not_opened("not now"),
@@ -994,27 +994,27 @@ fn held_with_refused_restorations() -> (Bench, ConnId) {
                 ClientRequest::SuggestRequest(_) => suggestions(&["x"]),
                 other => panic!("{other:?}"),
             };
-            bench.reply(conn, message.request_id, body);
+            harness.reply(conn, message.request_id, body);
         }
-        bench.pass(MS);
+        harness.pass(MS);
     }
     assert!(attached);
-    (bench, conn)
+    (harness, conn)
 }
 
 // rule: L-3, S-7, K-5, D-5
 #[test]
 fn repeated_restorations_wait_for_the_end_of_the_transaction() {
-    let (mut bench, conn) = held_with_refused_restorations();
-    assert_eq!(bench.quiet(conn, 120 * SEC), [], "nothing L-3 forbids");
+    let (mut harness, conn) = held_with_refused_restorations();
+    assert_eq!(harness.quiet(conn, 120 * SEC), [], "nothing L-3 forbids");
     run(
-        &mut bench,
+        &mut harness,
         conn,
         "COMMIT;",
         finished(TransactionState::TransactionCommitted),
     );
     let mut seen = Vec::new();
-    for message in bench.quiet(conn, 30 * SEC) {
+    for message in harness.quiet(conn, 30 * SEC) {
         seen.push(match message.request {
             ClientRequest::AttachDomainClockRequest(_) => "clock",
             ClientRequest::SubscribeRequest(_) => "subscription",
@@ -1029,89 +1029,89 @@ fn repeated_restorations_wait_for_the_end_of_the_transaction() {
 // rule: L-3, S-8
 #[test]
 fn the_unsubscribe_after_an_overflow_waits_for_the_end_of_the_transaction() {
-    let (mut bench, conn) = Bench::with_room_for(64 << 10);
-    bench.subscription(conn, "s", 1);
-    bench.begin(conn, "t");
+    let (mut harness, conn) = Harness::with_room_for(64 << 10);
+    harness.subscription(conn, "s", 1);
+    harness.begin(conn, "t");
     for place in 0..200 {
-        bench.frame(conn, rows("s", 1, 1, place..place + 1));
+        harness.frame(conn, rows("s", 1, 1, place..place + 1));
     }
-    assert_eq!(bench.quiet(conn, 30 * SEC), []);
-    assert!(bench
+    assert_eq!(harness.quiet(conn, 30 * SEC), []);
+    assert!(harness
         .events()
         .iter()
         .any(|event| matches!(event.kind, EventKind::Overflow { .. })));
     run(
-        &mut bench,
+        &mut harness,
         conn,
         "REVERT;",
         finished(TransactionState::TransactionReverted),
     );
-    bench.pass(SEC);
-    assert_eq!(bench.unsubscribe(conn).1, "s");
+    harness.pass(SEC);
+    assert_eq!(harness.unsubscribe(conn).1, "s");
 }
 
 // rule: L-3, P-1, EC-1, P-8
 #[test]
 fn endpoints_are_restored_after_the_transaction_when_it_is_held_first() {
-    let (mut bench, conn) = Bench::connected();
-    let (producer, wire) = bench.producer(conn);
-    let (consumer, _) = bench.consumer(conn);
-    let next = bench.call(Call::NextDelivery(consumer));
-    let (read, _) = bench.read(conn);
-    bench.begin(conn, "t");
-    bench.frame(conn, producer_ended(wire, ProducerEndReason::Relocated));
-    bench.reply(conn, read, consumer_ended());
-    bench.fails(next, ErrorKind::Interrupted);
-    let submit = bench.call(Call::Submit(producer, content(1)));
-    let next = bench.call(Call::NextDelivery(consumer));
-    assert_eq!(bench.quiet(conn, 30 * SEC), []);
-    assert!(bench.is_waiting(submit) && bench.is_waiting(next));
+    let (mut harness, conn) = Harness::connected();
+    let (producer, wire) = harness.producer(conn);
+    let (consumer, _) = harness.consumer(conn);
+    let next = harness.call(Call::NextDelivery(consumer));
+    let (read, _) = harness.read(conn);
+    harness.begin(conn, "t");
+    harness.frame(conn, producer_ended(wire, ProducerEndReason::Relocated));
+    harness.reply(conn, read, consumer_ended());
+    harness.fails(next, ErrorKind::Interrupted);
+    let submit = harness.call(Call::Submit(producer, content(1)));
+    let next = harness.call(Call::NextDelivery(consumer));
+    assert_eq!(harness.quiet(conn, 30 * SEC), []);
+    assert!(harness.is_waiting(submit) && harness.is_waiting(next));
     for endpoint in [producer, consumer] {
         assert_eq!(
-            bench.engine.endpoint_state(endpoint),
+            harness.engine.endpoint_state(endpoint),
             EndpointState::Interrupted
         );
     }
     run(
-        &mut bench,
+        &mut harness,
         conn,
         "COMMIT;",
         finished(TransactionState::TransactionCommitted),
     );
-    for message in bench.quiet(conn, 5 * SEC) {
+    for message in harness.quiet(conn, 5 * SEC) {
         let body = match message.request {
             ClientRequest::OpenIngestorRequest(_) => producer_opened(ingestor("d", "i")),
             ClientRequest::OpenEmitterRequest(_) => consumer_opened(emitter("d", "e")),
             other => panic!("{other:?}"),
         };
-        bench.reply(conn, message.request_id, body);
+        harness.reply(conn, message.request_id, body);
     }
-    bench.submitted(submit);
-    for message in bench.quiet(conn, SEC) {
+    harness.submitted(submit);
+    for message in harness.quiet(conn, SEC) {
         if matches!(message.request, ClientRequest::ReadEmitterBatchRequest(_)) {
-            bench.reply(conn, message.request_id, delivery(1, 1));
+            harness.reply(conn, message.request_id, delivery(1, 1));
         }
     }
-    bench.delivery(next);
+    harness.delivery(next);
 }
 
 // rule: D-1, X-6, E-2
 #[test]
 fn a_redirect_attaches_the_transaction_before_it_repeats() {
-    let (mut bench, conn) = Bench::connected();
-    bench.follow(conn, "d", clock(1, paced()));
-    bench.subscription(conn, "s", 1);
-    bench.begin(conn, "t");
-    let (call, _, reference) = bench.execute(CREATE);
-    let (id, first) = bench.command(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.follow(conn, "d", clock(1, paced()));
+    harness.subscription(conn, "s", 1);
+    harness.begin(conn, "t");
+    let (call, _, reference) = harness.execute(CREATE);
+    let (id, first) = harness.command(conn);
     let leader = Some(endpoints("b", Some("http://b:2")));
-    bench.reply(conn, id, redirect(&reference, leader));
-    let (next, origin) = bench.opened();
+    harness.reply(conn, id, redirect(&reference, leader));
+    let (next, origin) = harness.opened();
     assert_eq!(origin, "http://b:2");
-    bench.greet(next);
+    harness.greet(next);
     let mut seen = Vec::new();
     for _ in 0..20 {
-        for message in bench.quiet(next, 0) {
+        for message in harness.quiet(next, 0) {
             let id = message.request_id;
             let (what, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
@@ -1129,54 +1129,54 @@ fn a_redirect_attaches_the_transaction_before_it_repeats() {
                 other => panic!("{other:?}"),
             };
             seen.push(what);
-            bench.reply(next, id, body);
+            harness.reply(next, id, body);
         }
-        bench.pass(20 * MS);
+        harness.pass(20 * MS);
     }
     assert_eq!(seen, ["clock", "subscription", "transaction", "command"]);
-    bench.outcome(call);
+    harness.outcome(call);
     // On the session that it left nothing L-3 forbids was sent either.
-    bench.sends_nothing(conn);
-    assert!(is_held(&mut bench));
+    harness.sends_nothing(conn);
+    assert!(is_held(&mut harness));
 }
 
 // rule: D-1, X-6
 #[test]
 fn an_attach_is_redirected_too() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    let (_, first) = bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    let (_, first) = harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(
         conn,
         attach,
         transaction_attach_redirect(Some("http://b:2")),
     );
-    let (next, origin) = bench.reopened();
+    let (next, origin) = harness.reopened();
     assert_eq!(origin, "http://b:2");
-    bench.greet(next);
-    bench.pass(SEC);
-    let (attach, _) = bench.transaction_attach(next);
-    bench.sends_nothing(next);
+    harness.greet(next);
+    harness.pass(SEC);
+    let (attach, _) = harness.transaction_attach(next);
+    harness.sends_nothing(next);
     // And again to nobody: back off, and ask again.
-    bench.reply(next, attach, transaction_attach_redirect(None));
+    harness.reply(next, attach, transaction_attach_redirect(None));
     let mut repeated = false;
     let mut last = next;
     for _ in 0..400 {
-        bench.pass(20 * MS);
-        if bench.will_open() {
-            last = bench.opened().0;
-            bench.greet(last);
+        harness.pass(20 * MS);
+        if harness.will_open() {
+            last = harness.opened().0;
+            harness.greet(last);
         }
-        if let Some(message) = bench.all_sent(last).pop() {
+        if let Some(message) = harness.all_sent(last).pop() {
             assert!(
                 matches!(message.request, ClientRequest::AttachTransactionRequest(_)),
                 "{message:?}"
             );
             repeated = true;
-            bench.reply(
+            harness.reply(
                 last,
                 message.request_id,
                 transaction_attached(transaction("t", 0)),
@@ -1185,69 +1185,69 @@ fn an_attach_is_redirected_too() {
         }
     }
     assert!(repeated);
-    bench.pass(5 * SEC);
-    let (id, same) = bench.command(last);
+    harness.pass(5 * SEC);
+    let (id, same) = harness.command(last);
     assert_eq!(same, first);
-    bench.reply(last, id, appended(&reference, "t", 1, 1));
-    bench.outcome(call);
+    harness.reply(last, id, appended(&reference, "t", 1, 1));
+    harness.outcome(call);
 }
 
 // rule: E-2, X-2, X-4
 #[test]
 fn positions_and_previews_are_fixed_when_a_command_is_first_sent() {
-    let (mut bench, conn) = holding();
-    let (early, early_reference) = bench.prepare(CREATE);
-    let (commit, commit_reference) = bench.prepare("COMMIT;");
-    bench.append(conn, "t", 1);
+    let (mut harness, conn) = holding();
+    let (early, early_reference) = harness.prepare(CREATE);
+    let (commit, commit_reference) = harness.prepare("COMMIT;");
+    harness.append(conn, "t", 1);
     // Prepared before, sent now: the newest position of now.
-    let call = bench.call(Call::Execute(early));
-    let (id, command) = bench.command(conn);
+    let call = harness.call(Call::Execute(early));
+    let (id, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
-    bench.reply(conn, id, appended(&early_reference, "t", 2, 4));
-    bench.outcome(call);
-    let call = bench.call(Call::Execute(commit));
-    let (_, first) = bench.command(conn);
+    harness.reply(conn, id, appended(&early_reference, "t", 2, 4));
+    harness.outcome(call);
+    let call = harness.call(Call::Execute(commit));
+    let (_, first) = harness.command(conn);
     assert_eq!(first.expected_preview, Some(preview("t", 2, 4)));
     let mut conn = conn;
     for _ in 0..3 {
-        bench.lose(conn);
-        conn = bench.reconnected();
-        let (attach, _) = bench.transaction_attach(conn);
-        bench.reply(conn, attach, transaction_attached(transaction("t", 9)));
-        let (_, same) = bench.command(conn);
+        harness.lose(conn);
+        conn = harness.reconnected();
+        let (attach, _) = harness.transaction_attach(conn);
+        harness.reply(conn, attach, transaction_attached(transaction("t", 9)));
+        let (_, same) = harness.command(conn);
         assert_eq!(same, first);
     }
-    bench.lose(conn);
-    conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 9)));
-    let (id, _) = bench.command(conn);
-    bench.reply(
+    harness.lose(conn);
+    conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 9)));
+    let (id, _) = harness.command(conn);
+    harness.reply(
         conn,
         id,
         finished(TransactionState::TransactionCommitted)(&commit_reference),
     );
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
 
 // rule: X-1, E-3, X-6
 #[test]
 fn a_begin_whose_answer_is_lost_is_recovered_and_attached() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, _, reference) = bench.execute("BEGIN;");
-    let (_, first) = bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (id, same) = bench.command(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, _, reference) = harness.execute("BEGIN;");
+    let (_, first) = harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-    bench.outcome(call);
-    assert!(is_held(&mut bench));
-    let (call, _, reference) = bench.execute(CREATE);
+    harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
+    harness.outcome(call);
+    assert!(is_held(&mut harness));
+    let (call, _, reference) = harness.execute(CREATE);
     let mut attached = false;
     let mut position = None;
     for _ in 0..20 {
-        for message in bench.quiet(conn, 0) {
+        for message in harness.quiet(conn, 0) {
             let body = match message.request {
                 ClientRequest::AttachTransactionRequest(_) => {
                     attached = true;
@@ -1264,78 +1264,78 @@ fn a_begin_whose_answer_is_lost_is_recovered_and_attached() {
                 }
                 other => panic!("{other:?}"),
             };
-            bench.reply(conn, message.request_id, body);
+            harness.reply(conn, message.request_id, body);
         }
-        bench.pass(50 * MS);
+        harness.pass(50 * MS);
     }
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
 
 // rule: X-6, D-6, T-8
 #[test]
 fn an_attach_that_is_not_answered_ends_its_session() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    bench.transaction_attach(conn);
-    bench.pass(crate::harness::REQUEST_TIMEOUT + SEC);
-    assert!(bench.is_reset(conn));
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 0)));
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, appended(&reference, "t", 1, 1));
-    bench.outcome(call);
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    harness.transaction_attach(conn);
+    harness.pass(crate::harness::REQUEST_TIMEOUT + SEC);
+    assert!(harness.is_reset(conn));
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, appended(&reference, "t", 1, 1));
+    harness.outcome(call);
 }
 
 // rule: X-6, C-6
 #[test]
 fn an_attach_that_was_not_admitted_is_sent_again() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(
         conn,
         attach,
         rejected(RequestRejection::TooManyRequestsInFlight),
     );
-    bench.pass(2 * SEC);
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.sends_nothing(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 0)));
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, appended(&reference, "t", 1, 1));
-    bench.outcome(call);
+    harness.pass(2 * SEC);
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.sends_nothing(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, appended(&reference, "t", 1, 1));
+    harness.outcome(call);
 }
 
 // rule: X-6, F-8
 #[test]
 fn an_attach_answered_with_another_transaction_breaks_the_protocol() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute(CREATE);
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, detached(&reference, "t"));
-    bench.pass(2 * SEC);
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("u", 3)));
-    assert!(bench.is_reset(conn));
-    assert!(bench.is_waiting(call));
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute(CREATE);
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, detached(&reference, "t"));
+    harness.pass(2 * SEC);
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("u", 3)));
+    assert!(harness.is_reset(conn));
+    assert!(harness.is_waiting(call));
 }
 
 // rule: X-6, D-5
 #[test]
 fn a_session_without_a_command_attaches_its_transaction_too() {
-    let (mut bench, conn) = holding();
-    bench.lose(conn);
-    let suggest: CallId = bench.suggest("S");
-    let conn = bench.reconnected();
+    let (mut harness, conn) = holding();
+    harness.lose(conn);
+    let suggest: CallId = harness.suggest("S");
+    let conn = harness.reconnected();
     let mut attached = false;
-    for message in bench.quiet(conn, 100 * MS) {
+    for message in harness.quiet(conn, 100 * MS) {
         let body = match message.request {
             ClientRequest::AttachTransactionRequest(_) => {
                 attached = true;
@@ -1344,13 +1344,13 @@ fn a_session_without_a_command_attaches_its_transaction_too() {
             ClientRequest::SuggestRequest(_) => suggestions(&["x"]),
             other => panic!("{other:?}"),
         };
-        bench.reply(conn, message.request_id, body);
+        harness.reply(conn, message.request_id, body);
     }
     assert!(attached);
-    bench.result(suggest).unwrap();
-    assert!(is_held(&mut bench));
+    harness.result(suggest).unwrap();
+    assert!(is_held(&mut harness));
     assert_eq!(
-        bench.append(conn, "t", 1).expected_transaction_position,
+        harness.append(conn, "t", 1).expected_transaction_position,
         Some(0)
     );
 }
@@ -1358,19 +1358,19 @@ fn a_session_without_a_command_attaches_its_transaction_too() {
 // rule: D-5, C-6
 #[test]
 fn a_transaction_waits_for_the_last_of_many_restorations() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     for number in 0..70 {
-        bench.subscription(conn, &format!("s{number}"), 1);
+        harness.subscription(conn, &format!("s{number}"), 1);
     }
-    bench.begin(conn, "t");
-    let (call, _, reference) = bench.execute(CREATE);
-    bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
+    harness.begin(conn, "t");
+    let (call, _, reference) = harness.execute(CREATE);
+    harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
     let mut opening = 0;
     let mut over = Vec::new();
     for _ in 0..200 {
-        let sent = bench.quiet(conn, 0);
+        let sent = harness.quiet(conn, 0);
         let mut answers = Vec::new();
         for message in sent {
             let body = match message.request {
@@ -1394,90 +1394,90 @@ fn a_transaction_waits_for_the_last_of_many_restorations() {
         }
         // One at a time, so that room comes one at a time.
         for (id, body) in answers {
-            bench.reply(conn, id, body);
+            harness.reply(conn, id, body);
         }
-        bench.pass(MS);
+        harness.pass(MS);
     }
     assert_eq!(over, ["transaction", "command"]);
-    bench.outcome(call);
+    harness.outcome(call);
 }
 
 /// A command that was sent in transaction `t` and abandoned, and a session that holds `u` since.
-fn holding_another() -> (Bench, ConnId, nervix_engine::ExecutionId, String) {
-    let (mut bench, conn) = holding();
-    let (call, append, reference) = bench.execute(CREATE);
-    bench.command(conn);
-    bench.stop(call, nervix_engine::Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.lose(conn);
-    let (call, _, revert) = bench.execute("REVERT;");
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 0)));
-    let (id, _) = bench.command(conn);
-    bench.reply(
+fn holding_another() -> (Harness, ConnId, nervix_engine::ExecutionId, String) {
+    let (mut harness, conn) = holding();
+    let (call, append, reference) = harness.execute(CREATE);
+    harness.command(conn);
+    harness.stop(call, nervix_engine::Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.lose(conn);
+    let (call, _, revert) = harness.execute("REVERT;");
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
+    let (id, _) = harness.command(conn);
+    harness.reply(
         conn,
         id,
         finished(TransactionState::TransactionReverted)(&revert),
     );
-    bench.outcome(call);
-    bench.begin(conn, "u");
-    (bench, conn, append, reference)
+    harness.outcome(call);
+    harness.begin(conn, "u");
+    (harness, conn, append, reference)
 }
 
 // rule: X-2, X-3, X-6, E-3
 #[test]
 fn a_command_of_one_transaction_is_not_sent_into_another() {
-    let (mut bench, conn, append, reference) = holding_another();
-    let call = bench.call(Call::Execute(append));
-    let error = bench.fails(call, ErrorKind::Uncertain);
+    let (mut harness, conn, append, reference) = holding_another();
+    let call = harness.call(Call::Execute(append));
+    let error = harness.fails(call, ErrorKind::Uncertain);
     assert_eq!(error.reference.as_deref(), Some(&*reference));
     assert!(error.message.contains('u'), "{error}");
-    bench.sends_nothing(conn);
+    harness.sends_nothing(conn);
     // Once that one is over, it asks for its own outcome.
-    run(&mut bench, conn, "REVERT;", completed);
-    let call = bench.call(Call::Execute(append));
-    let (id, command) = bench.command(conn);
+    run(&mut harness, conn, "REVERT;", completed);
+    let call = harness.call(Call::Execute(append));
+    let (id, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(0));
-    bench.reply(conn, id, command_failed(&reference, "never admitted"));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
+    harness.reply(conn, id, command_failed(&reference, "never admitted"));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
 }
 
 // rule: X-2, E-3
 #[test]
 fn a_command_of_no_transaction_is_not_sent_into_one() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, execution, reference) = bench.execute(CREATE);
-    let (id, _) = bench.command(conn);
-    bench.stop(call, nervix_engine::Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.reply(conn, id, unknown(&reference));
-    bench.begin(conn, "t");
-    let call = bench.call(Call::Execute(execution));
-    bench.fails(call, ErrorKind::Uncertain);
-    bench.sends_nothing(conn);
-    run(&mut bench, conn, "COMMIT;", completed);
-    let call = bench.call(Call::Execute(execution));
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, completed(&reference));
-    bench.outcome(call);
+    let (mut harness, conn) = Harness::connected();
+    let (call, execution, reference) = harness.execute(CREATE);
+    let (id, _) = harness.command(conn);
+    harness.stop(call, nervix_engine::Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.reply(conn, id, unknown(&reference));
+    harness.begin(conn, "t");
+    let call = harness.call(Call::Execute(execution));
+    harness.fails(call, ErrorKind::Uncertain);
+    harness.sends_nothing(conn);
+    run(&mut harness, conn, "COMMIT;", completed);
+    let call = harness.call(Call::Execute(execution));
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, completed(&reference));
+    harness.outcome(call);
 }
 
 // rule: X-1, SM-3
 #[test]
 fn a_begin_inside_a_transaction_is_the_servers_to_refuse_and_goes_nowhere_else() {
-    let (mut bench, conn) = holding();
-    bench.append(conn, "t", 1);
-    let (call, _, reference) = bench.execute("BEGIN;");
-    let (_, first) = bench.command(conn);
+    let (mut harness, conn) = holding();
+    harness.append(conn, "t", 1);
+    let (call, _, reference) = harness.execute("BEGIN;");
+    let (_, first) = harness.command(conn);
     assert_eq!(first.expected_transaction_position, Some(1));
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, same) = bench.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(
+    harness.reply(
         conn,
         id,
         bound(
@@ -1485,105 +1485,105 @@ fn a_begin_inside_a_transaction_is_the_servers_to_refuse_and_goes_nowhere_else()
             transaction("t", 1),
         ),
     );
-    let outcome = bench.outcome(call);
+    let outcome = harness.outcome(call);
     assert!(!outcome.decided_locally);
     assert_eq!(outcome.disposition, Disposition::Failed);
-    assert!(is_held(&mut bench));
-    let next = bench.append(conn, "t", 2);
+    assert!(is_held(&mut harness));
+    let next = harness.append(conn, "t", 2);
     assert_eq!(next.expected_transaction_position, Some(1));
 }
 
 // rule: X-1, X-6
 #[test]
 fn a_begin_inside_a_transaction_that_expired_is_asked_about_and_may_begin_the_next() {
-    let (mut bench, conn) = holding();
-    let (call, _, reference) = bench.execute("BEGIN;");
-    let (_, first) = bench.command(conn);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
+    let (mut harness, conn) = holding();
+    let (call, _, reference) = harness.execute("BEGIN;");
+    let (_, first) = harness.command(conn);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
     let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
-    bench.reply(conn, attach, transaction_finished(expired));
-    let (id, same) = bench.command(conn);
+    harness.reply(conn, attach, transaction_finished(expired));
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(
+    harness.reply(
         conn,
         id,
         bound(completed(&reference), transaction("next", 0)),
     );
-    bench.outcome(call);
-    bench.append(conn, "next", 1);
+    harness.outcome(call);
+    harness.append(conn, "next", 1);
 }
 
 // rule: L-3, L-1
 #[test]
 fn a_command_of_another_domain_is_not_sent_into_a_transaction() {
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     let early: Vec<_> = [CREATE, "BEGIN;", "COMMIT;", "REVERT;"]
-        .map(|query| bench.prepare(query).0)
+        .map(|query| harness.prepare(query).0)
         .into();
-    let (read, read_reference) = bench.prepare("SHOW CLUSTER STATUS;");
-    let (call, ..) = bench.execute("USE e;");
-    bench.outcome(call);
-    let (call, _, reference) = bench.execute("BEGIN;");
-    let (id, _) = bench.command(conn);
+    let (read, read_reference) = harness.prepare("SHOW CLUSTER STATUS;");
+    let (call, ..) = harness.execute("USE e;");
+    harness.outcome(call);
+    let (call, _, reference) = harness.execute("BEGIN;");
+    let (id, _) = harness.command(conn);
     let mut status = transaction("t", 0);
     status.domain = "e".into();
-    bench.reply(conn, id, bound(completed(&reference), status));
-    bench.outcome(call);
+    harness.reply(conn, id, bound(completed(&reference), status));
+    harness.outcome(call);
     for execution in early {
-        let call = bench.call(Call::Execute(execution));
-        let outcome = bench.outcome(call);
+        let call = harness.call(Call::Execute(execution));
+        let outcome = harness.outcome(call);
         assert!(outcome.decided_locally, "{outcome:?}");
         assert_eq!(outcome.disposition, Disposition::Failed);
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
     }
-    let call = bench.call(Call::Execute(read));
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, completed(&read_reference));
-    bench.outcome(call);
-    assert!(is_held(&mut bench));
+    let call = harness.call(Call::Execute(read));
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, completed(&read_reference));
+    harness.outcome(call);
+    assert!(is_held(&mut harness));
 }
 
 // rule: X-1, X-2, L-3
 #[test]
 fn what_an_abandoned_begin_does_is_awaited() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, _, reference) = bench.execute("BEGIN;");
-    let (id, _) = bench.command(conn);
-    bench.stop(call, nervix_engine::Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    let (append, _, append_reference) = bench.execute(CREATE);
-    let (subscribe, ..) = bench.execute("CREATE SUBSCRIPTION s TO r;");
-    let open = bench.open(Role::Producer, "i");
-    assert_eq!(bench.quiet(conn, SEC), []);
-    bench.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-    let (id, command) = bench.command(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, _, reference) = harness.execute("BEGIN;");
+    let (id, _) = harness.command(conn);
+    harness.stop(call, nervix_engine::Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    let (append, _, append_reference) = harness.execute(CREATE);
+    let (subscribe, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
+    let open = harness.open(Role::Producer, "i");
+    assert_eq!(harness.quiet(conn, SEC), []);
+    harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
+    let (id, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(0));
-    bench.reply(conn, id, appended(&append_reference, "t", 1, 1));
-    bench.outcome(append);
-    let outcome = bench.outcome(subscribe);
+    harness.reply(conn, id, appended(&append_reference, "t", 1, 1));
+    harness.outcome(append);
+    let outcome = harness.outcome(subscribe);
     assert!(outcome.decided_locally, "held by now");
-    assert_eq!(bench.quiet(conn, SEC), []);
-    assert!(bench.is_waiting(open));
+    assert_eq!(harness.quiet(conn, SEC), []);
+    assert!(harness.is_waiting(open));
 }
 
 // rule: X-2
 #[test]
 fn an_abandoned_append_is_awaited_before_the_next() {
-    let (mut bench, conn) = holding();
-    let (call, _, first) = bench.execute(CREATE);
-    let (id, _) = bench.command(conn);
-    bench.stop(call, nervix_engine::Stop::Deadline);
-    bench.fails(call, ErrorKind::Deadline);
-    let (call, _, second) = bench.execute("CREATE SCHEMA c (d I64);");
-    bench.pass(SEC);
-    bench.sends_nothing(conn);
-    bench.reply(conn, id, appended(&first, "t", 1, 1));
-    let (id, command) = bench.command(conn);
+    let (mut harness, conn) = holding();
+    let (call, _, first) = harness.execute(CREATE);
+    let (id, _) = harness.command(conn);
+    harness.stop(call, nervix_engine::Stop::Deadline);
+    harness.fails(call, ErrorKind::Deadline);
+    let (call, _, second) = harness.execute("CREATE SCHEMA c (d I64);");
+    harness.pass(SEC);
+    harness.sends_nothing(conn);
+    harness.reply(conn, id, appended(&first, "t", 1, 1));
+    let (id, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
-    bench.reply(conn, id, appended(&second, "t", 2, 1));
-    bench.outcome(call);
+    harness.reply(conn, id, appended(&second, "t", 2, 1));
+    harness.outcome(call);
 }
 
 // rule: L-3
@@ -1594,98 +1594,98 @@ fn what_was_sent_outside_is_not_sent_again_inside() {
         "ATTACH DOMAIN CLOCK;",
         "DETACH DOMAIN CLOCK;",
     ] {
-        let (mut bench, conn) = Bench::connected();
-        let (call, execution, _) = bench.execute(query);
-        let id = bench.sent(conn).request_id;
-        bench.reply(
+        let (mut harness, conn) = Harness::connected();
+        let (call, execution, _) = harness.execute(query);
+        let id = harness.sent(conn).request_id;
+        harness.reply(
             conn,
             id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
-        bench.stop(call, nervix_engine::Stop::Cancelled);
-        bench.fails(call, ErrorKind::Cancelled);
-        bench.begin(conn, "t");
-        let call = bench.call(Call::Execute(execution));
-        let outcome = bench.outcome(call);
+        harness.stop(call, nervix_engine::Stop::Cancelled);
+        harness.fails(call, ErrorKind::Cancelled);
+        harness.begin(conn, "t");
+        let call = harness.call(Call::Execute(execution));
+        let outcome = harness.outcome(call);
         assert_eq!(outcome.disposition, Disposition::Failed);
         assert!(outcome.decided_locally, "{query}");
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
     }
 }
 
 // rule: X-1, X-2, SM-3
 #[test]
 fn a_transaction_whose_begin_nobody_waited_for_is_held_when_it_is_told() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, _, reference) = bench.execute("BEGIN;");
-    let (id, _) = bench.command(conn);
-    bench.stop(call, nervix_engine::Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.reply(conn, id, unknown(&reference));
+    let (mut harness, conn) = Harness::connected();
+    let (call, _, reference) = harness.execute("BEGIN;");
+    let (id, _) = harness.command(conn);
+    harness.stop(call, nervix_engine::Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.reply(conn, id, unknown(&reference));
     // Every outcome says what its session holds.
-    let (command, _) = run(&mut bench, conn, CREATE, |reference| {
+    let (command, _) = run(&mut harness, conn, CREATE, |reference| {
         bound(
             command_failed(reference, "a position is missing"),
             transaction("t", 0),
         )
     });
     assert_eq!(command.expected_transaction_position, None);
-    assert!(is_held(&mut bench));
+    assert!(is_held(&mut harness));
     let (revert, _) = run(
-        &mut bench,
+        &mut harness,
         conn,
         "REVERT;",
         finished(TransactionState::TransactionReverted),
     );
     assert_eq!(revert.expected_transaction_position, Some(0));
-    assert!(!is_held(&mut bench));
+    assert!(!is_held(&mut harness));
 }
 
 // rule: E-3, E-6, X-1, SM-3
 #[test]
 fn a_begin_of_unknown_outcome_is_asked_about_although_its_transaction_was_told() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, _, reference) = bench.execute("BEGIN;");
-    let (id, first) = bench.command(conn);
-    bench.reply(conn, id, bound(unknown(&reference), transaction("t", 0)));
-    assert!(bench.is_waiting(call));
-    bench.pass(5 * SEC);
-    let (id, again) = bench.command(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, _, reference) = harness.execute("BEGIN;");
+    let (id, first) = harness.command(conn);
+    harness.reply(conn, id, bound(unknown(&reference), transaction("t", 0)));
+    assert!(harness.is_waiting(call));
+    harness.pass(5 * SEC);
+    let (id, again) = harness.command(conn);
     assert_eq!(again, first);
-    bench.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Completed);
-    assert!(is_held(&mut bench));
+    harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
+    assert!(is_held(&mut harness));
 }
 
 // rule: X-2, E-3
 #[test]
 fn how_it_stood_before_moves_no_position_back() {
-    let (mut bench, conn) = Bench::connected();
-    bench.begin(conn, "t");
-    let (call, first, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    bench.command(conn);
-    bench.stop(call, Stop::Deadline);
-    bench.error(call);
-    bench.lose(conn);
-    let (call, _, second) = bench.execute("CREATE SCHEMA c (b I64);");
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 1)));
-    let (id, command) = bench.command(conn);
+    let (mut harness, conn) = Harness::connected();
+    harness.begin(conn, "t");
+    let (call, first, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    harness.command(conn);
+    harness.stop(call, Stop::Deadline);
+    harness.error(call);
+    harness.lose(conn);
+    let (call, _, second) = harness.execute("CREATE SCHEMA c (b I64);");
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 1)));
+    let (id, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
-    bench.reply(conn, id, appended(&second, "t", 2, 1));
-    bench.outcome(call);
+    harness.reply(conn, id, appended(&second, "t", 2, 1));
+    harness.outcome(call);
     // The outcome of the first is asked for now, and was recorded then.
-    let call = bench.call(Call::Execute(first));
-    let (id, _) = bench.command(conn);
+    let call = harness.call(Call::Execute(first));
+    let (id, _) = harness.command(conn);
     let mut body = appended(&reference, "t", 1, 1);
     if let ReplyBody::CommandOutcome(outcome) = &mut body {
         outcome.origin = OutcomeOrigin::Recovered;
     }
-    bench.reply(conn, id, body);
-    bench.outcome(call);
-    bench.execute("CREATE SCHEMA e (b I64);");
-    let (_, command) = bench.command(conn);
+    harness.reply(conn, id, body);
+    harness.outcome(call);
+    harness.execute("CREATE SCHEMA e (b I64);");
+    let (_, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(2));
 }
 
@@ -1693,22 +1693,22 @@ fn how_it_stood_before_moves_no_position_back() {
 #[test]
 fn an_attach_that_ended_its_call_is_not_sent_again() {
     for (code, again) in [(11, false), (13, false), (14, true)] {
-        let (mut bench, conn) = Bench::connected();
-        bench.begin(conn, "t");
-        bench.lose(conn);
-        bench.call(Call::NextEvent);
-        let (call, ..) = bench.execute("CREATE SCHEMA a (b I64);");
-        let conn = bench.reconnected();
-        bench.transaction_attach(conn);
+        let (mut harness, conn) = Harness::connected();
+        harness.begin(conn, "t");
+        harness.lose(conn);
+        harness.call(Call::NextEvent);
+        let (call, ..) = harness.execute("CREATE SCHEMA a (b I64);");
+        let conn = harness.reconnected();
+        harness.transaction_attach(conn);
         let message = "no good".into();
-        bench.close(conn, Cause::Status { code, message });
-        let conn = bench.reconnected();
+        harness.close(conn, Cause::Status { code, message });
+        let conn = harness.reconnected();
         if again {
-            bench.transaction_attach(conn);
+            harness.transaction_attach(conn);
             continue;
         }
-        bench.sends_nothing(conn);
-        let outcome = bench.outcome(call);
+        harness.sends_nothing(conn);
+        let outcome = harness.outcome(call);
         assert_eq!(outcome.disposition, Disposition::Failed);
         assert!(outcome.message.contains("could not be attached"));
         assert!(outcome.message.contains("no good"));
@@ -1718,47 +1718,47 @@ fn an_attach_that_ended_its_call_is_not_sent_again() {
 // rule: X-6, E-3
 #[test]
 fn a_server_that_attaches_and_detaches_is_asked_after_growing_waits() {
-    let (mut bench, conn) = Bench::connected();
-    bench.begin(conn, "t");
-    let (call, _, reference) = bench.execute("CREATE SCHEMA a (b I64);");
-    let began = bench.now;
+    let (mut harness, conn) = Harness::connected();
+    harness.begin(conn, "t");
+    let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
+    let began = harness.now;
     let mut asked = 0;
-    while bench.now < began + 10 * SEC {
-        let (id, _) = bench.command(conn);
+    while harness.now < began + 10 * SEC {
+        let (id, _) = harness.command(conn);
         asked += 1;
-        bench.reply(conn, id, detached(&reference, "t"));
+        harness.reply(conn, id, detached(&reference, "t"));
         let next = loop {
-            if let [message] = &bench.all_sent(conn)[..] {
+            if let [message] = &harness.all_sent(conn)[..] {
                 break message.request_id;
             }
-            bench.pass(10 * MS);
+            harness.pass(10 * MS);
         };
-        bench.reply(conn, next, transaction_attached(transaction("t", 0)));
+        harness.reply(conn, next, transaction_attached(transaction("t", 0)));
     }
     println!("asked {asked} times in ten seconds");
     assert!((5..=20).contains(&asked), "{asked}");
     // Once it is answered, the next loss is made good at once.
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, appended(&reference, "t", 1, 1));
-    bench.outcome(call);
-    let (_, _, reference) = bench.execute("CREATE SCHEMA c (b I64);");
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, detached(&reference, "t"));
-    assert_eq!(bench.quiet(conn, 150 * MS).len(), 1);
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, appended(&reference, "t", 1, 1));
+    harness.outcome(call);
+    let (_, _, reference) = harness.execute("CREATE SCHEMA c (b I64);");
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, detached(&reference, "t"));
+    assert_eq!(harness.quiet(conn, 150 * MS).len(), 1);
 }
 
 // rule: X-3
 #[test]
 fn an_outcome_that_tells_of_another_transaction_is_a_violation() {
     for query in ["COMMIT;", "REVERT;", "CREATE SCHEMA a (b I64);"] {
-        let (mut bench, conn) = Bench::connected();
-        bench.begin(conn, "t");
-        let (call, _, reference) = bench.execute(query);
-        let (id, _) = bench.command(conn);
+        let (mut harness, conn) = Harness::connected();
+        harness.begin(conn, "t");
+        let (call, _, reference) = harness.execute(query);
+        let (id, _) = harness.command(conn);
         let other = transaction_in("u", TransactionState::TransactionCommitted, 0);
-        bench.reply(conn, id, bound(completed(&reference), other));
-        assert!(bench.is_reset(conn));
-        assert!(bench.is_waiting(call), "it is asked about again");
+        harness.reply(conn, id, bound(completed(&reference), other));
+        assert!(harness.is_reset(conn));
+        assert!(harness.is_waiting(call), "it is asked about again");
     }
 }
 
@@ -1768,33 +1768,33 @@ fn a_transaction_waits_for_restorations_of_every_kind_that_come_into_room_one_by
     const CLOCKS: usize = 25;
     const SUBSCRIPTIONS: usize = 50;
     const CONSUMERS: usize = 20;
-    let (mut bench, conn) = Bench::connected();
+    let (mut harness, conn) = Harness::connected();
     for number in 0..CLOCKS {
         let domain = format!("c{number}");
-        let (call, ..) = bench.execute(&format!("USE {domain};"));
-        bench.outcome(call);
-        bench.follow(conn, &domain, clock(1, paced()));
+        let (call, ..) = harness.execute(&format!("USE {domain};"));
+        harness.outcome(call);
+        harness.follow(conn, &domain, clock(1, paced()));
     }
-    let (call, ..) = bench.execute("USE d;");
-    bench.outcome(call);
+    let (call, ..) = harness.execute("USE d;");
+    harness.outcome(call);
     for number in 0..SUBSCRIPTIONS {
-        bench.subscription(conn, &format!("s{number}"), 1);
+        harness.subscription(conn, &format!("s{number}"), 1);
     }
-    let consumers: Vec<_> = (0..CONSUMERS).map(|_| bench.consumer(conn).0).collect();
-    bench.begin(conn, "t");
-    let (call, _, reference) = bench.execute(CREATE);
-    bench.command(conn);
-    bench.lose(conn);
+    let consumers: Vec<_> = (0..CONSUMERS).map(|_| harness.consumer(conn).0).collect();
+    harness.begin(conn, "t");
+    let (call, _, reference) = harness.execute(CREATE);
+    harness.command(conn);
+    harness.lose(conn);
     for consumer in consumers {
-        let told = bench.call(Call::NextDelivery(consumer));
-        bench.fails(told, ErrorKind::Interrupted);
-        bench.call(Call::NextDelivery(consumer));
+        let told = harness.call(Call::NextDelivery(consumer));
+        harness.fails(told, ErrorKind::Interrupted);
+        harness.call(Call::NextDelivery(consumer));
     }
-    let conn = bench.reconnected();
+    let conn = harness.reconnected();
     let mut asked = Vec::new();
     let mut waiting = std::collections::VecDeque::new();
     loop {
-        waiting.extend(bench.quiet(conn, 0));
+        waiting.extend(harness.quiet(conn, 0));
         let Some(message) = waiting.pop_front() else {
             break;
         };
@@ -1818,7 +1818,7 @@ fn a_transaction_waits_for_restorations_of_every_kind_that_come_into_room_one_by
             other => panic!("{other:?}"),
         };
         asked.push(what);
-        bench.reply(conn, message.request_id, body);
+        harness.reply(conn, message.request_id, body);
     }
     let mut expected = Vec::new();
     for (what, times) in [
@@ -1831,153 +1831,154 @@ fn a_transaction_waits_for_restorations_of_every_kind_that_come_into_room_one_by
         expected.extend(vec![what; times]);
     }
     assert_eq!(asked, expected);
-    bench.outcome(call);
+    harness.outcome(call);
 }
 
 /// A command of a transaction that is over and whose outcome is not known, and a BEGIN since whose outcome is not known either.
-fn with_a_begin_of_unknown_outcome() -> (Bench, ConnId, [(nervix_engine::ExecutionId, String); 2]) {
-    let (mut bench, conn) = holding();
-    let (call, append, reference) = bench.execute(CREATE);
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, unknown(&reference));
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
+fn with_a_begin_of_unknown_outcome() -> (Harness, ConnId, [(nervix_engine::ExecutionId, String); 2])
+{
+    let (mut harness, conn) = holding();
+    let (call, append, reference) = harness.execute(CREATE);
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, unknown(&reference));
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
     run(
-        &mut bench,
+        &mut harness,
         conn,
         "REVERT;",
         finished(TransactionState::TransactionReverted),
     );
-    let (call, begin, begin_reference) = bench.execute("BEGIN;");
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, unknown(&begin_reference));
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
+    let (call, begin, begin_reference) = harness.execute("BEGIN;");
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, unknown(&begin_reference));
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
     let commands = [(append, reference), (begin, begin_reference)];
-    (bench, conn, commands)
+    (harness, conn, commands)
 }
 
 // rule: X-2, X-3, X-6, E-3
 #[test]
 fn a_command_of_one_transaction_is_not_sent_into_one_that_may_have_begun() {
     for begins in [true, false] {
-        let (mut bench, conn, [(append, reference), (begin, begin_reference)]) =
+        let (mut harness, conn, [(append, reference), (begin, begin_reference)]) =
             with_a_begin_of_unknown_outcome();
-        let call = bench.call(Call::Execute(append));
-        let error = bench.fails(call, ErrorKind::Uncertain);
+        let call = harness.call(Call::Execute(append));
+        let error = harness.fails(call, ErrorKind::Uncertain);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
         assert!(error.message.contains("BEGIN"), "{error}");
-        bench.sends_nothing(conn);
+        harness.sends_nothing(conn);
         // What it began, if anything, the BEGIN itself tells.
-        let call = bench.call(Call::Execute(begin));
-        let (id, _) = bench.command(conn);
+        let call = harness.call(Call::Execute(begin));
+        let (id, _) = harness.command(conn);
         if begins {
             let body = bound(completed(&begin_reference), transaction("u", 0));
-            bench.reply(conn, id, body);
-            bench.outcome(call);
-            let call = bench.call(Call::Execute(append));
-            bench.fails(call, ErrorKind::Uncertain);
-            bench.sends_nothing(conn);
-            run(&mut bench, conn, "REVERT;", |reference| {
+            harness.reply(conn, id, body);
+            harness.outcome(call);
+            let call = harness.call(Call::Execute(append));
+            harness.fails(call, ErrorKind::Uncertain);
+            harness.sends_nothing(conn);
+            run(&mut harness, conn, "REVERT;", |reference| {
                 bound(
                     completed(reference),
                     transaction_in("u", TransactionState::TransactionReverted, 0),
                 )
             });
         } else {
-            bench.reply(conn, id, command_failed(&begin_reference, "no"));
-            bench.outcome(call);
+            harness.reply(conn, id, command_failed(&begin_reference, "no"));
+            harness.outcome(call);
         }
-        let call = bench.call(Call::Execute(append));
-        let (id, command) = bench.command(conn);
+        let call = harness.call(Call::Execute(append));
+        let (id, command) = harness.command(conn);
         assert_eq!(command.expected_transaction_position, Some(0));
-        bench.reply(conn, id, command_failed(&reference, "never admitted"));
-        assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
+        harness.reply(conn, id, command_failed(&reference, "never admitted"));
+        assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
     }
 }
 
 // rule: X-2, X-6, E-3
 #[test]
 fn what_may_have_begun_on_a_session_that_is_over_stands_in_no_commands_way() {
-    let (mut bench, conn, [(append, reference), _]) = with_a_begin_of_unknown_outcome();
-    bench.lose(conn);
-    let call = bench.call(Call::Execute(append));
-    let conn = bench.reconnected();
-    let (id, command) = bench.command(conn);
+    let (mut harness, conn, [(append, reference), _]) = with_a_begin_of_unknown_outcome();
+    harness.lose(conn);
+    let call = harness.call(Call::Execute(append));
+    let conn = harness.reconnected();
+    let (id, command) = harness.command(conn);
     assert_eq!(command.execution_reference, reference);
-    bench.reply(conn, id, command_failed(&reference, "never admitted"));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
+    harness.reply(conn, id, command_failed(&reference, "never admitted"));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
 }
 
 /// A session that holds transaction `t`, and the BEGIN of that.
-fn begun() -> (Bench, ConnId, ExecutionId) {
-    let (mut bench, conn) = Bench::connected();
-    let (call, begin, reference) = bench.execute("BEGIN;");
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-    bench.outcome(call);
-    (bench, conn, begin)
+fn begun() -> (Harness, ConnId, ExecutionId) {
+    let (mut harness, conn) = Harness::connected();
+    let (call, begin, reference) = harness.execute("BEGIN;");
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
+    harness.outcome(call);
+    (harness, conn, begin)
 }
 
 /// Answers the REVERT that the engine sends by itself, and returns its reference.
-fn reverted(bench: &mut Bench, conn: ConnId) -> String {
-    let (id, revert) = bench.command(conn);
+fn reverted(harness: &mut Harness, conn: ConnId) -> String {
+    let (id, revert) = harness.command(conn);
     assert_eq!(revert.query, "REVERT;");
     let reference = revert.execution_reference;
     let answer = finished(TransactionState::TransactionReverted)(&reference);
-    bench.reply(conn, id, answer);
+    harness.reply(conn, id, answer);
     reference
 }
 
 // rule: X-1, L-3
 #[test]
 fn an_abandoned_transaction_is_reverted_before_anything_else_runs() {
-    let (mut bench, conn, begin) = begun();
-    assert_eq!(bench.engine.standing(begin), Standing::Held);
-    let (append, _, appending) = bench.execute(CREATE);
-    let (id, _) = bench.command(conn);
-    bench.abandon(begin);
-    let (call, _, reference) = bench.execute(CREATE);
-    bench.sends_nothing(conn);
+    let (mut harness, conn, begin) = begun();
+    assert_eq!(harness.engine.standing(begin), TransactionBinding::Held);
+    let (append, _, appending) = harness.execute(CREATE);
+    let (id, _) = harness.command(conn);
+    harness.abandon(begin);
+    let (call, _, reference) = harness.execute(CREATE);
+    harness.sends_nothing(conn);
     // What was sent before is answered first.
-    bench.reply(conn, id, appended(&appending, "t", 1, 1));
-    bench.outcome(append);
-    reverted(&mut bench, conn);
-    let (id, command) = bench.command(conn);
+    harness.reply(conn, id, appended(&appending, "t", 1, 1));
+    harness.outcome(append);
+    reverted(&mut harness, conn);
+    let (id, command) = harness.command(conn);
     assert_eq!(command.execution_reference, reference);
     assert_eq!(command.expected_transaction_position, None);
-    bench.reply(conn, id, completed(&reference));
-    bench.outcome(call);
-    assert_eq!(bench.engine.standing(begin), Standing::Over);
+    harness.reply(conn, id, completed(&reference));
+    harness.outcome(call);
+    assert_eq!(harness.engine.standing(begin), TransactionBinding::Over);
 }
 
 // rule: L-1, X-1
 #[test]
 fn the_domain_of_a_transaction_is_that_of_later_commands_until_it_is_over_or_abandoned() {
     for abandoned in [false, true] {
-        let (mut bench, conn) = Bench::connected();
-        let given = Given {
+        let (mut harness, conn) = Harness::connected();
+        let given = PrepareOptions {
             domain: Some("e".into()),
-            ..Given::default()
+            ..PrepareOptions::default()
         };
-        let (begin, reference) = bench.prepare_with("BEGIN;", given);
-        let call = bench.call(Call::Execute(begin));
-        let (id, _) = bench.command(conn);
+        let (begin, reference) = harness.prepare_with("BEGIN;", given);
+        let call = harness.call(Call::Execute(begin));
+        let (id, _) = harness.command(conn);
         let status = TransactionStatus {
             domain: "e".into(),
             ..transaction("t", 0)
         };
-        bench.reply(conn, id, bound(completed(&reference), status));
-        bench.outcome(call);
-        assert_eq!(bench.engine.domain(), Some("e"));
+        harness.reply(conn, id, bound(completed(&reference), status));
+        harness.outcome(call);
+        assert_eq!(harness.engine.domain(), Some("e"));
         if abandoned {
-            bench.abandon(begin);
-            assert_eq!(bench.engine.domain(), Some("d"));
-            let (_, revert) = bench.command(conn);
+            harness.abandon(begin);
+            assert_eq!(harness.engine.domain(), Some("d"));
+            let (_, revert) = harness.command(conn);
             assert_eq!(revert.domain.as_deref(), Some("e"));
         } else {
-            run(&mut bench, conn, "REVERT;", completed);
-            assert_eq!(bench.engine.domain(), Some("d"));
+            run(&mut harness, conn, "REVERT;", completed);
+            assert_eq!(harness.engine.domain(), Some("d"));
         }
     }
 }
@@ -1986,171 +1987,171 @@ fn the_domain_of_a_transaction_is_that_of_later_commands_until_it_is_over_or_aba
 #[test]
 fn a_commit_that_may_have_happened_is_asked_about_when_its_transaction_is_abandoned() {
     for committed in [true, false] {
-        let (mut bench, conn, begin) = begun();
-        let (call, commit, reference) = bench.execute("COMMIT;");
-        bench.command(conn);
-        bench.stop(call, Stop::Deadline);
-        bench.fails(call, ErrorKind::Deadline);
-        bench.engine.release(commit);
-        bench.abandon(begin);
-        bench.lose(conn);
-        let conn = bench.reconnected();
-        let (id, _) = bench.transaction_attach(conn);
-        bench.reply(conn, id, transaction_attached(transaction("t", 0)));
-        let (id, again) = bench.command(conn);
+        let (mut harness, conn, begin) = begun();
+        let (call, commit, reference) = harness.execute("COMMIT;");
+        harness.command(conn);
+        harness.stop(call, Stop::Deadline);
+        harness.fails(call, ErrorKind::Deadline);
+        harness.engine.release(commit);
+        harness.abandon(begin);
+        harness.lose(conn);
+        let conn = harness.reconnected();
+        let (id, _) = harness.transaction_attach(conn);
+        harness.reply(conn, id, transaction_attached(transaction("t", 0)));
+        let (id, again) = harness.command(conn);
         assert_eq!(again.execution_reference, reference);
         if committed {
             let answer = finished(TransactionState::TransactionCommitted)(&reference);
-            bench.reply(conn, id, answer);
+            harness.reply(conn, id, answer);
         } else {
             // It is known now, and the transaction is still open.
             let answer = bound(command_failed(&reference, "no"), transaction("t", 0));
-            bench.reply(conn, id, answer);
-            reverted(&mut bench, conn);
+            harness.reply(conn, id, answer);
+            reverted(&mut harness, conn);
         }
-        assert!(!is_held(&mut bench));
-        bench.sends_nothing(conn);
+        assert!(!is_held(&mut harness));
+        harness.sends_nothing(conn);
     }
 }
 
 // rule: X-1, E-3
 #[test]
 fn what_an_abandoned_begin_of_unknown_outcome_began_is_reverted() {
-    let (mut bench, conn) = Bench::connected();
-    let (call, begin, reference) = bench.execute("BEGIN;");
-    bench.command(conn);
-    bench.stop(call, Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.abandon(begin);
-    bench.engine.release(begin);
-    let (next, ..) = bench.execute(CREATE);
-    bench.lose(conn);
-    let conn = bench.reconnected();
-    let (id, again) = bench.command(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (call, begin, reference) = harness.execute("BEGIN;");
+    harness.command(conn);
+    harness.stop(call, Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.abandon(begin);
+    harness.engine.release(begin);
+    let (next, ..) = harness.execute(CREATE);
+    harness.lose(conn);
+    let conn = harness.reconnected();
+    let (id, again) = harness.command(conn);
     assert_eq!(again.execution_reference, reference);
-    bench.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
-    reverted(&mut bench, conn);
-    let (_, command) = bench.command(conn);
+    harness.reply(conn, id, bound(completed(&reference), transaction("t", 0)));
+    reverted(&mut harness, conn);
+    let (_, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, None);
-    assert!(bench.is_waiting(next));
+    assert!(harness.is_waiting(next));
 }
 
 // rule: X-1
 #[test]
 fn a_begin_that_was_abandoned_before_it_was_sent_begins_nothing() {
-    let (mut bench, conn) = Bench::connected();
-    let (begin, _) = bench.prepare("BEGIN;");
-    bench.abandon(begin);
-    let call = bench.call(Call::Execute(begin));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
-    bench.sends_nothing(conn);
+    let (mut harness, conn) = Harness::connected();
+    let (begin, _) = harness.prepare("BEGIN;");
+    harness.abandon(begin);
+    let call = harness.call(Call::Execute(begin));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
+    harness.sends_nothing(conn);
 }
 
 // rule: T-6
 #[test]
 fn what_was_found_malformed_is_not_sent_again_for_an_abandoned_transaction() {
     for query in ["BEGIN;", "COMMIT;", "REVERT;"] {
-        let (mut bench, conn, begin) = if query == "BEGIN;" {
-            let (mut bench, conn) = Bench::connected();
-            let (begin, _) = bench.prepare(query);
-            (bench, conn, begin)
+        let (mut harness, conn, begin) = if query == "BEGIN;" {
+            let (mut harness, conn) = Harness::connected();
+            let (begin, _) = harness.prepare(query);
+            (harness, conn, begin)
         } else {
             begun()
         };
         let (execution, reference) = match query {
             "BEGIN;" => (begin, None),
             _ => {
-                let (execution, reference) = bench.prepare(query);
+                let (execution, reference) = harness.prepare(query);
                 (execution, Some(reference))
             }
         };
-        let call = bench.call(Call::Execute(execution));
-        bench.command(conn);
+        let call = harness.call(Call::Execute(execution));
+        harness.command(conn);
         let (code, message) = (13, "no good".into());
-        bench.close(conn, Cause::Status { code, message });
-        bench.fails(call, ErrorKind::Uncertain);
+        harness.close(conn, Cause::Status { code, message });
+        harness.fails(call, ErrorKind::Uncertain);
         // A second one is the same command, which only the host sends again, by running the first.
         if let Some(reference) = reference {
-            let (call, ..) = bench.execute(query);
-            let error = bench.fails(call, ErrorKind::Uncertain);
+            let (call, ..) = harness.execute(query);
+            let error = harness.fails(call, ErrorKind::Uncertain);
             assert_eq!(error.reference, Some(reference));
         }
-        bench.abandon(begin);
-        let (call, _, reference) = bench.execute(CREATE);
-        let conn = bench.reconnected();
-        let (id, command) = bench.command(conn);
+        harness.abandon(begin);
+        let (call, _, reference) = harness.execute(CREATE);
+        let conn = harness.reconnected();
+        let (id, command) = harness.command(conn);
         assert_eq!(command.execution_reference, reference, "{query}");
         assert_eq!(command.expected_transaction_position, None);
-        bench.reply(conn, id, completed(&reference));
-        bench.outcome(call);
+        harness.reply(conn, id, completed(&reference));
+        harness.outcome(call);
     }
 }
 
 // rule: D-4, X-6
 #[test]
 fn a_command_of_a_transaction_that_was_given_up_is_uncertain_until_that_is_over() {
-    let (mut bench, conn, begin) = begun();
-    let (call, append, reference) = bench.execute(CREATE);
-    let (_, first) = bench.command(conn);
-    bench.lose(conn);
-    bench.stop(call, nervix_engine::Stop::Cancelled);
-    bench.fails(call, ErrorKind::Cancelled);
-    bench.abandon(begin);
-    let conn = bench.reconnected();
-    let (attach, _) = bench.transaction_attach(conn);
-    bench.reply(conn, attach, transaction_attached(transaction("t", 0)));
+    let (mut harness, conn, begin) = begun();
+    let (call, append, reference) = harness.execute(CREATE);
+    let (_, first) = harness.command(conn);
+    harness.lose(conn);
+    harness.stop(call, nervix_engine::Stop::Cancelled);
+    harness.fails(call, ErrorKind::Cancelled);
+    harness.abandon(begin);
+    let conn = harness.reconnected();
+    let (attach, _) = harness.transaction_attach(conn);
+    harness.reply(conn, attach, transaction_attached(transaction("t", 0)));
     // The REVERT of the engine is found malformed, so the transaction is left to expire.
-    bench.command(conn);
+    harness.command(conn);
     let (code, message) = (13, "no good".into());
-    bench.close(conn, Cause::Status { code, message });
-    let call = bench.call(Call::Execute(append));
-    let conn = bench.reconnected();
-    let (id, same) = bench.command(conn);
+    harness.close(conn, Cause::Status { code, message });
+    let call = harness.call(Call::Execute(append));
+    let conn = harness.reconnected();
+    let (id, same) = harness.command(conn);
     assert_eq!(same, first);
-    bench.reply(conn, id, detached(&reference, "t"));
-    bench.fails(call, ErrorKind::Uncertain);
-    let call = bench.call(Call::Execute(append));
-    let (id, _) = bench.command(conn);
-    bench.reply(conn, id, command_failed(&reference, "it expired"));
-    assert_eq!(bench.outcome(call).disposition, Disposition::Failed);
+    harness.reply(conn, id, detached(&reference, "t"));
+    harness.fails(call, ErrorKind::Uncertain);
+    let call = harness.call(Call::Execute(append));
+    let (id, _) = harness.command(conn);
+    harness.reply(conn, id, command_failed(&reference, "it expired"));
+    assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
 }
 
 // rule: X-1, L-3
 #[test]
 fn a_transaction_that_cannot_be_reverted_keeps_no_session() {
-    let (mut bench, conn, begin) = begun();
-    bench.abandon(begin);
-    let (next, ..) = bench.execute(CREATE);
+    let (mut harness, conn, begin) = begun();
+    harness.abandon(begin);
+    let (next, ..) = harness.execute(CREATE);
     let mut references = std::collections::BTreeSet::new();
     for _ in 0..3 {
-        let (id, revert) = bench.command(conn);
+        let (id, revert) = harness.command(conn);
         let reference = revert.execution_reference;
         let refused = bound(command_failed(&reference, "no"), transaction("t", 0));
-        bench.reply(conn, id, refused);
+        harness.reply(conn, id, refused);
         references.insert(reference);
     }
     assert_eq!(references.len(), 3, "each is a command of its own (E-1)");
-    assert!(bench.is_reset(conn));
-    let conn = bench.reconnected();
-    let (_, command) = bench.command(conn);
+    assert!(harness.is_reset(conn));
+    let conn = harness.reconnected();
+    let (_, command) = harness.command(conn);
     assert_eq!(command.query, CREATE);
     assert_eq!(command.expected_transaction_position, None);
-    assert!(bench.is_waiting(next));
+    assert!(harness.is_waiting(next));
 }
 
 // rule: SM-3, E-6, X-8
 #[test]
 fn a_transaction_that_ended_without_its_host_is_lost_until_it_is_abandoned() {
-    let (mut bench, conn, begin) = begun();
-    let (_, outcome) = run(&mut bench, conn, CREATE, |reference| {
+    let (mut harness, conn, begin) = begun();
+    let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
         bound(command_failed(reference, "it expired"), expired)
     });
     assert_eq!(outcome.disposition, Disposition::Failed);
-    assert_eq!(bench.engine.standing(begin), Standing::Lost);
-    bench.abandon(begin);
-    assert_eq!(bench.engine.standing(begin), Standing::Over);
-    let (command, _) = run(&mut bench, conn, CREATE, completed);
+    assert_eq!(harness.engine.standing(begin), TransactionBinding::Lost);
+    harness.abandon(begin);
+    assert_eq!(harness.engine.standing(begin), TransactionBinding::Over);
+    let (command, _) = run(&mut harness, conn, CREATE, completed);
     assert_eq!(command.expected_transaction_position, None);
 }
 
@@ -2161,22 +2162,22 @@ fn while_a_commit_is_undecided_a_second_one_is_the_same_command() {
         ("COMMIT;", "commit // now", "REVERT;"),
         ("REVERT;", "revert", "COMMIT;"),
     ] {
-        let (mut bench, conn, _) = begun();
-        let (call, execution, reference) = bench.execute(first);
-        let (id, command) = bench.command(conn);
-        bench.stop(call, Stop::Deadline);
-        bench.fails(call, ErrorKind::Deadline);
-        bench.engine.release(execution);
-        bench.reply(conn, id, unknown(&reference));
-        let (refused, _, named) = bench.execute(other);
-        let error = bench.fails(refused, ErrorKind::InvalidArgument);
+        let (mut harness, conn, _) = begun();
+        let (call, execution, reference) = harness.execute(first);
+        let (id, command) = harness.command(conn);
+        harness.stop(call, Stop::Deadline);
+        harness.fails(call, ErrorKind::Deadline);
+        harness.engine.release(execution);
+        harness.reply(conn, id, unknown(&reference));
+        let (refused, _, named) = harness.execute(other);
+        let error = harness.fails(refused, ErrorKind::InvalidArgument);
         assert!(error.message.contains(&reference), "{error}");
         assert_eq!(error.reference, Some(named));
-        let (call, ..) = bench.execute(second);
-        let (id, again) = bench.command(conn);
+        let (call, ..) = harness.execute(second);
+        let (id, again) = harness.command(conn);
         assert_eq!(again, command);
-        bench.reply(conn, id, completed(&reference));
-        assert_eq!(bench.outcome(call).reference, Some(reference));
-        assert!(!is_held(&mut bench));
+        harness.reply(conn, id, completed(&reference));
+        assert_eq!(harness.outcome(call).reference, Some(reference));
+        assert!(!is_held(&mut harness));
     }
 }

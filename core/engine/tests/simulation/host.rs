@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use nervix_engine::{
-    Call, CallId, Decision, Delivery, Disposition, Done, Error, ErrorKind, Event, EventKind,
+    Call, CallId, CallResult, Decision, Delivery, Disposition, Error, ErrorKind, Event, EventKind,
     ExecutionId, Outcome, Role, Stop, SubscriptionId,
 };
 use nervix_wire::types::{TransactionState, TransactionStatus};
@@ -509,9 +509,9 @@ impl World {
     }
 
     /// A call is over.
-    pub fn done(&mut self, call: CallId, result: Result<Done, Error>) {
+    pub fn done(&mut self, call: CallId, result: Result<CallResult, Error>) {
         self.note(|| match &result {
-            Ok(Done::Event(event)) => {
+            Ok(CallResult::Event(event)) => {
                 let what = format!("{:?}", event.kind);
                 let short: String = what.chars().take(60).collect();
                 format!("{call:?} event {} {} {short}", event.name, event.generation)
@@ -542,19 +542,19 @@ impl World {
             assert_eq!(error.kind, kind, "{waited:?}");
         }
         match (waited.what, result) {
-            (What::Connect, Ok(Done::Connected)) => self.host.connected = true,
+            (What::Connect, Ok(CallResult::Connected)) => self.host.connected = true,
             (What::Connect, Err(error)) => {
                 assert_eq!(error.kind, ErrorKind::Connect, "{error:?}");
             }
             (What::Execute(index), result) => {
                 self.host.prepared[index].running -= 1;
                 match result {
-                    Ok(Done::Outcome(outcome)) => self.outcome(index, outcome),
+                    Ok(CallResult::Outcome(outcome)) => self.outcome(index, outcome),
                     Err(error) => self.failure(index, error, waited.stopped.is_some()),
                     other => panic!("an execute ends with {other:?}"),
                 }
             }
-            (What::Suggest(input), Ok(Done::Suggestions(page))) => {
+            (What::Suggest(input), Ok(CallResult::Suggestions(page))) => {
                 assert_eq!(page.suggestions.len(), 1);
                 assert_eq!(
                     page.suggestions[0].value,
@@ -571,16 +571,16 @@ impl World {
                     ),
                 "{error:?}"
             ),
-            (What::Reader, Ok(Done::Event(event))) => {
+            (What::Reader, Ok(CallResult::Event(event))) => {
                 let own = self.host.names[&*event.name].own;
                 assert!(own.is_none(), "{event:?} is for its own reader");
                 self.event(event);
             }
-            (What::ReaderOf(name, _), Ok(Done::Event(event))) => {
+            (What::ReaderOf(name, _), Ok(CallResult::Event(event))) => {
                 assert_eq!(*event.name, *name);
                 self.event(event);
             }
-            (What::ReaderOf(name, id), Ok(Done::Over)) => {
+            (What::ReaderOf(name, id), Ok(CallResult::Over)) => {
                 let known = self.host.names[&name].own == Some(id);
                 assert!(!known || self.open_of(&name, true), "{name} is over");
             }
@@ -590,7 +590,7 @@ impl World {
                     "next_event fails with {error:?}"
                 );
             }
-            (What::ClockReader, Ok(Done::ClockEvent(event))) => self.clock_event(event),
+            (What::ClockReader, Ok(CallResult::ClockEvent(event))) => self.clock_event(event),
             (What::ClockReader, Err(error)) => {
                 assert!(
                     waited.stopped.is_some() || self.host.shut_down,

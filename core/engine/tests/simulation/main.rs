@@ -26,7 +26,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
 
-use world::{Counts, World};
+use world::{Stats, World};
 
 const SEEDS: u64 = if cfg!(debug_assertions) { 100 } else { 500 };
 
@@ -38,7 +38,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Runs one seed; a failure is repeated with a trace, and prints its end and the seed.
-fn run(seed: u64, verbose: bool) -> Option<Counts> {
+fn run(seed: u64, verbose: bool) -> Option<Stats> {
     let mut world = World::new(seed, verbose);
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     match result {
@@ -69,7 +69,7 @@ fn whatever_fails_everything_settles() {
     let seeds = number("NERVIX_SIM_SEEDS").unwrap_or(SEEDS);
     let first = number("NERVIX_SIM_FROM").unwrap_or(0);
     let next = AtomicU64::new(first);
-    let total = Mutex::new(Counts::default());
+    let total = Mutex::new(Stats::default());
     let failed = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use nervix_engine::{
-    Call, ConnId, Decision, Delivery, Done, EndpointId, EndpointState, Error, ErrorKind,
+    Call, CallResult, ConnId, Decision, Delivery, EndpointId, EndpointState, Error, ErrorKind,
     OpenRequest, Role, Settlement, SubmissionOutcome, SubmissionResult, Uncertainty,
 };
 use nervix_wire::types::*;
@@ -350,10 +350,10 @@ impl World {
         }
     }
 
-    pub fn endpoint_done(&mut self, what: What, result: Result<Done, Error>, stopped: bool) {
+    pub fn endpoint_done(&mut self, what: What, result: Result<CallResult, Error>, stopped: bool) {
         let excused = stopped || self.host.shut_down;
         match (what, result) {
-            (What::Open(role, name), Ok(Done::Endpoint(id, contract))) => {
+            (What::Open(role, name), Ok(CallResult::Endpoint(id, contract))) => {
                 self.counts.opened += 1;
                 let opened = self.workers.opened.get(&name).copied().unwrap_or(0);
                 self.workers.handles.push(Handle {
@@ -379,7 +379,7 @@ impl World {
                 ) || (error.kind == ErrorKind::Rejected && error.refusal.is_some());
                 assert!(excused || known || rejected_by_request(&error), "{error:?}");
             }
-            (What::Submit(handle, batch), Ok(Done::Submitted(submission))) => {
+            (What::Submit(handle, batch), Ok(CallResult::Submitted(submission))) => {
                 self.counts.submitted += 1;
                 let held = &mut self.workers.handles[handle];
                 let before = held.submissions.insert(submission, batch);
@@ -390,7 +390,7 @@ impl World {
                     "credit exceeded: {pending:?} (P-4)"
                 );
             }
-            (What::Rejoin(handle, submission), Ok(Done::Submission(outcome))) => {
+            (What::Rejoin(handle, submission), Ok(CallResult::Submission(outcome))) => {
                 let held = &mut self.workers.handles[handle];
                 let batch = held
                     .submissions
@@ -403,7 +403,7 @@ impl World {
                 excused || self.workers.handles[handle].freed,
                 "an outcome is lost: {error:?}"
             ),
-            (What::Next(handle), Ok(Done::Delivery(delivery))) => {
+            (What::Next(handle), Ok(CallResult::Delivery(delivery))) => {
                 self.counts.deliveries += 1;
                 let reference = number(&delivery.reference);
                 let identity = number(&delivery.identity);
@@ -454,7 +454,7 @@ impl World {
                     _ => assert!(excused, "{error:?}"),
                 }
             }
-            (What::Settle(_, identity, both), Ok(Done::Settled(settlement))) => {
+            (What::Settle(_, identity, both), Ok(CallResult::Settled(settlement))) => {
                 assert!(
                     matches!(
                         settlement,
@@ -480,7 +480,7 @@ impl World {
                     ),
                 "{error:?}"
             ),
-            (What::Close(_), Ok(Done::Closed)) => {}
+            (What::Close(_), Ok(CallResult::Closed)) => {}
             (What::Close(_), Err(error)) => assert!(excused, "{error:?}"),
             (what, result) => panic!("{what:?} ends with {result:?}"),
         }

@@ -18,7 +18,7 @@ const KEPT_LINES: usize = 3000;
 
 /// How much happened, so that a run says what it was worth.
 #[derive(Debug, Default, Clone)]
-pub struct Counts {
+pub struct Stats {
     pub simulated_seconds: u64,
     pub connections: u64,
     pub frames_to_nodes: u64,
@@ -52,8 +52,8 @@ pub struct Counts {
     pub over: u64,
 }
 
-impl Counts {
-    pub fn add(&mut self, other: &Counts) {
+impl Stats {
+    pub fn add(&mut self, other: &Stats) {
         self.simulated_seconds += other.simulated_seconds;
         self.connections += other.connections;
         self.frames_to_nodes += other.frames_to_nodes;
@@ -161,7 +161,7 @@ pub struct World {
     pub retry_timeout: u64,
     /// How often a connection is cut at all, in percent.
     cuts: f64,
-    pub counts: Counts,
+    pub counts: Stats,
 }
 
 impl World {
@@ -229,7 +229,7 @@ impl World {
             wake_at: None,
             request_timeout,
             retry_timeout,
-            counts: Counts::default(),
+            counts: Stats::default(),
         }
     }
 
@@ -256,7 +256,7 @@ impl World {
         self.agenda.insert((time, self.sequence), what);
     }
 
-    pub fn run(&mut self) -> Counts {
+    pub fn run(&mut self) -> Stats {
         let span = self.rng.within(10, 60) * SEC;
         self.connect();
         self.at(self.now, Happening::Publish);

@@ -9,7 +9,7 @@ use nervix_wire::types::{
     RowBranch, RowField, RowSchema, ScalarFieldType, ScalarType, ServerBody, StringCell,
     SubscriptionHandle, U16Cell, U32Cell, U64Cell, U8Cell,
 };
-use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Form, Frame};
+use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Frame, ProtocolVersion};
 use proptest::prelude::*;
 
 pub(crate) fn scalar(scalar: ScalarType) -> FieldType {
@@ -107,8 +107,9 @@ pub(crate) fn checked(
         generation: 3,
     };
     // This form has every type.
-    let form = Dialect::of(Form::Nxel);
-    let frame = Frame::copy_from(&encode_rows(&handle, &form, key, rows).unwrap()).in_dialect(form);
+    let protocol = Dialect::of(ProtocolVersion::Nxel);
+    let frame =
+        Frame::copy_from(&encode_rows(&handle, &protocol, key, rows).unwrap()).in_dialect(protocol);
     match decode_server(&frame).unwrap().body {
         ServerBody::SubscriptionRows(rows) => rows.check(Arc::new(schema)).unwrap(),
         other => panic!("{other:?}"),

@@ -8,7 +8,7 @@ use arrow_array::Array;
 use nervix_wire::types::RowSchema;
 
 use super::memory::{Memory, Pair, Stream};
-use super::promises::Given;
+use super::promises::PrepareOptions;
 use super::table::Object;
 use super::{Function, Held, Play, Takes, Wish, Wishes, MAY_PANIC};
 use crate::given;
@@ -46,7 +46,7 @@ const AUTHORITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/abi/ca.pem");
 #[derive(Default)]
 pub struct Arguments {
     pub passed: Vec<u64>,
-    pub given: Vec<Given>,
+    pub given: Vec<PrepareOptions>,
     /// Something was passed that no call accepts.
     pub refused: bool,
     /// The calling thread drives a runtime.
@@ -60,7 +60,7 @@ impl Arguments {
     pub fn number(&self, function: &Function, name: &str) -> Option<u64> {
         let at = function.takes.iter().position(|(one, _)| *one == name)?;
         match self.given.get(at) {
-            Some(Given::Number(number)) => Some(*number),
+            Some(PrepareOptions::Number(number)) => Some(*number),
             _ => None,
         }
     }
@@ -69,7 +69,7 @@ impl Arguments {
     pub fn bytes(&self, function: &Function, name: &str) -> Option<&[u8]> {
         let at = function.takes.iter().position(|(one, _)| *one == name)?;
         match self.given.get(at) {
-            Some(Given::Read(memory)) => Some(memory.value()),
+            Some(PrepareOptions::Read(memory)) => Some(memory.value()),
             _ => None,
         }
     }
@@ -146,7 +146,8 @@ impl Play<'_> {
             .takes
             .iter()
             .position(|(_, takes)| matches!(takes, Takes::Handle(Object::Cancel)));
-        let Some(Given::Handle(_, address)) = at.and_then(|at| arguments.given.get(at)) else {
+        let Some(PrepareOptions::Handle(_, address)) = at.and_then(|at| arguments.given.get(at))
+        else {
             return Ok(None);
         };
         let address = *address;
@@ -199,7 +200,7 @@ impl Play<'_> {
                 arguments.complete &= address != 0
                     || (*object == Object::Cancel || *object == Object::ConnectOptions);
                 arguments.passed.push(address);
-                Given::Handle(*object, address)
+                PrepareOptions::Handle(*object, address)
             }
             Takes::Handles(object) => {
                 let count = self.one(u, &[2, 1, 0, 3])?;
@@ -211,13 +212,13 @@ impl Play<'_> {
                 let bytes: Vec<u8> = handles.iter().flat_map(|one| one.to_ne_bytes()).collect();
                 let mut memory = Memory::holding(&bytes, odd);
                 arguments.passed.extend([memory.address(), count]);
-                Given::Read(memory)
+                PrepareOptions::Read(memory)
             }
             Takes::HandleOut(object) => {
                 let mut place = place(self, u, 8)?;
                 arguments.passed.push(place.address());
                 arguments.refused |= place.is_null();
-                Given::Made(*object, place)
+                PrepareOptions::Made(*object, place)
             }
             Takes::Text => {
                 let text = match wish {
@@ -231,7 +232,7 @@ impl Play<'_> {
                     length = u64::MAX - u64::from(u.arbitrary::<u8>()?);
                 }
                 arguments.passed.extend([text.address(), length]);
-                Given::Read(text)
+                PrepareOptions::Read(text)
             }
             Takes::Read(width) => {
                 let bytes = match wish {
@@ -245,7 +246,7 @@ impl Play<'_> {
                 arguments
                     .passed
                     .extend([memory.address(), (memory.value().len() / width) as u64]);
-                Given::Read(memory)
+                PrepareOptions::Read(memory)
             }
             Takes::Fill(width) => {
                 let count = self.room(u, function, name, arguments)?;
@@ -254,14 +255,14 @@ impl Play<'_> {
                     memory = Memory::null();
                 }
                 arguments.passed.extend([memory.address(), count as u64]);
-                Given::Filled(memory)
+                PrepareOptions::Filled(memory)
             }
             Takes::Borrowed => {
                 let (mut pointer, mut length) = (place(self, u, 8)?, place(self, u, 8)?);
                 arguments
                     .passed
                     .extend([pointer.address(), length.address()]);
-                Given::Borrowed(pointer, length)
+                PrepareOptions::Borrowed(pointer, length)
             }
             Takes::Number => {
                 let number = match wish {
@@ -269,7 +270,7 @@ impl Play<'_> {
                     _ => self.number(u, function, name, arguments)?,
                 };
                 arguments.passed.push(number);
-                Given::Number(number)
+                PrepareOptions::Number(number)
             }
             Takes::Optional => {
                 let mut memory = Memory::null();
@@ -277,17 +278,17 @@ impl Play<'_> {
                     memory = Memory::holding(&u.int_in_range(0..=3_u64)?.to_ne_bytes(), odd);
                 }
                 arguments.passed.push(memory.address());
-                Given::Read(memory)
+                PrepareOptions::Read(memory)
             }
             Takes::Place(width) => {
                 let mut place = place(self, u, *width)?;
                 arguments.passed.push(place.address());
-                Given::Place(place)
+                PrepareOptions::Place(place)
             }
             Takes::PlaceOf(values) => {
                 let mut place = place(self, u, 4)?;
                 arguments.passed.push(place.address());
-                Given::PlaceOf(values, place)
+                PrepareOptions::PlaceOf(values, place)
             }
             Takes::Pending => {
                 let capacity = self.one(u, &[4, 0, 1, 100])?;
@@ -298,7 +299,7 @@ impl Play<'_> {
                     resolved.address(),
                     capacity as u64,
                 ]);
-                Given::Pending(submissions, resolved)
+                PrepareOptions::Pending(submissions, resolved)
             }
             // The schema comes first and brings its array.
             Takes::ArrowSchema => {
@@ -307,10 +308,10 @@ impl Play<'_> {
                 arguments
                     .passed
                     .push(if without { 0 } else { pair.schema() });
-                Given::Arrow(pair, !without)
+                PrepareOptions::Arrow(pair, !without)
             }
             Takes::ArrowArray => {
-                let Some(Given::Arrow(pair, _)) = arguments.given.last_mut() else {
+                let Some(PrepareOptions::Arrow(pair, _)) = arguments.given.last_mut() else {
                     unreachable!("a schema comes before its array");
                 };
                 let without = self.wild && u.ratio(1, 30)?;
@@ -318,12 +319,12 @@ impl Play<'_> {
                     .passed
                     .push(if without { 0 } else { pair.array() });
                 arguments.refused |= without;
-                Given::Number(u64::from(!without))
+                PrepareOptions::Number(u64::from(!without))
             }
             Takes::ArrowStream => {
                 let mut stream = Stream::of(self.pair(u)?);
                 arguments.passed.push(stream.address());
-                Given::Stream(stream)
+                PrepareOptions::Stream(stream)
             }
         };
         arguments.given.push(given);
@@ -546,7 +547,7 @@ impl Play<'_> {
 
     /// How many cells the buffers of a call are about.
     fn cells(&self, function: &Function, arguments: &Arguments) -> usize {
-        let Some(Given::Handle(object, address)) = arguments.given.first() else {
+        let Some(PrepareOptions::Handle(object, address)) = arguments.given.first() else {
             return 0;
         };
         let number = |name| arguments.number(function, name);

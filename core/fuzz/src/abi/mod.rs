@@ -405,7 +405,7 @@ impl<'n> Play<'n> {
             self.step("nx_producer_submit", &[]);
             // Functions that never wait only find what has arrived.
             std::thread::sleep(Duration::from_millis(20));
-            self.step("nxx_subscription_arrived", &[]);
+            self.step("nxx_subscription_try_next", &[]);
         }
         if part(6) {
             let input = ("input", Wish::Text(b"SHOW "));
@@ -436,7 +436,7 @@ impl<'n> Play<'n> {
             // A transaction, and perhaps its end, which fails when somebody else was faster.
             2 => {
                 self.command("d", "BEGIN");
-                self.step("nxx_execution_standing", &[]);
+                self.step("nxx_execution_binding", &[]);
                 self.step("nxx_session_domain", &[]);
                 if u.arbitrary()? {
                     self.step("nxx_execution_abandon", &[]);
@@ -757,7 +757,7 @@ const NEVER: &[&str] = &[
     "nxx_outcome_state",
     "nxx_outcome_state_part",
     "nxx_session_progress",
-    "nxx_cancel_goes_on",
+    "nxx_cancel_is_pending",
     "nxx_event_dropped",
     "nxx_event_restoration",
     "nxx_clock_event_restoration",

@@ -6,7 +6,7 @@ use super::table::{Object, FUNCTIONS};
 use super::{count_call, Function, Gives, Held, Play, Takes};
 
 /// What stands behind a parameter.
-pub enum Given {
+pub enum PrepareOptions {
     Handle(Object, u64),
     /// A place for a new handle.
     Made(Object, Memory),
@@ -106,7 +106,7 @@ impl Play<'_> {
     ) -> bool {
         let complete = arguments.complete;
         let owner = match arguments.given.first() {
-            Some(Given::Handle(_, address)) => *address,
+            Some(PrepareOptions::Handle(_, address)) => *address,
             _ => 0,
         };
         let succeeded = match &function.gives {
@@ -122,7 +122,8 @@ impl Play<'_> {
             Gives::OneOf(values) => {
                 let number = result as i32;
                 let known = values.contains(&number);
-                let of_nothing = matches!(arguments.given.first(), Some(Given::Handle(_, 0)));
+                let of_nothing =
+                    matches!(arguments.given.first(), Some(PrepareOptions::Handle(_, 0)));
                 assert!(
                     if of_nothing { number == 0 } else { known },
                     "{} returns {number}",
@@ -160,7 +161,7 @@ impl Play<'_> {
         let mut texts = Vec::new();
         for ((name, _), given) in function.takes.iter().zip(arguments.given) {
             match given {
-                Given::Made(object, place) => {
+                PrepareOptions::Made(object, place) => {
                     assert!(
                         !fails || place.is_untouched(),
                         "{} fails and writes {name}",
@@ -186,14 +187,14 @@ impl Play<'_> {
                         }
                     }
                 }
-                Given::Filled(place) => {
+                PrepareOptions::Filled(place) => {
                     assert!(
                         !fails || place.is_untouched(),
                         "{} fails and writes {name}",
                         function.name
                     );
                 }
-                Given::Borrowed(pointer, length) => {
+                PrepareOptions::Borrowed(pointer, length) => {
                     let untouched = pointer.is_untouched() && length.is_untouched();
                     assert!(
                         !fails || untouched,
@@ -204,8 +205,8 @@ impl Play<'_> {
                         self.borrowed(function, name, owner, pointer.number(), length.number());
                     }
                 }
-                Given::Place(place) => self.written(function, name, &place, fails),
-                Given::PlaceOf(values, place) => {
+                PrepareOptions::Place(place) => self.written(function, name, &place, fails),
+                PrepareOptions::PlaceOf(values, place) => {
                     self.written(function, name, &place, fails || owner == 0);
                     let known = values.contains(&(place.number() as u32 as i32));
                     assert!(
@@ -215,24 +216,24 @@ impl Play<'_> {
                         place.number()
                     );
                 }
-                Given::Pending(submissions, resolved) => {
+                PrepareOptions::Pending(submissions, resolved) => {
                     assert!(!fails || submissions.is_untouched() && resolved.is_untouched());
                 }
-                Given::Arrow(mut pair, _) if fails => {
+                PrepareOptions::Arrow(mut pair, _) if fails => {
                     assert!(pair.is_consumed(), "{} fails and exports", function.name)
                 }
-                Given::Arrow(pair, with_schema) => {
+                PrepareOptions::Arrow(pair, with_schema) => {
                     if let Some(rows) = pair.import(with_schema) {
                         self.rows = Some(rows);
                     }
                 }
                 // It is given up, whether the call succeeds or not.
-                Given::Stream(stream) => {
+                PrepareOptions::Stream(stream) => {
                     assert!(stream.is_consumed(), "a stream is left to the host")
                 }
                 // What is lent may be a part of it.
-                Given::Read(text) => texts.push(text),
-                Given::Handle(..) | Given::Number(_) => {}
+                PrepareOptions::Read(text) => texts.push(text),
+                PrepareOptions::Handle(..) | PrepareOptions::Number(_) => {}
             }
         }
         complete && succeeded
@@ -245,7 +246,7 @@ impl Play<'_> {
             !arguments.foreign || kind == INVALID_ARGUMENT,
             "{name} blocks a thread of a runtime"
         );
-        if let ("nx_session_execute", [_, Given::Handle(_, execution), ..]) =
+        if let ("nx_session_execute", [_, PrepareOptions::Handle(_, execution), ..]) =
             (name, arguments.given.as_slice())
         {
             assert!(

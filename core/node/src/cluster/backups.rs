@@ -8,7 +8,7 @@ use nervix_wire::types::{
     CommandCompleted, CommandDisposition, CommandOutcome, CommandRequest, Fingerprint,
     RequestRejected,
 };
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 use tokio::task::block_in_place;
 
 use super::transactions::leader_redirect;
@@ -218,14 +218,14 @@ impl Cluster {
     /// The archive that was made under a reference, or what answers its download instead.
     pub fn kept_backup(
         &self,
-        (node, form): (usize, Form),
+        (node, protocol): (usize, ProtocolVersion),
         user: &str,
         reference: &str,
     ) -> Result<Arc<Spool>, BackupDownloadPart> {
         let state = self.state.lock();
         // Older servers know no other holder than the leader.
         let holder = state.backups.get(reference).map(|kept| kept.node);
-        let holder = holder.filter(|_| form != Form::Nxsm);
+        let holder = holder.filter(|_| protocol != ProtocolVersion::Nxsm);
         if let Some(holder) = holder.filter(|holder| *holder != node) {
             if let Some(holder) = state.nodes.get(holder).map(endpoints) {
                 let holder = BackupArchiveHolder { holder };

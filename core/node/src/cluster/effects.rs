@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerBody, ServerNotice};
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 use super::{parts_of, Cluster, Parts, Route, RowsPart, State};
 use crate::cluster::clock::Clock;
@@ -81,7 +81,7 @@ impl Cluster {
             error: Some(error),
         });
         for session in self.state.lock().sessions.values() {
-            if session.outbox.dialect.form != Form::Nxsm {
+            if session.outbox.dialect.protocol != ProtocolVersion::Nxsm {
                 session.outbox.say(notice.clone());
             }
         }

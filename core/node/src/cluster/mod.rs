@@ -31,7 +31,7 @@ use nervix_wire::types::{
     SubscriptionType, SuggestOutcome, SuggestRequest, TransactionState, UnsubscribeDisposition,
     UnsubscribeOutcome,
 };
-use nervix_wire::{Dialect, EncodeError, Form};
+use nervix_wire::{Dialect, EncodeError, ProtocolVersion};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -166,7 +166,7 @@ fn invalid(field: &str, message: impl Into<String>) -> RequestRejected {
 impl Cluster {
     /// A cluster whose nodes have these names and addresses, and serve these forms; the first of them leads.
     pub fn new(
-        nodes: Vec<(String, String, Form)>,
+        nodes: Vec<(String, String, ProtocolVersion)>,
         accounts: Vec<Account>,
         lifetimes: Lifetimes,
         frozen: bool,
@@ -184,11 +184,11 @@ impl Cluster {
                 leader: (!nodes.is_empty()).then_some(0),
                 nodes: nodes
                     .into_iter()
-                    .map(|(name, uri, form)| Node {
+                    .map(|(name, uri, protocol)| Node {
                         name,
                         uri,
                         running: true,
-                        dialect: Dialect::of(form),
+                        dialect: Dialect::of(protocol),
                     })
                     .collect(),
                 stopped_leader: None,
@@ -544,14 +544,14 @@ impl Cluster {
     fn run(
         &self,
         state: &mut State,
-        form: Option<Form>,
+        protocol: Option<ProtocolVersion>,
         domain: Option<&str>,
         query: &str,
     ) -> StatementResult {
         let mut status = status(state);
-        if let Some(form) = form {
-            status.form = form;
-            status.finishes = form != Form::Nxsm;
+        if let Some(protocol) = protocol {
+            status.protocol = protocol;
+            status.finishes = protocol != ProtocolVersion::Nxsm;
         }
         let now = Now(state.clock.now());
         let result = state.world.execute(now, &status, domain, query);
@@ -663,7 +663,7 @@ impl Cluster {
         let held = state.transactions.held(session.id);
         let staged = held.and_then(|held| transactions::staged(&state, held, false).ok());
         Ok(staged.as_ref().unwrap_or(&state.world).suggest(
-            session.outbox.dialect.form,
+            session.outbox.dialect.protocol,
             request.domain.as_deref(),
             &request.input,
             cursor,
@@ -690,7 +690,7 @@ impl Cluster {
         session: &Session,
         request: &SubscribeRequest,
     ) -> Subscribed {
-        if let Err(error) = parse_as(&request.statement, session.outbox.dialect.form) {
+        if let Err(error) = parse_as(&request.statement, session.outbox.dialect.protocol) {
             let failure = crate::graph::Failure::from(error);
             return refused(
                 SubscriptionRefusal::InvalidStatement,
@@ -1022,13 +1022,13 @@ fn domains_observed(state: &State) -> ServerBody {
 }
 
 fn status(state: &State) -> ClusterStatus {
-    let newer = |node: &Node| node.dialect.form == Form::Nxel;
+    let newer = |node: &Node| node.dialect.protocol == ProtocolVersion::Nxel;
     let newest = match state.nodes.iter().any(newer) {
-        true => Form::Nxel,
-        false => Form::Nxsm,
+        true => ProtocolVersion::Nxel,
+        false => ProtocolVersion::Nxsm,
     };
     ClusterStatus {
-        form: newest,
+        protocol: newest,
         finishes: false,
         nodes: state
             .nodes

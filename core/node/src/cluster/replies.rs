@@ -255,7 +255,7 @@ mod tests {
     use super::*;
     use crate::cluster::Lifetimes;
     use nervix_wire::types::{CommandDisposition, CommandOutcome};
-    use nervix_wire::{decode_server, Dialect, Form, Frame, Reassembler, FRAME_LIMIT};
+    use nervix_wire::{decode_server, Dialect, Frame, ProtocolVersion, Reassembler, FRAME_LIMIT};
 
     fn reply(message: String) -> ServerMessage {
         let body = ReplyBody::CommandOutcome(CommandOutcome::plain(
@@ -273,7 +273,7 @@ mod tests {
 
     fn frames(message: &ServerMessage, dialect: Dialect) -> Vec<OutFrame> {
         let address = "http://127.0.0.1:1".to_owned();
-        let nodes = vec![("node-1".to_owned(), address, dialect.form)];
+        let nodes = vec![("node-1".to_owned(), address, dialect.protocol)];
         let cluster = Cluster::new(nodes, Vec::new(), Lifetimes::default(), false);
         let session = Session::new(1, 0, "default".to_owned(), dialect);
         reply_frames(&cluster, &session, 9, "CommandOutcome", message)
@@ -282,7 +282,7 @@ mod tests {
     // rule: F-6, F-7
     #[test]
     fn a_reply_above_the_frame_limit_goes_out_in_parts() {
-        for dialect in Form::ALL.map(Dialect::of) {
+        for dialect in ProtocolVersion::ALL.map(Dialect::of) {
             let message = reply("x".repeat(FRAME_LIMIT));
             let mut reassembler = Reassembler::new(9, dialect);
             let frames = frames(&message, dialect);

@@ -7,7 +7,7 @@ use nervix_wire::types::{
     RestoreReport, RestoreStart, RestoreStepKind, RestoreStepOutcome, RestoreStepReport,
     RestoreUploadFailed, RestoreUploadFailure, RestoredDomain, RestoredUsers,
 };
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 use super::archives::ARCHIVE_LIMIT;
 use super::backups::{completed, number};
@@ -110,7 +110,7 @@ fn operations(domain: &DomainBackup) -> Vec<Operation> {
             reference: String::new(),
             statement: statement.clone(),
             operation,
-            form: nervix_wire::Form::default(),
+            protocol: nervix_wire::ProtocolVersion::default(),
         })
     });
     operations.collect()
@@ -380,11 +380,13 @@ impl Cluster {
                 }
             }
             Step::Models(domain) => {
-                let form = super::status(state).form;
+                let protocol = super::status(state).protocol;
                 for archived in &domain.models {
                     // Archives use the `nxsm` statement heads, so that both versions can read them.
                     let statement = match parse(archived) {
-                        Ok(Statement::CreateModel { model, .. }) if form == Form::Nxel => {
+                        Ok(Statement::CreateModel { model, .. })
+                            if protocol == ProtocolVersion::Nxel =>
+                        {
                             format!("CREATE {model:#};")
                         }
                         _ => archived.clone(),

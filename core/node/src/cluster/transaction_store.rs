@@ -8,7 +8,7 @@ use nervix_wire::types::{
     TransactionOperation, TransactionOperationAdmission, TransactionPreviewIdentity,
     TransactionState, TransactionStatus,
 };
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 use serde_json::{json, Value};
 
 use crate::cluster::impact::{self, report};
@@ -24,7 +24,7 @@ pub struct Operation {
     pub statement: String,
     pub operation: TransactionOperation,
     /// The protocol version of the session that appended it.
-    pub form: Form,
+    pub protocol: ProtocolVersion,
 }
 
 impl Operation {

@@ -323,7 +323,7 @@ impl Cluster {
             Act::Read => self.run_for(state, work, text),
             Act::Operation(operation)
                 if state.transactions.held(work.session.id).is_some()
-                    && compat::has_operation(work.session.outbox.dialect.form, &operation) =>
+                    && compat::has_operation(work.session.outbox.dialect.protocol, &operation) =>
             {
                 self.append(state, work, text, operation)
             }
@@ -340,9 +340,9 @@ impl Cluster {
     }
 
     fn run_for(&self, state: &mut State, work: &Work<'_>, text: &str) -> Step {
-        let form = Some(work.session.outbox.dialect.form);
+        let protocol = Some(work.session.outbox.dialect.protocol);
         let domain = work.request.domain.as_deref();
-        self.run(state, form, domain, text).into()
+        self.run(state, protocol, domain, text).into()
     }
 
     /// Runs a statement that no transaction is held for.
@@ -428,7 +428,7 @@ impl Cluster {
             reference: work.request.execution_reference.clone(),
             statement: text.to_owned(),
             operation,
-            form: work.session.outbox.dialect.form,
+            protocol: work.session.outbox.dialect.protocol,
         };
         let mut world = match staged(state, transaction, !operation.changes_model()) {
             Ok(world) => world,
@@ -484,7 +484,7 @@ impl Cluster {
             for operation in step {
                 self.run(
                     state,
-                    Some(operation.form),
+                    Some(operation.protocol),
                     Some(&domain),
                     &operation.statement,
                 );
@@ -639,7 +639,7 @@ impl Cluster {
 
 /// Refuses a statement that no transaction can hold.
 fn not_queued(work: &Work<'_>, text: &str) -> Step {
-    if let Err(error) = parse_as(text, work.session.outbox.dialect.form) {
+    if let Err(error) = parse_as(text, work.session.outbox.dialect.protocol) {
         let Failure {
             message,
             diagnostics,
@@ -659,7 +659,7 @@ fn not_queued(work: &Work<'_>, text: &str) -> Step {
 /// Runs one operation in a copy of the world, without checking the graph as a whole.
 fn stage(state: &State, world: &mut World, domain: &str, operation: &Operation) -> StatementResult {
     let status = ClusterStatus {
-        form: operation.form,
+        protocol: operation.protocol,
         ..status(state)
     };
     world.begin_run(domain);

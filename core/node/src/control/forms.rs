@@ -4,7 +4,7 @@ use nervix_wire::types::{
     ErrorClass, ModelKind, NodeRef, NoticeError, NoticeKind, NoticeLevel, ServerBody, ServerNotice,
     SubscriptionRefusal,
 };
-use nervix_wire::{Form, Limits};
+use nervix_wire::{Limits, ProtocolVersion};
 use serde_json::json;
 
 use super::calls::member;
@@ -18,7 +18,7 @@ impl Control {
     pub(super) fn limits(&self, fields: &mut Fields) -> Read<'_> {
         let node = self.node_named(&fields.required::<String>("node")?)?;
         let mut dialect = self.cluster.dialect(node);
-        if dialect.form == Form::Nxsm {
+        if dialect.protocol == ProtocolVersion::Nxsm {
             let message = "a node that serves nxsm has fixed limits".to_owned();
             return Err(Problem::Bad(message));
         }

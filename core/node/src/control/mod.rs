@@ -187,7 +187,7 @@ struct SilenceBody {
 struct NodeBody {
     node: String,
     state: String,
-    form: Option<String>,
+    protocol: Option<String>,
 }
 
 impl Control {
@@ -485,10 +485,14 @@ impl Control {
     // ---- nodes
 
     async fn node(&self, mut fields: Fields) -> Done {
-        let NodeBody { node, state, form } = fields.parse()?;
+        let NodeBody {
+            node,
+            state,
+            protocol,
+        } = fields.parse()?;
         let node = self.node_named(&node)?;
-        let form = form.as_deref().map(config::form).transpose()?;
-        if form.is_some() && state != "running" {
+        let protocol = protocol.as_deref().map(config::protocol).transpose()?;
+        if protocol.is_some() && state != "running" {
             return Err(Problem::Bad(
                 "a node takes a `form` when it starts".to_owned(),
             ));
@@ -500,8 +504,8 @@ impl Control {
                 self.server.close_connections(node).await;
             }
             "running" => {
-                if let Some(form) = form {
-                    self.cluster.set_dialect(node, Dialect::of(form));
+                if let Some(protocol) = protocol {
+                    self.cluster.set_dialect(node, Dialect::of(protocol));
                 }
                 self.listen(node, Listening::Serve).await?;
                 self.cluster.set_running(node, true);

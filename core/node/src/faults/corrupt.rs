@@ -11,7 +11,7 @@ use nervix_wire::types::{
     ServerNotice, SubscribeDisposition, SubscribeOutcome, SubscriptionDeliveryLost,
     SubscriptionHandle, SubscriptionOpened, SubscriptionType, TransferPart,
 };
-use nervix_wire::{Dialect, Form};
+use nervix_wire::{Dialect, ProtocolVersion};
 
 macro_rules! named {
     ($(#[$about:meta])* $type:ident { $($variant:ident = $name:literal),+ $(,)? }) => {
@@ -149,9 +149,9 @@ pub fn corrupt(kind: &str, frame: &Bytes, corruption: Corruption, dialect: &Dial
 fn substitute(corruption: Corruption, dialect: &Dialect) -> Vec<u8> {
     let encode = |body| encode(body, dialect);
     let mut notice = encode(notice("notice"));
-    let message = match dialect.form {
-        Form::Nxsm => 1,
-        Form::Nxel => 2,
+    let message = match dialect.protocol {
+        ProtocolVersion::Nxsm => 1,
+        ProtocolVersion::Nxel => 2,
     };
     match corruption {
         Corruption::ReplyTag | Corruption::DispositionTag => {
@@ -330,7 +330,7 @@ fn finish(mut builder: FlatBufferBuilder<'_>, tag: u8, body: Table, dialect: &Di
         &mut builder,
         &[(0, Value::Byte(tag)), (1, Value::Table(body))],
     );
-    builder.finish(message, Some(dialect.form.identifier()));
+    builder.finish(message, Some(dialect.protocol.identifier()));
     builder.finished_data().to_vec()
 }
 
@@ -500,7 +500,7 @@ mod tests {
     // rule: F-3, F-4
     #[test]
     fn every_spoiled_frame_is_a_violation_whatever_it_was_made_from() {
-        for dialect in Form::ALL.map(Dialect::of) {
+        for dialect in ProtocolVersion::ALL.map(Dialect::of) {
             let received = |frame: &[u8]| Frame::copy_from(frame).in_dialect(dialect);
             let notice = Bytes::from(encode(notice("something"), &dialect));
             for (kind, frame) in [
@@ -519,7 +519,7 @@ mod tests {
     // rule: F-7
     #[test]
     fn every_bad_sequence_of_parts_is_refused() {
-        for dialect in Form::ALL.map(Dialect::of) {
+        for dialect in ProtocolVersion::ALL.map(Dialect::of) {
             let frame = outcome(&dialect);
             for (name, defect) in BadParts::ALL {
                 let mut reassembler = Reassembler::new(3, dialect);

@@ -3,7 +3,7 @@
 use nervix_wire::types::{
     DomainStatus, ProducerEndReason, ResourceDescription, StateInspection, SubscriptionEndReason,
 };
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 use super::domain::Domain;
 use super::effects::Effect;
@@ -127,7 +127,7 @@ fn run(
     selected: Option<&str>,
     query: &str,
 ) -> Result<Done, Failure> {
-    match parse_as(query, cluster.form)? {
+    match parse_as(query, cluster.protocol)? {
         Statement::Use { .. } => Err(Failure::new(
             "USE is no command: put the domain into the requests that need it",
         )),
@@ -289,9 +289,9 @@ fn in_domain(
         }
         Statement::ShowCreate { kind, name } => {
             let model = domain.catalog.find(kind, &name)?;
-            Ok(Done::says(match cluster.form {
-                Form::Nxsm => format!("CREATE {model:2};"),
-                Form::Nxel => format!("CREATE {model:#2};"),
+            Ok(Done::says(match cluster.protocol {
+                ProtocolVersion::Nxsm => format!("CREATE {model:2};"),
+                ProtocolVersion::Nxel => format!("CREATE {model:#2};"),
             }))
         }
         Statement::ShowState(show) => {

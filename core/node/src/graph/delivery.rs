@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use nervix_wire::types::{CellValue, RowBranch, RowSchema, RowsSkippedCause, SubscriptionHandle};
-use nervix_wire::{Dialect, EncodeError, Form};
+use nervix_wire::{Dialect, EncodeError, ProtocolVersion};
 
 use super::branch::{self, Group};
 use super::catalog::RelayView;
@@ -354,7 +354,7 @@ impl Cutter<'_> {
             generation: u64::MAX,
         };
         payload
-            .encode(&widest, &Dialect::of(Form::Nxel))
+            .encode(&widest, &Dialect::of(ProtocolVersion::Nxel))
             .map(|_| ())
     }
 

@@ -47,7 +47,7 @@ use nervix_wire::types::{
     Diagnostic, DomainInfo, ResourceDescription, RowSchema, StateInspection, SubscriptionEndReason,
     SubscriptionRefusal, SuggestOutcome,
 };
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 pub use delivery::{Delivery, Published, RowsPayload};
 pub use effects::Effect;
@@ -69,7 +69,7 @@ use expr::{Context, Scope};
 #[derive(Debug, Clone, Default)]
 pub struct ClusterStatus {
     /// Whose types there are, and whose words SHOW CREATE answers in.
-    pub form: Form,
+    pub protocol: ProtocolVersion,
     /// Whether a domain that stops finishes what is in motion.
     pub finishes: bool,
     pub nodes: Vec<NodeStatus>,
@@ -331,14 +331,22 @@ impl World {
     /// Completions at a byte offset of `input`; `page_size` 1 to 100.
     pub fn suggest(
         &self,
-        form: Form,
+        protocol: ProtocolVersion,
         domain: Option<&str>,
         input: &str,
         cursor: usize,
         page_size: usize,
         continuation: Option<&str>,
     ) -> SuggestOutcome {
-        suggest::suggest(self, form, domain, input, cursor, page_size, continuation)
+        suggest::suggest(
+            self,
+            protocol,
+            domain,
+            input,
+            cursor,
+            page_size,
+            continuation,
+        )
     }
 }
 

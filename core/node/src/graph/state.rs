@@ -12,7 +12,7 @@ use nervix_wire::types::{
     StateInspectionResult, StateInspectionSection, StateInspectionStage, StateInspectionUnit,
     StateRowFrame, StateWatermarkColumns,
 };
-use nervix_wire::{Dialect, Form};
+use nervix_wire::{Dialect, ProtocolVersion};
 use serde_json::{json, Map, Value};
 
 use super::arrays::ScalarBuilder;
@@ -330,7 +330,8 @@ fn shown_row(view: &RelayView<'_>, kept: &Kept) -> Option<ShownRow> {
             cells: of(&mut cells.into_iter().chain([time.clone(), time])),
         }],
     };
-    let frame = nervix_wire::encode_state_rows_in(&batch, &Dialect::of(Form::Nxel)).ok()?;
+    let frame =
+        nervix_wire::encode_state_rows_in(&batch, &Dialect::of(ProtocolVersion::Nxel)).ok()?;
     let text = json!({ "branch": branch, "fields": fields }).to_string();
     Some(ShownRow { frame, text })
 }

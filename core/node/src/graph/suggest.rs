@@ -1,7 +1,7 @@
 //! Completion: what the parser expects at the cursor, with the names that exist filled in.
 
 use nervix_wire::types::{SuggestOutcome, Suggestion, SuggestionKind, SuggestionStatus, TextEdit};
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 use super::World;
 use crate::plexus::ast::Kind;
@@ -22,7 +22,7 @@ fn is_word(c: char) -> bool {
 /// One page of completions; a continuation is the number of suggestions before it and what they were made of.
 pub fn suggest(
     world: &World,
-    form: Form,
+    protocol: ProtocolVersion,
     domain: Option<&str>,
     input: &str,
     cursor: usize,
@@ -38,7 +38,7 @@ pub fn suggest(
     let (Some(settled), Some(typed)) = (before.get(..start), before.get(start..)) else {
         return outcome(SuggestionStatus::LookupFailed);
     };
-    let expected = expected_at_end(settled, form);
+    let expected = expected_at_end(settled, protocol);
     let needs_domain =
         |expected: &Expected| matches!(expected, Expected::Existing(kind) if *kind != Kind::Domain);
     let selected = domain.and_then(|name| world.domains.get(name));

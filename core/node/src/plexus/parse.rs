@@ -5,7 +5,7 @@ mod expression;
 
 use std::collections::BTreeSet;
 
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 use super::ast::{
     AckMode, Assignment, BackupScope, Branch, Branches, Branching, Cut, DeliveryMode, Emitter,
@@ -71,9 +71,9 @@ pub struct Located {
 }
 
 /// Parses exactly one statement as a server of this protocol version does.
-pub fn parse_as(text: &str, form: Form) -> Parsed<Statement> {
+pub fn parse_as(text: &str, protocol: ProtocolVersion) -> Parsed<Statement> {
     let mut parser = Parser::new(text)?;
-    parser.form = Some(form);
+    parser.protocol = Some(protocol);
     only_statement(parser.script()?)
 }
 
@@ -106,11 +106,11 @@ pub fn parse_script(text: &str) -> Parsed<Vec<Located>> {
 
 /// What may come at the end of an unfinished text whose last word is complete. Empty where the text before is wrong, and
 /// inside of a text that is not closed yet.
-pub fn expected_at_end(text: &str, form: Form) -> Vec<Expected> {
+pub fn expected_at_end(text: &str, protocol: ProtocolVersion) -> Vec<Expected> {
     let Ok(mut parser) = Parser::new(text) else {
         return Vec::new();
     };
-    parser.form = Some(form);
+    parser.protocol = Some(protocol);
     // Whatever it came to: a text that ends too early is what completion is for.
     let _ = parser.script();
     if parser.expected_at == parser.tokens.len() {
@@ -128,7 +128,7 @@ struct Parser<'a> {
     expected_at: usize,
     depth: usize,
     /// The protocol version whose grammar applies. None accepts both.
-    form: Option<Form>,
+    protocol: Option<ProtocolVersion>,
 }
 
 impl<'a> Parser<'a> {
@@ -143,7 +143,7 @@ impl<'a> Parser<'a> {
             expected: Vec::new(),
             expected_at: 0,
             depth: 0,
-            form: None,
+            protocol: None,
         })
     }
 
@@ -327,28 +327,29 @@ impl<'a> Parser<'a> {
         Err(SyntaxError::new(message, self.since(start)))
     }
 
-    /// Refuses the tokens taken since `start` unless the grammar is that of `form`.
-    fn require(&self, form: Form, start: usize) -> Parsed<()> {
-        let Some(own) = self.form.filter(|own| *own != form) else {
+    /// Refuses the tokens taken since `start` unless the grammar is that of `protocol`.
+    fn require(&self, protocol: ProtocolVersion, start: usize) -> Parsed<()> {
+        let Some(own) = self.protocol.filter(|own| *own != protocol) else {
             return Ok(());
         };
-        let [own, form] = [own, form].map(|form| form.identifier().to_ascii_lowercase());
+        let [own, protocol] =
+            [own, protocol].map(|protocol| protocol.identifier().to_ascii_lowercase());
         let found = self.source(self.since(start));
         self.refuse(
-            format!("`{found}` needs protocol version {form}, but this server speaks {own}"),
+            format!("`{found}` needs protocol version {protocol}, but this server speaks {own}"),
             start,
         )
     }
 
     /// Takes words that only one protocol version has.
-    fn take_versioned(&mut self, words: &'static str, form: Form) -> Parsed<bool> {
-        if self.form.unwrap_or(Form::Nxel) == form {
+    fn take_versioned(&mut self, words: &'static str, protocol: ProtocolVersion) -> Parsed<bool> {
+        if self.protocol.unwrap_or(ProtocolVersion::Nxel) == protocol {
             self.note(Expected::Keyword(words));
         }
         let start = self.start();
         let found = self.take_new(words);
         if found {
-            self.require(form, start)?;
+            self.require(protocol, start)?;
         }
         Ok(found)
     }
@@ -649,18 +650,18 @@ impl<'a> Parser<'a> {
             Model::Branch(self.parametrizer()?)
         } else if self.take_keyword("RELAY") {
             Model::Relay(self.relay()?)
-        } else if self.take_versioned("CLIENT PRODUCER INGESTOR", Form::Nxel)? {
-            Model::Ingestor(Box::new(self.ingestor(Form::Nxel)?))
-        } else if self.take_versioned("CLIENT CONSUMER EMITTER", Form::Nxel)? {
-            Model::Emitter(Box::new(self.emitter(Form::Nxel, true)?))
-        } else if self.take_versioned("INGESTOR", Form::Nxsm)? {
-            Model::Ingestor(Box::new(self.ingestor(Form::Nxsm)?))
-        } else if self.take_versioned("DETACHED EMITTER", Form::Nxsm)? {
-            Model::Emitter(Box::new(self.emitter(Form::Nxsm, false)?))
-        } else if self.take_versioned("EMITTER", Form::Nxsm)?
-            || self.take_versioned("ATTACHED EMITTER", Form::Nxsm)?
+        } else if self.take_versioned("CLIENT PRODUCER INGESTOR", ProtocolVersion::Nxel)? {
+            Model::Ingestor(Box::new(self.ingestor(ProtocolVersion::Nxel)?))
+        } else if self.take_versioned("CLIENT CONSUMER EMITTER", ProtocolVersion::Nxel)? {
+            Model::Emitter(Box::new(self.emitter(ProtocolVersion::Nxel, true)?))
+        } else if self.take_versioned("INGESTOR", ProtocolVersion::Nxsm)? {
+            Model::Ingestor(Box::new(self.ingestor(ProtocolVersion::Nxsm)?))
+        } else if self.take_versioned("DETACHED EMITTER", ProtocolVersion::Nxsm)? {
+            Model::Emitter(Box::new(self.emitter(ProtocolVersion::Nxsm, false)?))
+        } else if self.take_versioned("EMITTER", ProtocolVersion::Nxsm)?
+            || self.take_versioned("ATTACHED EMITTER", ProtocolVersion::Nxsm)?
         {
-            Model::Emitter(Box::new(self.emitter(Form::Nxsm, true)?))
+            Model::Emitter(Box::new(self.emitter(ProtocolVersion::Nxsm, true)?))
         } else if self.take_keyword("RESOURCE") {
             Model::Resource(self.new_name()?)
         } else if !if_not_exists && self.take_keyword("SUBSCRIPTION") {
@@ -697,7 +698,7 @@ impl<'a> Parser<'a> {
     /// Checks an optional LABELS clause against a server's default bounds. Labels are not stored.
     fn labels(&mut self) -> Parsed<()> {
         let start = self.start();
-        if !self.take_versioned("LABELS", Form::Nxel)? {
+        if !self.take_versioned("LABELS", ProtocolVersion::Nxel)? {
             return Ok(());
         }
         self.expect_symbol(Symbol::OpenBrace)?;
@@ -731,8 +732,8 @@ impl<'a> Parser<'a> {
     }
 
     fn take_parametrizer(&mut self) -> Parsed<bool> {
-        Ok(self.take_versioned("PARAMETRIZER", Form::Nxel)?
-            || self.take_versioned("BRANCH", Form::Nxsm)?)
+        Ok(self.take_versioned("PARAMETRIZER", ProtocolVersion::Nxel)?
+            || self.take_versioned("BRANCH", ProtocolVersion::Nxsm)?)
     }
 
     fn parametrizer(&mut self) -> Parsed<Branch> {
@@ -748,7 +749,7 @@ impl<'a> Parser<'a> {
             inherits_partitions: false,
             max_instances: None,
         };
-        if self.take_versioned("PARTITIONS", Form::Nxel)? {
+        if self.take_versioned("PARTITIONS", ProtocolVersion::Nxel)? {
             if !self.is_word_at(self.at, "INHERITED") {
                 branch.partitions = Some(self.count()?);
             }
@@ -841,7 +842,7 @@ impl<'a> Parser<'a> {
         match scalars.find(|scalar| self.take_keyword(scalar.keyword())) {
             Some(scalar) => {
                 if scalar == Scalar::Duration {
-                    self.require(Form::Nxel, start)?;
+                    self.require(ProtocolVersion::Nxel, start)?;
                 }
                 Ok(FieldType::Scalar(scalar))
             }
@@ -927,15 +928,15 @@ impl<'a> Parser<'a> {
     }
 
     /// `CLIENT SCHEMA s`. On newer servers the statement began with CLIENT.
-    fn client_schema(&mut self, head: Form) -> Parsed<Name> {
-        if head == Form::Nxsm {
+    fn client_schema(&mut self, head: ProtocolVersion) -> Parsed<Name> {
+        if head == ProtocolVersion::Nxsm {
             self.expect_keyword("CLIENT")?;
         }
         self.expect_keyword("SCHEMA")?;
         self.existing(Kind::Schema)
     }
 
-    fn ingestor(&mut self, head: Form) -> Parsed<Ingestor> {
+    fn ingestor(&mut self, head: ProtocolVersion) -> Parsed<Ingestor> {
         let name = self.new_name()?;
         self.expect_keyword("FROM")?;
         let schema = self.client_schema(head)?;
@@ -988,7 +989,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn emitter(&mut self, head: Form, mut attached: bool) -> Parsed<Emitter> {
+    fn emitter(&mut self, head: ProtocolVersion, mut attached: bool) -> Parsed<Emitter> {
         let name = self.new_name()?;
         self.expect_keyword("FROM")?;
         let relays = self.list(|parser| parser.existing(Kind::Relay))?;
@@ -996,7 +997,7 @@ impl<'a> Parser<'a> {
         if self.take_new("WHERE") {
             return self.refuse(absent::message("WHERE on an input"), start);
         }
-        if head == Form::Nxel {
+        if head == ProtocolVersion::Nxel {
             attached = self.take_keyword("ATTACHED") || !self.take_keyword("DETACHED");
         }
         self.expect_keyword("TO")?;

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 use proptest::prelude::*;
 
 use super::ast::{
@@ -231,7 +231,7 @@ fn each_protocol_version_accepts_only_its_own_heads() {
             format!("CREATE DETACHED EMITTER e FROM r TO CLIENT SCHEMA s {MODE} INHERIT ALL BATCH MAX MESSAGES 1 MAX SIZE 1KiB {ERRORS}"),
         ),
     ] {
-        assert_eq!(parse_as(&newer, Form::Nxel).unwrap(), parse_as(&older, Form::Nxsm).unwrap()); assert!(parse_as(&newer, Form::Nxsm).is_err(), "{newer}"); assert!(parse_as(&older, Form::Nxel).is_err(), "{older}");
+        assert_eq!(parse_as(&newer, ProtocolVersion::Nxel).unwrap(), parse_as(&older, ProtocolVersion::Nxsm).unwrap()); assert!(parse_as(&newer, ProtocolVersion::Nxsm).is_err(), "{newer}"); assert!(parse_as(&older, ProtocolVersion::Nxel).is_err(), "{older}");
     }
 }
 
@@ -259,8 +259,12 @@ fn labels_are_checked() {
         ("{ 'a' = 1 }", false),
     ] {
         let text = format!("CREATE SCHEMA s (a U8) LABELS {labels}");
-        assert_eq!(parse_as(&text, Form::Nxel).is_ok(), valid, "{labels}");
-        assert!(parse_as(&text, Form::Nxsm).is_err(), "{labels}");
+        assert_eq!(
+            parse_as(&text, ProtocolVersion::Nxel).is_ok(),
+            valid,
+            "{labels}"
+        );
+        assert!(parse_as(&text, ProtocolVersion::Nxsm).is_err(), "{labels}");
     }
 }
 
@@ -455,7 +459,7 @@ fn quantities_print_in_their_largest_exact_unit() {
 
 #[test]
 fn completion_knows_what_may_come() {
-    let after_create = expected_at_end("CREATE ", nervix_wire::Form::Nxel);
+    let after_create = expected_at_end("CREATE ", nervix_wire::ProtocolVersion::Nxel);
     for keyword in ["SCHEMA", "RELAY", "SUBSCRIPTION", "PACED", "IF"] {
         assert!(
             after_create.contains(&Expected::Keyword(keyword)),
@@ -463,10 +467,13 @@ fn completion_knows_what_may_come() {
         );
     }
     assert_eq!(
-        expected_at_end("STOP; USE ", nervix_wire::Form::Nxel),
+        expected_at_end("STOP; USE ", nervix_wire::ProtocolVersion::Nxel),
         [Expected::Existing(super::ast::Kind::Domain)]
     );
-    let after_relay = expected_at_end("CREATE SUBSCRIPTION n TO r ", nervix_wire::Form::Nxel);
+    let after_relay = expected_at_end(
+        "CREATE SUBSCRIPTION n TO r ",
+        nervix_wire::ProtocolVersion::Nxel,
+    );
     for keyword in ["BLOCKING", "DROPPING", "BATCH", "WHERE"] {
         assert!(
             after_relay.contains(&Expected::Keyword(keyword)),
@@ -475,10 +482,16 @@ fn completion_knows_what_may_come() {
     }
     assert!(after_relay.contains(&Expected::End));
     assert_eq!(
-        expected_at_end("UPLOAD RESOURCE x VERSION 'half", nervix_wire::Form::Nxel),
+        expected_at_end(
+            "UPLOAD RESOURCE x VERSION 'half",
+            nervix_wire::ProtocolVersion::Nxel
+        ),
         []
     );
-    assert_eq!(expected_at_end("NONSENSE ", nervix_wire::Form::Nxel), []);
+    assert_eq!(
+        expected_at_end("NONSENSE ", nervix_wire::ProtocolVersion::Nxel),
+        []
+    );
 }
 
 // ---- whatever is printed reads as what it was

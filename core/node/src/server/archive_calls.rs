@@ -350,7 +350,7 @@ impl Call {
         counts.frame(Direction::In, "BackupDownloadRequest");
         self.execution(When::Before).await?;
         let reference = request.execution_reference.as_str();
-        let place = (self.node, self.dialect.form);
+        let place = (self.node, self.dialect.protocol);
         let archive = match self.cluster.kept_backup(place, &self.user, reference) {
             Ok(archive) => archive,
             Err(refusal) => return self.send_part(refusal).await,

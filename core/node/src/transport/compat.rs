@@ -5,11 +5,11 @@ use nervix_wire::types::{
     DomainClockAttachDisposition, DomainInfo, DomainStatus, ReplyBody, ServerBody, ServerMessage,
     SubscribeDisposition, TransactionOperation, UploadDisposition, UploadFailure,
 };
-use nervix_wire::{Dialect, Form};
+use nervix_wire::{Dialect, ProtocolVersion};
 
 /// The message of a body, in the words that the dialect has.
 pub fn message(mut body: ServerBody, dialect: &Dialect) -> ServerMessage {
-    if dialect.form == Form::Nxsm {
+    if dialect.protocol == ProtocolVersion::Nxsm {
         match &mut body {
             ServerBody::DomainsObserved(observed) => say_domains(&mut observed.domains),
             ServerBody::Reply(reply) => say_reply(&mut reply.body),
@@ -45,8 +45,8 @@ fn say_reply(body: &mut ReplyBody) {
 }
 
 /// Whether a transaction may hold this operation: domains are started and stopped outside of one since the newer form.
-pub fn has_operation(form: Form, operation: &TransactionOperation) -> bool {
-    form == Form::Nxsm
+pub fn has_operation(protocol: ProtocolVersion, operation: &TransactionOperation) -> bool {
+    protocol == ProtocolVersion::Nxsm
         || !matches!(
             operation,
             TransactionOperation::StartDomainOperation(_)
@@ -56,7 +56,8 @@ pub fn has_operation(form: Form, operation: &TransactionOperation) -> bool {
 
 /// The same for what an upload comes to.
 pub fn upload(mut disposition: UploadDisposition, dialect: &Dialect) -> UploadDisposition {
-    if let (Form::Nxsm, UploadDisposition::UploadFailed(failed)) = (dialect.form, &mut disposition)
+    if let (ProtocolVersion::Nxsm, UploadDisposition::UploadFailed(failed)) =
+        (dialect.protocol, &mut disposition)
     {
         if failed.failure == UploadFailure::IdentityConflict {
             failed.failure = UploadFailure::InstallationFailed;

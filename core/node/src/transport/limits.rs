@@ -2,7 +2,7 @@
 //! know what a call is for.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use nervix_wire::{Dialect, Form, Limits};
+use nervix_wire::{Dialect, Limits, ProtocolVersion};
 
 use crate::transport::grpc::{self, Status};
 
@@ -44,7 +44,7 @@ impl Damage {
 /// Puts the limits of a dialect into the headers of a response.
 pub fn announce(headers: &mut HeaderMap, dialect: &Dialect, damage: Option<Damage>) {
     let silent = match damage {
-        None => dialect.form == Form::Nxsm,
+        None => dialect.protocol == ProtocolVersion::Nxsm,
         Some(damage) => damage == Damage::None,
     };
     if silent {
@@ -77,7 +77,7 @@ pub fn refuse_offer(
     dialect: &Dialect,
     damage: Option<Damage>,
 ) -> Option<Response<()>> {
-    if dialect.form == Form::Nxsm {
+    if dialect.protocol == ProtocolVersion::Nxsm {
         return None;
     }
     let values = |key: &str| {
@@ -115,26 +115,26 @@ mod tests {
     #[test]
     fn only_the_newer_form_announces_limits_unless_a_test_wants_otherwise() {
         let limits = Some(Limits::default());
-        for (form, damage, read) in [
-            (Form::Nxsm, None, Some(None)),
-            (Form::Nxel, None, Some(limits)),
-            (Form::Nxsm, Some(Damage::All), Some(limits)),
-            (Form::Nxel, Some(Damage::None), Some(None)),
-            (Form::Nxel, Some(Damage::Missing), None),
-            (Form::Nxel, Some(Damage::Repeated), None),
-            (Form::Nxel, Some(Damage::Malformed), None),
-            (Form::Nxsm, Some(Damage::Inconsistent), None),
+        for (protocol, damage, read) in [
+            (ProtocolVersion::Nxsm, None, Some(None)),
+            (ProtocolVersion::Nxel, None, Some(limits)),
+            (ProtocolVersion::Nxsm, Some(Damage::All), Some(limits)),
+            (ProtocolVersion::Nxel, Some(Damage::None), Some(None)),
+            (ProtocolVersion::Nxel, Some(Damage::Missing), None),
+            (ProtocolVersion::Nxel, Some(Damage::Repeated), None),
+            (ProtocolVersion::Nxel, Some(Damage::Malformed), None),
+            (ProtocolVersion::Nxsm, Some(Damage::Inconsistent), None),
         ] {
             let mut headers = HeaderMap::new();
-            announce(&mut headers, &Dialect::of(form), damage);
-            assert_eq!(announced(&headers).ok(), read, "{form:?} {damage:?}");
+            announce(&mut headers, &Dialect::of(protocol), damage);
+            assert_eq!(announced(&headers).ok(), read, "{protocol:?} {damage:?}");
         }
     }
 
     // rule: F-10
     #[test]
     fn an_offer_is_served_when_it_is_what_the_node_has() {
-        let today = Dialect::of(Form::Nxel);
+        let today = Dialect::of(ProtocolVersion::Nxel);
         let mut offer = HeaderMap::new();
         assert!(refuse_offer(&offer, &Dialect::default(), None).is_none());
         let status = |offer: &HeaderMap| {

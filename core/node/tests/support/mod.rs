@@ -25,7 +25,7 @@ use nervix_wire::types::{
     ClientMessage, ClientRequest, CommandOutcome, CommandRequest, Reply, ReplyBody, ServerBody,
     SubscribeDisposition, SubscribeRequest, SubscriptionOpened, SubscriptionType,
 };
-use nervix_wire::{decode_server, encode_client_in, Dialect, Form, Frame, Limits};
+use nervix_wire::{decode_server, encode_client_in, Dialect, Frame, Limits, ProtocolVersion};
 use serde_json::{json, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -49,7 +49,7 @@ impl Node {
     pub async fn start(arguments: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_nervix-loopback"))
             .args(["--listen", "127.0.0.1:0", "--exit-with-parent"])
-            .args(["--form", FORM])
+            .args(["--protocol", FORM])
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -61,7 +61,7 @@ impl Node {
         let line = serde_json::from_str(&line).unwrap();
         let chosen = arguments
             .iter()
-            .skip_while(|argument| **argument != "--form")
+            .skip_while(|argument| **argument != "--protocol")
             .nth(1);
         let nxel = chosen.unwrap_or(&FORM).contains("nxel");
         Self { child, line, nxel }
@@ -335,8 +335,8 @@ impl Session {
             }
             assert_eq!(response.status(), 200);
             if let Ok(Some(limits)) = self.limits() {
-                let form = Form::Nxel;
-                self.dialect = Dialect { form, limits };
+                let protocol = ProtocolVersion::Nxel;
+                self.dialect = Dialect { protocol, limits };
             }
             self.replies = Replies::Begun(response.into_body());
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use nervix_wire::types::*;
-use nervix_wire::{decode_server, CheckedRows, Dialect, Form, Frame, Part};
+use nervix_wire::{decode_server, CheckedRows, Dialect, Frame, Part, ProtocolVersion};
 
 use super::Message;
 
@@ -682,7 +682,8 @@ fn frames_of_flatc_in_the_newer_form_are_read_as_their_texts_say() {
         ("progress", reply(8, ReplyBody::RequestProgress)),
     ];
     for (name, expected) in expected {
-        let frame = frame("nxel/server_message", name).in_dialect(Dialect::of(Form::Nxel));
+        let frame =
+            frame("nxel/server_message", name).in_dialect(Dialect::of(ProtocolVersion::Nxel));
         assert_eq!(
             Message::decode("ServerMessage", &frame),
             Ok(expected),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use nervix_wire::types::*;
-use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Form, Frame, Part};
+use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Frame, Part, ProtocolVersion};
 use proptest::prelude::*;
 
 use super::layout::SCHEMA;
@@ -13,13 +13,13 @@ use super::{repairs, Message};
 
 /// Decodes as any root and reads all of it.
 fn read(bytes: &[u8]) {
-    for form in Form::ALL {
-        read_in(form, bytes);
+    for protocol in ProtocolVersion::ALL {
+        read_in(protocol, bytes);
     }
 }
 
-fn read_in(form: Form, bytes: &[u8]) {
-    let frame = Frame::copy_from(bytes).in_dialect(Dialect::of(form));
+fn read_in(protocol: ProtocolVersion, bytes: &[u8]) {
+    let frame = Frame::copy_from(bytes).in_dialect(Dialect::of(protocol));
     for (root, _) in &SCHEMA.roots {
         if let Ok(message) = Message::decode(root, &frame) {
             // Shared parts may grow beyond the limits when written once each.
@@ -72,7 +72,7 @@ fn schema() -> RowSchema {
 
 /// The form that has every type.
 fn newest() -> Dialect {
-    Dialect::of(Form::Nxel)
+    Dialect::of(ProtocolVersion::Nxel)
 }
 
 fn list(elements: Vec<CellValue>) -> CellValue {

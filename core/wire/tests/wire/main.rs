@@ -67,16 +67,18 @@ impl Message {
 
     /// Encodes it in the form that this thread samples.
     fn encode(&self) -> Result<Vec<u8>, EncodeError> {
-        let form = samples::dialect();
+        let protocol = samples::dialect();
         match self {
-            Self::Client(message) => nervix_wire::encode_client_in(message, &form),
-            Self::Server(message) => nervix_wire::encode_server_in(message, &form),
-            Self::Upload(message) => nervix_wire::encode_upload_in(message, &form),
-            Self::UploadReply(message) => nervix_wire::encode_upload_reply_in(message, &form),
-            Self::BackupRequest(message) => nervix_wire::encode_backup_request_in(message, &form),
-            Self::Backup(message) => nervix_wire::encode_backup_in(message, &form),
-            Self::Restore(message) => nervix_wire::encode_restore_in(message, &form),
-            Self::RestoreReply(message) => nervix_wire::encode_restore_reply_in(message, &form),
+            Self::Client(message) => nervix_wire::encode_client_in(message, &protocol),
+            Self::Server(message) => nervix_wire::encode_server_in(message, &protocol),
+            Self::Upload(message) => nervix_wire::encode_upload_in(message, &protocol),
+            Self::UploadReply(message) => nervix_wire::encode_upload_reply_in(message, &protocol),
+            Self::BackupRequest(message) => {
+                nervix_wire::encode_backup_request_in(message, &protocol)
+            }
+            Self::Backup(message) => nervix_wire::encode_backup_in(message, &protocol),
+            Self::Restore(message) => nervix_wire::encode_restore_in(message, &protocol),
+            Self::RestoreReply(message) => nervix_wire::encode_restore_reply_in(message, &protocol),
         }
     }
 

@@ -176,18 +176,18 @@ pub fn list_cell_elements(n: usize) -> Vec<Cell> {
 
 /// Rows with every kind of cell, in frames with and without a branch key.
 pub fn rows(n: usize) -> RowsFrame {
-    let form = super::samples::dialect();
+    let protocol = super::samples::dialect();
     let handle = SubscriptionHandle::sample(n);
     let cells: Vec<CellValue> = CellValue::all().collect();
     let key = [CellValue::U8Cell(U8Cell { value: 1 })];
     let rows = [cells.clone(), cells];
     let encoded = match n % 4 {
-        0 => encode_rows(&handle, &form, None, &rows),
-        1 => encode_rows(&handle, &form, Some(&key), &rows),
-        2 => encode_rows(&handle, &form, Some(&[]), &rows[..1]),
-        _ => encode_rows(&handle, &form, None, &[vec![], vec![]]),
+        0 => encode_rows(&handle, &protocol, None, &rows),
+        1 => encode_rows(&handle, &protocol, Some(&key), &rows),
+        2 => encode_rows(&handle, &protocol, Some(&[]), &rows[..1]),
+        _ => encode_rows(&handle, &protocol, None, &[vec![], vec![]]),
     };
-    let message = decode_server(&Frame::copy_from(&encoded.unwrap()).in_dialect(form)).unwrap();
+    let message = decode_server(&Frame::copy_from(&encoded.unwrap()).in_dialect(protocol)).unwrap();
     match message.body {
         ServerBody::SubscriptionRows(rows) => rows,
         other => panic!("rows came back as {other:?}"),

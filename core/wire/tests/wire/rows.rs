@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use nervix_wire::types::*;
 use nervix_wire::{
-    decode_server, encode_rows, encode_server_in, CellRef, CheckedRows, Dialect, EncodeError, Form,
-    Frame, Part, RowsFrame, Violation,
+    decode_server, encode_rows, encode_server_in, CellRef, CheckedRows, Dialect, EncodeError,
+    Frame, Part, ProtocolVersion, RowsFrame, Violation,
 };
 use proptest::prelude::*;
 
@@ -93,7 +93,7 @@ fn handle() -> SubscriptionHandle {
 
 /// The form that has every type.
 fn newest() -> Dialect {
-    Dialect::of(Form::Nxel)
+    Dialect::of(ProtocolVersion::Nxel)
 }
 
 fn frame_of(bytes: &[u8]) -> RowsFrame {

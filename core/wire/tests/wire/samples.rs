@@ -6,17 +6,17 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use nervix_wire::types::*;
-use nervix_wire::{Dialect, Form, RowsFrame};
+use nervix_wire::{Dialect, ProtocolVersion, RowsFrame};
 
 use super::repairs;
 
 thread_local! {
-    static FORM: Place<Form> = const { Place::new(Form::Nxsm) };
+    static FORM: Place<ProtocolVersion> = const { Place::new(ProtocolVersion::Nxsm) };
 }
 
 /// Has this thread sample what a form has.
-pub fn in_form(form: Form) {
-    FORM.set(form);
+pub fn in_form(protocol: ProtocolVersion) {
+    FORM.set(protocol);
 }
 
 pub fn dialect() -> Dialect {
@@ -170,7 +170,7 @@ impl<T: Sample> Sample for Unread<T> {
     }
 
     fn sample(n: usize) -> Self {
-        Self((FORM.get() == Form::Nxsm).then(|| T::sample(n)))
+        Self((FORM.get() == ProtocolVersion::Nxsm).then(|| T::sample(n)))
     }
 }
 

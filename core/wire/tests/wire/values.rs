@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use nervix_wire::types::*;
 use nervix_wire::{
-    decode_client, decode_server, encode_client, encode_server, Dialect, Form, Frame,
+    decode_client, decode_server, encode_client, encode_server, Dialect, Frame, ProtocolVersion,
 };
 
 use super::layout::SCHEMA;
@@ -16,18 +16,22 @@ use super::Message;
 #[test]
 fn every_sample_of_every_root_survives_its_frame() {
     for (root, identifier) in &SCHEMA.roots {
-        for form in Form::ALL {
-            in_form(form);
+        for protocol in ProtocolVersion::ALL {
+            in_form(protocol);
             let identifier = match *root {
-                "ServerMessage" => form.identifier().as_bytes(),
+                "ServerMessage" => protocol.identifier().as_bytes(),
                 _ => identifier,
             };
             for (number, message) in Message::samples(root).enumerate() {
                 let bytes = message.encode().unwrap();
                 assert_eq!(&bytes[4..8], identifier, "{root} {number}");
-                let frame = Frame::copy_from(&bytes).in_dialect(Dialect::of(form));
+                let frame = Frame::copy_from(&bytes).in_dialect(Dialect::of(protocol));
                 let decoded = Message::decode(root, &frame);
-                assert_eq!(decoded.as_ref(), Ok(&message), "{form:?} {root} {number}");
+                assert_eq!(
+                    decoded.as_ref(),
+                    Ok(&message),
+                    "{protocol:?} {root} {number}"
+                );
             }
         }
     }

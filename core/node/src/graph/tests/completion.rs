@@ -15,7 +15,7 @@ fn graph() -> World {
 fn suggest(world: &World, domain: Option<&str>, input: &str) -> SuggestOutcome {
     let cursor = input.find('|').unwrap();
     world.suggest(
-        nervix_wire::Form::Nxel,
+        nervix_wire::ProtocolVersion::Nxel,
         domain,
         &input.replace('|', ""),
         cursor,
@@ -76,7 +76,14 @@ fn an_edit_replaces_the_word_at_the_cursor_in_bytes() {
     let world = graph();
     let input = "UPLOAD RESOURCE x VERSION 'é世'; DROP RELAY readXYZ;";
     let cursor = input.find("XYZ").unwrap();
-    let outcome = world.suggest(nervix_wire::Form::Nxel, Some("d"), input, cursor, 10, None);
+    let outcome = world.suggest(
+        nervix_wire::ProtocolVersion::Nxel,
+        Some("d"),
+        input,
+        cursor,
+        10,
+        None,
+    );
     let edit = &outcome.suggestions[0].edit;
     let mut edited = input.to_string();
     edited.replace_range(edit.start as usize..edit.end as usize, &edit.replacement);
@@ -86,7 +93,14 @@ fn an_edit_replaces_the_word_at_the_cursor_in_bytes() {
     );
     // Inside of a character, and past the end, nothing can be edited.
     for cursor in [input.find('é').unwrap() + 1, input.len() + 1] {
-        let outcome = world.suggest(nervix_wire::Form::Nxel, Some("d"), input, cursor, 10, None);
+        let outcome = world.suggest(
+            nervix_wire::ProtocolVersion::Nxel,
+            Some("d"),
+            input,
+            cursor,
+            10,
+            None,
+        );
         assert_eq!(outcome.status, SuggestionStatus::LookupFailed);
     }
 }
@@ -105,7 +119,7 @@ fn pages_follow_each_other_and_notice_a_changed_text() {
     let mut continuation: Option<String> = None;
     loop {
         let page = world.suggest(
-            nervix_wire::Form::Nxel,
+            nervix_wire::ProtocolVersion::Nxel,
             Some("d"),
             "",
             0,
@@ -121,7 +135,7 @@ fn pages_follow_each_other_and_notice_a_changed_text() {
     }
     assert_eq!(paged, all);
     let page = world.suggest(
-        nervix_wire::Form::Nxel,
+        nervix_wire::ProtocolVersion::Nxel,
         Some("d"),
         "DROP RELAY ",
         11,
@@ -131,7 +145,7 @@ fn pages_follow_each_other_and_notice_a_changed_text() {
     let next = page.continuation.unwrap();
     for stale in [&next, &"nonsense".to_string()] {
         let outcome = world.suggest(
-            nervix_wire::Form::Nxel,
+            nervix_wire::ProtocolVersion::Nxel,
             Some("d"),
             "DROP RELAY r",
             12,
@@ -142,7 +156,7 @@ fn pages_follow_each_other_and_notice_a_changed_text() {
     }
     assert_eq!(
         values(&world.suggest(
-            nervix_wire::Form::Nxel,
+            nervix_wire::ProtocolVersion::Nxel,
             Some("d"),
             "DROP RELAY ",
             11,
@@ -153,7 +167,7 @@ fn pages_follow_each_other_and_notice_a_changed_text() {
     );
     done(&mut world, "DROP RELAY readings");
     let outcome = world.suggest(
-        nervix_wire::Form::Nxel,
+        nervix_wire::ProtocolVersion::Nxel,
         Some("d"),
         "DROP RELAY ",
         11,

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nervix_wire::types::{RowSchema, ServerBody, SourceSpan, SubscriptionHandle};
-use nervix_wire::{CellRef, CheckedRows, Dialect, Form, Frame, Part};
+use nervix_wire::{CellRef, CheckedRows, Dialect, Frame, Part, ProtocolVersion};
 
 use super::{
     ClusterStatus, Delivery, Disposition, NodeStatus, Now, OpenedSubscription, Published,
@@ -38,7 +38,7 @@ const NOW: Now = Now(1_767_225_600_000_000_000);
 
 fn cluster() -> ClusterStatus {
     ClusterStatus {
-        form: Form::Nxel,
+        protocol: ProtocolVersion::Nxel,
         finishes: false,
         nodes: vec![NodeStatus {
             name: "node-1".to_string(),
@@ -148,7 +148,7 @@ fn received(delivery: &Delivery, schema: &RowSchema) -> Vec<CheckedRows> {
         .frames
         .iter()
         .map(|payload| {
-            let dialect = Dialect::of(Form::Nxel);
+            let dialect = Dialect::of(ProtocolVersion::Nxel);
             let bytes = payload.encode(&handle, &dialect).unwrap();
             assert!(bytes.len() <= nervix_wire::FRAME_LIMIT);
             let message =

@@ -1,6 +1,6 @@
 //! The expression grammar, from the loosest operator to the tightest.
 
-use nervix_wire::Form;
+use nervix_wire::ProtocolVersion;
 
 use super::{Expected, Parsed, Parser};
 use crate::plexus::ast::{BinaryOp, Expr, ExprKind, Function, Name, Scalar, Source};
@@ -167,7 +167,7 @@ impl Parser<'_> {
                 return self.unexpected();
             };
             if to == Scalar::Duration {
-                self.require(Form::Nxel, type_start)?;
+                self.require(ProtocolVersion::Nxel, type_start)?;
             }
             operand = self.finish(
                 ExprKind::Cast {
@@ -231,7 +231,7 @@ impl Parser<'_> {
                            of whole nanoseconds within 63 bits";
             return self.refuse(message, start);
         };
-        self.require(Form::Nxel, start)?;
+        self.require(ProtocolVersion::Nxel, start)?;
         Ok(ExprKind::Duration(nanos))
     }
 
@@ -280,7 +280,7 @@ impl Parser<'_> {
         self.at += 1;
         let name = self.quotable_field()?.text;
         if source == Source::Error && matches!(name.as_str(), "class" | "node") {
-            self.require(Form::Nxel, start)?;
+            self.require(ProtocolVersion::Nxel, start)?;
         }
         Ok(ExprKind::Field { source, name })
     }
