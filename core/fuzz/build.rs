@@ -1,5 +1,6 @@
-//! Reads the headers of the C interface into a table for the target `abi`: of each function what it gives and takes, and a way
-//! to call it. A function or a parameter of a shape that this does not know stops the build, so that none is left out.
+//! Generates the `abi` target's function table from the C headers.
+//!
+//! An unsupported declaration fails the build, so that no function goes unfuzzed.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +8,7 @@ use std::path::Path;
 
 const HEADERS: [&str; 2] = ["nervix_client.h", "nervix_client_ext.h"];
 
-/// A type as the header spells it, and a name.
+/// A C type and a name.
 struct Named {
     kind: String,
     name: String,
@@ -62,7 +63,7 @@ impl Header {
             let values = body.trim_end_matches(|c| c != '}').trim_end_matches('}');
             let values = values.split(',').map(|entry| {
                 let value = entry.split('=').nth(1).expect("an enumerator has a value");
-                value.trim().parse().expect("and it is a number")
+                value.trim().parse().expect("an enumerator is numeric")
             });
             self.enumerations
                 .insert(name.trim().to_owned(), values.collect());
@@ -73,12 +74,12 @@ impl Header {
             let parameters = parameters.trim_end_matches(')').split(',').map(named);
             self.functions.push(Function {
                 head: named(head),
-                parameters: parameters.filter(|one| one.name != "void").collect(),
+                parameters: parameters.filter(|param| param.name != "void").collect(),
             });
         } else {
             assert!(
                 text.is_empty() || text.starts_with("struct Arrow"),
-                "the headers have the declaration {text:?}, which this does not know"
+                "unsupported declaration {text:?}"
             );
         }
     }
@@ -88,7 +89,7 @@ impl Header {
         Some(format!("Object::{}", camel(found)))
     }
 
-    /// A type as Rust has it.
+    /// Translates a C type to Rust.
     fn rust(&self, kind: &str) -> String {
         let base = kind.trim_start_matches("const ").trim_end_matches('*');
         let scalar = match base {
@@ -105,30 +106,30 @@ impl Header {
             _ if base == "void" || base.starts_with("struct ") || self.object(base).is_some() => {
                 "c_void"
             }
-            _ => panic!("the headers have the type {kind:?}, which this does not know"),
+            _ => panic!("unsupported type {kind:?}"),
         };
         let pointers = "*mut ".repeat(kind.matches('*').count());
         format!("{pointers}{scalar}")
     }
 
-    /// What a function returns, as the target tells results apart.
+    /// Classifies a return type.
     fn gives(&self, kind: &str) -> String {
         match kind {
-            "nx_error*" => "Gives::Error".to_owned(),
-            "bool" => "Gives::Truth".to_owned(),
-            "void" => "Gives::Nothing".to_owned(),
+            "nx_error*" => "Returns::Error".to_owned(),
+            "bool" => "Returns::Truth".to_owned(),
+            "void" => "Returns::Nothing".to_owned(),
             _ => match (self.enumerations.get(kind), kind.strip_suffix('*')) {
-                (Some(values), _) => format!("Gives::OneOf(&{values:?})"),
-                (None, None) => "Gives::Number".to_owned(),
+                (Some(values), _) => format!("Returns::OneOf(&{values:?})"),
+                (None, None) => "Returns::Number".to_owned(),
                 (None, Some(base)) => {
                     let object = self.object(base).expect("only handles are returned");
-                    format!("Gives::Handle({object})")
+                    format!("Returns::Handle({object})")
                 }
             },
         }
     }
 
-    /// What a parameter takes, and how many of the declared ones it stands for.
+    /// Classifies the next parameter and returns how many C parameters it spans.
     fn takes(&self, parameters: &[Named]) -> (String, usize) {
         let Named { kind, name } = &parameters[0];
         let next = parameters.get(1).map(|next| next.name.as_str());
@@ -137,50 +138,52 @@ impl Header {
         });
         let base = kind.strip_suffix("**");
         if let Some(object) = base.and_then(|base| self.object(base)) {
-            return (format!("Takes::HandleOut({object})"), 1);
+            return (format!("Param::HandleOut({object})"), 1);
         }
         let base = base.and_then(|base| base.strip_prefix("const "));
         if let Some(object) = base.and_then(|base| self.object(base)) {
-            return (format!("Takes::Handles({object})"), 2);
+            return (format!("Param::Handles({object})"), 2);
         }
         let pointed = kind.strip_suffix('*');
         let base = pointed.map(|base| base.trim_start_matches("const "));
         if let Some(object) = base.and_then(|base| self.object(base)) {
-            return (format!("Takes::Handle({object})"), 1);
+            return (format!("Param::Handle({object})"), 1);
         }
         if let Some(values) = base.and_then(|base| self.enumerations.get(base)) {
-            return (format!("Takes::PlaceOf(&{values:?})"), 1);
+            return (format!("Param::PlaceOf(&{values:?})"), 1);
         }
         let takes = match kind.as_str() {
-            "const uint8_t*" if sized => return ("Takes::Text".to_owned(), 2),
-            "const uint8_t**" if sized => return ("Takes::Borrowed".to_owned(), 2),
-            "const void*" if sized => return ("Takes::Read(1)".to_owned(), 2),
-            "const uint64_t*" if sized => return ("Takes::Read(8)".to_owned(), 2),
-            "uint8_t*" | "void*" if sized => return ("Takes::Fill(1)".to_owned(), 2),
-            "uint64_t*" if sized => return ("Takes::Fill(8)".to_owned(), 2),
-            "uint64_t*" if next == Some("resolved") => return ("Takes::Pending".to_owned(), 3),
-            "const uint64_t*" => "Takes::Optional",
-            "struct ArrowSchema*" => "Takes::ArrowSchema",
-            "struct ArrowArray*" => "Takes::ArrowArray",
-            "struct ArrowArrayStream*" => "Takes::ArrowStream",
-            "bool*" => "Takes::Place(1)",
-            "uint32_t*" | "int32_t*" => "Takes::Place(4)",
-            "uint64_t*" | "int64_t*" | "size_t*" | "double*" => "Takes::Place(8)",
-            _ if !kind.contains('*') => "Takes::Number",
-            _ => panic!("the headers have the parameter {kind} {name}, which this does not know"),
+            "const uint8_t*" if sized => return ("Param::Text".to_owned(), 2),
+            "const uint8_t**" if sized => return ("Param::Borrowed".to_owned(), 2),
+            "const void*" if sized => return ("Param::Read(1)".to_owned(), 2),
+            "const uint64_t*" if sized => return ("Param::Read(8)".to_owned(), 2),
+            "uint8_t*" | "void*" if sized => return ("Param::Fill(1)".to_owned(), 2),
+            "uint64_t*" if sized => return ("Param::Fill(8)".to_owned(), 2),
+            "uint64_t*" if next == Some("resolved") => return ("Param::Pending".to_owned(), 3),
+            "const uint64_t*" => "Param::Optional",
+            "struct ArrowSchema*" => "Param::ArrowSchema",
+            "struct ArrowArray*" => "Param::ArrowArray",
+            "struct ArrowArrayStream*" => "Param::ArrowStream",
+            "bool*" => "Param::Output(1)",
+            "uint32_t*" | "int32_t*" => "Param::Output(4)",
+            "uint64_t*" | "int64_t*" | "size_t*" | "double*" => "Param::Output(8)",
+            _ if !kind.contains('*') => "Param::Number",
+            _ => panic!("unsupported parameter {kind} {name}"),
         };
         (takes.to_owned(), 1)
     }
 
     fn table(&self) -> String {
-        let mut code = String::from("/// What handles stand for.\n#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]\n");
+        let mut code =
+            String::from("#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]\n");
         let objects = self.objects.iter().map(|object| camel(object));
         let objects = objects.collect::<Vec<_>>().join(", ");
         writeln!(code, "pub enum Object {{ {objects} }}\n").unwrap();
         code += "extern \"C\" {\n";
         for function in &self.functions {
             let parameters = function.parameters.iter().enumerate();
-            let parameters = parameters.map(|(at, one)| format!("a{at}: {}", self.rust(&one.kind)));
+            let parameters =
+                parameters.map(|(at, param)| format!("a{at}: {}", self.rust(&param.kind)));
             let parameters = parameters.collect::<Vec<_>>().join(", ");
             let result = match function.head.kind.as_str() {
                 "void" => String::new(),
@@ -199,7 +202,7 @@ impl Header {
                 rest = &rest[count..];
             }
             let arguments = function.parameters.iter().enumerate();
-            let arguments = arguments.map(|(at, one)| match one.kind.as_str() {
+            let arguments = arguments.map(|(at, param)| match param.kind.as_str() {
                 "bool" => format!("a[{at}] & 1 != 0"),
                 kind => format!("a[{at}] as {}", self.rust(kind)),
             });
@@ -224,7 +227,7 @@ fn camel(object: &str) -> String {
     words.collect()
 }
 
-/// The declarations of a text: what ends with a semicolon outside of braces.
+/// Splits a header at top-level semicolons.
 fn declarations(text: &str) -> Vec<String> {
     let (mut found, mut current, mut depth) = (Vec::new(), String::new(), 0);
     for c in text.chars() {

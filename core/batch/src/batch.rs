@@ -1,7 +1,6 @@
-//! Batches: immutable columns of the same length.
+//! Immutable batches, read by column and nesting level.
 //!
-//! Owns reading a column level by level as hosts do. Level 0 of a column is the field itself and has one cell a row; each list
-//! adds a level. Knows nothing of how columns were made.
+//! Level 0 has one cell per row, and each nested list adds a level.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,19 +15,19 @@ use nervix_wire::types::{FieldTypeShape, RowField, RowSchema, ScalarType};
 use crate::fields::{arrow_fields, levels, width, REDACTED};
 use crate::{read, write, Refusal};
 
-/// Rows of one schema, column by column. Never changes.
+/// Immutable columns of equal length.
 #[derive(Debug)]
 pub struct Batch {
     schema: Arc<RowSchema>,
     rows: usize,
     columns: Vec<ArrayRef>,
     /// Whether sensitive columns hold no values, as in an event.
-    withheld: bool,
-    /// The stream that the columns lie in, or that was written of them when it was first asked for.
+    redacted: bool,
+    /// The stream that backs the columns, or their lazily computed encoding.
     stream: OnceLock<Bytes>,
 }
 
-/// Values of varying length: where each ends, and all of them joined.
+/// Variable-length values: offsets and concatenated data.
 #[derive(Debug, Clone)]
 pub struct Varlen {
     offsets: OffsetBuffer<i32>,
@@ -36,7 +35,7 @@ pub struct Varlen {
 }
 
 impl Varlen {
-    /// Offsets from 0 on, one more than there are values.
+    /// Returns `len + 1` offsets, starting at 0.
     pub fn offsets(&self) -> impl ExactSizeIterator<Item = u64> + '_ {
         from_zero(&self.offsets)
     }
@@ -58,72 +57,75 @@ fn from_zero(offsets: &[i32]) -> impl ExactSizeIterator<Item = u64> + '_ {
 }
 
 impl Batch {
-    /// A batch that lies in a stream of exactly this schema. The stream's memory is shared.
+    /// Decodes an IPC stream, sharing its memory.
     ///
     /// # Errors
-    /// [`Refusal::Stream`] for whatever of it is not as P-3 says.
+    /// [`Refusal::Stream`] if it violates P-3 or does not match `schema`.
     pub fn read(schema: Arc<RowSchema>, stream: Bytes) -> Result<Self, Refusal> {
         let (columns, rows) = read::columns(&schema.fields, &stream)?;
         Ok(Self {
             schema,
             rows,
             columns,
-            withheld: false,
+            redacted: false,
             stream: OnceLock::from(stream),
         })
     }
 
-    /// A batch of columns that are as the schema says.
-    pub(crate) fn of(schema: Arc<RowSchema>, rows: usize, columns: Vec<ArrayRef>) -> Self {
+    /// The columns must match the schema.
+    pub(crate) fn new(schema: Arc<RowSchema>, rows: usize, columns: Vec<ArrayRef>) -> Self {
         Self {
             schema,
             rows,
             columns,
-            withheld: false,
+            redacted: false,
             stream: OnceLock::new(),
         }
     }
 
-    /// The same, with nulls for the values of sensitive columns.
-    pub(crate) fn withholding(schema: Arc<RowSchema>, rows: usize, columns: Vec<ArrayRef>) -> Self {
-        let withheld = schema.fields.iter().any(|field| field.sensitive);
+    /// Like `new`, but sensitive columns contain placeholder nulls.
+    pub(crate) fn new_redacted(
+        schema: Arc<RowSchema>,
+        rows: usize,
+        columns: Vec<ArrayRef>,
+    ) -> Self {
+        let redacted = schema.fields.iter().any(|field| field.sensitive);
         Self {
-            withheld,
-            ..Self::of(schema, rows, columns)
+            redacted,
+            ..Self::new(schema, rows, columns)
         }
     }
 
-    /// A batch of foreign columns, copied into a stream of its own, and checked there. What is null in a required field or no
-    /// text is refused; names of list elements and whether Arrow calls anything nullable do not matter.
+    /// Copies and validates foreign columns, ignoring list item names and declared nullability.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] with the first column that does not fit.
+    /// [`Refusal::Argument`] for the first invalid column.
     pub fn copy_from(
         schema: Arc<RowSchema>,
         rows: usize,
         columns: &[ArrayData],
     ) -> Result<Self, Refusal> {
         let fields = arrow_fields(&schema.fields)?;
-        let (found, wanted) = (columns.len(), fields.len());
-        if found != wanted {
+        let (actual, expected) = (columns.len(), fields.len());
+        if actual != expected {
             return Err(Refusal::Argument(format!(
-                "there are {found} columns, and {wanted} are wanted"
+                "expected {expected} columns, got {actual}"
             )));
         }
         for (field, column) in fields.iter().zip(columns) {
-            let (name, wanted) = (field.name(), field.data_type());
-            let why = if column.len() != rows {
-                format!("it has {} rows, and the batch {rows}", column.len())
-            } else if !alike(wanted, column.data_type()) {
-                format!("it is {}, and {wanted} is wanted", column.data_type())
+            let (name, expected) = (field.name(), field.data_type());
+            let reason = if column.len() != rows {
+                format!("expected {rows} rows, got {}", column.len())
+            } else if !same_type(expected, column.data_type()) {
+                format!("expected {expected}, got {}", column.data_type())
             } else {
                 continue;
             };
-            return Err(Refusal::Argument(format!("the column {name:?}: {why}")));
+            return Err(Refusal::Argument(format!("the column {name:?}: {reason}")));
         }
         let stream = write::stream(&fields, rows, columns)?;
         Self::read(schema, stream).map_err(|refusal| match refusal {
-            Refusal::Stream(why) => Refusal::Argument(why),
+            Refusal::Stream(reason) => Refusal::Argument(reason),
             other => other,
         })
     }
@@ -136,35 +138,35 @@ impl Batch {
         self.rows
     }
 
-    /// The stream of the batch: the one it was read from, or the canonical one of its columns.
+    /// Returns the original IPC stream, or encodes the columns on first use.
     ///
     /// # Errors
-    /// Columns that are too long for one, and columns whose values are withheld.
+    /// Fails if a column is redacted or too large.
     pub fn stream(&self) -> Result<&Bytes, Refusal> {
-        if self.withheld {
+        if self.redacted {
             return Err(Refusal::Type(
-                "the values of sensitive columns are withheld: no stream can say that".to_owned(),
+                "a batch with redacted columns cannot be encoded as an IPC stream".to_owned(),
             ));
         }
         if let Some(stream) = self.stream.get() {
             return Ok(stream);
         }
         let columns: Vec<ArrayData> = self.columns.iter().map(|column| column.to_data()).collect();
-        // Written outside of the cell, which a fork then never finds half filled by another thread.
+        // Encode outside `get_or_init`, so that a fork cannot inherit a long-held lock.
         let stream = write::stream(&arrow_fields(&self.schema.fields)?, self.rows, &columns)?;
         Ok(self.stream.get_or_init(|| stream))
     }
 
-    /// Whether the values of a column are withheld: each of its cells is redacted, and none is null.
+    /// Returns whether the column's cells are redacted, as opposed to null.
     pub fn is_redacted(&self, column: usize) -> bool {
         let field = self.schema.fields.get(column);
-        self.withheld && field.is_some_and(|field| field.sensitive)
+        self.redacted && field.is_some_and(|field| field.sensitive)
     }
 
-    /// The batch as a struct array, sharing its memory. A withheld column is a nullable one of nulls, with metadata that says so.
+    /// Returns a zero-copy struct array. Redacted columns are all null and marked in metadata.
     ///
     /// # Errors
-    /// None for a batch that was made here.
+    /// Fails only if the columns do not match the schema, which the constructors prevent.
     pub fn to_arrow(&self) -> Result<StructArray, Refusal> {
         let fields = arrow_fields(&self.schema.fields)?;
         let marked = |(column, field): (usize, &Arc<Field>)| match self.is_redacted(column) {
@@ -180,8 +182,8 @@ impl Batch {
     }
 
     fn find(&self, column: usize) -> Result<(&RowField, &ArrayRef), Refusal> {
-        let found = self.schema.fields.get(column).zip(self.columns.get(column));
-        found.ok_or_else(|| {
+        let actual = self.schema.fields.get(column).zip(self.columns.get(column));
+        actual.ok_or_else(|| {
             let count = self.columns.len();
             Refusal::Argument(format!(
                 "there is no column {column}: the batch has {count}"
@@ -189,7 +191,7 @@ impl Batch {
         })
     }
 
-    /// The cells of a level, without those that no list of the level above holds.
+    /// Returns a level's cells, trimmed to the range that the parent lists cover.
     fn level(&self, column: usize, level: usize) -> Result<(&RowField, ArrayRef), Refusal> {
         let (field, array) = self.find(column)?;
         let count = levels(&field.field_type).count();
@@ -218,10 +220,10 @@ impl Batch {
         Ok((field, array))
     }
 
-    /// The number of cells at a level.
+    /// Returns the number of cells at a level.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] for a column or level that is not there, as for every reader below.
+    /// [`Refusal::Argument`] if the column or level is out of range.
     pub fn cells(&self, column: usize, level: usize) -> Result<usize, Refusal> {
         Ok(self.level(column, level)?.1.len())
     }
@@ -235,7 +237,7 @@ impl Batch {
         Ok((0..self.rows).map(|row| array.is_valid(row)))
     }
 
-    /// The offsets of the lists of a level, from 0 on, one more than there are lists.
+    /// Returns a list level's `len + 1` offsets, starting at 0.
     ///
     /// # Errors
     /// As [`Batch::cells`]; [`Refusal::Type`] for a level without offsets.
@@ -244,7 +246,7 @@ impl Batch {
         match array.as_list_opt::<i32>() {
             Some(list) => Ok(from_zero(list.value_offsets()).collect()),
             None => Err(Refusal::Type(format!(
-                "level {level} of the column {:?} has no offsets: only lists of any length do",
+                "level {level} of the column {:?} has no offsets: it is not a VEC",
                 field.name
             ))),
         }
@@ -257,10 +259,10 @@ impl Batch {
         level: usize,
     ) -> Result<(&RowField, ArrayRef, ScalarType), Refusal> {
         let (field, array) = self.level(column, level)?;
-        match levels(&field.field_type).nth(level).map(|one| &one.shape) {
+        match levels(&field.field_type).nth(level).map(|ty| &ty.shape) {
             Some(FieldTypeShape::ScalarFieldType(scalar)) => Ok((field, array, scalar.scalar)),
             _ => Err(Refusal::Type(format!(
-                "level {level} of the column {:?} holds lists: read the values at its innermost level",
+                "level {level} of the column {:?} holds lists: read its innermost level",
                 field.name
             ))),
         }
@@ -274,47 +276,41 @@ impl Batch {
         let (field, array, scalar) = self.scalar(column, level)?;
         let width = width(scalar).ok_or_else(|| {
             Refusal::Type(format!(
-                "the column {:?} holds values of varying length: read them so",
+                "the column {:?} holds values of varying length; use the varlen accessor",
                 field.name
             ))
         })?;
         Ok(array.len().saturating_mul(width))
     }
 
-    /// Writes the values of the innermost level, each in its width, to a place of [`Batch::fixed_len`] bytes.
+    /// Copies the innermost level's fixed-width values to `out`.
     ///
     /// # Errors
-    /// As [`Batch::fixed_len`]; [`Refusal::Argument`] for a place of another length.
-    pub fn write_fixed(
-        &self,
-        column: usize,
-        level: usize,
-        place: &mut [u8],
-    ) -> Result<(), Refusal> {
-        let wanted = self.fixed_len(column, level)?;
+    /// As [`Batch::fixed_len`]; [`Refusal::Argument`] if `out` is not exactly that long.
+    pub fn write_fixed(&self, column: usize, level: usize, out: &mut [u8]) -> Result<(), Refusal> {
+        let expected = self.fixed_len(column, level)?;
         let (field, array, scalar) = self.scalar(column, level)?;
-        if place.len() != wanted {
+        if out.len() != expected {
             return Err(Refusal::Argument(format!(
-                "values_len is {}, and level {level} of the column {:?} needs {wanted}",
-                place.len(),
+                "values_len is {}, but level {level} of the column {:?} needs {expected}",
+                out.len(),
                 field.name
             )));
         }
         if scalar == ScalarType::Bool {
-            for (byte, value) in place.iter_mut().zip(array.as_boolean().values()) {
+            for (byte, value) in out.iter_mut().zip(array.as_boolean().values()) {
                 *byte = u8::from(value);
             }
             return Ok(());
         }
-        // An array of values of one width has one buffer, and begins where its offset says.
         let data = array.to_data();
         let from = data.offset().saturating_mul(width(scalar).unwrap_or(0));
         let values = data
             .buffers()
             .first()
-            .and_then(|buffer| buffer.get(from..from.saturating_add(wanted)));
+            .and_then(|buffer| buffer.get(from..from.saturating_add(expected)));
         match values {
-            Some(values) => place.copy_from_slice(values),
+            Some(values) => out.copy_from_slice(values),
             None => return Err(Refusal::Type("the column has too few values".to_owned())),
         }
         Ok(())
@@ -342,20 +338,22 @@ impl Batch {
                 })
             }
             _ => Err(Refusal::Type(format!(
-                "the column {:?} holds values of a fixed width: read them so",
+                "the column {:?} holds values of a fixed width; use the fixed accessor",
                 field.name
             ))),
         }
     }
 }
 
-/// Whether values of one type are values of the other: names of list elements, nullability and metadata do not matter.
-pub(crate) fn alike(one: &DataType, other: &DataType) -> bool {
-    match (one, other) {
-        (DataType::List(one), DataType::List(other)) => alike(one.data_type(), other.data_type()),
-        (DataType::FixedSizeList(one, size), DataType::FixedSizeList(other, length)) => {
-            size == length && alike(one.data_type(), other.data_type())
+/// Compares types, ignoring list item names, nullability and metadata.
+pub(crate) fn same_type(left: &DataType, right: &DataType) -> bool {
+    match (left, right) {
+        (DataType::List(left), DataType::List(right)) => {
+            same_type(left.data_type(), right.data_type())
         }
-        (one, other) => one == other,
+        (DataType::FixedSizeList(left, size), DataType::FixedSizeList(right, length)) => {
+            size == length && same_type(left.data_type(), right.data_type())
+        }
+        (left, right) => left == right,
     }
 }

@@ -1,6 +1,6 @@
-//! Building a batch column by column, level by level, from copies of a host's buffers (B-13).
+//! Builds a batch from copies of a host's buffers (B-13).
 //!
-//! Owns what each buffer must be. Converts nothing: what does not fit exactly is refused, and what was set before stays.
+//! Values are never converted, and a failed call leaves the builder unchanged.
 
 use std::sync::Arc;
 
@@ -14,23 +14,23 @@ use arrow_array::{
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, RowSchema, ScalarType};
 
-use crate::fields::{arrow_fields, item, length, levels, spelled, width, UTC};
+use crate::fields::{arrow_fields, item, length, levels, type_name, width, UTC};
 use crate::{Batch, Refusal};
 
-/// The most rows of one batch: what a stream's reader accepts.
+/// The limit that the IPC reader enforces.
 const MAX_ROWS: usize = u32::MAX as usize;
 
 const VALUE: u8 = 1;
 const NULL: u8 = 2;
 
-/// What was set of one level.
+/// The buffers of one nesting level.
 #[derive(Debug, Clone)]
 enum Level {
-    Nothing,
+    Unset,
     Lists(ScalarBuffer<i32>),
     Bits(BooleanBuffer),
     Fixed(Buffer),
-    Octets(ScalarBuffer<i32>, Buffer),
+    Varlen(ScalarBuffer<i32>, Buffer),
 }
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ struct Column {
     levels: Vec<Level>,
 }
 
-/// A batch of a fixed number of rows in the making.
+/// A builder for a batch with a fixed number of rows.
 #[derive(Debug)]
 pub struct Builder {
     schema: Arc<RowSchema>,
@@ -47,13 +47,13 @@ pub struct Builder {
     columns: Vec<Column>,
 }
 
-fn argument<T>(why: String) -> Result<T, Refusal> {
-    Err(Refusal::Argument(why))
+fn argument<T>(reason: String) -> Result<T, Refusal> {
+    Err(Refusal::Argument(reason))
 }
 
 impl Builder {
     /// # Errors
-    /// [`Refusal::Argument`] for more rows than a batch can have, and for types that Arrow cannot say.
+    /// [`Refusal::Argument`] for too many rows, or a type that Arrow cannot represent.
     pub fn new(schema: Arc<RowSchema>, rows: usize) -> Result<Self, Refusal> {
         if rows > MAX_ROWS {
             return argument(format!("{rows} rows are more than a batch can have"));
@@ -70,7 +70,7 @@ impl Builder {
     fn blank(schema: &RowSchema) -> Vec<Column> {
         let blank = |field: &RowField| Column {
             nulls: None,
-            levels: vec![Level::Nothing; levels(&field.field_type).count()],
+            levels: vec![Level::Unset; levels(&field.field_type).count()],
         };
         schema.fields.iter().map(blank).collect()
     }
@@ -83,7 +83,7 @@ impl Builder {
         let (field, scalar) = self.scalar(column, level)?;
         width(scalar).ok_or_else(|| {
             Refusal::Type(format!(
-                "the column {:?} holds values of varying length: set them so",
+                "the column {:?} holds values of varying length; use the matching setter",
                 field.name
             ))
         })
@@ -100,8 +100,8 @@ impl Builder {
 
     fn level(&self, column: usize, level: usize) -> Result<(&RowField, &FieldType), Refusal> {
         let field = self.field(column)?;
-        let found = levels(&field.field_type).nth(level);
-        found.map(|found| (field, found)).ok_or_else(|| {
+        let actual = levels(&field.field_type).nth(level);
+        actual.map(|actual| (field, actual)).ok_or_else(|| {
             let (name, count) = (&field.name, levels(&field.field_type).count());
             Refusal::Argument(format!(
                 "there is no level {level}: the column {name:?} has {count}"
@@ -110,13 +110,13 @@ impl Builder {
     }
 
     fn scalar(&self, column: usize, level: usize) -> Result<(&RowField, ScalarType), Refusal> {
-        let (field, found) = self.level(column, level)?;
-        match &found.shape {
+        let (field, actual) = self.level(column, level)?;
+        match &actual.shape {
             FieldTypeShape::ScalarFieldType(scalar) => Ok((field, scalar.scalar)),
             _ => Err(Refusal::Type(format!(
                 "level {level} of the column {:?} is {}: set the values at its innermost level",
                 field.name,
-                spelled(found)
+                type_name(actual)
             ))),
         }
     }
@@ -136,17 +136,17 @@ impl Builder {
         Some(cells)
     }
 
-    fn expect(
+    fn check_buffer_len(
         &self,
         field: &RowField,
         level: usize,
-        what: &str,
-        found: usize,
+        label: &str,
+        actual: usize,
         of_cells: impl Fn(usize) -> Option<usize>,
     ) -> Result<(), Refusal> {
         match self.fixed_count(field, level).map(of_cells) {
-            Some(Some(wanted)) if wanted != found => argument(format!(
-                "{what} is {found}, and level {level} of the column {:?} needs {wanted}",
+            Some(Some(expected)) if expected != actual => argument(format!(
+                "{label} is {actual}, but level {level} of the column {:?} needs {expected}",
                 field.name
             )),
             Some(None) => argument(format!(
@@ -157,20 +157,20 @@ impl Builder {
         }
     }
 
-    fn set(&mut self, column: usize, level: usize, what: Level) {
-        let place = self
+    fn set(&mut self, column: usize, level: usize, buffers: Level) {
+        let slot = self
             .columns
             .get_mut(column)
             .and_then(|column| column.levels.get_mut(level));
-        if let Some(place) = place {
-            *place = what;
+        if let Some(slot) = slot {
+            *slot = buffers;
         }
     }
 
-    /// Sets which rows hold a value: one byte a row, 1 for a value, 2 for null.
+    /// Sets row validity, with one byte per row: 1 for a value, 2 for null.
     ///
     /// # Errors
-    /// [`Refusal::Argument`], as for every buffer below, with what is wrong with it.
+    /// [`Refusal::Argument`] if the buffer's length or content is invalid.
     pub fn states(&mut self, column: usize, states: &[u8]) -> Result<(), Refusal> {
         let field = self.field(column)?;
         let name = &field.name;
@@ -186,11 +186,13 @@ impl Builder {
                 VALUE => {}
                 NULL if field.nullable => {}
                 NULL => {
-                    return argument(format!("the column {name:?} is required, and null in row {row}"))
+                    return argument(format!(
+                        "the column {name:?} is required, but null in row {row}"
+                    ))
                 }
                 other => {
                     return argument(format!(
-                        "the column {name:?} has the state {other} in row {row}: 1 is a value, 2 is null"
+                        "the column {name:?} has the state {other} in row {row}: expected 1 or 2"
                     ))
                 }
             }
@@ -203,25 +205,25 @@ impl Builder {
         Ok(())
     }
 
-    /// Sets where the lists of a level end: from 0 on, one more than there are lists.
+    /// Sets a list level's `len + 1` offsets, starting at 0.
     ///
     /// # Errors
-    /// As [`Builder::states`]; [`Refusal::Type`] for a level that is no list of any length.
+    /// As [`Builder::states`]; [`Refusal::Type`] unless the level is a variable-length list.
     pub fn offsets(
         &mut self,
         column: usize,
         level: usize,
         offsets: impl ExactSizeIterator<Item = u64>,
     ) -> Result<(), Refusal> {
-        let (field, found) = self.level(column, level)?;
-        if !matches!(found.shape, FieldTypeShape::ListFieldType(_)) {
+        let (field, actual) = self.level(column, level)?;
+        if !matches!(actual.shape, FieldTypeShape::ListFieldType(_)) {
             return Err(Refusal::Type(format!(
                 "level {level} of the column {:?} is {}, which takes no offsets",
                 field.name,
-                spelled(found)
+                type_name(actual)
             )));
         }
-        self.expect(field, level, "offsets_len", offsets.len(), |cells| {
+        self.check_buffer_len(field, level, "offsets_len", offsets.len(), |cells| {
             cells.checked_add(1)
         })?;
         let offsets = ends(&field.name, offsets)?;
@@ -236,17 +238,17 @@ impl Builder {
     pub fn fixed(&mut self, column: usize, level: usize, values: &[u8]) -> Result<(), Refusal> {
         let width = self.width(column, level)?;
         let (field, scalar) = self.scalar(column, level)?;
-        self.expect(field, level, "values_len", values.len(), |cells| {
+        self.check_buffer_len(field, level, "values_len", values.len(), |cells| {
             cells.checked_mul(width)
         })?;
         if !values.len().is_multiple_of(width) {
             return argument(format!(
-                "values_len is {}, which is no multiple of the {width} bytes of a value of the column {:?}",
+                "values_len is {}, but the column {:?} needs a multiple of {width}",
                 values.len(),
                 field.name
             ));
         }
-        let level_is = if scalar == ScalarType::Bool {
+        let buffers = if scalar == ScalarType::Bool {
             if let Some(cell) = values.iter().position(|value| *value > 1) {
                 let value = values.get(cell).copied().unwrap_or_default();
                 return argument(format!(
@@ -258,11 +260,11 @@ impl Builder {
         } else {
             Level::Fixed(Buffer::from(values))
         };
-        self.set(column, level, level_is);
+        self.set(column, level, buffers);
         Ok(())
     }
 
-    /// Sets the text or bytes of the innermost level: where each ends, and all of them joined.
+    /// Sets the offsets and data of a string or bytes level.
     ///
     /// # Errors
     /// As [`Builder::states`]; [`Refusal::Type`] for any other type.
@@ -277,10 +279,10 @@ impl Builder {
         let name = &field.name;
         if width(scalar).is_some() {
             return Err(Refusal::Type(format!(
-                "the column {name:?} holds values of a fixed width: set them so"
+                "the column {name:?} holds values of a fixed width; use the matching setter"
             )));
         }
-        self.expect(field, level, "offsets_len", offsets.len(), |cells| {
+        self.check_buffer_len(field, level, "offsets_len", offsets.len(), |cells| {
             cells.checked_add(1)
         })?;
         let offsets = ends(name, offsets)?;
@@ -293,10 +295,10 @@ impl Builder {
             ));
         }
         if scalar == ScalarType::String {
-            let whole = std::str::from_utf8(data);
+            let decoded = std::str::from_utf8(data);
             for (cell, (begin, end)) in offsets.iter().zip(offsets.iter().skip(1)).enumerate() {
                 let (begin, end) = (usize::try_from(*begin), usize::try_from(*end));
-                let fine = match (&whole, begin, end) {
+                let valid = match (&decoded, begin, end) {
                     (Ok(text), Ok(begin), Ok(end)) => {
                         text.is_char_boundary(begin) && text.is_char_boundary(end)
                     }
@@ -305,22 +307,20 @@ impl Builder {
                         .is_some_and(|value| std::str::from_utf8(value).is_ok()),
                     _ => false,
                 };
-                if !fine {
-                    return argument(format!(
-                        "the column {name:?} is not UTF-8 in cell {cell}: a STRING is"
-                    ));
+                if !valid {
+                    return argument(format!("the column {name:?} is not UTF-8 in cell {cell}"));
                 }
             }
         }
         let data = Buffer::from(data);
-        self.set(column, level, Level::Octets(offsets, data));
+        self.set(column, level, Level::Varlen(offsets, data));
         Ok(())
     }
 
-    /// The batch of what was set, after which nothing is set.
+    /// Builds the batch and resets the builder.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] for what is missing or does not fill its level exactly; everything stays set then.
+    /// [`Refusal::Argument`] if a buffer is missing or has the wrong length.
     pub fn finish(&mut self) -> Result<Batch, Refusal> {
         let mut columns = Vec::with_capacity(self.columns.len());
         for (field, column) in self.schema.fields.iter().zip(&self.columns) {
@@ -331,16 +331,16 @@ impl Builder {
                 column.nulls.clone(),
                 &mut levels,
             );
-            columns.push(array.map_err(|why| {
-                Refusal::Argument(format!("the column {:?}: {}", field.name, why.message()))
+            columns.push(array.map_err(|reason| {
+                Refusal::Argument(format!("the column {:?}: {}", field.name, reason.message()))
             })?);
         }
         self.columns = Self::blank(&self.schema);
-        Ok(Batch::of(Arc::clone(&self.schema), self.rows, columns))
+        Ok(Batch::new(Arc::clone(&self.schema), self.rows, columns))
     }
 }
 
-/// Offsets as Arrow has them.
+/// Validates offsets and narrows them to Arrow's `i32`.
 fn ends(
     name: &str,
     offsets: impl ExactSizeIterator<Item = u64>,
@@ -350,7 +350,7 @@ fn ends(
     for (index, offset) in offsets.enumerate() {
         if index == 0 && offset != 0 {
             return argument(format!(
-                "the offsets of the column {name:?} begin at {offset}: they begin at 0"
+                "the offsets of the column {name:?} begin at {offset} instead of 0"
             ));
         }
         if offset < last {
@@ -382,19 +382,21 @@ fn build<'a>(
     nulls: Option<NullBuffer>,
     levels: &mut impl Iterator<Item = &'a Level>,
 ) -> Result<ArrayRef, Refusal> {
-    let level = levels.next().unwrap_or(&Level::Nothing);
+    let level = levels.next().unwrap_or(&Level::Unset);
     let scalar = match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => scalar.scalar,
         FieldTypeShape::ListFieldType(list) => {
             let offsets = match level {
-                Level::Lists(offsets) => filled("offsets", offsets.clone(), cells.checked_add(1))?,
+                Level::Lists(offsets) => {
+                    check_offsets("offsets", offsets.clone(), cells.checked_add(1))?
+                }
                 _ => return argument("a level of lists has no offsets".to_owned()),
             };
             let count = offsets.last().and_then(|end| usize::try_from(*end).ok());
             let elements = build(&list.element, count.unwrap_or(0), None, levels)?;
             let offsets = OffsetBuffer::new(offsets);
             let array = ListArray::try_new(item(&list.element)?, offsets, elements, nulls);
-            return Ok(Arc::new(array.map_err(|error| unfit(&error))?));
+            return Ok(Arc::new(array.map_err(|error| arrow_error(&error))?));
         }
         FieldTypeShape::FixedListFieldType(list) => {
             let count = usize::try_from(list.length)
@@ -406,7 +408,7 @@ fn build<'a>(
             let elements = build(&list.element, count, None, levels)?;
             let size = length(list.length)?;
             let array = FixedSizeListArray::try_new(item(&list.element)?, size, elements, nulls);
-            return Ok(Arc::new(array.map_err(|error| unfit(&error))?));
+            return Ok(Arc::new(array.map_err(|error| arrow_error(&error))?));
         }
     };
     macro_rules! primitive {
@@ -427,45 +429,49 @@ fn build<'a>(
         ScalarType::F64 => primitive!(Float64Type),
         ScalarType::Duration => primitive!(DurationNanosecondType),
         ScalarType::Datetime => {
-            let instants = primitive::<TimestampNanosecondType>(level, cells, nulls)?;
-            Arc::new(instants.with_timezone(UTC))
+            let timestamps = primitive::<TimestampNanosecondType>(level, cells, nulls)?;
+            Arc::new(timestamps.with_timezone(UTC))
         }
         ScalarType::Bool => match level {
             Level::Bits(bits) => {
-                exactly("values", bits.len(), Some(cells))?;
+                check_len("values", bits.len(), Some(cells))?;
                 Arc::new(BooleanArray::new(bits.clone(), nulls))
             }
             _ => return no_values(cells),
         },
         ScalarType::String => {
             let (offsets, data) = octets(level, cells)?;
-            Arc::new(StringArray::try_new(offsets, data, nulls).map_err(|error| unfit(&error))?)
+            Arc::new(
+                StringArray::try_new(offsets, data, nulls).map_err(|error| arrow_error(&error))?,
+            )
         }
         ScalarType::Bytes => {
             let (offsets, data) = octets(level, cells)?;
-            Arc::new(BinaryArray::try_new(offsets, data, nulls).map_err(|error| unfit(&error))?)
+            Arc::new(
+                BinaryArray::try_new(offsets, data, nulls).map_err(|error| arrow_error(&error))?,
+            )
         }
     })
 }
 
 fn no_values<T>(cells: usize) -> Result<T, Refusal> {
-    argument(format!("no values are set, and it has {cells} cells"))
+    argument(format!("no values are set, but it has {cells} cells"))
 }
 
-fn exactly(what: &str, found: usize, wanted: Option<usize>) -> Result<(), Refusal> {
-    match wanted {
-        Some(wanted) if wanted == found => Ok(()),
-        Some(wanted) => argument(format!("{found} {what} are set, and it needs {wanted}")),
+fn check_len(label: &str, actual: usize, expected: Option<usize>) -> Result<(), Refusal> {
+    match expected {
+        Some(expected) if expected == actual => Ok(()),
+        Some(expected) => argument(format!("{actual} {label} are set, but it needs {expected}")),
         None => argument("it is too long".to_owned()),
     }
 }
 
-fn filled(
-    what: &str,
+fn check_offsets(
+    label: &str,
     offsets: ScalarBuffer<i32>,
-    wanted: Option<usize>,
+    expected: Option<usize>,
 ) -> Result<ScalarBuffer<i32>, Refusal> {
-    exactly(what, offsets.len(), wanted)?;
+    check_len(label, offsets.len(), expected)?;
     Ok(offsets)
 }
 
@@ -478,19 +484,19 @@ fn primitive<T: ArrowPrimitiveType>(
         return no_values(cells);
     };
     let count = values.len().checked_div(std::mem::size_of::<T::Native>());
-    exactly("values", count.unwrap_or(0), Some(cells))?;
+    check_len("values", count.unwrap_or(0), Some(cells))?;
     let values = ScalarBuffer::new(values.clone(), 0, cells);
-    PrimitiveArray::try_new(values, nulls).map_err(|error| unfit(&error))
+    PrimitiveArray::try_new(values, nulls).map_err(|error| arrow_error(&error))
 }
 
 fn octets(level: &Level, cells: usize) -> Result<(OffsetBuffer<i32>, Buffer), Refusal> {
-    let Level::Octets(offsets, data) = level else {
+    let Level::Varlen(offsets, data) = level else {
         return no_values(cells);
     };
-    let offsets = filled("offsets", offsets.clone(), cells.checked_add(1))?;
+    let offsets = check_offsets("offsets", offsets.clone(), cells.checked_add(1))?;
     Ok((OffsetBuffer::new(offsets), data.clone()))
 }
 
-fn unfit(error: &arrow_schema::ArrowError) -> Refusal {
+fn arrow_error(error: &arrow_schema::ArrowError) -> Refusal {
     Refusal::Argument(error.to_string())
 }

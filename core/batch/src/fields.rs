@@ -1,6 +1,4 @@
-//! Field types: how they nest, and how Arrow holds them (P-3).
-//!
-//! Owns the one table between the types of fields and the types of Arrow. Knows no values.
+//! The mapping from field types to Arrow types (P-3).
 
 use std::sync::Arc;
 
@@ -9,10 +7,10 @@ use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 
 use crate::Refusal;
 
-/// The zone of every instant.
+/// The time zone of every timestamp.
 pub const UTC: &str = "+00:00";
 
-/// The metadata of an Arrow field whose values are withheld.
+/// The metadata key that marks a redacted Arrow field.
 pub(crate) const REDACTED: &str = "nervix.redacted";
 
 /// The element type of a list; none for a scalar.
@@ -29,7 +27,7 @@ pub fn levels(field_type: &FieldType) -> impl Iterator<Item = &FieldType> {
     std::iter::successors(Some(field_type), |level| element(level))
 }
 
-/// Bytes of one value of a fixed width, as hosts hold it; none for text and bytes.
+/// The size in bytes of a value in host buffers, or `None` for variable-length types.
 pub fn width(scalar: ScalarType) -> Option<usize> {
     match scalar {
         ScalarType::U8 | ScalarType::I8 | ScalarType::Bool => Some(1),
@@ -44,21 +42,21 @@ pub fn width(scalar: ScalarType) -> Option<usize> {
     }
 }
 
-/// The name of a type as the language of graphs has it, for messages.
-pub(crate) fn spelled(field_type: &FieldType) -> String {
+/// The Plexus name of a type, for error messages.
+pub(crate) fn type_name(field_type: &FieldType) -> String {
     match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => format!("{:?}", scalar.scalar).to_uppercase(),
         FieldTypeShape::FixedListFieldType(list) => {
-            format!("ARRAY<{}, {}>", spelled(&list.element), list.length)
+            format!("ARRAY<{}, {}>", type_name(&list.element), list.length)
         }
-        FieldTypeShape::ListFieldType(list) => format!("VEC<{}>", spelled(&list.element)),
+        FieldTypeShape::ListFieldType(list) => format!("VEC<{}>", type_name(&list.element)),
     }
 }
 
 /// The Arrow type of a field type.
 ///
 /// # Errors
-/// A fixed list that is longer than Arrow can say.
+/// A fixed list that is too long for Arrow.
 pub fn data_type(field_type: &FieldType) -> Result<DataType, Refusal> {
     Ok(match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => match scalar.scalar {
@@ -119,39 +117,40 @@ pub fn arrow_fields(fields: &[RowField]) -> Result<Fields, Refusal> {
         .collect()
 }
 
-/// What differs first between the fields of a batch and those that are wanted.
-pub fn difference(wanted: &[RowField], found: &[RowField]) -> Option<String> {
-    for (index, (wanted, found)) in wanted.iter().zip(found).enumerate() {
-        let name = &wanted.name;
-        if wanted.name != found.name {
-            let found = &found.name;
+/// Describes the first difference between two field lists.
+pub fn difference(expected: &[RowField], actual: &[RowField]) -> Option<String> {
+    for (index, (expected, actual)) in expected.iter().zip(actual).enumerate() {
+        let name = &expected.name;
+        if expected.name != actual.name {
+            let actual = &actual.name;
+            return Some(format!("field {index} is {actual:?}, expected {name:?}"));
+        }
+        if expected.field_type != actual.field_type {
+            let (expected, actual) = (
+                type_name(&expected.field_type),
+                type_name(&actual.field_type),
+            );
             return Some(format!(
-                "field {index} is {found:?}, and {name:?} is wanted"
+                "the field {name:?} is {actual}, expected {expected}"
             ));
         }
-        if wanted.field_type != found.field_type {
-            let (wanted, found) = (spelled(&wanted.field_type), spelled(&found.field_type));
-            return Some(format!(
-                "the field {name:?} is {found}, and {wanted} is wanted"
-            ));
-        }
-        if wanted.nullable != found.nullable {
-            let wanted = if wanted.nullable {
+        if expected.nullable != actual.nullable {
+            let expected = if expected.nullable {
                 "OPTIONAL"
             } else {
                 "required"
             };
-            return Some(format!("the field {name:?} is not {wanted}"));
+            return Some(format!("the field {name:?} is not {expected}"));
         }
-        if wanted.sensitive != found.sensitive {
-            let wanted = if wanted.sensitive {
+        if expected.sensitive != actual.sensitive {
+            let expected = if expected.sensitive {
                 "sensitive"
             } else {
                 "public"
             };
-            return Some(format!("the field {name:?} is not {wanted}"));
+            return Some(format!("the field {name:?} is not {expected}"));
         }
     }
-    let (wanted, found) = (wanted.len(), found.len());
-    (wanted != found).then(|| format!("there are {found} fields, and {wanted} are wanted"))
+    let (expected, actual) = (expected.len(), actual.len());
+    (expected != actual).then(|| format!("there are {actual} fields, expected {expected}"))
 }

@@ -1,8 +1,7 @@
-//! Batches of rows: columns in memory, and one canonical Arrow IPC stream for each (P-3, EC-3).
+//! Columnar batches and their canonical Arrow IPC encoding (P-3, EC-3).
 //!
-//! Owns the Arrow representation of fields, reading and writing streams, building columns and reading them. A stream that a
-//! peer sent is trusted in nothing: what does not hold is refused, and nothing of it ends the process. Knows no sessions,
-//! frames or handles.
+//! Streams from a peer are untrusted: invalid input returns an error and never panics. This crate
+//! is independent of sessions and handles.
 
 #[cfg(target_endian = "big")]
 compile_error!(
@@ -26,14 +25,14 @@ pub use convert::{
 };
 pub use fields::{difference, levels, width};
 
-/// Why something cannot be done with a batch.
+/// An error from building, reading or encoding a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// What was asked or given is not possible.
+    /// An argument is invalid.
     Argument(String),
-    /// A column was read or given as what it is not.
+    /// The operation does not apply to the column's type.
     Type(String),
-    /// A stream is not what was agreed.
+    /// An IPC stream is malformed or does not match the schema.
     Stream(String),
 }
 

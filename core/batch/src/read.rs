@@ -1,8 +1,7 @@
-//! One stream to columns that lie within it, wholly checked (EC-3).
+//! Validating, zero-copy decoding of an IPC stream with exactly one record batch (EC-3).
 //!
-//! Owns what a stream must be: exactly the schema, one record batch, the end. Every length, offset, bit and text is checked
-//! before anything is made of it, since the readers of Arrow trust them in places. Nothing is copied, except values that lie
-//! where they cannot be read in place, and text columns that hold no text where a row is null.
+//! Arrow's own reader trusts some lengths and offsets, so it is unsuitable for a peer's data. Only
+//! misaligned buffers, and string columns with invalid UTF-8 under a null, are copied.
 
 use std::sync::Arc;
 
@@ -25,11 +24,11 @@ use arrow_ipc::{
 use bytes::Bytes;
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 
-use crate::fields::{item, length, spelled, UTC};
+use crate::fields::{item, length, type_name, UTC};
 use crate::Refusal;
 
-fn refuse<T>(why: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal::Stream(why.into()))
+fn refuse<T>(reason: impl Into<String>) -> Result<T, Refusal> {
+    Err(Refusal::Stream(reason.into()))
 }
 
 /// The columns of a stream that has exactly these fields, and its number of rows.
@@ -42,13 +41,13 @@ pub(crate) fn columns(
         return refuse("the stream ends before its schema");
     };
     let schema = root(&schema)?;
-    let Some(found) = schema.header_as_schema() else {
+    let Some(actual) = schema.header_as_schema() else {
         return refuse("the stream does not begin with a schema");
     };
     if schema.bodyLength() != 0 {
         return refuse("the schema has a body");
     }
-    check_schema(fields, &found)?;
+    check_schema(fields, &actual)?;
     let (metadata, rest) = message(rest)?;
     let Some(metadata) = metadata else {
         return refuse("the stream holds no record batch");
@@ -68,11 +67,10 @@ pub(crate) fn columns(
         (None, _) => return refuse("bytes follow the end of the stream"),
         (Some(_), _) => return refuse("the stream holds more than one record batch"),
     }
-    // The slice shares the stream's memory, and so does whatever is made of it.
     read(fields, &header, Buffer::from(stream.slice_ref(body)))
 }
 
-/// Splits off a message's metadata, copied to where it can be verified; none for the end of the stream.
+/// Splits off a message's metadata into an aligned buffer. Returns `None` at the end marker.
 fn message(stream: &[u8]) -> Result<(Option<Buffer>, &[u8]), Refusal> {
     let ends = || Refusal::Stream("the stream ends before its end-of-stream marker".to_owned());
     let (marker, rest) = stream.split_first_chunk::<4>().ok_or_else(ends)?;
@@ -95,7 +93,7 @@ fn root(metadata: &Buffer) -> Result<Message<'_>, Refusal> {
         return refuse("the metadata of a message is malformed");
     };
     if !matches!(message.version(), MetadataVersion::V4 | MetadataVersion::V5) {
-        return refuse("a message is of a version that is not written any more");
+        return refuse("a message has an unsupported metadata version");
     }
     if !matches!(
         message.header_type(),
@@ -113,17 +111,17 @@ fn check_schema(fields: &[RowField], schema: &IpcSchema<'_>) -> Result<(), Refus
     if schema.custom_metadata().is_some_and(|all| !all.is_empty()) {
         return refuse("the schema carries metadata");
     }
-    let found = schema.fields().unwrap_or_default();
-    if found.len() != fields.len() {
-        let (found, wanted) = (found.len(), fields.len());
+    let actual = schema.fields().unwrap_or_default();
+    if actual.len() != fields.len() {
+        let (actual, expected) = (actual.len(), fields.len());
         return refuse(format!(
-            "the stream has {found} fields, and {wanted} were agreed"
+            "the stream has {actual} fields, expected {expected}"
         ));
     }
-    for (wanted, found) in fields.iter().zip(found) {
-        let name = &wanted.name;
-        check_field(name, wanted.nullable, &wanted.field_type, &found)
-            .map_err(|why| Refusal::Stream(format!("the field {name:?}: {why}")))?;
+    for (expected, actual) in fields.iter().zip(actual) {
+        let name = &expected.name;
+        check_field(name, expected.nullable, &expected.field_type, &actual)
+            .map_err(|reason| Refusal::Stream(format!("the field {name:?}: {reason}")))?;
     }
     Ok(())
 }
@@ -131,50 +129,50 @@ fn check_schema(fields: &[RowField], schema: &IpcSchema<'_>) -> Result<(), Refus
 fn check_field(
     name: &str,
     nullable: bool,
-    wanted: &FieldType,
-    found: &IpcField<'_>,
+    expected: &FieldType,
+    actual: &IpcField<'_>,
 ) -> Result<(), String> {
-    if found.name().unwrap_or_default() != name {
-        let found = found.name().unwrap_or_default();
-        return Err(format!("it is named {found:?}"));
+    if actual.name().unwrap_or_default() != name {
+        let actual = actual.name().unwrap_or_default();
+        return Err(format!("it is named {actual:?}"));
     }
-    if found.nullable() != nullable {
+    if actual.nullable() != nullable {
         let not = if nullable { "not " } else { "" };
         return Err(format!("it is {not}nullable"));
     }
-    if found.dictionary().is_some() {
+    if actual.dictionary().is_some() {
         return Err("it is encoded with a dictionary".to_owned());
     }
-    if found.custom_metadata().is_some_and(|all| !all.is_empty()) {
+    if actual.custom_metadata().is_some_and(|all| !all.is_empty()) {
         return Err("it carries metadata".to_owned());
     }
-    let other = || format!("it is not {}", spelled(wanted));
+    let other = || format!("it is not {}", type_name(expected));
     let is = |right: bool| if right { Ok(()) } else { Err(other()) };
-    let mut children = found.children().unwrap_or_default().iter();
+    let mut children = actual.children().unwrap_or_default().iter();
     let child = children.next();
     if children.next().is_some() {
         return Err(other());
     }
-    let scalar = match (&wanted.shape, child) {
+    let scalar = match (&expected.shape, child) {
         (FieldTypeShape::ScalarFieldType(scalar), None) => scalar.scalar,
         (FieldTypeShape::FixedListFieldType(list), Some(child)) => {
-            let size = found.type_as_fixed_size_list().map(|list| list.listSize());
+            let size = actual.type_as_fixed_size_list().map(|list| list.listSize());
             is(size.is_some_and(|size| u32::try_from(size) == Ok(list.length)))?;
             return check_field("item", false, &list.element, &child);
         }
         (FieldTypeShape::ListFieldType(list), Some(child)) => {
-            is(found.type_type() == Type::List)?;
+            is(actual.type_type() == Type::List)?;
             return check_field("item", false, &list.element, &child);
         }
         _ => return Err(other()),
     };
     let int = |width, signed| {
-        let found = found.type_as_int();
-        found.is_some_and(|int| int.bitWidth() == width && int.is_signed() == signed)
+        let actual = actual.type_as_int();
+        actual.is_some_and(|int| int.bitWidth() == width && int.is_signed() == signed)
     };
-    let float = |wanted| {
-        let found = found.type_as_floating_point();
-        found.is_some_and(|float| float.precision() == wanted)
+    let float = |expected| {
+        let actual = actual.type_as_floating_point();
+        actual.is_some_and(|float| float.precision() == expected)
     };
     is(match scalar {
         ScalarType::U8 => int(8, false),
@@ -187,13 +185,13 @@ fn check_field(
         ScalarType::I64 => int(64, true),
         ScalarType::F32 => float(Precision::SINGLE),
         ScalarType::F64 => float(Precision::DOUBLE),
-        ScalarType::Bool => found.type_type() == Type::Bool,
-        ScalarType::String => found.type_type() == Type::Utf8,
-        ScalarType::Bytes => found.type_type() == Type::Binary,
-        ScalarType::Duration => found
+        ScalarType::Bool => actual.type_type() == Type::Bool,
+        ScalarType::String => actual.type_type() == Type::Utf8,
+        ScalarType::Bytes => actual.type_type() == Type::Binary,
+        ScalarType::Duration => actual
             .type_as_duration()
             .is_some_and(|duration| duration.unit() == TimeUnit::NANOSECOND),
-        ScalarType::Datetime => found.type_as_timestamp().is_some_and(|timestamp| {
+        ScalarType::Datetime => actual.type_as_timestamp().is_some_and(|timestamp| {
             timestamp.unit() == TimeUnit::NANOSECOND && timestamp.timezone() == Some(UTC)
         }),
     })
@@ -225,10 +223,10 @@ fn read(
         let column = column
             .and_then(|column| match column.len() == rows {
                 true => Ok(column),
-                false => refuse("it has another number of rows than the batch"),
+                false => refuse("it has a different number of rows than the batch"),
             })
-            .map_err(|why| {
-                Refusal::Stream(format!("the column {:?}: {}", field.name, why.message()))
+            .map_err(|reason| {
+                Refusal::Stream(format!("the column {:?}: {}", field.name, reason.message()))
             })?;
         columns.push(column);
     }
@@ -245,62 +243,62 @@ fn count(length: i64) -> Result<usize, Refusal> {
     }
 }
 
-/// The level above elements: which of its cells hold a list, and where the elements of each are.
-struct Above<'a> {
-    above: Option<&'a Above<'a>>,
+/// The validity and layout of the enclosing list level.
+struct Parent<'a> {
+    parent: Option<&'a Parent<'a>>,
     nulls: Option<&'a NullBuffer>,
-    spread: Spread<'a>,
+    layout: Layout<'a>,
 }
 
-enum Spread<'a> {
+enum Layout<'a> {
     Fixed { size: usize, lists: usize },
     Offsets(&'a OffsetBuffer<i32>),
 }
 
-impl Above<'_> {
-    /// Which of `cells` elements belong to a list that is there. The others mean nothing.
-    fn alive(&self, cells: usize) -> Vec<bool> {
-        let lists = match self.spread {
-            Spread::Fixed { lists, .. } => lists,
-            Spread::Offsets(offsets) => offsets.len().saturating_sub(1),
+impl Parent<'_> {
+    /// Marks the elements that belong to a non-null list. The others are padding.
+    fn reachable(&self, cells: usize) -> Vec<bool> {
+        let lists = match self.layout {
+            Layout::Fixed { lists, .. } => lists,
+            Layout::Offsets(offsets) => offsets.len().saturating_sub(1),
         };
-        let above = self.above.map(|above| above.alive(lists));
-        let mut alive = vec![false; cells];
+        let parent = self.parent.map(|parent| parent.reachable(lists));
+        let mut reachable = vec![false; cells];
         for list in 0..lists {
-            let there = above
+            let present = parent
                 .as_ref()
-                .is_none_or(|above| above.get(list).copied().unwrap_or(false))
+                .is_none_or(|parent| parent.get(list).copied().unwrap_or(false))
                 && self.nulls.is_none_or(|nulls| nulls.is_valid(list));
-            if !there {
+            if !present {
                 continue;
             }
-            let range = match self.spread {
-                Spread::Fixed { size, .. } => {
+            let range = match self.layout {
+                Layout::Fixed { size, .. } => {
                     let first = list.saturating_mul(size);
                     first..first.saturating_add(size)
                 }
-                Spread::Offsets(offsets) => bounds(offsets, list),
+                Layout::Offsets(offsets) => bounds(offsets, list),
             };
-            if let Some(elements) = alive.get_mut(range) {
+            if let Some(elements) = reachable.get_mut(range) {
                 elements.fill(true);
             }
         }
-        alive
+        reachable
     }
 
     /// The row that an element belongs to.
     fn row(&self, element: usize) -> usize {
-        let list = match self.spread {
-            Spread::Fixed { size, .. } => element.checked_div(size).unwrap_or(0),
-            Spread::Offsets(offsets) => offsets
+        let list = match self.layout {
+            Layout::Fixed { size, .. } => element.checked_div(size).unwrap_or(0),
+            Layout::Offsets(offsets) => offsets
                 .partition_point(|end| usize::try_from(*end).is_ok_and(|end| end <= element))
                 .saturating_sub(1),
         };
-        self.above.map_or(list, |above| above.row(list))
+        self.parent.map_or(list, |parent| parent.row(list))
     }
 }
 
-/// Where cell `index` lies, by offsets that ascend from zero or more.
+/// The range of cell `index`. The offsets must already be validated.
 fn bounds(offsets: &[i32], index: usize) -> std::ops::Range<usize> {
     let at = |index: usize| {
         let offset = offsets.get(index).copied().unwrap_or(0);
@@ -325,10 +323,10 @@ where
         let Some(buffer) = self.buffers.next() else {
             return refuse("a buffer is missing");
         };
-        let place = usize::try_from(buffer.offset())
+        let span = usize::try_from(buffer.offset())
             .ok()
             .zip(usize::try_from(buffer.length()).ok());
-        match place {
+        match span {
             Some((offset, length))
                 if offset
                     .checked_add(length)
@@ -362,22 +360,24 @@ where
         Ok(BooleanBuffer::new(buffer, 0, count))
     }
 
-    /// Offsets of `count` cells: they ascend from zero or more, and the last is the second result.
+    /// Reads and validates the offsets of `count` cells. Also returns the last offset.
     fn offsets(&mut self, count: usize) -> Result<(OffsetBuffer<i32>, usize), Refusal> {
         if count == 0 {
-            // A writer may leave out the one offset of no cells.
+            // Writers may omit the single offset of an empty array.
             self.buffer()?;
             return Ok((OffsetBuffer::new_empty(), 0));
         }
-        let Some(places) = count.checked_add(1) else {
+        let Some(len) = count.checked_add(1) else {
             return refuse("it is too long");
         };
-        let offsets: ScalarBuffer<i32> = self.values(places)?;
+        let offsets: ScalarBuffer<i32> = self.values(len)?;
         let first_is_fine = offsets.first().is_some_and(|first| *first >= 0);
         let ascends = offsets
             .iter()
             .zip(offsets.iter().skip(1))
-            .fold(first_is_fine, |so_far, (one, next)| so_far & (one <= next));
+            .fold(first_is_fine, |so_far, (previous, next)| {
+                so_far & (previous <= next)
+            });
         let last = offsets.last().and_then(|last| usize::try_from(*last).ok());
         match last {
             Some(last) if ascends => Ok((OffsetBuffer::new(offsets), last)),
@@ -385,14 +385,13 @@ where
         }
     }
 
-    /// Which cells of a level are null. Only rows of a nullable field are; what is null besides belongs to no list that is
-    /// there.
+    /// Reads a validity bitmap. Nulls are allowed only in nullable fields and in list padding.
     fn nulls(
         &mut self,
         node: &FieldNode,
         cells: usize,
         nullable: bool,
-        above: Option<&Above<'_>>,
+        parent: Option<&Parent<'_>>,
     ) -> Result<Option<NullBuffer>, Refusal> {
         let buffer = self.buffer()?;
         let declared = count(node.null_count())?;
@@ -400,30 +399,30 @@ where
             true => None,
             false => Some(NullBuffer::new(Self::bits(buffer, cells)?)),
         };
-        let found = nulls.as_ref().map_or(0, NullBuffer::null_count);
-        if found != declared {
+        let actual = nulls.as_ref().map_or(0, NullBuffer::null_count);
+        if actual != declared {
             return refuse(format!(
-                "{found} cells are null, and {declared} are declared"
+                "{actual} cells are null, but {declared} are declared"
             ));
         }
-        let Some(nulls) = nulls.filter(|_| found > 0) else {
+        let Some(nulls) = nulls.filter(|_| actual > 0) else {
             return Ok(None);
         };
         if nullable {
             return Ok(Some(nulls));
         }
-        let alive = above.map(|above| above.alive(cells));
+        let reachable = parent.map(|parent| parent.reachable(cells));
         let wrong = nulls.iter().enumerate().position(|(cell, valid)| {
             !valid
-                && alive
+                && reachable
                     .as_ref()
-                    .is_none_or(|alive| alive.get(cell).copied().unwrap_or(true))
+                    .is_none_or(|reachable| reachable.get(cell).copied().unwrap_or(true))
         });
-        match (wrong, above) {
+        match (wrong, parent) {
             (None, _) => Ok(None),
-            (Some(row), None) => refuse(format!("it is required, and null in row {row}")),
-            (Some(cell), Some(above)) => {
-                let row = above.row(cell);
+            (Some(row), None) => refuse(format!("it is required, but null in row {row}")),
+            (Some(cell), Some(parent)) => {
+                let row = parent.row(cell);
                 refuse(format!("an element of the list in row {row} is null"))
             }
         }
@@ -434,46 +433,46 @@ where
         cells: usize,
         nulls: Option<NullBuffer>,
     ) -> Result<PrimitiveArray<T>, Refusal> {
-        PrimitiveArray::try_new(self.values(cells)?, nulls).map_err(|error| unfit(&error))
+        PrimitiveArray::try_new(self.values(cells)?, nulls).map_err(|error| arrow_error(&error))
     }
 
     fn array(
         &mut self,
         field_type: &FieldType,
         nullable: bool,
-        above: Option<&Above<'_>>,
+        parent: Option<&Parent<'_>>,
     ) -> Result<ArrayRef, Refusal> {
         let Some(node) = self.nodes.next() else {
             return refuse("a column or a level of it is missing");
         };
         let cells = count(node.length())?;
-        let nulls = self.nulls(node, cells, nullable, above)?;
+        let nulls = self.nulls(node, cells, nullable, parent)?;
         let scalar = match &field_type.shape {
             FieldTypeShape::ScalarFieldType(scalar) => scalar.scalar,
             FieldTypeShape::ListFieldType(list) => {
                 let (offsets, last) = self.offsets(cells)?;
-                let level = Above {
-                    above,
+                let level = Parent {
+                    parent,
                     nulls: nulls.as_ref(),
-                    spread: Spread::Offsets(&offsets),
+                    layout: Layout::Offsets(&offsets),
                 };
                 let elements = self.array(&list.element, false, Some(&level))?;
                 if last > elements.len() {
                     return refuse("a list reaches past its elements");
                 }
                 let array = ListArray::try_new(item(&list.element)?, offsets, elements, nulls);
-                return Ok(Arc::new(array.map_err(|error| unfit(&error))?));
+                return Ok(Arc::new(array.map_err(|error| arrow_error(&error))?));
             }
             FieldTypeShape::FixedListFieldType(list) => {
                 let size = usize::try_from(list.length).unwrap_or(usize::MAX);
-                let level = Above {
-                    above,
+                let level = Parent {
+                    parent,
                     nulls: nulls.as_ref(),
-                    spread: Spread::Fixed { size, lists: cells },
+                    layout: Layout::Fixed { size, lists: cells },
                 };
                 let elements = self.array(&list.element, false, Some(&level))?;
                 if cells.checked_mul(size) != Some(elements.len()) {
-                    return refuse("it has another number of elements than its fixed lists");
+                    return refuse("it has a different number of elements than its fixed lists");
                 }
                 let array = FixedSizeListArray::try_new(
                     item(&list.element)?,
@@ -481,7 +480,7 @@ where
                     elements,
                     nulls,
                 );
-                return Ok(Arc::new(array.map_err(|error| unfit(&error))?));
+                return Ok(Arc::new(array.map_err(|error| arrow_error(&error))?));
             }
         };
         Ok(match scalar {
@@ -499,8 +498,8 @@ where
                 Arc::new(self.primitive::<DurationNanosecondType>(cells, nulls)?)
             }
             ScalarType::Datetime => {
-                let instants = self.primitive::<TimestampNanosecondType>(cells, nulls)?;
-                Arc::new(instants.with_timezone(UTC))
+                let timestamps = self.primitive::<TimestampNanosecondType>(cells, nulls)?;
+                Arc::new(timestamps.with_timezone(UTC))
             }
             ScalarType::Bool => {
                 let buffer = self.buffer()?;
@@ -508,12 +507,12 @@ where
             }
             ScalarType::String => {
                 let (offsets, data) = self.octets(cells)?;
-                Arc::new(text(offsets, data, nulls, above)?)
+                Arc::new(text(offsets, data, nulls, parent)?)
             }
             ScalarType::Bytes => {
                 let (offsets, data) = self.octets(cells)?;
                 let array = BinaryArray::try_new(offsets, data, nulls);
-                Arc::new(array.map_err(|error| unfit(&error))?)
+                Arc::new(array.map_err(|error| arrow_error(&error))?)
             }
         })
     }
@@ -528,26 +527,25 @@ where
     }
 }
 
-/// Text, which must be UTF-8 wherever there is a value. What lies where there is none means nothing, and is blanked when it is
-/// no text, in a copy: nobody is given it as text.
+/// Builds a string array. Invalid UTF-8 under a null is zeroed in a copy instead of rejected.
 fn text(
     offsets: OffsetBuffer<i32>,
     data: Buffer,
     nulls: Option<NullBuffer>,
-    above: Option<&Above<'_>>,
+    parent: Option<&Parent<'_>>,
 ) -> Result<StringArray, Refusal> {
     if let Ok(array) = StringArray::try_new(offsets.clone(), data.clone(), nulls.clone()) {
         return Ok(array);
     }
     let cells = offsets.len().saturating_sub(1);
-    let alive = above.map(|above| above.alive(cells));
+    let reachable = parent.map(|parent| parent.reachable(cells));
     let mut blanked = vec![0; data.len()];
     for cell in 0..cells {
-        let there = alive
+        let present = reachable
             .as_ref()
-            .is_none_or(|alive| alive.get(cell).copied().unwrap_or(true))
+            .is_none_or(|reachable| reachable.get(cell).copied().unwrap_or(true))
             && nulls.as_ref().is_none_or(|nulls| nulls.is_valid(cell));
-        if !there {
+        if !present {
             continue;
         }
         let range = bounds(&offsets, cell);
@@ -555,13 +553,14 @@ fn text(
         if std::str::from_utf8(value).is_err() {
             return refuse(format!("value {cell} is not UTF-8"));
         }
-        if let Some(place) = blanked.get_mut(range) {
-            place.copy_from_slice(value);
+        if let Some(target) = blanked.get_mut(range) {
+            target.copy_from_slice(value);
         }
     }
-    StringArray::try_new(offsets, Buffer::from_vec(blanked), nulls).map_err(|error| unfit(&error))
+    StringArray::try_new(offsets, Buffer::from_vec(blanked), nulls)
+        .map_err(|error| arrow_error(&error))
 }
 
-fn unfit(error: &arrow_schema::ArrowError) -> Refusal {
+fn arrow_error(error: &arrow_schema::ArrowError) -> Refusal {
     Refusal::Stream(error.to_string())
 }

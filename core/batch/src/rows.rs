@@ -1,6 +1,4 @@
-//! The rows of an event to columns.
-//!
-//! Owns gathering cells of one type. A cell without a value stands as zero or empty under its null.
+//! Converts subscription rows to columns. Null slots are zero or empty.
 
 use std::sync::Arc;
 
@@ -21,25 +19,25 @@ use nervix_wire::{Cells, CheckedRows, Part};
 use crate::fields::{data_type, item, length, UTC};
 use crate::{Batch, Refusal};
 
-/// Elements that the null rows of a fixed list column may stand for: Arrow gives each of them room, and a frame does not.
-const ELEMENTS: usize = 1 << 23;
+/// Limits fixed-size list elements: a null list is tiny in a frame but fully allocated in Arrow.
+const MAX_ELEMENTS: usize = 1 << 23;
 
 impl Batch {
     /// A batch without rows.
     ///
     /// # Errors
-    /// [`Refusal::Type`] for a field that has no place in Arrow.
+    /// [`Refusal::Type`] for a field that Arrow cannot represent.
     pub fn empty(schema: Arc<RowSchema>) -> Result<Self, Refusal> {
         let column = |field: &RowField| Ok(new_empty_array(&data_type(&field.field_type)?));
         let columns: Result<_, Refusal> = schema.fields.iter().map(column).collect();
         let columns = columns?;
-        Ok(Self::withholding(schema, 0, columns))
+        Ok(Self::new_redacted(schema, 0, columns))
     }
 
-    /// The rows of an event, or its branch key as one row. Sensitive columns are withheld.
+    /// Converts an event's rows, or its branch key as one row. Sensitive columns are redacted.
     ///
     /// # Errors
-    /// [`Refusal::Argument`] for a key that is not there, [`Refusal::Type`] for rows that are too large for Arrow.
+    /// [`Refusal::Argument`] if there is no key; [`Refusal::Type`] if the rows are too large.
     pub fn of_rows(rows: &CheckedRows, part: Part) -> Result<Self, Refusal> {
         match (part, &rows.schema().branch) {
             (Part::Rows, _) => Self::of_events(&[rows]),
@@ -49,7 +47,7 @@ impl Batch {
                     fields,
                     branch: None,
                 };
-                Self::gathered(Arc::new(schema), 1, &[rows], part)
+                Self::gather(Arc::new(schema), 1, &[rows], part)
             }
             _ => Err(Refusal::Argument(
                 "the event has no branch key: its relay is not branched".to_owned(),
@@ -57,19 +55,19 @@ impl Batch {
         }
     }
 
-    /// The rows of several events, one after the other. They are of one schema, that of the first.
+    /// Concatenates events, which must share a schema.
     ///
     /// # Errors
-    /// As [`Batch::of_rows`]. Without any event, there is no schema.
+    /// As [`Batch::of_rows`]. Also fails if `events` is empty.
     pub fn of_events(events: &[&CheckedRows]) -> Result<Self, Refusal> {
         let first = events
             .first()
             .ok_or_else(|| Refusal::Argument("there is no event".to_owned()))?;
         let count = events.iter().map(|rows| rows.row_count()).sum();
-        Self::gathered(Arc::clone(first.schema()), count, events, Part::Rows)
+        Self::gather(Arc::clone(first.schema()), count, events, Part::Rows)
     }
 
-    fn gathered(
+    fn gather(
         schema: Arc<RowSchema>,
         count: usize,
         events: &[&CheckedRows],
@@ -77,36 +75,36 @@ impl Batch {
     ) -> Result<Self, Refusal> {
         let column = |(index, field): (usize, &RowField)| {
             let cells = events.iter().filter_map(|rows| rows.cells(part, index));
-            let made = match field.sensitive {
-                true => withheld(&field.field_type, count),
+            let result = match field.sensitive {
+                true => redacted_array(&field.field_type, count),
                 false => array(
                     &field.field_type,
                     &cells.collect::<Vec<_>>(),
                     field.nullable,
                 ),
             };
-            made.map_err(|why| {
-                Refusal::Type(format!("the column {:?}: {}", field.name, why.message()))
+            result.map_err(|reason| {
+                Refusal::Type(format!("the column {:?}: {}", field.name, reason.message()))
             })
         };
         let columns: Result<Vec<_>, _> = schema.fields.iter().enumerate().map(column).collect();
         let columns = columns?;
-        Ok(Self::withholding(schema, count, columns))
+        Ok(Self::new_redacted(schema, count, columns))
     }
 }
 
-fn unfit(error: &ArrowError) -> Refusal {
+fn arrow_error(error: &ArrowError) -> Refusal {
     Refusal::Type(format!("it does not fit Arrow: {error}"))
 }
 
-fn withheld(field_type: &FieldType, count: usize) -> Result<ArrayRef, Refusal> {
+fn redacted_array(field_type: &FieldType, count: usize) -> Result<ArrayRef, Refusal> {
     let kind = data_type(field_type)?;
-    bounded(&kind, count)?;
+    check_size(&kind, count)?;
     Ok(new_null_array(&kind, count))
 }
 
 /// Refuses a count of rows whose nulls would take far more memory than the frame they came in.
-fn bounded(kind: &DataType, count: usize) -> Result<(), Refusal> {
+fn check_size(kind: &DataType, count: usize) -> Result<(), Refusal> {
     let mut elements = Some(count);
     let mut level = kind;
     while let DataType::FixedSizeList(item, length) = level {
@@ -117,19 +115,19 @@ fn bounded(kind: &DataType, count: usize) -> Result<(), Refusal> {
         level = item.data_type();
     }
     match elements {
-        Some(elements) if elements <= ELEMENTS => Ok(()),
+        Some(elements) if elements <= MAX_ELEMENTS => Ok(()),
         _ => Err(Refusal::Type(format!(
-            "its null lists would take more than {ELEMENTS} elements"
+            "its null lists would take more than {MAX_ELEMENTS} elements"
         ))),
     }
 }
 
-/// Cells of one type, part after part. Elements of lists are never null.
+/// Concatenates cells of one type. List elements are never null.
 fn array(field_type: &FieldType, parts: &[Cells<'_>], nullable: bool) -> Result<ArrayRef, Refusal> {
     let count = parts.iter().map(Cells::len).sum();
     let present = || parts.iter().flat_map(Cells::present);
     let nulls =
-        (nullable && !present().all(|there| there)).then(|| NullBuffer::from_iter(present()));
+        (nullable && !present().all(|valid| valid)).then(|| NullBuffer::from_iter(present()));
     macro_rules! primitive {
         ($native:ty, $arrow:ty) => {{
             let mut values = Vec::with_capacity(count);
@@ -142,20 +140,20 @@ fn array(field_type: &FieldType, parts: &[Cells<'_>], nullable: bool) -> Result<
     let scalar = match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => scalar.scalar,
         FieldTypeShape::FixedListFieldType(list) => {
-            bounded(&data_type(field_type)?, count)?;
+            check_size(&data_type(field_type)?, count)?;
             let size = usize::try_from(list.length).unwrap_or(usize::MAX);
             let elements: Vec<_> = parts.iter().map(|part| part.elements(size)).collect();
             let elements = array(&list.element, &elements, false)?;
             let (item, length) = (item(&list.element)?, length(list.length)?);
             let array = FixedSizeListArray::try_new(item, length, elements, nulls);
-            return Ok(Arc::new(array.map_err(|error| unfit(&error))?));
+            return Ok(Arc::new(array.map_err(|error| arrow_error(&error))?));
         }
         FieldTypeShape::ListFieldType(list) => {
             let ends = ends(count, parts.iter().flat_map(Cells::lengths))?;
             let elements: Vec<_> = parts.iter().map(|part| part.elements(0)).collect();
             let elements = array(&list.element, &elements, false)?;
             let array = ListArray::try_new(item(&list.element)?, ends, elements, nulls);
-            return Ok(Arc::new(array.map_err(|error| unfit(&error))?));
+            return Ok(Arc::new(array.map_err(|error| arrow_error(&error))?));
         }
     };
     Ok(match scalar {
@@ -194,10 +192,11 @@ fn octets<T: ByteArrayType<Offset = i32>>(
     for value in parts.iter().flat_map(Cells::octets) {
         data.extend_from_slice(value);
     }
-    GenericByteArray::try_new(ends, Buffer::from_vec(data), nulls).map_err(|error| unfit(&error))
+    GenericByteArray::try_new(ends, Buffer::from_vec(data), nulls)
+        .map_err(|error| arrow_error(&error))
 }
 
-/// Where each of so many values of these lengths ends.
+/// Converts lengths to offsets.
 fn ends(count: usize, lengths: impl Iterator<Item = usize>) -> Result<OffsetBuffer<i32>, Refusal> {
     let mut ends = Vec::with_capacity(count.saturating_add(1));
     ends.push(0);

@@ -1,8 +1,7 @@
-//! Columns to one canonical stream: the schema, one record batch, the end, and nothing else (P-3).
+//! Encodes columns, which may be slices, as a canonical IPC stream (P-3).
 //!
-//! Owns the layout of what is written: uncompressed, without metadata, every message behind a continuation marker, every buffer
-//! padded to 64 bytes, no validity buffer where nothing is null. Knows nothing of where columns come from; they may be parts of
-//! longer ones.
+//! The stream has one uncompressed record batch and no custom metadata. Buffers are padded to 64
+//! bytes, and validity bitmaps are omitted when there are no nulls.
 
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow_data::ArrayData;
@@ -24,21 +23,22 @@ const CONTINUATION: [u8; 4] = [0xff; 4];
 /// Buffers and messages begin at multiples of this.
 const ALIGNMENT: usize = 64;
 
-/// The stream of these columns, each of `rows` rows.
 pub(crate) fn stream(
     fields: &Fields,
     rows: usize,
     columns: &[ArrayData],
 ) -> Result<Bytes, Refusal> {
-    let mut pieces = Pieces::default();
+    let mut encoder = BatchEncoder::default();
     for (field, column) in fields.iter().zip(columns) {
-        let put = pieces.put(column);
-        put.map_err(|why| Refusal::Argument(format!("the column {:?}: {why}", field.name())))?;
+        let put = encoder.put(column);
+        put.map_err(|reason| {
+            Refusal::Argument(format!("the column {:?}: {reason}", field.name()))
+        })?;
     }
     let schema = schema_message(fields);
-    let batch = pieces.message(rows)?;
+    let batch = encoder.message(rows)?;
     let mut out = buffers::with_capacity(
-        pieces
+        encoder
             .body
             .saturating_add(schema.len())
             .saturating_add(batch.len())
@@ -46,7 +46,7 @@ pub(crate) fn stream(
     );
     put_metadata(&mut out, &schema)?;
     put_metadata(&mut out, &batch)?;
-    for piece in &pieces.buffers {
+    for piece in &encoder.buffers {
         out.extend_from_slice(piece);
         out.resize(out.len().next_multiple_of(ALIGNMENT), 0);
     }
@@ -55,7 +55,7 @@ pub(crate) fn stream(
     Ok(buffers::share(out))
 }
 
-/// Writes the frame of a message so that what follows begins at a multiple of the alignment.
+/// Writes a message's prefix and metadata, padded to the alignment.
 fn put_metadata(out: &mut Vec<u8>, metadata: &[u8]) -> Result<(), Refusal> {
     let begin = out.len().saturating_add(8);
     let end = begin
@@ -70,7 +70,7 @@ fn put_metadata(out: &mut Vec<u8>, metadata: &[u8]) -> Result<(), Refusal> {
 }
 
 fn too_long() -> Refusal {
-    Refusal::Argument("the batch is longer than an Arrow IPC stream can say".to_owned())
+    Refusal::Argument("the batch is too large for an Arrow IPC stream".to_owned())
 }
 
 fn schema_message(fields: &Fields) -> Vec<u8> {
@@ -87,24 +87,24 @@ fn schema_message(fields: &Fields) -> Vec<u8> {
     builder.finished_data().to_vec()
 }
 
-/// What a record batch is made of.
+/// The nodes and buffers of a record batch.
 #[derive(Default)]
-struct Pieces {
+struct BatchEncoder {
     nodes: Vec<FieldNode>,
-    places: Vec<IpcBuffer>,
+    spans: Vec<IpcBuffer>,
     buffers: Vec<Buffer>,
     body: usize,
 }
 
-impl Pieces {
+impl BatchEncoder {
     fn message(&self, rows: usize) -> Result<Vec<u8>, Refusal> {
         let mut builder = FlatBufferBuilder::new();
         let nodes = builder.create_vector(&self.nodes);
-        let places = builder.create_vector(&self.places);
+        let spans = builder.create_vector(&self.spans);
         let mut batch = RecordBatchBuilder::new(&mut builder);
         batch.add_length(i64::try_from(rows).map_err(|_| too_long())?);
         batch.add_nodes(nodes);
-        batch.add_buffers(places);
+        batch.add_buffers(spans);
         let batch = batch.finish();
         let mut message = MessageBuilder::new(&mut builder);
         message.add_version(MetadataVersion::V5);
@@ -117,11 +117,11 @@ impl Pieces {
     }
 
     fn push(&mut self, buffer: Buffer) -> Result<(), String> {
-        let place = i64::try_from(self.body)
+        let span = i64::try_from(self.body)
             .ok()
             .zip(i64::try_from(buffer.len()).ok());
-        let (offset, length) = place.ok_or("it is too long")?;
-        self.places.push(IpcBuffer::new(offset, length));
+        let (offset, length) = span.ok_or("it is too long")?;
+        self.spans.push(IpcBuffer::new(offset, length));
         self.body = self
             .body
             .checked_add(buffer.len())
@@ -156,12 +156,12 @@ impl Pieces {
                 self.push(BooleanBuffer::new(bits.clone(), data.offset(), data.len()).sliced())
             }
             DataType::Utf8 | DataType::Binary => {
-                let (offsets, first, last) = ends(data)?;
+                let (offsets, first, last) = rebase_offsets(data)?;
                 self.push(offsets)?;
                 self.push(part(buffer(data, 1)?, first, last)?)
             }
             DataType::List(_) => {
-                let (offsets, first, last) = ends(data)?;
+                let (offsets, first, last) = rebase_offsets(data)?;
                 self.push(offsets)?;
                 self.put(&child(data, first, last)?)
             }
@@ -178,7 +178,7 @@ impl Pieces {
             other => {
                 let width = other
                     .primitive_width()
-                    .ok_or_else(|| format!("{other} is no type of a field"))?;
+                    .ok_or_else(|| format!("{other} is not a supported field type"))?;
                 let first = data.offset().checked_mul(width);
                 let last = data
                     .offset()
@@ -211,12 +211,12 @@ fn child(data: &ArrayData, first: usize, last: usize) -> Result<ArrayData, Strin
         .ok_or("its elements are missing")?;
     match last.checked_sub(first) {
         Some(length) if last <= child.len() => Ok(child.slice(first, length)),
-        _ => Err("it has fewer elements than its offsets say".to_owned()),
+        _ => Err("it has fewer elements than its offsets require".to_owned()),
     }
 }
 
-/// The offsets of a column from 0 on, and what they span in the original.
-fn ends(data: &ArrayData) -> Result<(Buffer, usize, usize), String> {
+/// Returns the offsets rebased to 0, and the range that they covered originally.
+fn rebase_offsets(data: &ArrayData) -> Result<(Buffer, usize, usize), String> {
     if data.is_empty() {
         return Ok((Buffer::from_vec(vec![0_i32]), 0, 0));
     }

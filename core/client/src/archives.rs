@@ -1,7 +1,6 @@
-//! Archives on their way: the files of uploads, backups and restores (U-1, A-3, A-4, RP-2).
+//! Local files for uploads, backups and restores (U-1, A-3, A-4, RP-2).
 //!
-//! Owns what is kept on this machine for each of them, and the thread that each step runs on, since reading and writing files
-//! blocks. Which step comes next, and what its end means, is the engine's to decide.
+//! The engine schedules the steps. Each runs on its own thread, because file I/O blocks.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -18,50 +17,50 @@ use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use crate::stream::Access;
+use crate::stream::ConnectConfig;
 
 mod call;
 mod pack;
 
-/// What the steps of one session need, and what they keep.
+/// The archive transfers of one session.
 #[derive(Default)]
 pub(crate) struct Archives {
-    works: HashMap<ExecutionId, Arc<Work>>,
-    /// How far archives came that are done with, for hosts that ask.
-    arrived: HashMap<ExecutionId, (u64, u64)>,
-    steps: HashMap<ConnId, Arc<GivenUp>>,
+    transfers: HashMap<ExecutionId, Arc<Transfer>>,
+    /// The final progress of finished transfers, kept until the host releases the execution.
+    finished: HashMap<ExecutionId, (u64, u64)>,
+    steps: HashMap<ConnId, Arc<AbortSignal>>,
 }
 
-/// How long the calls of archives wait.
+/// Timeouts of an archive transfer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
-    /// For the next frame to leave or to arrive.
+pub(crate) struct ArchiveTimeouts {
+    /// For sending or receiving one frame.
     pub(crate) frame: Duration,
-    /// For the reply once everything was sent.
+    /// For the reply, once the archive has been sent.
     pub(crate) reply: Duration,
 }
 
-/// The archive of one command on this machine.
+/// The local file and the progress of one command's transfer.
 #[derive(Debug, Default)]
-pub(crate) struct Work {
+pub(crate) struct Transfer {
     done: AtomicU64,
     total: AtomicU64,
-    kept: Mutex<Kept>,
+    local_file: Mutex<LocalFile>,
 }
 
 #[derive(Debug, Default)]
-enum Kept {
+enum LocalFile {
     #[default]
-    Nothing,
-    /// What an upload or a restore sends.
+    Unprepared,
+    /// The input of an upload or a restore.
     Source(Source),
-    /// Where a backup goes once it is whole.
+    /// A partial download, renamed to `path` on completion.
     Target { file: NamedTempFile, path: PathBuf },
-    /// A backup is at its place, whether or not anybody was told.
-    Placed,
+    /// The backup has been saved, although the engine may not know yet.
+    Persisted,
 }
 
-/// An archive that stays the same for all attempts.
+/// An archive to send. It must not change between attempts.
 #[derive(Debug)]
 struct Source {
     file: File,
@@ -69,96 +68,96 @@ struct Source {
     digest: [u8; 32],
 }
 
-/// Whether a step was given up.
+/// Aborts a running step.
 #[derive(Default)]
-struct GivenUp {
+struct AbortSignal {
     flag: AtomicBool,
-    told: Notify,
+    notify: Notify,
 }
 
-impl GivenUp {
+impl AbortSignal {
     fn check(&self) -> Result<(), String> {
         match self.flag.load(Ordering::Relaxed) {
-            true => Err("it was given up".to_owned()),
+            true => Err("the transfer was aborted".to_owned()),
             false => Ok(()),
         }
     }
 }
 
 impl Archives {
-    /// Starts a step; `tell` hears how it ended, unless it is given up.
+    /// Starts a step. `on_end` receives its result unless it is aborted.
     pub(crate) fn begin(
         &mut self,
         conn: ConnId,
         execution: ExecutionId,
         step: (ArchiveStep, Dialect),
-        (runtime, access, patience): (&'static Handle, Access, Patience),
-        tell: impl Fn(ArchiveEnd) + Clone + Send + 'static,
+        (runtime, config, timeouts): (&'static Handle, ConnectConfig, ArchiveTimeouts),
+        on_end: impl Fn(ArchiveEnd) + Clone + Send + 'static,
     ) {
         // An upload that runs again reports its progress from the start.
-        self.arrived.remove(&execution);
-        let work = Arc::clone(self.works.entry(execution).or_default());
-        let given_up = Arc::new(GivenUp::default());
-        self.steps.insert(conn, Arc::clone(&given_up));
-        let told = tell.clone();
+        self.finished.remove(&execution);
+        let transfer = Arc::clone(self.transfers.entry(execution).or_default());
+        let abort = Arc::new(AbortSignal::default());
+        self.steps.insert(conn, Arc::clone(&abort));
+        let thread_on_end = on_end.clone();
         let started = thread::Builder::new()
             .name("nervix-archive".to_owned())
             .spawn(move || {
-                let end = work.run(step, runtime, access, patience, &given_up);
-                drop(work);
-                if given_up.check().is_ok() {
-                    told(end);
+                let end = transfer.run(step, runtime, config, timeouts, &abort);
+                drop(transfer);
+                if abort.check().is_ok() {
+                    thread_on_end(end);
                 }
             });
         if let Err(error) = started {
-            // Not here, where the caller holds the engine.
-            let end = ArchiveEnd::Failed(format!("no thread could be started: {error}"));
-            runtime.spawn(async move { tell(end) });
+            // Deferred, because the caller holds the engine lock.
+            let end = ArchiveEnd::Failed(format!("cannot start a thread: {error}"));
+            runtime.spawn(async move { on_end(end) });
         }
     }
 
-    pub(crate) fn over(&mut self, conn: ConnId) {
+    pub(crate) fn finish(&mut self, conn: ConnId) {
         self.steps.remove(&conn);
     }
 
-    pub(crate) fn give_up(&mut self, conn: ConnId) {
-        if let Some(given_up) = self.steps.remove(&conn) {
-            given_up.flag.store(true, Ordering::Relaxed);
-            given_up.told.notify_one();
+    pub(crate) fn abort(&mut self, conn: ConnId) {
+        if let Some(abort) = self.steps.remove(&conn) {
+            abort.flag.store(true, Ordering::Relaxed);
+            abort.notify.notify_one();
         }
     }
 
     pub(crate) fn forget(&mut self, execution: ExecutionId) {
-        let work = self.works.remove(&execution);
-        if let Some(progress) = work.and_then(|work| work.progress()) {
-            self.arrived.insert(execution, progress);
+        let transfer = self.transfers.remove(&execution);
+        if let Some(progress) = transfer.and_then(|transfer| transfer.progress()) {
+            self.finished.insert(execution, progress);
         }
     }
 
-    /// The host let go of the command.
+    /// Discards the progress of an execution that the host has released.
     pub(crate) fn released(&mut self, execution: ExecutionId) {
-        self.arrived.remove(&execution);
+        self.finished.remove(&execution);
     }
 
-    /// The bytes of a command's archive that were moved, and all that there are; none while that is not known.
+    /// Returns the transferred and total bytes, once the total is known.
     pub(crate) fn progress(&self, execution: ExecutionId) -> Option<(u64, u64)> {
-        let arrived = self.arrived.get(&execution).copied();
-        arrived.or_else(|| self.works.get(&execution)?.progress())
+        let finished = self.finished.get(&execution).copied();
+        finished.or_else(|| self.transfers.get(&execution)?.progress())
     }
 }
 
-impl Work {
+impl Transfer {
     fn progress(&self) -> Option<(u64, u64)> {
         let total = self.total.load(Ordering::Relaxed);
         (total > 0).then(|| (self.done.load(Ordering::Relaxed).min(total), total))
     }
 
-    fn starts(&self, total: u64) {
+    fn reset_progress(&self, total: u64) {
         self.done.store(0, Ordering::Relaxed);
         self.total.store(total, Ordering::Relaxed);
     }
 
-    fn moves(&self, bytes: usize) {
+    fn add_progress(&self, bytes: usize) {
         self.done.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
@@ -170,57 +169,61 @@ impl Work {
         &self,
         (step, dialect): (ArchiveStep, Dialect),
         runtime: &Handle,
-        access: Access,
-        patience: Patience,
-        given_up: &GivenUp,
+        config: ConnectConfig,
+        timeouts: ArchiveTimeouts,
+        abort: &AbortSignal,
     ) -> ArchiveEnd {
-        // A step that was given up lets go of it within one piece of the archive.
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        // An aborted step releases this lock within one chunk.
+        let mut local_file = self
+            .local_file
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let ArchiveStep::Prepare(local) = &step {
-            return match prepare(local, given_up) {
+            return match prepare(local, abort) {
                 Ok(ready) => {
-                    *kept = ready;
-                    ArchiveEnd::CallResult
+                    *local_file = ready;
+                    ArchiveEnd::Done
                 }
-                Err(why) => ArchiveEnd::Failed(why),
+                Err(reason) => ArchiveEnd::Failed(reason),
             };
         }
-        let kept = &mut *kept;
+        let local_file = &mut *local_file;
         runtime.block_on(async {
             tokio::select! {
-                end = call::run(self, kept, (&step, dialect), access, patience) => end,
-                () = given_up.told.notified() => ArchiveEnd::CallResult,
+                end = call::run(self, local_file, (&step, dialect), config, timeouts) => end,
+                () = abort.notify.notified() => ArchiveEnd::Done,
             }
         })
     }
 }
 
-fn prepare(local: &Local, given_up: &GivenUp) -> Result<Kept, String> {
+fn prepare(local: &Local, abort: &AbortSignal) -> Result<LocalFile, String> {
     match local {
         Local::Directory(directory) => {
             let directory = path(directory)?;
-            pack::pack(&directory, given_up).map(Kept::Source)
+            pack::pack(&directory, abort).map(LocalFile::Source)
         }
         Local::Archive(name) => {
             let path = path(name)?;
-            let why = |error| format!("the archive {} cannot be read: {error}", path.display());
-            // First, since opening a pipe waits for its writer.
-            if !path.metadata().map_err(why)?.is_file() {
-                return Err(format!("{} is no file, and no archive", path.display()));
+            let read_error =
+                |error| format!("the archive {} cannot be read: {error}", path.display());
+            // Check before opening, which would block on a FIFO.
+            if !path.metadata().map_err(read_error)?.is_file() {
+                return Err(format!("{} is not a regular file", path.display()));
             }
-            let mut file = File::open(&path).map_err(why)?;
-            let mut source = Source::of(&mut file, given_up)?;
+            let mut file = File::open(&path).map_err(read_error)?;
+            let mut source = Source::from_file(&mut file, abort)?;
             if source.size == 0 {
                 return Err(format!("the archive {} is empty", path.display()));
             }
             source.file = file;
-            Ok(Kept::Source(source))
+            Ok(LocalFile::Source(source))
         }
         Local::Backup(name) => {
             let path = path(name)?;
             if path.is_dir() || name.ends_with('/') {
                 return Err(format!(
-                    "{} is a directory: name the file that the backup goes to",
+                    "{} is a directory: specify a file name for the backup",
                     path.display()
                 ));
             }
@@ -231,18 +234,20 @@ fn prepare(local: &Local, given_up: &GivenUp) -> Result<Kept, String> {
             let name = path.file_name().unwrap_or_default();
             let prefix = format!(".{}.", name.to_string_lossy());
             remove_abandoned_downloads(folder, &prefix);
-            // Its owner alone can read it.
+            // `tempfile` makes it readable by the owner only.
             let file = tempfile::Builder::new()
                 .prefix(&prefix)
                 .suffix(PARTIAL_SUFFIX)
                 .tempfile_in(folder)
-                .map_err(|error| format!("no file can be made in {}: {error}", folder.display()))?;
+                .map_err(|error| {
+                    format!("cannot create a file in {}: {error}", folder.display())
+                })?;
             // Where locks are unsupported, no file counts as abandoned either.
             crate::platform::claim(file.as_file());
             let folder = folder
                 .canonicalize()
                 .map_err(|error| format!("{}: {error}", folder.display()))?;
-            Ok(Kept::Target {
+            Ok(LocalFile::Target {
                 file,
                 path: folder.join(name),
             })
@@ -266,7 +271,7 @@ fn remove_abandoned_downloads(folder: &Path, prefix: &str) {
     }
 }
 
-/// A path as a statement names it: `~/` begins with the home directory.
+/// Expands a leading `~/`.
 fn path(name: &str) -> Result<PathBuf, String> {
     match name.strip_prefix("~/") {
         Some(rest) => std::env::home_dir()
@@ -277,59 +282,59 @@ fn path(name: &str) -> Result<PathBuf, String> {
 }
 
 impl Source {
-    /// Reads an archive to its end for its size and digest (RP-2).
-    fn of(file: &mut File, given_up: &GivenUp) -> Result<Self, String> {
-        let why = |error: io::Error| format!("the archive cannot be read: {error}");
-        file.rewind().map_err(why)?;
+    /// Reads the whole file to compute its size and digest (RP-2).
+    fn from_file(file: &mut File, abort: &AbortSignal) -> Result<Self, String> {
+        let read_error = |error: io::Error| format!("the archive cannot be read: {error}");
+        file.rewind().map_err(read_error)?;
         let mut hasher = blake3::Hasher::new();
         let mut buffer = vec![0; 1 << 20];
         loop {
-            given_up.check()?;
+            abort.check()?;
             let read = match file.read(&mut buffer) {
                 Ok(0) => break,
                 Ok(read) => read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(why(error)),
+                Err(error) => return Err(read_error(error)),
             };
             hasher.update(buffer.get(..read).unwrap_or_default());
         }
         Ok(Self {
-            file: file.try_clone().map_err(why)?,
+            file: file.try_clone().map_err(read_error)?,
             size: hasher.count(),
             digest: *hasher.finalize().as_bytes(),
         })
     }
 }
 
-impl Kept {
-    /// Puts a whole archive into its place; an earlier file stays until then.
-    fn place(&mut self) -> Result<(), String> {
+impl LocalFile {
+    /// Atomically replaces the target file with the completed download.
+    fn persist(&mut self) -> Result<(), String> {
         let Self::Target { file, path } = std::mem::take(self) else {
             return Ok(());
         };
         let synced = file.as_file().sync_all();
-        let placed = match synced {
+        let persisted = match synced {
             Ok(()) => file
                 .persist(&path)
                 .map(|_| ())
                 .map_err(|error| (error.error, error.file)),
             Err(error) => Err((error, file)),
         };
-        match placed {
+        match persisted {
             Ok(()) => {
-                *self = Self::Placed;
+                *self = Self::Persisted;
                 Ok(())
             }
             Err((error, file)) => {
-                let why = format!("{} cannot be written: {error}", path.display());
+                let reason = format!("{} cannot be written: {error}", path.display());
                 *self = Self::Target { file, path };
-                Err(why)
+                Err(reason)
             }
         }
     }
 }
 
-/// Makes room for an archive, so that a full disk is found before the download.
+/// Preallocates the file, to detect a full disk before the download starts.
 fn reserve(file: &mut File, size: u64) -> io::Result<()> {
     file.rewind()?;
     file.set_len(0)?;

@@ -1,6 +1,4 @@
-//! Tokens that end waits.
-//!
-//! Owns when a token ends the calls under it, and waking them. Knows nothing of what they wait for.
+//! Cancel tokens, deadlines and resumable calls.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,12 +15,12 @@ const LIVE: u8 = 0;
 const CANCELLED: u8 = 1;
 const DEADLINE: u8 = 2;
 
-/// What a token wakes when it is triggered.
+/// A blocked call to wake when its token is triggered.
 pub(crate) trait Waiter: Send + Sync {
     fn wake(&self);
 }
 
-/// Ends every wait that it is given to: once triggered, or once its time is over, whichever comes first. Clones are one token.
+/// Ends the calls that use it when it is triggered or its deadline passes. Clones share state.
 #[derive(Clone)]
 pub struct Cancel {
     shared: Arc<Shared>,
@@ -33,31 +31,31 @@ struct Shared {
     deadline: Option<Instant>,
     generation: u64,
     waiters: Mutex<Vec<Arc<dyn Waiter>>>,
-    /// How long a call may wait before it comes back to be made again.
+    /// How long a call blocks before returning `Pending`.
     slice: Option<Duration>,
-    bell: Option<Bell>,
-    between: Mutex<Between>,
+    call_waker: Option<CallWaker>,
+    suspended: Mutex<Suspended>,
 }
 
-/// Tells an event loop that one of its calls can go on.
+/// Notifies an event loop that one of its calls can be resumed.
 #[derive(Debug, Clone)]
-pub(crate) struct Bell {
+pub(crate) struct CallWaker {
     waker: Waker,
     key: u64,
 }
 
-impl Bell {
-    pub(crate) fn ring(&self) {
-        self.waker.tell(self.key);
+impl CallWaker {
+    pub(crate) fn wake(&self) {
+        self.waker.wake(self.key);
     }
 }
 
-/// What is kept between two slices of one call.
+/// The state of a call between two slices.
 #[derive(Default)]
-struct Between {
-    goes_on: bool,
+struct Suspended {
+    is_pending: bool,
     call: Option<Box<dyn Any + Send>>,
-    /// What a call makes in several steps, each of them a call: a session, or the attachment of a clock.
+    /// The intermediate state of a multi-step call: a new session or a clock attachment.
     opening: Option<Box<dyn Any + Send>>,
 }
 
@@ -68,73 +66,77 @@ impl Default for Cancel {
 }
 
 impl Cancel {
-    /// A token without a deadline.
+    /// Creates a token without a deadline.
     pub fn new() -> Self {
         Self::with(None, None, None)
     }
 
-    /// A token that ends its calls `after` from now; one of no time at all has already expired.
+    /// Creates a token that expires `after` from now. With zero, it has already expired.
     pub fn with_deadline(after: Duration) -> Self {
-        // A deadline that no clock reaches is none.
+        // A deadline that overflows `Instant` is treated as none.
         Self::with(Instant::now().checked_add(after), None, None)
     }
 
-    /// A token whose calls come back after a slice of time, with an error, so that a host can do something else in between. Made again
-    /// under the same token, the same call goes on.
+    /// Creates a token whose calls return a `Pending` error after each `slice`, so that the host
+    /// can run signal handlers. Repeating a call with the same token resumes it.
     pub fn in_slices(slice: Duration, deadline: Option<Duration>) -> Self {
         let deadline = deadline.and_then(|after| Instant::now().checked_add(after));
         Self::with(deadline, Some(slice), None)
     }
 
-    /// A token whose calls never wait. They go on as those of [`Cancel::in_slices`] do, and the waker names `key` when one is worth
-    /// making again.
+    /// Creates a token whose calls never block. `waker` reports `key` when a call is ready to be
+    /// resumed, as with [`Cancel::in_slices`].
     pub fn woken_by(waker: &Waker, key: u64, deadline: Option<Duration>) -> Self {
         let deadline = deadline.and_then(|after| Instant::now().checked_add(after));
-        let bell = Bell {
+        let call_waker = CallWaker {
             waker: waker.clone(),
             key,
         };
-        Self::with(deadline, Some(Duration::ZERO), Some(bell))
+        Self::with(deadline, Some(Duration::ZERO), Some(call_waker))
     }
 
-    pub(crate) fn bell(&self) -> Option<&Bell> {
-        self.shared.bell.as_ref()
+    pub(crate) fn call_waker(&self) -> Option<&CallWaker> {
+        self.shared.call_waker.as_ref()
     }
 
-    /// Whether the last call came back because of its slice alone.
-    pub fn goes_on(&self) -> bool {
-        lock(&self.shared.between).goes_on
+    /// Returns whether the last call is suspended and must be repeated.
+    pub fn is_pending(&self) -> bool {
+        lock(&self.shared.suspended).is_pending
     }
 
-    /// When the slice ends that begins now.
+    /// Returns the end of a slice that starts now.
     pub(crate) fn slice(&self) -> Option<Instant> {
         Instant::now().checked_add(self.shared.slice?)
     }
 
-    /// The call that the slice before kept.
+    /// Takes the state saved by `suspend`.
     pub(crate) fn resume<T: 'static>(&self) -> Option<T> {
-        let mut between = lock(&self.shared.between);
-        between.goes_on = false;
-        let call = between.call.take()?.downcast::<T>();
+        let mut suspended = lock(&self.shared.suspended);
+        suspended.is_pending = false;
+        let call = suspended.call.take()?.downcast::<T>();
         call.ok().map(|call| *call)
     }
 
-    pub(crate) fn go_on<T: Send + 'static>(&self, call: Option<T>) {
-        let mut between = lock(&self.shared.between);
-        between.goes_on = true;
-        between.call = call.map(|call| Box::new(call) as Box<dyn Any + Send>);
+    pub(crate) fn suspend<T: Send + 'static>(&self, call: Option<T>) {
+        let mut suspended = lock(&self.shared.suspended);
+        suspended.is_pending = true;
+        suspended.call = call.map(|call| Box::new(call) as Box<dyn Any + Send>);
     }
 
     pub(crate) fn opening<T: 'static>(&self) -> Option<T> {
-        let opening = lock(&self.shared.between).opening.take()?;
+        let opening = lock(&self.shared.suspended).opening.take()?;
         opening.downcast::<T>().ok().map(|opening| *opening)
     }
 
     pub(crate) fn keep_opening<T: Send + 'static>(&self, session: T) {
-        lock(&self.shared.between).opening = Some(Box::new(session));
+        lock(&self.shared.suspended).opening = Some(Box::new(session));
     }
 
-    fn with(deadline: Option<Instant>, slice: Option<Duration>, bell: Option<Bell>) -> Self {
+    fn with(
+        deadline: Option<Instant>,
+        slice: Option<Duration>,
+        call_waker: Option<CallWaker>,
+    ) -> Self {
         let state = AtomicU8::new(LIVE);
         let shared = Shared {
             state,
@@ -142,15 +144,15 @@ impl Cancel {
             generation: fork::generation(),
             waiters: Mutex::new(Vec::new()),
             slice,
-            bell,
-            between: Mutex::default(),
+            call_waker,
+            suspended: Mutex::default(),
         };
         Self {
             shared: Arc::new(shared),
         }
     }
 
-    /// Ends every present and later call under the token. Without effect when its deadline has passed.
+    /// Cancels all current and future calls. Has no effect after the deadline.
     pub fn trigger(&self) {
         if self.stopped().is_none() {
             let _ = self.shared.state.compare_exchange(
@@ -163,17 +165,17 @@ impl Cancel {
         if self.is_stale() {
             return;
         }
-        // Waiters are woken outside the lock, so that none of them can meet it.
+        // Wake outside the lock, because each waiter takes a lock of its own.
         let waiters = lock(&self.shared.waiters).clone();
         for waiter in waiters {
             waiter.wake();
         }
-        if let Some(bell) = self.bell() {
-            bell.ring();
+        if let Some(call_waker) = self.call_waker() {
+            call_waker.wake();
         }
     }
 
-    /// Why calls under the token end, once they do. The first answer is the last.
+    /// Returns the stop reason, if any. Once set, it never changes.
     pub fn stopped(&self) -> Option<Stop> {
         let mut state = self.shared.state.load(Ordering::SeqCst);
         if state == LIVE
@@ -199,7 +201,7 @@ impl Cancel {
         }
     }
 
-    /// Whether the token was made before a fork that lies behind this process.
+    /// Returns whether the token was inherited across a fork.
     pub fn is_stale(&self) -> bool {
         self.shared.generation != fork::generation()
     }
@@ -208,7 +210,7 @@ impl Cancel {
         self.shared.deadline
     }
 
-    /// Has `waiter` woken by the token until the registration is dropped.
+    /// Registers `waiter` to be woken by `trigger` until the guard is dropped.
     pub(crate) fn register(&self, waiter: Arc<dyn Waiter>) -> Registration<'_> {
         lock(&self.shared.waiters).push(Arc::clone(&waiter));
         Registration {
@@ -240,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_first_sticks() {
+    fn first_stop_reason_wins() {
         let triggered = Cancel::with_deadline(Duration::from_secs(3600));
         assert_eq!(triggered.stopped(), None);
         triggered.trigger();

@@ -1,6 +1,4 @@
-//! Domain clocks as hosts follow them (B-9, B-11).
-//!
-//! Owns the ways to read a clock: its events, what the session knows of it now, and sleeping by it.
+//! Domain clocks: events, snapshots and sleeping (B-9, B-11).
 
 use nervix_engine::{
     Call, CallResult, ClockEvent, ClockId, DomainClock, Error, ErrorKind, PrepareOptions,
@@ -9,7 +7,8 @@ use nervix_engine::{
 use crate::cancel::Cancel;
 use crate::session::{unexpected, Execution, Session};
 
-/// One domain clock, whose events go here and no longer to [`Session::next_clock_event`]. It does not keep the session running.
+/// A reader for one domain's clock. Its events bypass [`Session::next_clock_event`]. It does not
+/// keep the session alive.
 #[derive(Debug)]
 pub struct Clock {
     session: Session,
@@ -17,38 +16,38 @@ pub struct Clock {
 }
 
 impl Session {
-    /// The clock of a domain, which is attached unless the session follows it already.
+    /// Returns a domain's clock, attaching it if necessary.
     pub fn clock(&self, domain: &str, cancel: Option<&Cancel>) -> Result<Clock, Error> {
         let attach = match cancel.and_then(Cancel::opening::<Execution>) {
             Some(attach) => attach,
             None => {
-                if let Some(clock) = self.followed(domain)? {
+                if let Some(clock) = self.attached_clock(domain)? {
                     return Ok(clock);
                 }
-                let given = PrepareOptions {
+                let options = PrepareOptions {
                     domain: Some(domain.to_owned()),
                     ..PrepareOptions::default()
                 };
-                self.prepare_with("ATTACH DOMAIN CLOCK;", given, cancel)?
+                self.prepare_with("ATTACH DOMAIN CLOCK;", options, cancel)?
             }
         };
         match (self.execute(&attach, cancel), cancel) {
-            // Refused as attached already, it may be what an earlier call gave up waiting for.
-            (Ok(outcome), _) => self.followed(domain)?.ok_or_else(|| {
-                let why = &outcome.message;
-                let message = format!("the clock of {domain} was not attached: {why}");
+            // An abandoned call may have attached the clock already, so check even after a refusal.
+            (Ok(outcome), _) => self.attached_clock(domain)?.ok_or_else(|| {
+                let reason = &outcome.message;
+                let message = format!("the clock of {domain} was not attached: {reason}");
                 Error::new(ErrorKind::Rejected, message)
             }),
-            (Err(error), Some(cancel)) if cancel.goes_on() => {
+            (Err(error), Some(cancel)) if cancel.is_pending() => {
                 cancel.keep_opening(attach);
                 Err(error)
             }
             (Err(error), _) => {
                 attach.abandon();
                 let message = match error.kind {
-                    ErrorKind::Deadline => "the time was over: ask for the clock again".to_owned(),
+                    ErrorKind::Deadline => "the call timed out: request the clock again".to_owned(),
                     ErrorKind::Cancelled => {
-                        "the call was cancelled: ask for the clock again".to_owned()
+                        "the call was cancelled: request the clock again".to_owned()
                     }
                     _ => error.message,
                 };
@@ -57,14 +56,14 @@ impl Session {
         }
     }
 
-    fn followed(&self, domain: &str) -> Result<Option<Clock>, Error> {
+    fn attached_clock(&self, domain: &str) -> Result<Option<Clock>, Error> {
         check_name(domain)?;
-        let session = self.visit()?;
+        let session = self.weak_handle()?;
         let id = session.enter(|engine, _| engine.hold_clock(domain))?;
         Ok(id.map(|id| Clock { session, id }))
     }
 
-    /// Waits for the next event of any domain clock that the session follows and that has no reader of its own.
+    /// Waits for the next event of any attached clock that has no [`Clock`] reader.
     pub fn next_clock_event(&self, cancel: Option<&Cancel>) -> Result<ClockEvent, Error> {
         match self.call(Call::NextClockEvent, cancel, None)? {
             CallResult::ClockEvent(event) => Ok(event),
@@ -72,13 +71,14 @@ impl Session {
         }
     }
 
-    /// The newest clock of a domain that the session knows; none when it follows none. Never waits.
+    /// Returns the latest known state of an attached clock, without blocking.
     pub fn domain_clock(&self, domain: &str) -> Result<Option<DomainClock>, Error> {
         check_name(domain)?;
         self.enter(|engine, _| engine.domain_clock(domain))
     }
 
-    /// Sleeps until a domain time by a clock that was read. False as soon as the session follows another clock of the domain, or none.
+    /// Sleeps until `clock` reaches the domain time `center`. Returns false as soon as the clock is
+    /// replaced or detached.
     pub fn sleep_until(
         &self,
         clock: &DomainClock,
@@ -86,21 +86,21 @@ impl Session {
         cancel: Option<&Cancel>,
     ) -> Result<bool, Error> {
         match self.call(Call::SleepUntil(clock.clone(), center), cancel, None)? {
-            CallResult::Slept(came) => Ok(came),
+            CallResult::Slept(reached) => Ok(reached),
             other => Err(unexpected(&other)),
         }
     }
 }
 
 impl Clock {
-    /// Waits for the next event; none once the session follows the clock no longer and all its events were read.
+    /// Waits for the next event. Returns `None` once the clock is detached and drained.
     pub fn next(&self, cancel: Option<&Cancel>) -> Result<Option<ClockEvent>, Error> {
         match self
             .session
             .call(Call::NextClockEventOf(self.id), cancel, None)?
         {
             CallResult::ClockEvent(event) => Ok(Some(event)),
-            CallResult::Over => Ok(None),
+            CallResult::EndOfStream => Ok(None),
             other => Err(unexpected(&other)),
         }
     }
@@ -113,15 +113,14 @@ impl Drop for Clock {
 }
 
 fn check_name(domain: &str) -> Result<(), Error> {
-    if is_name(domain) {
+    if is_identifier(domain) {
         return Ok(());
     }
-    let message = format!("{domain:?} is no name of a domain");
+    let message = format!("{domain:?} is not a valid domain name");
     Err(Error::new(ErrorKind::InvalidArgument, message))
 }
 
-/// Whether text can name a domain: a letter or an underscore, then letters, digits and underscores.
-fn is_name(text: &str) -> bool {
+fn is_identifier(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

@@ -1,7 +1,6 @@
-//! Producers, consumers and deliveries as hosts hold them (P-1 to P-8, EC-1 to EC-6).
+//! Producer, consumer and delivery handles (P-1 to P-8, EC-1 to EC-6).
 //!
-//! Owns what is refused before anything is sent, and that each of them keeps its session running until it is dropped, which
-//! never waits. Knows nothing of attachments or credit, which are the engine's.
+//! Each validates its arguments and keeps its session alive. Dropping one never blocks.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,21 +15,21 @@ use nervix_wire::types::{ProducerAdmission, RowField};
 use crate::cancel::Cancel;
 use crate::session::{unexpected, Session};
 
-/// The most batches that a host may ask credit for (P-1).
+/// The maximum credit in batches (P-1).
 const MAX_BATCHES: u32 = 1024;
 
-/// The most bytes that a host may ask credit for (P-1).
+/// The maximum credit in bytes (P-1).
 const MAX_BYTES: u64 = 32 << 20;
 
-/// Lists around a scalar that still fit into the nesting of a frame, both in the open and in its answer (F-6).
-const MAX_LISTS: usize = 28;
+/// The deepest list nesting that fits both the open request and its reply (F-6).
+const MAX_LIST_DEPTH: usize = 28;
 
-/// The longest reason of a rejection (EC-4).
-const MAX_REASON: usize = 1024;
+/// The maximum length of a rejection reason (EC-4).
+const MAX_REASON_BYTES: usize = 1024;
 
-/// What a host expects of the endpoint it opens.
+/// The endpoint to open, its expected fields and the credit to request.
 #[derive(Debug, Clone)]
-pub struct Expected<'a> {
+pub struct EndpointOptions<'a> {
     pub domain: &'a str,
     pub endpoint: &'a str,
     /// Exactly the endpoint's fields, in order.
@@ -41,31 +40,31 @@ pub struct Expected<'a> {
     pub bytes: u64,
 }
 
-fn invalid(why: impl Into<String>) -> Error {
-    Error::new(ErrorKind::InvalidArgument, why)
+fn invalid(reason: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidArgument, reason)
 }
 
 pub(crate) fn refused(refusal: Refusal) -> Error {
     match refusal {
-        Refusal::Argument(why) => Error::new(ErrorKind::InvalidArgument, why),
-        Refusal::Type(why) => Error::new(ErrorKind::Type, why),
-        Refusal::Stream(why) => Error::new(ErrorKind::Protocol, why),
+        Refusal::Argument(reason) => Error::new(ErrorKind::InvalidArgument, reason),
+        Refusal::Type(reason) => Error::new(ErrorKind::Type, reason),
+        Refusal::Stream(reason) => Error::new(ErrorKind::Protocol, reason),
     }
 }
 
-impl Expected<'_> {
-    /// Refuses what the server must not be asked for.
+impl EndpointOptions<'_> {
+    /// Validates the options and builds the request.
     fn check(&self) -> Result<OpenRequest, Error> {
         if !(1..=MAX_BATCHES).contains(&self.batches) {
             let batches = self.batches;
             return Err(invalid(format!(
-                "batches is {batches}: credit is 1 to {MAX_BATCHES} batches"
+                "batches is {batches}: credit must be 1 to {MAX_BATCHES} batches"
             )));
         }
         if !(1..=MAX_BYTES).contains(&self.bytes) {
             let bytes = self.bytes;
             return Err(invalid(format!(
-                "bytes is {bytes}: credit is 1 to {MAX_BYTES} bytes"
+                "bytes is {bytes}: credit must be 1 to {MAX_BYTES} bytes"
             )));
         }
         if self.fields.is_empty() {
@@ -75,10 +74,10 @@ impl Expected<'_> {
         }
         for field in self.fields {
             let lists = levels(&field.field_type).count().saturating_sub(1);
-            if lists > MAX_LISTS {
+            if lists > MAX_LIST_DEPTH {
                 let name = &field.name;
                 return Err(invalid(format!(
-                    "the field {name:?} nests {lists} lists, and a frame has room for {MAX_LISTS}"
+                    "the field {name:?} nests {lists} lists, but the limit is {MAX_LIST_DEPTH}"
                 )));
             }
         }
@@ -92,7 +91,7 @@ impl Expected<'_> {
     }
 }
 
-/// What producers and consumers have in common.
+/// State common to producers and consumers.
 #[derive(Debug)]
 struct Endpoint {
     session: Session,
@@ -104,11 +103,11 @@ impl Endpoint {
     fn open(
         session: &Session,
         role: Role,
-        expected: &Expected<'_>,
+        expected: &EndpointOptions<'_>,
         cancel: Option<&Cancel>,
     ) -> Result<Self, Error> {
         let request = expected.check()?;
-        // Held before it is opened: nothing is left to do that could fail once it is.
+        // Share first, so that nothing can fail once the endpoint is open.
         let session = session.share()?;
         match session.call(Call::Open(role, request), cancel, None)? {
             CallResult::Endpoint(id, contract) => Ok(Self {
@@ -120,7 +119,7 @@ impl Endpoint {
         }
     }
 
-    /// In a child of the process that opened it, and in a session that failed, an endpoint is closed.
+    /// Returns `Closed` after a fork or a session failure.
     fn state(&self) -> EndpointState {
         let state = self
             .session
@@ -136,7 +135,7 @@ impl Endpoint {
     }
 
     fn close(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
-        // Closing begins whatever the token says: that only ends the wait for it.
+        // A stopped token ends only the wait, not the close.
         match self.session.begin(Call::Close(self.id), cancel)? {
             CallResult::Closed => Ok(()),
             other => Err(unexpected(&other)),
@@ -146,19 +145,18 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        // The hold on the session is dropped next.
         self.session.free_endpoint(self.id);
     }
 }
 
-/// An open ingestor. Usable from several threads; dropping it closes it without waiting.
+/// An open ingestor. Thread-safe; dropping it closes it without blocking.
 #[derive(Debug)]
 pub struct Producer {
     endpoint: Endpoint,
 }
 
 impl Producer {
-    /// What the open established.
+    /// Returns the terms negotiated on opening.
     pub fn contract(&self) -> &Arc<Contract> {
         &self.endpoint.contract
     }
@@ -167,12 +165,12 @@ impl Producer {
         self.endpoint.state()
     }
 
-    /// Why the handle is over, when it is.
+    /// Returns the reason if the producer must be reopened.
     pub fn reopen_reason(&self) -> Option<(ReopenReason, Option<OpenRefusal>)> {
         self.endpoint.reopen_reason()
     }
 
-    /// Whether new batches are admitted now.
+    /// Returns whether the ingestor currently admits batches.
     pub fn admission(&self) -> ProducerAdmission {
         let endpoint = &self.endpoint;
         let admission = endpoint
@@ -181,36 +179,36 @@ impl Producer {
         admission.unwrap_or(ProducerAdmission::Suspended)
     }
 
-    /// Waits for credit, then submits a batch of the producer's fields; the identity of the submission comes back.
+    /// Waits for credit, submits a batch and returns the submission's identity.
     pub fn submit(&self, batch: &Batch, cancel: Option<&Cancel>) -> Result<u64, Error> {
         let contract = self.contract();
-        if let Some(why) = difference(&contract.schema.fields, &batch.schema().fields) {
+        if let Some(reason) = difference(&contract.schema.fields, &batch.schema().fields) {
             return Err(invalid(format!(
-                "the batch is not of the producer's fields: {why}"
+                "the batch does not match the producer's fields: {reason}"
             )));
         }
-        let (rows, most) = (batch.rows(), contract.max_batch_rows);
-        if usize::try_from(most).is_ok_and(|most| rows > most) {
+        let (rows, max) = (batch.rows(), contract.max_batch_rows);
+        if usize::try_from(max).is_ok_and(|max| rows > max) {
             return Err(invalid(format!(
-                "the batch has {rows} rows, and the producer takes {most} at once: send them in parts"
+                "the batch has {rows} rows, but the limit is {max}: split it"
             )));
         }
         let stream = batch.stream().map_err(refused)?.clone();
         self.submit_stream(stream, cancel)
     }
 
-    /// The same for a stream that the server judges, apart from its length.
+    /// Submits an Arrow IPC stream. Only its length is checked locally.
     pub fn submit_ipc(&self, ipc: &[u8], cancel: Option<&Cancel>) -> Result<u64, Error> {
         self.check_length(ipc.len())?;
         self.submit_stream(Bytes::copy_from_slice(ipc), cancel)
     }
 
     fn check_length(&self, length: usize) -> Result<(), Error> {
-        let most = self.contract().max_batch_bytes;
+        let max = self.contract().max_batch_bytes;
         match u64::try_from(length) {
-            Ok(1..) if u64::try_from(length).is_ok_and(|length| length <= most) => Ok(()),
+            Ok(1..) if u64::try_from(length).is_ok_and(|length| length <= max) => Ok(()),
             _ => Err(invalid(format!(
-                "the batch is a stream of {length} bytes, and the producer takes 1 to {most} at once"
+                "the batch has {length} bytes, but must have 1 to {max}"
             ))),
         }
     }
@@ -243,7 +241,7 @@ impl Producer {
         }
     }
 
-    /// The submissions whose outcome was not taken, in order, and whether each has one.
+    /// Lists the submissions with untaken outcomes, in order, and whether each is resolved.
     pub fn pending(&self) -> Result<Vec<(u64, bool)>, Error> {
         let endpoint = &self.endpoint;
         endpoint
@@ -251,7 +249,7 @@ impl Producer {
             .enter(|engine, _| engine.pending(endpoint.id))
     }
 
-    /// Lets a submission go: its outcome when it has one.
+    /// Releases a submission and returns its outcome, if it has arrived.
     pub fn release(&self, submission: u64) -> Result<Option<SubmissionOutcome>, Error> {
         let endpoint = &self.endpoint;
         let released = endpoint
@@ -259,25 +257,26 @@ impl Producer {
             .enter(|engine, now| engine.release_submission(now, endpoint.id, submission))?;
         released.ok_or_else(|| {
             invalid(format!(
-                "the producer holds no submission {submission}: its outcome was taken, or it was never submitted"
+                "the producer has no submission {submission}: its outcome was taken, \
+                 or it was never submitted"
             ))
         })
     }
 
-    /// Closes the producer and waits until the server released it.
+    /// Closes the producer and waits for the server to release it.
     pub fn close(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
         self.endpoint.close(cancel)
     }
 }
 
-/// An open emitter. Usable from several threads; dropping it closes it without waiting.
+/// An open emitter. Thread-safe; dropping it closes it without blocking.
 #[derive(Debug)]
 pub struct Consumer {
     endpoint: Endpoint,
 }
 
 impl Consumer {
-    /// What the open established.
+    /// Returns the terms negotiated on opening.
     pub fn contract(&self) -> &Arc<Contract> {
         &self.endpoint.contract
     }
@@ -286,7 +285,7 @@ impl Consumer {
         self.endpoint.state()
     }
 
-    /// Why the handle is over, when it is.
+    /// Returns the reason if the consumer must be reopened.
     pub fn reopen_reason(&self) -> Option<(ReopenReason, Option<OpenRefusal>)> {
         self.endpoint.reopen_reason()
     }
@@ -304,7 +303,7 @@ impl Consumer {
     /// Sets whether one delivery is fetched before a call asks for it.
     pub fn set_prefetch(&self, prefetch: bool) {
         let endpoint = &self.endpoint;
-        // In a session that is over there is nothing to read.
+        // A failed session has nothing to prefetch.
         let _ = endpoint
             .session
             .enter(|engine, now| engine.set_prefetch(now, endpoint.id, prefetch));
@@ -319,13 +318,13 @@ impl Consumer {
         }
     }
 
-    /// Closes the consumer and waits until the server released it.
+    /// Closes the consumer and waits for the server to release it.
     pub fn close(&self, cancel: Option<&Cancel>) -> Result<(), Error> {
         self.endpoint.close(cancel)
     }
 }
 
-/// One attempt to have a batch processed. Dropping it settles nothing.
+/// One delivery attempt of a batch. Dropping it does not settle it.
 #[derive(Debug)]
 pub struct Delivery {
     session: Session,
@@ -335,61 +334,63 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// What the server said of the attempt.
-    pub fn facts(&self) -> &nervix_engine::Delivery {
+    /// Returns the metadata and the undecoded batch.
+    pub fn raw(&self) -> &nervix_engine::Delivery {
         &self.delivery
     }
 
-    /// The batch, decoded once and checked against the consumer's fields and the number of members (EC-3).
+    /// Decodes the batch on first use, checking its schema and row count (EC-3).
     pub fn batch(&self) -> Result<Arc<Batch>, Error> {
         if let Some(batch) = self.batch.get() {
             return batch.clone();
         }
-        // Decoded outside of the cell, which a fork then never finds half filled by another thread.
+        // Decode outside `get_or_init`, so that a fork meanwhile cannot leave the cell locked.
         let batch = self.decode();
         self.batch.get_or_init(|| batch).clone()
     }
 
     fn decode(&self) -> Result<Arc<Batch>, Error> {
-        let facts = &self.delivery;
+        let raw = &self.delivery;
         let schema = Arc::clone(&self.contract.schema);
-        let wrong = |why: String| {
-            let message = format!("the delivered batch is not what was agreed: {why}");
+        let protocol_error = |reason: String| {
+            let message = format!("the delivered batch is invalid: {reason}");
             Error::new(ErrorKind::Protocol, message)
         };
-        let batch = Batch::read(schema, facts.batch.clone())
-            .map_err(|refusal| wrong(refusal.to_string()))?;
-        if u32::try_from(batch.rows()) != Ok(facts.members) {
-            let (rows, members) = (batch.rows(), facts.members);
-            return Err(wrong(format!("it has {rows} rows, and {members} members")));
+        let batch = Batch::read(schema, raw.batch.clone())
+            .map_err(|refusal| protocol_error(refusal.to_string()))?;
+        if u32::try_from(batch.rows()) != Ok(raw.members) {
+            let (rows, members) = (batch.rows(), raw.members);
+            return Err(protocol_error(format!(
+                "it has {rows} rows but {members} members"
+            )));
         }
         Ok(Arc::new(batch))
     }
 
-    /// Has the delivery done, so that it does not come again.
+    /// Acknowledges the batch, so that it is not redelivered.
     pub fn ack(&self, cancel: Option<&Cancel>) -> Result<Settlement, Error> {
         self.settle(Decision::Ack, cancel)
     }
 
-    /// Has the delivery come again, unchanged.
+    /// Requests redelivery of the batch.
     pub fn retry(&self, cancel: Option<&Cancel>) -> Result<Settlement, Error> {
         self.settle(Decision::Retry, cancel)
     }
 
-    /// Gives the delivery up for good, for a reason without sensitive values.
+    /// Rejects the batch permanently. `reason` must not contain sensitive values.
     pub fn reject(&self, reason: &str, cancel: Option<&Cancel>) -> Result<Settlement, Error> {
-        if !(1..=MAX_REASON).contains(&reason.len()) {
+        if !(1..=MAX_REASON_BYTES).contains(&reason.len()) {
             let length = reason.len();
             return Err(invalid(format!(
-                "the reason has {length} bytes: it has 1 to {MAX_REASON}"
+                "the reason has {length} bytes, but must have 1 to {MAX_REASON_BYTES}"
             )));
         }
         self.settle(Decision::Reject(reason.to_owned()), cancel)
     }
 
     fn settle(&self, decision: Decision, cancel: Option<&Cancel>) -> Result<Settlement, Error> {
-        let what = Call::Settle(self.delivery.clone(), decision);
-        match self.session.call(what, cancel, None)? {
+        let call = Call::Settle(self.delivery.clone(), decision);
+        match self.session.call(call, cancel, None)? {
             CallResult::Settled(settlement) => Ok(settlement),
             other => Err(unexpected(&other)),
         }
@@ -400,7 +401,7 @@ impl Session {
     /// Opens an ingestor.
     pub fn open_ingestor(
         &self,
-        expected: &Expected<'_>,
+        expected: &EndpointOptions<'_>,
         cancel: Option<&Cancel>,
     ) -> Result<Producer, Error> {
         let endpoint = Endpoint::open(self, Role::Producer, expected, cancel)?;
@@ -410,7 +411,7 @@ impl Session {
     /// Opens an emitter.
     pub fn subscribe_emitter(
         &self,
-        expected: &Expected<'_>,
+        expected: &EndpointOptions<'_>,
         cancel: Option<&Cancel>,
     ) -> Result<Consumer, Error> {
         let endpoint = Endpoint::open(self, Role::Consumer, expected, cancel)?;
@@ -444,7 +445,7 @@ mod tests {
     }
 
     fn kind(fields: &[RowField], batches: u32, bytes: u64) -> Option<ErrorKind> {
-        let expected = Expected {
+        let expected = EndpointOptions {
             domain: "d",
             endpoint: "e",
             fields,
@@ -470,7 +471,7 @@ mod tests {
 
     // rule: F-6, B-12
     #[test]
-    fn fields_nest_as_deep_as_a_frame_does() {
+    fn list_depth_is_limited() {
         assert_eq!(kind(&[nested(28)], 1, 1), None);
         assert_eq!(kind(&[nested(29)], 1, 1), Some(ErrorKind::InvalidArgument));
     }

@@ -1,23 +1,21 @@
-//! The gRPC message framing: one flag byte and four bytes of length before each message (T-1).
-//!
-//! Owns prefixes, and putting the pieces that arrive together into frames with one copy. Knows nothing of what frames hold.
+//! gRPC message framing: a flag byte and a four-byte length before each message (T-1).
 
 use bytes::{Buf, Bytes, BytesMut};
 use nervix_wire::{Frame, Outgoing, FRAME_LIMIT};
 
-const PREFIX: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
-/// Pieces shorter than this are joined as they come, so that a peer that sends many tiny ones pins no more memory than it sent.
-const SMALL: usize = 4096;
+/// Smaller chunks are coalesced, so that they do not each pin a large receive buffer.
+const COALESCE_BYTES: usize = 4096;
 
-/// One message on its way out, piece by piece.
+/// An outgoing message: prefix and head, batch, and padding.
 #[derive(Debug)]
 pub(crate) struct Message {
     pieces: [Bytes; 3],
 }
 
 impl Message {
-    /// None for a frame longer than its prefix can say.
+    /// Returns `None` if the length does not fit the prefix.
     pub(crate) fn new(frame: impl Into<Outgoing>) -> Option<Self> {
         let Outgoing {
             head,
@@ -25,7 +23,7 @@ impl Message {
             padding,
         } = frame.into();
         let length = head.len().checked_add(batch.len())?.checked_add(padding)?;
-        let mut first = Vec::with_capacity(PREFIX.saturating_add(head.len()));
+        let mut first = Vec::with_capacity(PREFIX_BYTES.saturating_add(head.len()));
         first.push(0);
         first.extend_from_slice(&u32::try_from(length).ok()?.to_be_bytes());
         first.extend_from_slice(&head);
@@ -48,22 +46,22 @@ impl Buf for Message {
 
     fn advance(&mut self, mut count: usize) {
         for piece in &mut self.pieces {
-            let of_piece = count.min(piece.len());
-            piece.advance(of_piece);
-            count = count.saturating_sub(of_piece);
+            let consumed = count.min(piece.len());
+            piece.advance(consumed);
+            count = count.saturating_sub(consumed);
         }
     }
 }
 
-/// Puts frames together from the pieces they arrive in.
+/// Reassembles frames from received chunks.
 #[derive(Debug)]
 pub(crate) struct Assembler {
-    /// The longest message.
+    /// The maximum message size in bytes.
     limit: usize,
     prefix: Vec<u8>,
     /// The length of the message being read, once its prefix is complete.
-    wanted: Option<usize>,
-    held: usize,
+    expected_len: Option<usize>,
+    buffered: usize,
     pieces: Vec<Bytes>,
     tail: BytesMut,
 }
@@ -73,8 +71,8 @@ impl Default for Assembler {
         Self {
             limit: FRAME_LIMIT,
             prefix: Vec::new(),
-            wanted: None,
-            held: 0,
+            expected_len: None,
+            buffered: 0,
             pieces: Vec::new(),
             tail: BytesMut::new(),
         }
@@ -82,23 +80,25 @@ impl Default for Assembler {
 }
 
 impl Assembler {
-    /// Takes messages of up to so many bytes from now on (F-10).
+    /// Sets the maximum message size in bytes (F-10).
     pub(crate) fn limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// Takes a piece and hands out the frames that it completes. The error says what the message violates; nothing may be read
-    /// after it.
+    /// Consumes a chunk and passes each completed frame to `on_frame`. An error is a protocol
+    /// violation, after which the assembler must not be used.
     pub(crate) fn push(
         &mut self,
         mut piece: Bytes,
-        mut take: impl FnMut(Frame),
+        mut on_frame: impl FnMut(Frame),
     ) -> Result<(), String> {
         loop {
-            let wanted = match self.wanted {
-                Some(wanted) => wanted,
+            let expected_len = match self.expected_len {
+                Some(expected_len) => expected_len,
                 None => {
-                    let missing = PREFIX.saturating_sub(self.prefix.len()).min(piece.len());
+                    let missing = PREFIX_BYTES
+                        .saturating_sub(self.prefix.len())
+                        .min(piece.len());
                     self.prefix.extend_from_slice(&piece.split_to(missing));
                     let [flag, length @ ..] = self.prefix.as_slice() else {
                         return Ok(());
@@ -109,7 +109,7 @@ impl Assembler {
                     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                     if *flag != 0 {
                         return Err(format!(
-                            "a message has the compression flag {flag}, and none may be compressed"
+                            "a message has the compression flag {flag}, but compression is disabled"
                         ));
                     }
                     if length > self.limit {
@@ -119,42 +119,42 @@ impl Assembler {
                         ));
                     }
                     self.prefix.clear();
-                    self.wanted = Some(length);
+                    self.expected_len = Some(length);
                     length
                 }
             };
-            let missing = wanted.saturating_sub(self.held);
+            let missing = expected_len.saturating_sub(self.buffered);
             if piece.len() < missing {
-                self.hold(piece);
+                self.buffer(piece);
                 return Ok(());
             }
             let last = piece.split_to(missing);
-            let frame = if self.held == 0 {
-                Frame::received(wanted, &[&last])
+            let frame = if self.buffered == 0 {
+                Frame::received(expected_len, &[&last])
             } else {
                 let tail = std::mem::take(&mut self.tail);
                 let parts = self.pieces.iter().map(Bytes::as_ref);
                 let parts: Vec<&[u8]> = parts.chain([tail.as_ref(), last.as_ref()]).collect();
-                Frame::received(wanted, &parts)
+                Frame::received(expected_len, &parts)
             };
             self.pieces.clear();
-            self.held = 0;
-            self.wanted = None;
-            take(frame);
+            self.buffered = 0;
+            self.expected_len = None;
+            on_frame(frame);
         }
     }
 
-    /// Whether a message has begun and is not complete.
+    /// Returns whether a message is partially received.
     pub(crate) fn is_partial(&self) -> bool {
-        self.wanted.is_some() || !self.prefix.is_empty()
+        self.expected_len.is_some() || !self.prefix.is_empty()
     }
 
-    fn hold(&mut self, piece: Bytes) {
+    fn buffer(&mut self, piece: Bytes) {
         if piece.is_empty() {
             return;
         }
-        self.held = self.held.saturating_add(piece.len());
-        if piece.len() < SMALL {
+        self.buffered = self.buffered.saturating_add(piece.len());
+        if piece.len() < COALESCE_BYTES {
             self.tail.extend_from_slice(&piece);
             return;
         }
@@ -192,11 +192,14 @@ mod tests {
     proptest! {
         // rule: F-2
         #[test]
-        fn frames_come_out_as_they_went_in(
+        fn frames_round_trip(
             sizes in prop::collection::vec(prop_oneof![0..20_usize, 4000..20_000_usize], 0..6),
             pieces in prop::collection::vec(prop_oneof![0..8_usize, 4000..9000_usize], 1..12),
         ) {
-            let frames: Vec<Vec<u8>> = (1..).zip(&sizes).map(|(seed, size)| (0..*size).map(|at| (at * seed) as u8).collect()).collect();
+            let frames: Vec<Vec<u8>> = (1..)
+                .zip(&sizes)
+                .map(|(seed, size)| (0..*size).map(|at| (at * seed) as u8).collect())
+                .collect();
             let mut bytes = Bytes::from(wire(&frames));
             let mut assembler = Assembler::default();
             let mut received = Vec::new();
@@ -214,7 +217,7 @@ mod tests {
 
     // rule: F-3, T-1
     #[test]
-    fn refuses_long_and_compressed_messages_by_their_prefix() {
+    fn rejects_oversized_and_compressed_messages() {
         let limit = u32::try_from(FRAME_LIMIT).unwrap();
         for (flag, length, legal) in [
             (0, limit, true),
@@ -226,13 +229,13 @@ mod tests {
             let mut prefix = vec![flag];
             prefix.extend(length.to_be_bytes());
             let mut assembler = Assembler::default();
-            let taken = assembler.push(Bytes::from(prefix), |_| panic!("no frame is complete"));
-            assert_eq!(taken.is_ok(), legal, "{flag} {length}");
+            let result = assembler.push(Bytes::from(prefix), |_| panic!("no frame is complete"));
+            assert_eq!(result.is_ok(), legal, "{flag} {length}");
         }
     }
 
     #[test]
-    fn tiny_pieces_pin_no_more_than_they_hold() {
+    fn small_chunks_are_coalesced() {
         let frame = vec![7; 100_000];
         let mut assembler = Assembler::default();
         let mut received = Vec::new();

@@ -1,28 +1,28 @@
-//! Locks that a fork cannot break for others.
+//! Locking helpers that ignore poisoning.
 //!
-//! Owns taking a lock whatever happened under it. The standard ones are used, since each is only its own memory: others keep
-//! waiting threads in a table of the whole process, which a fork may leave locked for good in a child.
+//! These use `std` locks, which are self-contained. `parking_lot` keeps waiters in a global table
+//! that a fork can leave permanently locked in the child.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// Takes a lock. What a panic may have left under it is the concern of whoever caught the panic.
+/// Locks a mutex. The code that catches a panic is responsible for any inconsistent state.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Waits until it is woken, or until the deadline, or for no reason.
+/// Waits for a notification or the deadline. May wake spuriously.
 pub(crate) fn wait<'a, T>(
     changed: &Condvar,
-    held: MutexGuard<'a, T>,
+    guard: MutexGuard<'a, T>,
     deadline: Option<Instant>,
 ) -> MutexGuard<'a, T> {
     match deadline {
-        None => changed.wait(held).unwrap_or_else(PoisonError::into_inner),
+        None => changed.wait(guard).unwrap_or_else(PoisonError::into_inner),
         Some(deadline) => {
             let left = deadline.saturating_duration_since(Instant::now());
             changed
-                .wait_timeout(held, left)
+                .wait_timeout(guard, left)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0
         }

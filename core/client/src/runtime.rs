@@ -1,7 +1,7 @@
-//! The runtime that all sessions of a process share.
+//! The worker threads shared by all sessions.
 //!
-//! Owns its making. A runtime's threads do not survive a fork, so every generation has its own, made when it is first needed;
-//! runtimes are never dropped, since dropping one waits for its threads.
+//! Threads do not survive a fork, so each generation lazily starts its own. Runtimes are never
+//! dropped, because that would wait for their threads.
 
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,12 +13,12 @@ use tokio::runtime::{Builder, Handle};
 use crate::fork;
 use crate::locks::lock;
 
-/// Threads that run connections, each with a runtime of its own: tokio's runtime of several threads panics, and then waits for ever,
-/// where it can start only some of them.
+/// Each worker has a current-thread runtime. Tokio's multi-thread runtime panics and then hangs if
+/// it can spawn only some of its threads.
 const WORKERS: usize = 2;
 
-/// The workers of one generation, and the way to the next one's. A process only ever writes to its own generation's slot, so a
-/// child never meets a half-written one that it needs.
+/// A linked list of workers by generation. A process writes only to its own slot, so a child never
+/// depends on a half-written one.
 struct Slot {
     workers: OnceLock<Vec<Handle>>,
     starting: Mutex<()>,
@@ -37,28 +37,28 @@ impl Slot {
 
 static FIRST: Slot = Slot::new();
 
-/// Sessions take turns with the workers.
-static TURN: AtomicUsize = AtomicUsize::new(0);
+/// Sessions are assigned to workers round-robin.
+static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
 
-/// The runtime for the next session of this process; the error says why none could be started.
+/// Returns the runtime for a new session, starting the workers if necessary.
 pub(crate) fn handle() -> Result<&'static Handle, String> {
     let mut slot = &FIRST;
     for _ in 0..fork::generation() {
         slot = slot.next.get_or_init(|| Box::new(Slot::new()));
     }
-    let short = |error| format!("the threads of the client could not be started: {error}");
+    let spawn_error = |error| format!("the threads of the client could not be started: {error}");
     let _starting = lock(&slot.starting);
     let workers = match slot.workers.get() {
         Some(workers) => workers,
         None => {
-            let first = start().map_err(short)?;
-            // Fewer do, too.
+            let first = start().map_err(spawn_error)?;
+            // One worker is enough if the others fail to start.
             let others = (1..WORKERS).map_while(|_| start().ok());
             let started = std::iter::once(first).chain(others).collect();
             slot.workers.get_or_init(|| started)
         }
     };
-    let turn = TURN.fetch_add(1, Ordering::Relaxed);
+    let turn = NEXT_WORKER.fetch_add(1, Ordering::Relaxed);
     let worker = turn.checked_rem(workers.len());
     worker
         .and_then(|worker| workers.get(worker))

@@ -1,40 +1,40 @@
-//! Where a host thread waits for one result.
+//! A one-shot result that a host thread can block on.
 
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
 use nervix_engine::Stop;
 
-use crate::cancel::{Bell, Cancel, Waiter};
+use crate::cancel::{CallWaker, Cancel, Waiter};
 use crate::locks::{self, lock};
 
 #[derive(Debug)]
 pub(crate) struct Slot<T> {
-    place: Mutex<Place<T>>,
+    state: Mutex<State<T>>,
     changed: Condvar,
 }
 
 #[derive(Debug)]
-struct Place<T> {
+struct State<T> {
     result: Option<T>,
-    /// Whom to tell of the result, beside a thread that waits for it.
-    bell: Option<Bell>,
+    /// The event loop to notify when the result arrives.
+    call_waker: Option<CallWaker>,
 }
 
 /// How a wait ended.
-pub(crate) enum Waited<T> {
+pub(crate) enum WaitResult<T> {
     Result(T),
     Stopped(Stop),
-    /// The token's slice ended: the host waits again.
-    SliceOver,
+    /// The token's slice elapsed, and the host must resume the call.
+    SliceElapsed,
 }
 
 impl<T> Default for Slot<T> {
     fn default() -> Self {
         Self {
-            place: Mutex::new(Place {
+            state: Mutex::new(State {
                 result: None,
-                bell: None,
+                call_waker: None,
             }),
             changed: Condvar::new(),
         }
@@ -43,47 +43,47 @@ impl<T> Default for Slot<T> {
 
 impl<T: Send + 'static> Slot<T> {
     pub(crate) fn fill(&self, result: T) {
-        let mut place = lock(&self.place);
-        place.result = Some(result);
-        let bell = place.bell.take();
-        drop(place);
+        let mut state = lock(&self.state);
+        state.result = Some(result);
+        let call_waker = state.call_waker.take();
+        drop(state);
         self.changed.notify_one();
-        if let Some(bell) = bell {
-            bell.ring();
+        if let Some(call_waker) = call_waker {
+            call_waker.wake();
         }
     }
 
     pub(crate) fn take(&self) -> Option<T> {
-        lock(&self.place).result.take()
+        lock(&self.state).result.take()
     }
 
-    pub(crate) fn wait(self: &Arc<Self>, cancel: Option<&Cancel>) -> Waited<T> {
+    pub(crate) fn wait(self: &Arc<Self>, cancel: Option<&Cancel>) -> WaitResult<T> {
         let _registration =
             cancel.map(|cancel| cancel.register(Arc::clone(self) as Arc<dyn Waiter>));
         let slice = cancel.and_then(Cancel::slice);
         let until = [slice, cancel.and_then(Cancel::deadline)];
         let until = until.into_iter().flatten().min();
-        let mut place = lock(&self.place);
+        let mut state = lock(&self.state);
         loop {
-            if let Some(result) = place.result.take() {
-                return Waited::Result(result);
+            if let Some(result) = state.result.take() {
+                return WaitResult::Result(result);
             }
             if let Some(stop) = cancel.and_then(Cancel::stopped) {
-                return Waited::Stopped(stop);
+                return WaitResult::Stopped(stop);
             }
             if slice.is_some_and(|slice| slice <= Instant::now()) {
-                place.bell = cancel.and_then(Cancel::bell).cloned();
-                return Waited::SliceOver;
+                state.call_waker = cancel.and_then(Cancel::call_waker).cloned();
+                return WaitResult::SliceElapsed;
             }
-            place = locks::wait(&self.changed, place, until);
+            state = locks::wait(&self.changed, state, until);
         }
     }
 }
 
 impl<T: Send> Waiter for Slot<T> {
     fn wake(&self) {
-        // Under the lock, or the wake could fall between the thread's look at its token and its going to sleep.
-        let _held = lock(&self.place);
+        // Locking prevents a lost wakeup between the waiter's token check and its sleep.
+        let _guard = lock(&self.state);
         self.changed.notify_one();
     }
 }

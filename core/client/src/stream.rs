@@ -1,7 +1,7 @@
-//! One exchange: its HTTP/2 connection, from connecting to its end (T-1, T-4, T-6).
+//! The HTTP/2 connection of one exchange (T-1, T-4, T-6).
 //!
-//! Owns the request's headers, moving messages both ways, and naming how it ended. A request stream is never ended, only
-//! reset: ending it would revert the transaction that its session holds. Knows nothing of what messages say.
+//! The request stream is always reset and never half-closed, because a clean end would revert the
+//! session's open transaction.
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, Future};
@@ -19,64 +19,63 @@ use tokio::time::timeout;
 
 use crate::framing::{Assembler, Message};
 use crate::keepalive::{Connection, Keepalive};
-use crate::tls::Authorities;
+use crate::tls::CaCertificates;
 use crate::transport;
 
 const EXCHANGE: &str = "/nervix.session.Session/Exchange";
 
-/// What a server may send ahead of what is read here. A reply waits behind that much of a flood, and every millisecond of a
-/// connection's round trip costs a fast server this much a millisecond at most: 2 MiB are a few milliseconds of reading, and
-/// 40 MiB/s over 50 ms.
+/// Trades latency for throughput. A reply can queue behind a full window, which takes a few
+/// milliseconds to read, and a 50 ms round trip limits the stream to 40 MiB/s.
 const STREAM_WINDOW: u32 = 2 << 20;
-/// There is one stream on a connection, whose window is the one that counts.
+/// Each connection has a single stream, so the stream window is the effective limit.
 const CONNECTION_WINDOW: u32 = 4 << 20;
-const HTTP_FRAME: u32 = 256 << 10;
-const HEADERS: u32 = 64 << 10;
+const MAX_FRAME_BYTES: u32 = 256 << 10;
+const MAX_HEADER_BYTES: u32 = 64 << 10;
 
-/// How long a reset may take to leave before the socket is closed all the same.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// How long to wait for RST_STREAM to be flushed before closing the socket.
+const RESET_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest part of a server's status message that is repeated to a host.
-const MESSAGE_LIMIT: usize = 1024;
+/// Longer status messages are truncated.
+const MAX_MESSAGE_CHARS: usize = 1024;
 
-/// What an engine wants done with an exchange.
+/// An instruction from the engine to an exchange's task.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum Command {
     Send(Outgoing),
     Reset,
 }
 
-/// What every exchange of a session is opened with.
+/// Connection settings shared by a session's exchanges.
 #[derive(Clone)]
-pub(crate) struct Access {
+pub(crate) struct ConnectConfig {
     pub(crate) authorization: Option<HeaderValue>,
-    /// Who may vouch for a server, when it is not whom the system trusts.
-    pub(crate) trusted: Option<Authorities>,
-    /// What all addresses of a name may take together. The engine bounds a whole attempt a little above it, so that the last
-    /// address still gets its turn and its own reason.
-    pub(crate) patience: Duration,
+    /// CA certificates that replace the system's.
+    pub(crate) trusted: Option<CaCertificates>,
+    /// Shared among all addresses of a name. It is slightly below the engine's own timeout, so that
+    /// the last address is still tried and its error reported.
+    pub(crate) connect_timeout: Duration,
     pub(crate) keepalive: Keepalive,
 }
 
-pub(crate) type Orders = UnboundedReceiver<Order>;
+pub(crate) type Commands = UnboundedReceiver<Command>;
 
-/// Runs an exchange to its end. Frames go to `take` as they complete, and why it ended to `end`: nothing when it was reset by
-/// order, which the end of the orders is too.
+/// Runs an exchange, passing each received frame to `on_frame`. `end` receives the cause, or `None`
+/// if the engine reset the exchange or dropped its channel.
 pub(crate) async fn run(
     origin: Origin,
-    access: Access,
-    mut orders: Orders,
-    take: impl FnMut(Frame) + Send,
+    connect_config: ConnectConfig,
+    mut commands: Commands,
+    on_frame: impl FnMut(Frame) + Send,
     end: impl FnOnce(Option<Cause>) + Send,
 ) {
-    let mut early = VecDeque::new();
+    let mut queued = VecDeque::new();
     let opened = {
-        let mut opening = pin!(open(&origin, access, EXCHANGE, None));
-        // An order to reset ends an attempt at any point; messages for it are kept.
+        let mut opening = pin!(open(&origin, connect_config, EXCHANGE, None));
+        // While connecting, buffer outgoing frames and honour a reset immediately.
         poll_fn(|cx| loop {
-            match orders.poll_recv(cx) {
-                Poll::Ready(Some(Order::Send(frame))) => early.push_back(frame),
-                Poll::Ready(Some(Order::Reset) | None) => return Poll::Ready(None),
+            match commands.poll_recv(cx) {
+                Poll::Ready(Some(Command::Send(frame))) => queued.push_back(frame),
+                Poll::Ready(Some(Command::Reset) | None) => return Poll::Ready(None),
                 Poll::Pending => return opening.as_mut().poll(cx).map(Some),
             }
         })
@@ -86,57 +85,61 @@ pub(crate) async fn run(
         Some(Ok(opened)) => Exchange {
             connection: opened.connection,
             sending: opened.sending,
-            answer: Answer::new(opened.response, None),
+            reader: ResponseReader::new(opened.response, None),
             _requests: opened.requests,
-            orders,
-            take,
+            commands,
+            on_frame,
         },
-        Some(Err(why)) => return end(Some(Cause::Unreachable(why))),
+        Some(Err(reason)) => return end(Some(Cause::Unreachable(reason))),
         None => return end(None),
     };
-    for frame in early {
+    for frame in queued {
         exchange.send(frame);
     }
     end(poll_fn(|cx| exchange.poll(cx)).await);
     exchange.close().await;
 }
 
-/// A call that was begun on a connection of its own.
+/// A started gRPC call and its dedicated connection.
 pub(crate) struct Opened {
     pub(crate) connection: Connection,
     pub(crate) sending: SendStream<Message>,
     pub(crate) response: ResponseFuture,
-    /// The connection closes once nobody can open another stream on it.
+    /// Keeps the connection open.
     pub(crate) requests: SendRequest<Message>,
 }
 
-/// Begins a call of the service, by its path. The limits that it offers are those that the server announced (F-10).
+/// Connects and starts the call at `path`. `offered` echoes the server's announced limits (F-10).
 pub(crate) async fn open(
     origin: &Origin,
-    access: Access,
+    connect_config: ConnectConfig,
     path: &str,
     offered: Option<&Limits>,
 ) -> Result<Opened, String> {
-    let (stream, reads) =
-        transport::connect(origin, access.trusted.as_ref(), access.patience).await?;
+    let (stream, reads) = transport::connect(
+        origin,
+        connect_config.trusted.as_ref(),
+        connect_config.connect_timeout,
+    )
+    .await?;
     let refused = |error: h2::Error| format!("HTTP/2 with {origin} failed: {error}");
     let (requests, mut connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(HTTP_FRAME)
-        .max_header_list_size(HEADERS)
+        .max_frame_size(MAX_FRAME_BYTES)
+        .max_header_list_size(MAX_HEADER_BYTES)
         .enable_push(false)
         .handshake::<_, Message>(stream)
         .await
         .map_err(refused)?;
-    // Who speaks something else on the port is not sent the credentials, and has said so once he is heard.
+    // Wait for the server's first bytes, to avoid sending credentials to a different protocol.
     poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
         Poll::Ready(ended) => {
-            let why = ended
+            let reason = ended
                 .err()
                 .map_or("the connection was closed".to_owned(), |error| lost(&error));
             Poll::Ready(Err(format!(
-                "{why}: check that a session port of Nervix is there, and no other server"
+                "{reason}: check that the port is a Nervix session port"
             )))
         }
         Poll::Pending if reads.get() > 0 => Poll::Ready(Ok(())),
@@ -144,10 +147,10 @@ pub(crate) async fn open(
     })
     .await?;
     let mut requests = requests.ready().await.map_err(refused)?;
-    let request = request(origin, path, access.authorization, offered)?;
+    let request = request(origin, path, connect_config.authorization, offered)?;
     let (response, sending) = requests.send_request(request, false).map_err(refused)?;
     Ok(Opened {
-        connection: access.keepalive.supervise(connection, reads),
+        connection: connect_config.keepalive.supervise(connection, reads),
         sending,
         response,
         requests,
@@ -172,7 +175,7 @@ fn request(
             concat!("nervix-ffi/", env!("CARGO_PKG_VERSION")),
         )
         .body(())
-        .map_err(|error| format!("no request can be made for {origin}: {error}"))?;
+        .map_err(|error| format!("cannot build a request for {origin}: {error}"))?;
     if let Some(authorization) = authorization {
         request
             .headers_mut()
@@ -190,33 +193,32 @@ fn request(
 struct Exchange<F> {
     connection: Connection,
     sending: SendStream<Message>,
-    answer: Answer,
+    reader: ResponseReader,
     _requests: SendRequest<Message>,
-    orders: Orders,
-    take: F,
+    commands: Commands,
+    on_frame: F,
 }
 
-/// The server's half of a call.
-pub(crate) struct Answer {
+/// Reads the response side of a call.
+pub(crate) struct ResponseReader {
     receiving: Receiving,
     assembler: Assembler,
-    /// What the call offered, which the server has to repeat.
+    /// The limits in the request, which the server must echo.
     offered: Option<Limits>,
-    /// What the server announced.
+    /// The limits in the response.
     announced: Option<Limits>,
     dialect: Option<Dialect>,
 }
 
-/// How far the server's half is.
 enum Receiving {
-    Nothing(ResponseFuture),
+    Headers(ResponseFuture),
     Messages(RecvStream),
 }
 
 impl<F: FnMut(Frame)> Exchange<F> {
     fn send(&mut self, frame: Outgoing) {
         if let Some(message) = Message::new(frame) {
-            // It fails only on a stream that is over, and its end is read where everything from the server is.
+            // This fails only on a closed stream, which the read side reports.
             let _ = self.sending.send_data(message, false);
         }
     }
@@ -224,54 +226,54 @@ impl<F: FnMut(Frame)> Exchange<F> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Cause>> {
         loop {
             loop {
-                match self.orders.poll_recv(cx) {
-                    Poll::Ready(Some(Order::Send(frame))) => self.send(frame),
-                    Poll::Ready(Some(Order::Reset) | None) => return Poll::Ready(None),
+                match self.commands.poll_recv(cx) {
+                    Poll::Ready(Some(Command::Send(frame))) => self.send(frame),
+                    Poll::Ready(Some(Command::Reset) | None) => return Poll::Ready(None),
                     Poll::Pending => break,
                 }
             }
-            // One task does everything, so that a message costs one wake; what is read below was read from the socket here.
-            let over = match Pin::new(&mut self.connection).poll(cx) {
+            // Driving the connection in this task costs only one wakeup per message.
+            let closed = match Pin::new(&mut self.connection).poll(cx) {
                 Poll::Ready(reason) => Some(reason),
                 Poll::Pending => None,
             };
             let mut progress = false;
             loop {
-                match self.answer.poll(cx, &mut self.take) {
+                match self.reader.poll(cx, &mut self.on_frame) {
                     Poll::Ready(Ok(())) => progress = true,
                     Poll::Ready(Err(cause)) => return Poll::Ready(Some(cause)),
                     Poll::Pending => break,
                 }
             }
-            match over {
-                Some(why) => return Poll::Ready(Some(Cause::Lost(why))),
-                // Answers and window updates leave before the task rests.
+            match closed {
+                Some(reason) => return Poll::Ready(Some(Cause::Lost(reason))),
+                // Poll again to flush replies and window updates before yielding.
                 None if progress => {}
                 None => return Poll::Pending,
             }
         }
     }
 
-    /// Resets what is left of the stream and gives the reset a moment to leave. The stream is never ended.
+    /// Resets the stream, never half-closing it, and waits briefly for the flush.
     async fn close(self) {
         let Self {
             connection,
             mut sending,
-            answer,
+            reader,
             _requests,
             ..
         } = self;
         sending.send_reset(Reason::CANCEL);
-        drop((sending, answer, _requests));
-        // Nobody hears of it when this fails: the socket is closed next.
-        let _ = timeout(FAREWELL, connection).await;
+        drop((sending, reader, _requests));
+        // Best effort: the socket is closed either way.
+        let _ = timeout(RESET_FLUSH_TIMEOUT, connection).await;
     }
 }
 
-impl Answer {
+impl ResponseReader {
     pub(crate) fn new(response: ResponseFuture, offered: Option<Limits>) -> Self {
         Self {
-            receiving: Receiving::Nothing(response),
+            receiving: Receiving::Headers(response),
             assembler: Assembler::default(),
             offered,
             announced: None,
@@ -279,14 +281,15 @@ impl Answer {
         }
     }
 
-    /// The limits that a server has now, when it refused a call because it has others than were offered. It took nothing then.
+    /// Returns the new limits if the server refused the call, without effect, for offering old
+    /// ones.
     pub(crate) fn changed_limits(&self) -> Option<Limits> {
         self.announced
-            .filter(|_| matches!(self.receiving, Receiving::Nothing(_)))
+            .filter(|_| matches!(self.receiving, Receiving::Headers(_)))
     }
 
     /// Reads the limits of the response (F-10).
-    fn hear(&mut self, headers: &HeaderMap) -> Result<(), Cause> {
+    fn read_limits(&mut self, headers: &HeaderMap) -> Result<(), Cause> {
         let values = |key: &str| {
             headers
                 .get_all(key)
@@ -294,11 +297,11 @@ impl Answer {
                 .map(HeaderValue::as_bytes)
                 .collect()
         };
-        let damaged = |why| Cause::Violation(format!("{why} (F-10)"));
-        self.announced = Limits::announced(values).map_err(damaged)?;
+        let violation = |reason| Cause::Violation(format!("{reason} (F-10)"));
+        self.announced = Limits::announced(values).map_err(violation)?;
         if self.offered.is_some() && self.announced != self.offered {
-            let why = "the server repeats other limits than were offered".to_owned();
-            return Err(damaged(why));
+            let reason = "the server did not echo the offered limits".to_owned();
+            return Err(violation(reason));
         }
         if let Some(limits) = self.announced {
             self.assembler.limit(limits.frame);
@@ -306,48 +309,54 @@ impl Answer {
         Ok(())
     }
 
-    /// One step; frames go to `take` as they complete. The end is always a cause, which is the status 0 for a call that went well.
+    /// Reads the headers or one chunk, passing completed frames to `on_frame`. The end of the call
+    /// is always an `Err`, with status 0 on success.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        mut take: impl FnMut(Frame),
+        mut on_frame: impl FnMut(Frame),
     ) -> Poll<Result<(), Cause>> {
         match &mut self.receiving {
-            Receiving::Nothing(response) => {
+            Receiving::Headers(response) => {
                 let response = match std::task::ready!(Pin::new(response).poll(cx)) {
                     Ok(response) => response,
                     Err(error) => return Poll::Ready(Err(Cause::Lost(lost(&error)))),
                 };
                 if let Some(cause) = refusal(&response) {
-                    if response.headers().get_all(CHANGED).iter().eq(["1"]) {
+                    if response
+                        .headers()
+                        .get_all(LIMITS_CHANGED_HEADER)
+                        .iter()
+                        .eq(["1"])
+                    {
                         self.offered = None;
-                        let _ = self.hear(response.headers());
+                        let _ = self.read_limits(response.headers());
                     }
                     return Poll::Ready(Err(cause));
                 }
-                if let Err(damaged) = self.hear(response.headers()) {
-                    return Poll::Ready(Err(damaged));
+                if let Err(violation) = self.read_limits(response.headers()) {
+                    return Poll::Ready(Err(violation));
                 }
                 self.receiving = Receiving::Messages(response.into_body());
             }
             Receiving::Messages(stream) => match std::task::ready!(stream.poll_data(cx)) {
                 Some(Ok(piece)) => {
-                    // What is read is gone: the reader never waits for anybody (C-7).
+                    // Release the window at once: reading must never wait for the host (C-7).
                     let _ = stream.flow_control().release_capacity(piece.len());
                     let (known, announced) = (&mut self.dialect, self.announced);
                     let mut unknown = None;
                     let read = self.assembler.push(piece, |frame| {
                         let dialect = match *known {
                             Some(dialect) => Ok(dialect),
-                            None => dialect_of(&frame, announced),
+                            None => detect_dialect(&frame, announced),
                         };
                         match dialect {
-                            Ok(dialect) => take(frame.in_dialect(*known.insert(dialect))),
-                            Err(why) => unknown = Some(why),
+                            Ok(dialect) => on_frame(frame.in_dialect(*known.insert(dialect))),
+                            Err(reason) => unknown = Some(reason),
                         }
                     });
-                    if let Err(why) = unknown.map_or(read, Err) {
-                        return Poll::Ready(Err(Cause::Violation(why)));
+                    if let Err(reason) = unknown.map_or(read, Err) {
+                        return Poll::Ready(Err(Cause::Violation(reason)));
                     }
                 }
                 Some(Err(error)) => return Poll::Ready(Err(Cause::Lost(lost(&error)))),
@@ -370,19 +379,20 @@ impl Answer {
     }
 }
 
-/// Says that a server refused a call for its limits alone.
-const CHANGED: &str = "nervix-session-bounds-changed";
+/// Marks a call that was refused only because its limits were outdated.
+const LIMITS_CHANGED_HEADER: &str = "nervix-session-bounds-changed";
 
-/// What a server speaks, by its first frame and what it announced. The error says why no session can be had with it.
-fn dialect_of(first: &Frame, announced: Option<Limits>) -> Result<Dialect, String> {
+/// Detects the protocol version from the first frame and the announced limits.
+fn detect_dialect(first: &Frame, announced: Option<Limits>) -> Result<Dialect, String> {
     let identifier = first.get(4..8).unwrap_or_default();
     let is = |protocol: ProtocolVersion| identifier == protocol.identifier().as_bytes();
     match announced {
-        None if is(ProtocolVersion::Nxel) => Err("the server announces no limits (F-10)".to_owned()),
-        Some(_) if is(ProtocolVersion::Nxsm) => Err(
-            "the server speaks a form of the protocol between two that this client knows: upgrade the server"
-                .to_owned(),
-        ),
+        None if is(ProtocolVersion::Nxel) => {
+            Err("the server announces no limits (F-10)".to_owned())
+        }
+        Some(_) if is(ProtocolVersion::Nxsm) => {
+            Err("the server uses an unsupported protocol version: upgrade the server".to_owned())
+        }
         None => Ok(Dialect::of(ProtocolVersion::Nxsm)),
         Some(limits) => Ok(Dialect {
             protocol: ProtocolVersion::Nxel,
@@ -391,9 +401,9 @@ fn dialect_of(first: &Frame, announced: Option<Limits>) -> Result<Dialect, Strin
     }
 }
 
-/// Why a response opens no exchange.
+/// Returns the cause if the response headers refuse the call.
 fn refusal(response: &Response<RecvStream>) -> Option<Cause> {
-    // A call that ends at once has its status here instead of in trailers; it says more than one of HTTP.
+    // A trailers-only response has its gRPC status here. It takes precedence over the HTTP status.
     if let Some(cause) = status(response.headers()) {
         return Some(cause);
     }
@@ -422,12 +432,12 @@ fn refusal(response: &Response<RecvStream>) -> Option<Cause> {
     })
 }
 
-/// The status in headers or trailers, when they carry one.
+/// Parses the gRPC status from headers or trailers.
 fn status(headers: &HeaderMap) -> Option<Cause> {
     const STATUS: HeaderName = HeaderName::from_static("grpc-status");
     const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
     let code = headers.get(STATUS)?;
-    // A code that cannot be read is 2, UNKNOWN, as gRPC has it.
+    // gRPC maps an unparsable code to 2, UNKNOWN.
     let code = code
         .to_str()
         .ok()
@@ -435,15 +445,15 @@ fn status(headers: &HeaderMap) -> Option<Cause> {
         .unwrap_or(2);
     let message = headers
         .get(MESSAGE)
-        .map(|message| text(message.as_bytes()))
+        .map(|message| decode_message(message.as_bytes()))
         .unwrap_or_default();
     Some(Cause::Status { code, message })
 }
 
-/// A percent-encoded message as one bounded line. What cannot be decoded stays as it is.
-fn text(encoded: &[u8]) -> String {
+/// Percent-decodes a status message into one truncated line. Invalid escapes are kept.
+fn decode_message(encoded: &[u8]) -> String {
     let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-    let mut bytes = Vec::with_capacity(encoded.len().min(MESSAGE_LIMIT));
+    let mut bytes = Vec::with_capacity(encoded.len().min(MAX_MESSAGE_CHARS));
     let mut rest = encoded;
     while let Some((first, after)) = rest.split_first() {
         rest = after;
@@ -460,13 +470,13 @@ fn text(encoded: &[u8]) -> String {
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect();
-    match line.char_indices().nth(MESSAGE_LIMIT) {
+    match line.char_indices().nth(MAX_MESSAGE_CHARS) {
         Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
         None => line,
     }
 }
 
-/// A broken stream or connection, whatever code the HTTP/2 library gives it.
+/// Describes a stream or connection error.
 pub(crate) fn lost(error: &h2::Error) -> String {
     if error.is_io() {
         return match error.get_io() {
@@ -474,14 +484,14 @@ pub(crate) fn lost(error: &h2::Error) -> String {
             None => "the connection broke".to_owned(),
         };
     }
-    let who = if error.is_remote() {
+    let initiator = if error.is_remote() {
         "the server"
     } else {
         "the client"
     };
     match (error.is_reset(), error.is_go_away(), error.reason()) {
-        (true, _, Some(reason)) => format!("{who} reset the stream: {reason}"),
-        (_, true, Some(reason)) => format!("{who} closed the connection: {reason}"),
+        (true, _, Some(reason)) => format!("{initiator} reset the stream: {reason}"),
+        (_, true, Some(reason)) => format!("{initiator} closed the connection: {reason}"),
         _ => format!("the connection failed: {error}"),
     }
 }

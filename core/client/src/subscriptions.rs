@@ -1,13 +1,12 @@
-//! Subscriptions that are read by themselves (B-7).
-//!
-//! Owns that a subscription has a reader for as long as this one is there. Knows nothing of what is kept for it.
+//! Per-subscription event readers (B-7).
 
 use nervix_engine::{Call, CallResult, Engine, Error, ErrorKind, Event, SubscriptionId};
 
 use crate::cancel::Cancel;
 use crate::session::{unexpected, Session};
 
-/// One subscription, whose events go here and no longer to [`Session::next_event`]. It does not keep the session running.
+/// A reader for one subscription. Its events bypass [`Session::next_event`]. It does not keep the
+/// session alive.
 #[derive(Debug)]
 pub struct Subscription {
     session: Session,
@@ -15,12 +14,12 @@ pub struct Subscription {
 }
 
 impl Session {
-    /// The subscription that a command of this session opened under this name and generation, as its outcome says.
+    /// Returns a reader for the name and generation reported by CREATE SUBSCRIPTION.
     pub fn subscription(&self, name: &str, generation: u64) -> Result<Subscription, Error> {
-        let session = self.visit()?;
+        let session = self.weak_handle()?;
         let id = session.enter(|engine, _| engine.hold_subscription(name, generation))?;
         let id = id.ok_or_else(|| {
-            let message = format!("the subscription {name} is over: subscribe again");
+            let message = format!("the subscription {name} has ended: subscribe again");
             Error::new(ErrorKind::Closed, message)
         })?;
         Ok(Subscription { session, id })
@@ -28,27 +27,27 @@ impl Session {
 }
 
 impl Subscription {
-    /// Waits for the next event; none once the subscription is over and all its events were read.
+    /// Waits for the next event. Returns `None` once the subscription has ended and is drained.
     pub fn next(&self, cancel: Option<&Cancel>) -> Result<Option<Event>, Error> {
         match self
             .session
             .call(Call::NextEventOf(self.id), cancel, None)?
         {
             CallResult::Event(event) => Ok(Some(event)),
-            CallResult::Over => Ok(None),
+            CallResult::EndOfStream => Ok(None),
             other => Err(unexpected(&other)),
         }
     }
 
-    /// The next event if it has arrived.
-    pub fn arrived(&self) -> Option<Event> {
-        let arrived = |engine: &mut Engine, now| engine.arrived_event(now, self.id);
-        self.session.enter(arrived).ok().flatten()
+    /// Returns the next event, if any, without blocking.
+    pub fn try_next(&self) -> Option<Event> {
+        let try_next = |engine: &mut Engine, now| engine.arrived_event(now, self.id);
+        self.session.enter(try_next).ok().flatten()
     }
 
-    /// Ends the subscription, and has the server told. Never waits for that.
+    /// Closes the subscription and notifies the server in the background.
     pub fn close(&self) {
-        // In a session that is over it has ended.
+        // A failed session has no subscriptions left.
         let _ = self
             .session
             .enter(|engine, now| engine.close_subscription(now, self.id));

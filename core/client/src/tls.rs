@@ -1,6 +1,4 @@
-//! Who may vouch for a server: the certificate authorities of the system, or those of a file that the host names (T-2).
-//!
-//! Owns reading them, and saying what is wrong with a certificate. Knows nothing of connections.
+//! TLS configuration, CA certificates and certificate errors (T-2).
 
 use std::fmt;
 use std::fs::File;
@@ -14,58 +12,60 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore};
 
-/// The only protocol that is spoken inside TLS.
+/// The only ALPN protocol offered.
 pub(crate) const HTTP2: &[u8] = b"h2";
 
-/// No file of authorities is longer; the whole world's fit in a thirtieth of it.
-const FILE_LIMIT: u64 = 8 << 20;
+/// About thirty times the size of a full public CA bundle.
+const MAX_CA_FILE_BYTES: u64 = 8 << 20;
 
-/// The authorities of a file. Clones share them.
+/// CA certificates loaded from a file. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Authorities {
+pub(crate) struct CaCertificates {
     file: Arc<str>,
     config: Arc<ClientConfig>,
 }
 
-impl fmt::Debug for Authorities {
+impl fmt::Debug for CaCertificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Authorities {{ {} }}", self.file)
+        write!(f, "CaCertificates {{ {} }}", self.file)
     }
 }
 
-impl Authorities {
-    /// Reads a file of PEM certificates, each of which is then trusted, and nobody else. What else the file holds is skipped.
-    /// INVALID_ARGUMENT names the file that has none, or one that cannot be used.
+impl CaCertificates {
+    /// Loads the certificates of a PEM file as the only trust roots, skipping other content. Fails
+    /// with `InvalidArgument` if there are none or one is unusable.
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
         let file: Arc<str> = Arc::from(format!("{:?}", path.to_string_lossy()));
-        let invalid = |why: String| {
-            let message = format!("the CA file {file} {why}");
+        let invalid = |reason: String| {
+            let message = format!("the CA file {file} {reason}");
             Error::new(ErrorKind::InvalidArgument, message)
         };
         let mut pem = Vec::new();
         let read = File::open(path).and_then(|opened| {
             opened
-                .take(FILE_LIMIT.saturating_add(1))
+                .take(MAX_CA_FILE_BYTES.saturating_add(1))
                 .read_to_end(&mut pem)
         });
         if let Err(error) = read {
             return Err(invalid(format!("cannot be read: {error}")));
         }
-        if u64::try_from(pem.len()).unwrap_or(u64::MAX) > FILE_LIMIT {
-            return Err(invalid(format!("is longer than {FILE_LIMIT} bytes")));
+        if u64::try_from(pem.len()).unwrap_or(u64::MAX) > MAX_CA_FILE_BYTES {
+            return Err(invalid(format!("is longer than {MAX_CA_FILE_BYTES} bytes")));
         }
         let mut roots = RootCertStore::empty();
-        for (number, found) in (1_u32..).zip(CertificateDer::pem_slice_iter(&pem)) {
-            let unusable =
-                |why: String| invalid(format!("cannot be used: its certificate {number} {why}"));
-            let found = found.map_err(|error| unusable(format!("is not PEM: {error}")))?;
+        for (number, certificate) in (1_u32..).zip(CertificateDer::pem_slice_iter(&pem)) {
+            let unusable = |reason: String| {
+                invalid(format!("cannot be used: its certificate {number} {reason}"))
+            };
+            let certificate =
+                certificate.map_err(|error| unusable(format!("is not PEM: {error}")))?;
             roots
-                .add(found)
-                .map_err(|error| unusable(format!("is no certificate of an authority: {error}")))?;
+                .add(certificate)
+                .map_err(|error| unusable(format!("is not a CA certificate: {error}")))?;
         }
         if roots.is_empty() {
             return Err(invalid(
-                "holds no certificate: it begins each with -----BEGIN CERTIFICATE-----".to_owned(),
+                "contains no certificate: expected -----BEGIN CERTIFICATE-----".to_owned(),
             ));
         }
         let config = config(roots).map_err(&invalid)?;
@@ -76,9 +76,11 @@ impl Authorities {
     }
 }
 
-/// How servers are checked. The system's authorities, which SSL_CERT_FILE and SSL_CERT_DIR replace, are read for each
-/// connection, since they change while a process runs.
-pub(crate) async fn checks(trusted: Option<&Authorities>) -> Result<Arc<ClientConfig>, String> {
+/// Returns the TLS configuration. System certificates, which `SSL_CERT_FILE` and `SSL_CERT_DIR`
+/// override, are reloaded for each connection because they can change at run time.
+pub(crate) async fn client_config(
+    trusted: Option<&CaCertificates>,
+) -> Result<Arc<ClientConfig>, String> {
     if let Some(trusted) = trusted {
         return Ok(Arc::clone(&trusted.config));
     }
@@ -88,17 +90,17 @@ pub(crate) async fn checks(trusted: Option<&Authorities>) -> Result<Arc<ClientCo
 }
 
 fn system() -> Result<ClientConfig, String> {
-    let found = rustls_native_certs::load_native_certs();
+    let loaded = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
-    let (usable, _) = roots.add_parsable_certificates(found.certs);
+    let (usable, _) = roots.add_parsable_certificates(loaded.certs);
     if usable == 0 {
-        let why = found
+        let reason = loaded
             .errors
             .first()
             .map(|error| format!(" ({error})"))
             .unwrap_or_default();
         return Err(format!(
-            "the system has no usable certificate authorities{why}: connect with a CA file, or name one in SSL_CERT_FILE"
+            "the system has no usable CA certificates{reason}: pass a CA file or set SSL_CERT_FILE"
         ));
     }
     config(roots)
@@ -113,28 +115,27 @@ fn config(roots: RootCertStore) -> Result<ClientConfig, String> {
     Ok(config)
 }
 
-/// Why a server could not be trusted or spoken to, and what to do.
-pub(crate) fn describe(error: &std::io::Error, trusted: Option<&Authorities>) -> String {
+/// Describes a handshake failure and how to fix it.
+pub(crate) fn describe(error: &std::io::Error, trusted: Option<&CaCertificates>) -> String {
     use rustls::Error as Tls;
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
     let text = match cause {
-        Some(Tls::InvalidCertificate(why)) => match why {
+        Some(Tls::InvalidCertificate(reason)) => match reason {
             CertificateError::UnknownIssuer => match trusted {
-                Some(Authorities { file, .. }) => format!(
-                    "the server's certificate is from none of the authorities in the CA file {file}"
-                ),
-                None => "the server's certificate is from no authority that the system trusts: connect with the CA file \
-                         of the one it is from"
+                Some(CaCertificates { file, .. }) => {
+                    format!("the server's certificate has no trusted issuer in the CA file {file}")
+                }
+                None => "the server's certificate has no issuer that the system trusts: \
+                         connect with the CA file of its issuer"
                     .to_owned(),
             },
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                format!("the server's certificate is for another name: {why}")
+                format!("the server's certificate is for another name: {reason}")
             }
-            why => format!("the server's certificate is not valid: {why}"),
+            reason => format!("the server's certificate is not valid: {reason}"),
         },
-        // Not even the type of the first record is one of TLS.
         Some(Tls::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
-            "the server does not speak TLS: check the port, and whether its address begins with http://".to_owned()
+            "the server does not speak TLS: check the port, or use http://".to_owned()
         }
         Some(Tls::AlertReceived(rustls::AlertDescription::NoApplicationProtocol)) => {
             NO_HTTP2.to_owned()

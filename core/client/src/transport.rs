@@ -1,6 +1,4 @@
-//! Byte streams to servers.
-//!
-//! Owns name resolution, the choice among a name's addresses, sockets and the TLS on them. Honours no proxy variable. Knows nothing of HTTP.
+//! Name resolution, TCP and TLS. Proxy environment variables are ignored.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -19,14 +17,14 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use crate::tls::{self, Authorities, HTTP2, NO_HTTP2};
+use crate::tls::{self, CaCertificates, HTTP2, NO_HTTP2};
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// A socket that writes one buffer at a time. Writing several at once would raise SIGPIPE when the peer is gone, which ends a host
-/// that has not thought of it; a single buffer is written without.
+/// A socket without vectored writes. Unlike `send`, `writev` raises SIGPIPE on a closed connection,
+/// which kills a host that does not handle the signal.
 struct Socket {
     stream: TcpStream,
     /// Whether the first byte must be the start of HTTP/2 instead of TLS.
@@ -44,13 +42,12 @@ impl ReadCounter {
     }
 }
 
-/// What a server speaks whose first byte cannot begin HTTP/2: that is the length of its settings, and no settings are so long.
+/// Recognizes another protocol by its first byte. In HTTP/2 this is the high byte of the SETTINGS
+/// length, which is never this large.
 fn other_protocol(first: u8) -> Option<&'static str> {
     match first {
-        // An alert, or a handshake.
-        21 | 22 => Some(
-            "the server speaks TLS: check the port, and whether its address begins with https://",
-        ),
+        // A TLS alert or handshake record.
+        21 | 22 => Some("the server speaks TLS: check the port, or use https://"),
         b'H' => Some("the server speaks HTTP/1: check that the port is a session port"),
         _ => None,
     }
@@ -66,8 +63,8 @@ impl AsyncRead for Socket {
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if let Some(first) = buffer.filled().get(before) {
             if self.plaintext && self.reads.get() == 0 {
-                if let Some(why) = other_protocol(*first) {
-                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
+                if let Some(reason) = other_protocol(*first) {
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
                 }
             }
             self.reads.0.fetch_add(1, Ordering::Relaxed);
@@ -97,19 +94,19 @@ impl AsyncWrite for Socket {
 /// Connects to an origin, over TLS when it is https. The error is one line.
 pub(crate) async fn connect(
     origin: &Origin,
-    trusted: Option<&Authorities>,
-    patience: Duration,
+    trusted: Option<&CaCertificates>,
+    connect_timeout: Duration,
 ) -> Result<(Box<dyn Stream>, ReadCounter), String> {
-    let stream = dial(origin, patience).await?;
+    let stream = dial(origin, connect_timeout).await?;
     let reads = stream.reads.clone();
     if !origin.secure {
         return Ok((Box::new(stream), reads));
     }
-    let checks = tls::checks(trusted).await?;
-    // The certificate is held to the name in the address, whichever address the name led to (T-2).
+    let client_config = tls::client_config(trusted).await?;
+    // Verify the certificate against the host name, not the resolved address (T-2).
     let name = ServerName::try_from(origin.host.clone())
-        .map_err(|_| format!("no certificate can be for the name {:?}", origin.host))?;
-    let stream = TlsConnector::from(checks)
+        .map_err(|_| format!("invalid TLS server name {:?}", origin.host))?;
+    let stream = TlsConnector::from(client_config)
         .connect(name, stream)
         .await
         .map_err(|error| tls::describe(&error, trusted))?;
@@ -119,31 +116,31 @@ pub(crate) async fn connect(
     }
 }
 
-/// The addresses of a name. Each lookup has a thread of its own, so that one without an answer delays no other.
+/// Resolves a name on a dedicated thread, so that a stalled lookup delays no other.
 async fn lookup(origin: &Origin) -> io::Result<Vec<SocketAddr>> {
     let (host, port) = (origin.host.clone(), origin.port);
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     thread::Builder::new()
         .name("nervix-lookup".to_owned())
         .spawn(move || {
-            let found = (host.as_str(), port).to_socket_addrs();
-            // Whoever asked may have given up.
-            let _ = tell.send(found.map(Iterator::collect));
+            let addresses = (host.as_str(), port).to_socket_addrs();
+            // The caller may have timed out.
+            let _ = sender.send(addresses.map(Iterator::collect));
         })?;
-    told.await.map_err(io::Error::other)?
+    receiver.await.map_err(io::Error::other)?
 }
 
-/// Opens a socket to the first address of the origin's name that takes it, trying each once, in order.
-async fn dial(origin: &Origin, patience: Duration) -> Result<Socket, String> {
+/// Tries each resolved address in order, dividing the timeout equally among them.
+async fn dial(origin: &Origin, connect_timeout: Duration) -> Result<Socket, String> {
     let addresses = lookup(origin)
         .await
         .map_err(|error| format!("the name {:?} could not be resolved: {error}", origin.host))?;
     let Some(share) = u32::try_from(addresses.len())
         .ok()
-        .and_then(|count| patience.checked_div(count))
+        .and_then(|count| connect_timeout.checked_div(count))
     else {
         return Err(format!("the name {:?} has no address", origin.host));
     };
@@ -151,7 +148,7 @@ async fn dial(origin: &Origin, patience: Duration) -> Result<Socket, String> {
     for address in addresses {
         match timeout(share, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
-                // Small frames must not wait for each other. Without it they are slower and still right.
+                // Best effort: Nagle's algorithm only adds latency.
                 let _ = stream.set_nodelay(true);
                 return Ok(Socket {
                     stream,

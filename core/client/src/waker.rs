@@ -1,6 +1,4 @@
-//! Telling an event loop which of its calls can go on.
-//!
-//! Owns one descriptor, which is readable while there is something to tell. Knows nothing of what the calls wait for.
+//! Wakes an event loop through a descriptor that is readable while calls are ready to resume.
 
 use std::io::{Read, Write};
 use std::sync::{Arc, Mutex};
@@ -11,7 +9,7 @@ use crate::fork;
 use crate::locks::lock;
 use crate::platform::{descriptor, socket_pair, Socket};
 
-/// One event loop of the host. Calls under its tokens never wait: the loop is told when to make them again.
+/// Notifies one event loop when its non-blocking calls can be resumed.
 #[derive(Debug, Clone)]
 pub struct Waker {
     shared: Arc<Shared>,
@@ -20,9 +18,9 @@ pub struct Waker {
 #[derive(Debug)]
 struct Shared {
     generation: u64,
-    /// The keys of the calls to make again.
+    /// The keys of the ready calls.
     keys: Mutex<Vec<u64>>,
-    /// The two ends of a socket, with one byte in it while there are keys. Given up, not closed, in a later generation.
+    /// A socket pair that holds one byte while `keys` is non-empty. Leaked after a fork.
     socket: Option<(Socket, Socket)>,
 }
 
@@ -35,8 +33,8 @@ impl Waker {
             Ok((reader, writer))
         };
         let socket = open().map_err(|error: std::io::Error| {
-            let why = format!("there is no socket to wake the event loop with: {error}");
-            Error::new(ErrorKind::Connect, why)
+            let reason = format!("cannot create a socket to wake the event loop: {error}");
+            Error::new(ErrorKind::Connect, reason)
         })?;
         let shared = Shared {
             generation: fork::generation(),
@@ -48,19 +46,19 @@ impl Waker {
         })
     }
 
-    /// What the event loop watches.
+    /// Returns the descriptor to poll for readability.
     pub fn descriptor(&self) -> i32 {
         let socket = self.shared.socket.as_ref();
         socket.map_or(-1, |(reader, _)| descriptor(reader))
     }
 
-    /// Takes the keys of calls that can go on, as many as there is room for. The descriptor stays readable while there are more.
-    pub fn take(&self, room: usize) -> Vec<u64> {
+    /// Takes up to `capacity` ready keys. The descriptor stays readable while more remain.
+    pub fn take(&self, capacity: usize) -> Vec<u64> {
         let Some((reader, _)) = self.socket() else {
             return Vec::new();
         };
         let mut keys = lock(&self.shared.keys);
-        let taken = room.min(keys.len());
+        let taken = capacity.min(keys.len());
         let rest = keys.split_off(taken);
         let taken = std::mem::replace(&mut *keys, rest);
         if keys.is_empty() {
@@ -69,7 +67,7 @@ impl Waker {
         taken
     }
 
-    pub(crate) fn tell(&self, key: u64) {
+    pub(crate) fn wake(&self, key: u64) {
         if let Some((_, writer)) = self.socket() {
             let mut keys = lock(&self.shared.keys);
             if keys.is_empty() {
@@ -79,7 +77,7 @@ impl Waker {
         }
     }
 
-    /// None in a child of the process that made it.
+    /// Returns `None` after a fork.
     fn socket(&self) -> Option<(&Socket, &Socket)> {
         let socket = self.shared.socket.as_ref();
         let socket = socket.filter(|_| self.shared.generation == fork::generation());

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nervix_batch::{Batch, Builder};
-use nervix_client::{Cancel, Consumer, Expected, Options, Producer, Session};
+use nervix_client::{Cancel, Consumer, EndpointOptions, Options, Producer, Session};
 use nervix_engine::{EndpointState, ErrorKind, OpenRefusal, Settlement, SubmissionResult};
 use nervix_wire::types::{
     ClientRequest, FieldType, FieldTypeShape, ProducerAdmission, RowField, RowSchema,
     ScalarFieldType, ScalarType,
 };
 use server::endpoints::ROWS;
-use server::{Act, Seen, Server};
+use server::{Behaviour, Server, ServerEvent};
 
 fn fields() -> Vec<RowField> {
     let shape = FieldTypeShape::ScalarFieldType(ScalarFieldType {
@@ -45,8 +45,8 @@ fn batch(fields: Vec<RowField>, rows: usize) -> Batch {
     builder.finish().unwrap()
 }
 
-fn expected<'a>(endpoint: &'a str, fields: &'a [RowField], bytes: u64) -> Expected<'a> {
-    Expected {
+fn expected<'a>(endpoint: &'a str, fields: &'a [RowField], bytes: u64) -> EndpointOptions<'a> {
+    EndpointOptions {
         domain: "d",
         endpoint,
         fields,
@@ -56,7 +56,7 @@ fn expected<'a>(endpoint: &'a str, fields: &'a [RowField], bytes: u64) -> Expect
 }
 
 fn connect() -> (Server, Session) {
-    let server = Server::start(vec![Act::Lead]);
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = Session::connect(&server.origin, None, None, &Options::default(), None).unwrap();
     server.opened();
     (server, session)
@@ -77,14 +77,14 @@ fn consumer(session: &Session) -> Consumer {
 /// The next request that the server sees.
 fn request(server: &Server) -> ClientRequest {
     match server.next() {
-        Seen::Message(message) => message.request,
+        ServerEvent::Message(message) => message.request,
         other => panic!("{other:?}"),
     }
 }
 
 // rule: P-2, P-3, EC-3, B-14, B-15
 #[test]
-fn what_is_submitted_is_delivered_and_settled() {
+fn submit_deliver_and_settle() {
     let (_server, session) = connect();
     let (producer, consumer) = (producer(&session), consumer(&session));
     assert_eq!(producer.contract().generation, 3);
@@ -97,27 +97,27 @@ fn what_is_submitted_is_delivered_and_settled() {
     let outcome = producer.rejoin(submission, None).unwrap();
     assert_eq!(outcome.result, SubmissionResult::Completed);
     assert!(producer.pending().unwrap().is_empty());
-    for gone in [submission, submission + 1] {
-        let rejoined = producer.rejoin(gone, None).unwrap_err();
+    for unknown in [submission, submission + 1] {
+        let rejoined = producer.rejoin(unknown, None).unwrap_err();
         assert_eq!(rejoined.kind, ErrorKind::InvalidArgument);
         assert_eq!(
-            producer.release(gone).unwrap_err().kind,
+            producer.release(unknown).unwrap_err().kind,
             ErrorKind::InvalidArgument
         );
     }
     let delivery = consumer.next(None).unwrap();
-    assert_eq!(delivery.facts().identity, [1; 16]);
-    assert_eq!(delivery.facts().batch, sent.stream().unwrap());
+    assert_eq!(delivery.raw().identity, [1; 16]);
+    assert_eq!(delivery.raw().batch, sent.stream().unwrap());
     let read = delivery.batch().unwrap();
     assert_eq!(read.stream().unwrap(), sent.stream().unwrap());
-    // It is decoded once, in place: the stream is where the frame was received.
+    // Decoding is cached and zero-copy.
     assert!(Arc::ptr_eq(&read, &delivery.batch().unwrap()));
     assert_eq!(read.stream().unwrap().as_ptr() as usize % 64, 0);
     assert_eq!(delivery.ack(None).unwrap(), Settlement::Confirmed);
     consumer.close(None).unwrap();
     assert_eq!(consumer.state(), EndpointState::Closed);
     assert_eq!(consumer.next(None).unwrap_err().kind, ErrorKind::Closed);
-    // Its attachment is gone, and nothing is sent through another.
+    // A delivery can be settled only through its original attachment.
     assert_eq!(delivery.retry(None).unwrap_err().kind, ErrorKind::Rejected);
     producer.close(None).unwrap();
     producer.close(None).unwrap();
@@ -126,7 +126,7 @@ fn what_is_submitted_is_delivered_and_settled() {
 
 // rule: P-1, B-12
 #[test]
-fn a_refused_open_attaches_nothing_and_says_why() {
+fn refused_open_reports_reason() {
     let (_server, session) = connect();
     let refused = session.open_ingestor(&expected("refused", &fields(), 1), None);
     let error = refused.unwrap_err();
@@ -138,7 +138,7 @@ fn a_refused_open_attaches_nothing_and_says_why() {
 
 // rule: P-3, P-4
 #[test]
-fn what_the_grant_forbids_is_not_sent() {
+fn batch_outside_grant_is_not_sent() {
     let (server, session) = connect();
     let producer = producer(&session);
     let _open = request(&server);
@@ -154,7 +154,7 @@ fn what_the_grant_forbids_is_not_sent() {
     invalid(producer.submit(&batch(fields(), ROWS as usize + 1), None));
     invalid(producer.submit_ipc(&[], None));
     invalid(producer.submit_ipc(&[0; 4097], None));
-    // What else a host writes is for the server to judge.
+    // Only the server validates the content of raw IPC.
     let submission = producer.submit_ipc(b"anything", None).unwrap();
     producer.rejoin(submission, None).unwrap();
     match request(&server) {
@@ -165,7 +165,7 @@ fn what_the_grant_forbids_is_not_sent() {
 
 // rule: EC-3
 #[test]
-fn a_delivery_that_is_not_what_was_agreed_is_told() {
+fn invalid_delivery_is_reported() {
     let (_server, session) = connect();
     let (producer, consumer) = (producer(&session), consumer(&session));
     let one_row = batch(fields(), 1).stream().unwrap().to_vec();
@@ -181,7 +181,7 @@ fn a_delivery_that_is_not_what_was_agreed_is_told() {
             assert_eq!(error.kind, ErrorKind::Protocol);
             assert!(error.message.contains(word), "{error}");
         }
-        // It can be given up all the same.
+        // It can still be rejected.
         assert_eq!(
             delivery.reject("unreadable", None).unwrap(),
             Settlement::Confirmed
@@ -191,7 +191,7 @@ fn a_delivery_that_is_not_what_was_agreed_is_told() {
 
 // rule: EC-4
 #[test]
-fn a_reason_has_its_limits() {
+fn reject_reason_length_is_checked() {
     let (_server, session) = connect();
     let (producer, consumer) = (producer(&session), consumer(&session));
     producer.submit(&batch(fields(), 2), None).unwrap();
@@ -209,7 +209,7 @@ fn a_reason_has_its_limits() {
 
 // rule: EC-2, B-16
 #[test]
-fn a_wait_that_was_given_up_loses_no_delivery() {
+fn cancelled_wait_loses_no_delivery() {
     let (_server, session) = connect();
     let (producer, consumer) = (producer(&session), consumer(&session));
     let short = Cancel::with_deadline(Duration::ZERO);
@@ -226,12 +226,12 @@ fn a_wait_that_was_given_up_loses_no_delivery() {
     );
     assert!(producer.pending().unwrap().is_empty());
     producer.submit(&batch(fields(), 2), None).unwrap();
-    assert_eq!(consumer.next(None).unwrap().facts().members, 2);
+    assert_eq!(consumer.next(None).unwrap().raw().members, 2);
 }
 
 // rule: B-2, X-7
 #[test]
-fn the_session_ends_with_the_last_of_what_belongs_to_it() {
+fn session_closes_with_last_handle() {
     let (server, session) = connect();
     let (producer, consumer) = (producer(&session), consumer(&session));
     drop(session);
@@ -239,7 +239,7 @@ fn the_session_ends_with_the_last_of_what_belongs_to_it() {
     drop(producer);
     let delivery = consumer.next(None).unwrap();
     drop(consumer);
-    // The delivery alone keeps the session, though its attachment is gone.
+    // The delivery keeps the session open after its consumer is dropped.
     assert_eq!(delivery.ack(None).unwrap_err().kind, ErrorKind::Rejected);
     let (mut ingestor, mut emitter) = (false, false);
     while !(ingestor && emitter) {
@@ -251,7 +251,7 @@ fn the_session_ends_with_the_last_of_what_belongs_to_it() {
     }
     let batch = delivery.batch().unwrap();
     drop(delivery);
-    assert!(matches!(server.next(), Seen::Reset(_)));
-    // The batch stays.
+    assert!(matches!(server.next(), ServerEvent::Reset(_)));
+    // The batch outlives the session.
     assert_eq!(batch.rows(), 2);
 }

@@ -1,4 +1,4 @@
-//! Sessions against a server: what travels, how exchanges end, and how waits do.
+//! Session requests, connection failures and cancellation.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,7 +16,7 @@ use std::time::Duration;
 use h2::Reason;
 use nervix_client::{Cancel, Credentials, Options, Session};
 use nervix_engine::{Disposition, ErrorKind, Origin};
-use server::{Act, Seen, Server};
+use server::{Behaviour, Server, ServerEvent};
 
 fn connect(server: &Server) -> Session {
     Session::connect(&server.origin, Some("d"), None, &Options::default(), None).unwrap()
@@ -42,8 +42,7 @@ fn refusal(server: &Server) -> nervix_engine::Error {
     error
 }
 
-/// Options under which a command without an answer is given up soon.
-fn hasty() -> Options {
+fn short_timeouts() -> Options {
     Options {
         retry_timeout: Duration::from_millis(400),
         ..Options::default()
@@ -52,8 +51,8 @@ fn hasty() -> Options {
 
 // rule: T-1, T-4
 #[test]
-fn an_exchange_is_a_grpc_call_with_credentials() {
-    let server = Server::start(vec![Act::Lead]);
+fn exchange_is_authenticated_grpc_call() {
+    let server = Server::start(vec![Behaviour::Lead]);
     let credentials = Credentials {
         username: "ada".to_owned(),
         password: "pass:wörd".to_owned(),
@@ -84,8 +83,8 @@ fn an_exchange_is_a_grpc_call_with_credentials() {
 
 // rule: F-2, E-1, L-1
 #[test]
-fn commands_travel_as_whole_frames() {
-    let server = Server::start(vec![Act::Lead]);
+fn commands_round_trip() {
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     server.opened();
     for size in [1, 10_000, 1_000_000] {
@@ -103,28 +102,28 @@ fn commands_travel_as_whole_frames() {
 
 // rule: X-7
 #[test]
-fn dropping_a_session_resets_its_exchange() {
-    let server = Server::start(vec![Act::Lead]);
+fn drop_resets_exchange() {
+    let server = Server::start(vec![Behaviour::Lead]);
     drop(connect(&server));
     server.opened();
-    assert!(matches!(server.next(), Seen::Reset(Reason::CANCEL)));
+    assert!(matches!(server.next(), ServerEvent::Reset(Reason::CANCEL)));
     assert!(server.rest().is_empty());
 }
 
 // rule: X-7
 #[test]
-fn an_execution_may_outlive_its_session() {
-    let server = Server::start(vec![Act::Lead]);
+fn execution_can_outlive_session() {
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     let execution = session.prepare("SHOW X;", None).unwrap();
     drop(session);
     server.opened();
-    assert!(matches!(server.next(), Seen::Reset(Reason::CANCEL)));
+    assert!(matches!(server.next(), ServerEvent::Reset(Reason::CANCEL)));
     drop(execution);
 }
 
 #[test]
-fn a_closed_port_is_named() {
+fn error_names_closed_port() {
     let port = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
@@ -144,7 +143,7 @@ fn a_closed_port_is_named() {
 }
 
 #[test]
-fn a_name_without_an_address_is_named() {
+fn error_names_unresolved_host() {
     let origin = Origin {
         secure: false,
         host: "no-such-host.invalid".to_owned(),
@@ -158,7 +157,7 @@ fn a_name_without_an_address_is_named() {
 // rule: T-5
 #[test]
 fn refused_credentials_are_tried_once() {
-    let server = Server::start(vec![Act::Refuse("16", "who%20are%20you")]);
+    let server = Server::start(vec![Behaviour::Refuse("16", "who%20are%20you")]);
     let error = refusal(&server);
     assert_eq!(error.kind, ErrorKind::Connect);
     assert!(error.message.contains("who are you"), "{error}");
@@ -166,31 +165,35 @@ fn refused_credentials_are_tried_once() {
     assert!(!server
         .rest()
         .iter()
-        .any(|seen| matches!(seen, Seen::Opened(_) | Seen::HalfClosed)));
+        .any(|seen| matches!(seen, ServerEvent::Opened(_) | ServerEvent::HalfClosed)));
 }
 
 // rule: T-5
 #[test]
-fn an_http_401_is_refused_credentials_too() {
-    let server = Server::start(vec![Act::Http(401)]);
+fn http_401_is_authentication_failure() {
+    let server = Server::start(vec![Behaviour::Http(401)]);
     assert_eq!(refusal(&server).kind, ErrorKind::Connect);
     server.opened();
     assert!(!server
         .rest()
         .iter()
-        .any(|seen| matches!(seen, Seen::Opened(_))));
+        .any(|seen| matches!(seen, ServerEvent::Opened(_))));
 }
 
 // rule: T-5
 #[test]
-fn a_node_that_cannot_verify_is_asked_again() {
-    let server = Server::start(vec![Act::Refuse("14", ""), Act::Http(503), Act::Lead]);
+fn unavailable_authentication_is_retried() {
+    let server = Server::start(vec![
+        Behaviour::Refuse("14", ""),
+        Behaviour::Http(503),
+        Behaviour::Lead,
+    ]);
     drop(connect(&server));
 }
 
 // rule: F-3, F-8, T-1
 #[test]
-fn what_is_no_frame_opens_no_session() {
+fn invalid_frame_fails_connect() {
     let over = (4 * 1024 * 1024_u32 + 1).to_be_bytes();
     let oversize = [&[0_u8][..], &over].concat();
     for (bytes, says) in [
@@ -198,22 +201,23 @@ fn what_is_no_frame_opens_no_session() {
         (vec![1, 0, 0, 0, 0], "compress"),
         (vec![0, 0, 0, 0, 0], ""),
     ] {
-        let server = Server::start(vec![Act::Raw(bytes)]);
+        let server = Server::start(vec![Behaviour::Raw(bytes)]);
         let error = refusal(&server);
         assert!(error.message.contains(says), "{error}");
         server.opened();
-        assert!(matches!(server.next(), Seen::Reset(Reason::CANCEL)));
+        assert!(matches!(server.next(), ServerEvent::Reset(Reason::CANCEL)));
     }
-    let server = Server::start(vec![Act::Http(404)]);
+    let server = Server::start(vec![Behaviour::Http(404)]);
     assert!(refusal(&server).message.contains("404"));
 }
 
 // rule: D-6, F-8, E-3
 #[test]
-fn a_command_whose_exchange_ends_is_repeated_under_its_reference() {
+fn retry_reuses_reference() {
     for query in ["RESET;", "END;", "COMPRESSED;"] {
-        let server = Server::start(vec![Act::Lead]);
-        let session = Session::connect(&server.origin, None, None, &hasty(), None).unwrap();
+        let server = Server::start(vec![Behaviour::Lead]);
+        let session =
+            Session::connect(&server.origin, None, None, &short_timeouts(), None).unwrap();
         server.opened();
         let execution = session.prepare(query, None).unwrap();
         let error = session.execute(&execution, None).unwrap_err();
@@ -225,12 +229,12 @@ fn a_command_whose_exchange_ends_is_repeated_under_its_reference() {
         drop(session);
         loop {
             match server.next() {
-                Seen::Message(_) => sent += 1,
-                Seen::Opened(_) => opened += 1,
-                Seen::HalfClosed => panic!("{query}"),
-                // The last thing is the end of the session, or of an attempt that came to nothing.
-                Seen::Reset(_) | Seen::Lost if sent >= 2 => break,
-                Seen::Reset(_) | Seen::Lost => {}
+                ServerEvent::Message(_) => sent += 1,
+                ServerEvent::Opened(_) => opened += 1,
+                ServerEvent::HalfClosed => panic!("{query}"),
+                // The last event ends either the session or a failed attempt.
+                ServerEvent::Reset(_) | ServerEvent::Lost if sent >= 2 => break,
+                ServerEvent::Reset(_) | ServerEvent::Lost => {}
             }
         }
         assert!(sent >= 2 && opened >= 1, "{query}");
@@ -239,8 +243,8 @@ fn a_command_whose_exchange_ends_is_repeated_under_its_reference() {
 
 // rule: T-6
 #[test]
-fn a_malformed_frame_is_not_sent_again() {
-    let server = Server::start(vec![Act::Lead]);
+fn malformed_frame_is_not_resent() {
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     server.opened();
     let execution = session.prepare("STATUS;", None).unwrap();
@@ -254,13 +258,13 @@ fn a_malformed_frame_is_not_sent_again() {
     assert!(!server
         .rest()
         .iter()
-        .any(|seen| matches!(seen, Seen::Message(_))));
+        .any(|seen| matches!(seen, ServerEvent::Message(_))));
 }
 
 // rule: T-8
 #[test]
-fn a_silent_server_can_be_left() {
-    let server = Server::start(vec![Act::Silent]);
+fn wait_for_silent_server_can_be_abandoned() {
+    let server = Server::start(vec![Behaviour::Silent]);
     let cancel = Cancel::new();
     let other = cancel.clone();
     std::thread::scope(|scope| {
@@ -280,7 +284,7 @@ fn a_silent_server_can_be_left() {
             ErrorKind::Cancelled
         );
     });
-    assert!(matches!(server.next(), Seen::Reset(Reason::CANCEL)));
+    assert!(matches!(server.next(), ServerEvent::Reset(Reason::CANCEL)));
 }
 
 // rule: T-8, D-4
@@ -297,7 +301,7 @@ fn deadlines_end_every_wait() {
         Session::connect(&origin, None, None, &Options::default(), Some(&soon())).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Deadline);
 
-    let server = Server::start(vec![Act::Lead]);
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     let execution = session.prepare("HANG;", None).unwrap();
     let error = session.execute(&execution, Some(&soon())).unwrap_err();
@@ -317,8 +321,8 @@ fn deadlines_end_every_wait() {
 }
 
 #[test]
-fn a_token_that_was_triggered_sends_nothing() {
-    let server = Server::start(vec![Act::Lead]);
+fn triggered_token_sends_nothing() {
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     server.opened();
     let execution = session.prepare("SHOW X;", None).unwrap();
@@ -352,8 +356,8 @@ fn a_token_that_was_triggered_sends_nothing() {
 }
 
 #[test]
-fn one_trigger_ends_all_its_calls() {
-    let server = Server::start(vec![Act::Lead]);
+fn trigger_cancels_all_calls() {
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     let cancel = Cancel::new();
     std::thread::scope(|scope| {
@@ -368,10 +372,10 @@ fn one_trigger_ends_all_its_calls() {
 }
 
 #[test]
-fn an_execution_belongs_to_its_session() {
-    let server = Server::start(vec![Act::Lead]);
-    let (one, other) = (connect(&server), connect(&server));
-    let execution = one.prepare("SHOW X;", None).unwrap();
+fn foreign_execution_is_rejected() {
+    let server = Server::start(vec![Behaviour::Lead]);
+    let (owner, other) = (connect(&server), connect(&server));
+    let execution = owner.prepare("SHOW X;", None).unwrap();
     let error = other.execute(&execution, None).unwrap_err();
     assert_eq!(
         (error.kind, error.reference.as_deref()),
@@ -382,7 +386,7 @@ fn an_execution_belongs_to_its_session() {
 // rule: C-3
 #[test]
 fn threads_share_a_session() {
-    let server = Server::start(vec![Act::Lead]);
+    let server = Server::start(vec![Behaviour::Lead]);
     let session = connect(&server);
     std::thread::scope(|scope| {
         for thread in 1..=4 {

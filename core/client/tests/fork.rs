@@ -1,4 +1,4 @@
-//! What a fork leaves of a session. Alone in its process, because the generation is the process's.
+//! Fork handling. This is a separate test binary because the generation is process-wide.
 
 #![allow(
     clippy::unwrap_used,
@@ -10,10 +10,10 @@
 #[allow(dead_code)]
 mod server;
 
-use nervix_client::{fork, Cancel, Expected, Options, Session};
+use nervix_client::{fork, Cancel, EndpointOptions, Options, Session};
 use nervix_engine::{Disposition, EndpointState, ErrorKind};
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarFieldType, ScalarType};
-use server::{Act, Seen, Server};
+use server::{Behaviour, Server, ServerEvent};
 
 fn number() -> RowField {
     let shape = FieldTypeShape::ScalarFieldType(ScalarFieldType {
@@ -28,8 +28,8 @@ fn number() -> RowField {
 }
 
 #[test]
-fn what_was_made_before_a_fork_is_closed_and_left_alone() {
-    let server = Server::start(vec![Act::Lead]);
+fn inherited_handles_are_closed_and_leaked() {
+    let server = Server::start(vec![Behaviour::Lead]);
     let connect =
         || Session::connect(&server.origin, None, None, &Options::default(), None).unwrap();
     let session = connect();
@@ -37,7 +37,7 @@ fn what_was_made_before_a_fork_is_closed_and_left_alone() {
     let execution = session.prepare("SHOW X;", None).unwrap();
     let cancel = Cancel::new();
     let fields = [number()];
-    let expected = Expected {
+    let expected = EndpointOptions {
         domain: "d",
         endpoint: "e",
         fields: &fields,
@@ -48,7 +48,7 @@ fn what_was_made_before_a_fork_is_closed_and_left_alone() {
     let consumer = session.subscribe_emitter(&expected, None).unwrap();
     let submission = producer.submit_ipc(b"stream", None).unwrap();
     let delivery = consumer.next(None).unwrap();
-    // Whatever was sent has arrived once it is answered.
+    // A round trip ensures that all earlier requests have arrived.
     delivery.retry(None).unwrap();
     server.rest();
 
@@ -97,10 +97,10 @@ fn what_was_made_before_a_fork_is_closed_and_left_alone() {
         session.execute(&execution, None).unwrap().disposition,
         Disposition::Completed
     );
-    // The server heard of the new session alone: the old one's exchange is neither used nor ended.
+    // The server sees only the new session. The old exchange is neither used nor closed.
     server.opened();
     assert_eq!(server.command().query, "SHOW Y;");
     assert!(server.rest().is_empty());
     drop(session);
-    assert!(matches!(server.next(), Seen::Reset(_)));
+    assert!(matches!(server.next(), ServerEvent::Reset(_)));
 }

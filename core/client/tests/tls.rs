@@ -1,4 +1,4 @@
-//! Sessions over TLS. Alone in its process, because the authorities that it trusts are named by the environment.
+//! TLS sessions. This is a separate test binary because it sets CA environment variables.
 
 #![allow(
     clippy::unwrap_used,
@@ -18,7 +18,7 @@ use std::time::Duration;
 use nervix_client::{Cancel, Options, Session};
 use nervix_engine::{Disposition, Error, ErrorKind, Origin};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use server::{Act, Server};
+use server::{Behaviour, Server};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::ServerConfig;
@@ -44,7 +44,7 @@ fn start(authority: &CertifiedIssuer<'_, KeyPair>, protocols: &[&[u8]]) -> Serve
         )
         .unwrap();
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-    Server::start_with(vec![Act::Lead], Some(Arc::new(config)))
+    Server::start_with(vec![Behaviour::Lead], Some(Arc::new(config)))
 }
 
 fn refusal(origin: &Origin) -> String {
@@ -55,7 +55,7 @@ fn refusal(origin: &Origin) -> String {
 
 // rule: T-2
 #[test]
-fn a_certificate_is_held_to_the_name_and_its_authority() {
+fn certificate_name_and_issuer_are_verified() {
     let (known, unknown) = (authority(), authority());
     let file = std::env::temp_dir().join(format!("nervix-client-tls-{}.pem", std::process::id()));
     std::fs::write(&file, known.pem()).unwrap();
@@ -91,22 +91,22 @@ fn a_certificate_is_held_to_the_name_and_its_authority() {
 
 // rule: T-8
 #[test]
-fn a_ca_file_that_nobody_writes_keeps_no_caller() {
+fn stalled_ca_file_does_not_block_caller() {
     let authority = authority();
     let server = start(&authority, &[b"h2"]);
     let (reader, _silent) = std::io::pipe().unwrap();
     let error = connect(&server, &reader, &Cancel::with_deadline(SLICE)).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Deadline);
 
-    // Slices of one wait read the file once.
+    // A resumed call must not reread the file.
     let (reader, mut writer) = std::io::pipe().unwrap();
     let cancel = Cancel::in_slices(SLICE, None);
     let error = connect(&server, &reader, &cancel).unwrap_err();
-    assert_eq!(error.kind, ErrorKind::GoesOn);
+    assert_eq!(error.kind, ErrorKind::Pending);
     writer.write_all(authority.pem().as_bytes()).unwrap();
     drop(writer);
     while let Err(error) = connect(&server, &reader, &cancel) {
-        assert_eq!(error.kind, ErrorKind::GoesOn, "{error}");
+        assert_eq!(error.kind, ErrorKind::Pending, "{error}");
     }
 }
 

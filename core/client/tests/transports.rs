@@ -1,7 +1,7 @@
-//! Servers that break, or break the rules of HTTP/2 and gRPC: what each session comes to, that everybody who waits is told, that
-//! nothing is sent again that must not be, that a good server then serves, and that nothing is left behind.
+//! Recovery from transport failures and from HTTP/2 and gRPC violations, without hangs, unsafe
+//! resends or leaks.
 //!
-//! The tests run one at a time, since they count the process's threads and descriptors.
+//! The tests run serially because they count the process's threads and descriptors.
 
 #![allow(
     clippy::unwrap_used,
@@ -25,22 +25,22 @@ use nervix_engine::{Disposition, Error, ErrorKind, Origin};
 use nervix_wire::types::ClientRequest;
 use peer::*;
 
-/// What a server does, and what that is called.
-type Named = (&'static str, fn(&mut Line));
+/// A named server script.
+type Named = (&'static str, fn(&mut Conn));
 
-static ALONE: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
-/// Holds back the other tests, and sees to it that this one leaves nothing behind.
-struct Alone {
-    _held: MutexGuard<'static, ()>,
+/// Serializes the tests and checks for leaks on drop.
+struct LeakGuard {
+    _lock: MutexGuard<'static, ()>,
     before: (usize, usize),
 }
 
-/// Those that the client has for all sessions.
+/// The shared worker threads.
 const CLIENT_THREADS: usize = 2;
 
-/// The descriptors of the process, and the threads of the client in it.
-fn leftovers() -> (usize, usize) {
+/// Counts open descriptors and client threads.
+fn count_resources() -> (usize, usize) {
     let files = std::fs::read_dir("/proc/self/fd").unwrap().count();
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let threads = tasks.filter(|task| {
@@ -50,29 +50,29 @@ fn leftovers() -> (usize, usize) {
     (files, threads.count())
 }
 
-impl Alone {
+impl LeakGuard {
     fn begin() -> Self {
-        let held = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
         nervix_client::start().unwrap();
-        // A thread takes its name once it runs.
+        // A thread's name is set only once it runs.
         let started = Instant::now();
-        while leftovers().1 < CLIENT_THREADS {
-            assert!(started.elapsed() < PATIENCE, "the client does not start");
+        while count_resources().1 < CLIENT_THREADS {
+            assert!(started.elapsed() < TIMEOUT, "the client does not start");
             std::thread::sleep(Duration::from_millis(1));
         }
         Self {
-            _held: held,
-            before: leftovers(),
+            _lock: lock,
+            before: count_resources(),
         }
     }
 }
 
-impl Drop for Alone {
+impl Drop for LeakGuard {
     fn drop(&mut self) {
         let started = Instant::now();
-        while !std::thread::panicking() && leftovers() != self.before {
-            let (now, before) = (leftovers(), self.before);
-            let late = started.elapsed() > PATIENCE;
+        while !std::thread::panicking() && count_resources() != self.before {
+            let (now, before) = (count_resources(), self.before);
+            let late = started.elapsed() > TIMEOUT;
             assert!(
                 !late,
                 "(descriptors, threads) are {now:?} instead of {before:?}"
@@ -82,7 +82,7 @@ impl Drop for Alone {
     }
 }
 
-/// The bytes of memory that the process holds.
+/// Returns the resident set size in bytes.
 fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
     let pages: usize = statm.split(' ').nth(1).unwrap().parse().unwrap();
@@ -98,20 +98,20 @@ fn credentials() -> Credentials {
 
 fn open(origin: &Origin, options: &Options) -> Result<Session, Error> {
     let opened = Session::connect(origin, Some("d"), Some(&credentials()), options, None);
-    opened.inspect_err(told)
+    opened.inspect_err(assert_clean_message)
 }
 
 fn connect(origin: &Origin) -> Result<Session, Error> {
     open(origin, &Options::default())
 }
 
-/// Every error is one line without credentials.
-fn told(error: &Error) {
+/// Asserts that an error is one line without credentials.
+fn assert_clean_message(error: &Error) {
     let secret = error.message.contains("hunter2") || error.message.contains("YWRhOmh1bnRlcjI");
     assert!(!secret && !error.message.contains('\n'), "{error}");
 }
 
-/// Runs cases side by side, since most of their time is waiting.
+/// Runs cases in parallel, since they mostly wait.
 fn each<T: Sync>(cases: &[T], run: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
@@ -125,43 +125,42 @@ fn each<T: Sync>(cases: &[T], run: impl Fn(&T) + Sync) {
     });
 }
 
-/// A good server still serves the session.
-fn served(session: &Session, name: &str) {
+/// Asserts that the session can still run a command.
+fn assert_usable(session: &Session, name: &str) {
     let execution = session.prepare("SHOW X;", None).unwrap();
     let outcome = session.execute(&execution, None);
     let outcome = outcome.unwrap_or_else(|error| panic!("{name}: {error}"));
     assert_eq!(outcome.disposition, Disposition::Completed, "{name}");
 }
 
-/// What a session comes to whose server did something.
+/// The expected effect of a fault on an open session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// Nothing: it goes on.
-    GoesOn,
-    /// It is lost, and the next one repeats the command (D-5, D-6).
+    /// The session is unaffected.
+    Continues,
+    /// The session reconnects and resends the command (D-5, D-6).
     Lost,
-    /// It is lost, and the command is not sent again by itself (T-6).
-    Condemned,
-    /// It is over (T-5).
+    /// The connection is lost, and the command is not resent automatically (T-6).
+    LostWithoutResend,
+    /// The session is refused (T-5).
     Refused,
 }
 
-/// A server that does something when a command and a question for completions wait for it, and then behaves well on that connection
-/// and on every other.
-fn in_session(name: &str, end: End, act: impl Fn(&mut Line) + Send + Sync + 'static) {
-    let peer = Peer::once(move |line| {
-        if !line.open() {
+/// Injects a fault while a command and a completion request are in flight, then serves normally.
+fn in_session(name: &str, end: End, fault: impl Fn(&mut Conn) + Send + Sync + 'static) {
+    let peer = Peer::once(move |conn| {
+        if !conn.open() {
             return;
         }
-        let waiting: Vec<_> = (0..2).map_while(|_| line.next()).collect();
-        act(line);
+        let waiting: Vec<_> = (0..2).map_while(|_| conn.next()).collect();
+        fault(conn);
         for received in &waiting {
-            line.answer(received);
+            conn.answer(received);
         }
-        line.serve();
+        conn.serve();
     });
     let options = Options {
-        request_timeout: PATIENCE,
+        request_timeout: TIMEOUT,
         ..Options::default()
     };
     let session = open(&peer.origin, &options).unwrap();
@@ -177,21 +176,21 @@ fn in_session(name: &str, end: End, act: impl Fn(&mut Line) + Send + Sync + 'sta
             .map(|number| (number, reference.clone()))
             .collect()
     };
-    if end == End::GoesOn {
+    if end == End::Continues {
         page.unwrap_or_else(|error| panic!("{name}: {error}"));
     } else {
         let error = page.expect_err(name);
-        told(&error);
+        assert_clean_message(&error);
         assert_eq!(error.kind, ErrorKind::Transport, "{name}: {error}");
     }
     match end {
-        End::GoesOn | End::Lost => {
+        End::Continues | End::Lost => {
             let outcome = outcome.unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(outcome.disposition, Disposition::Completed, "{name}");
         }
-        End::Condemned | End::Refused => {
+        End::LostWithoutResend | End::Refused => {
             let error = outcome.expect_err(name);
-            told(&error);
+            assert_clean_message(&error);
             assert_eq!(error.kind, ErrorKind::Uncertain, "{name}: {error}");
             assert_eq!(error.reference.as_ref(), Some(&reference), "{name}");
             assert_eq!(peer.commands(), sent(1), "{name}");
@@ -206,46 +205,46 @@ fn in_session(name: &str, end: End, act: impl Fn(&mut Line) + Send + Sync + 'sta
         assert_eq!(peer.connections(), 1, "{name}");
         return;
     }
-    // Executing the same execution recovers it, whatever it came to.
+    // Running the execution again always recovers its outcome.
     let again = session.execute(&execution, None);
     assert!(again.is_ok(), "{name}: {again:?}");
-    let times = if end == End::GoesOn { 1 } else { 2 };
+    let times = if end == End::Continues { 1 } else { 2 };
     assert_eq!(peer.commands(), sent(times), "{name}");
-    served(&session, name);
+    assert_usable(&session, name);
     assert_eq!(peer.connections(), times, "{name}");
 }
 
-/// What connecting to a server comes to.
+/// The expected effect of a fault while connecting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Start {
     Opens,
-    /// The next server is tried, and without one it fails.
+    /// The next server is tried, if there is one.
     Fails,
     /// The server is tried again.
-    Again,
-    /// It fails, whatever other servers there are.
+    Retries,
+    /// Connecting fails without trying other servers.
     Refused,
 }
 
-/// A server that does something instead of answering the request of its first connection.
-fn at_start(name: &str, start: Start, act: impl Fn(&mut Line) + Send + Sync + Clone + 'static) {
-    let script = move |line: &mut Line| {
-        if line.greet() && line.request() {
-            act(line);
-            line.lead();
-            line.serve();
+/// Injects a fault in place of the first connection's response.
+fn at_start(name: &str, start: Start, fault: impl Fn(&mut Conn) + Send + Sync + Clone + 'static) {
+    let script = move |conn: &mut Conn| {
+        if conn.greet() && conn.request() {
+            fault(conn);
+            conn.lead();
+            conn.serve();
         }
     };
     let peer = Peer::once(script.clone());
-    let other = Peer::once(|line| {
-        if line.open() {
-            line.serve();
+    let other = Peer::once(|conn| {
+        if conn.open() {
+            conn.serve();
         }
     });
     let attempts = match (connect(&peer.origin), start) {
-        (Ok(session), Start::Opens | Start::Again) => {
-            served(&session, name);
-            if start == Start::Again {
+        (Ok(session), Start::Opens | Start::Retries) => {
+            assert_usable(&session, name);
+            if start == Start::Retries {
                 2
             } else {
                 1
@@ -260,8 +259,8 @@ fn at_start(name: &str, start: Start, act: impl Fn(&mut Line) + Send + Sync + Cl
         (other, _) => panic!("{name}: {other:?}"),
     };
     assert_eq!(peer.connections(), attempts, "{name}");
-    // The same process opens sessions as before, with the same server.
-    served(&connect(&peer.origin).unwrap(), name);
+    // A new session to the same server still works.
+    assert_usable(&connect(&peer.origin).unwrap(), name);
     drop(peer);
 
     let peer = Peer::once(script);
@@ -276,9 +275,9 @@ fn at_start(name: &str, start: Start, act: impl Fn(&mut Line) + Send + Sync + Cl
             assert_eq!(other.connections(), 0, "{name}");
         }
         Start::Opens => assert_eq!(other.connections(), 0, "{name}"),
-        // A server that is unavailable now is tried again after those that are not.
-        Start::Fails | Start::Again => {
-            served(&session.unwrap(), name);
+        // An unavailable server is retried only after the others.
+        Start::Fails | Start::Retries => {
+            assert_usable(&session.unwrap(), name);
             assert_eq!((peer.connections(), other.connections()), (1, 1), "{name}");
         }
     }
@@ -286,7 +285,7 @@ fn at_start(name: &str, start: Start, act: impl Fn(&mut Line) + Send + Sync + Cl
 
 // ---- statuses
 
-/// Each grpc-status there is, ones that there are not, and ones that are none.
+/// All gRPC status codes, plus unknown and malformed ones.
 const STATUSES: [&str; 22] = [
     "0",
     "1",
@@ -314,89 +313,89 @@ const STATUSES: [&str; 22] = [
 
 // rule: T-5, T-6, D-6, E-3, C-4
 #[test]
-fn each_status_ends_a_session_as_it_must() {
-    let _alone = Alone::begin();
+fn grpc_status_during_session() {
+    let _guard = LeakGuard::begin();
     each(&STATUSES, |&status| {
         let end = match status {
-            "11" | "13" => End::Condemned,
+            "11" | "13" => End::LostWithoutResend,
             "16" => End::Refused,
             _ => End::Lost,
         };
-        in_session(&format!("grpc-status {status}"), end, move |line| {
+        in_session(&format!("grpc-status {status}"), end, move |conn| {
             let fields = [("grpc-status", status), ("grpc-message", "a%0Ab%zz")];
-            line.send(&trailers(&fields));
+            conn.send(&trailers(&fields));
         });
     });
 }
 
 // rule: T-5, D-4
 #[test]
-fn each_status_ends_connecting_as_it_must() {
-    let _alone = Alone::begin();
+fn grpc_status_during_connect() {
+    let _guard = LeakGuard::begin();
     each(&STATUSES, |&status| {
         let start = match status {
-            "14" => Start::Again,
+            "14" => Start::Retries,
             "16" => Start::Refused,
             _ => Start::Fails,
         };
-        // In the answer's only headers.
-        at_start(&format!("{status} in headers"), start, move |line| {
+        // A trailers-only response.
+        at_start(&format!("{status} in headers"), start, move |conn| {
             let fields = [
                 (":status", "200"),
                 ("content-type", "application/grpc"),
                 ("grpc-status", status),
             ];
-            line.send(&trailers(&fields));
+            conn.send(&trailers(&fields));
         });
-        // After headers, as the end of an answer without messages.
-        at_start(&format!("{status} in trailers"), start, move |line| {
-            line.send(&answer_headers());
-            line.send(&trailers(&[("grpc-status", status)]));
+        // Headers, then trailers, with no messages.
+        at_start(&format!("{status} in trailers"), start, move |conn| {
+            conn.send(&answer_headers());
+            conn.send(&trailers(&[("grpc-status", status)]));
         });
     });
 }
 
 // rule: C-4, D-6, F-8
 #[test]
-fn an_answer_that_ends_without_a_status_is_a_lost_session() {
-    let _alone = Alone::begin();
+fn missing_status_loses_session() {
+    let _guard = LeakGuard::begin();
     let ends: [Named; 4] = [
-        ("END_STREAM on data", |line| {
-            line.send(&frame(DATA, END_STREAM, STREAM, &[]))
+        ("END_STREAM on data", |conn| {
+            conn.send(&frame(DATA, END_STREAM, STREAM, &[]))
         }),
-        ("trailers without it", |line| {
-            line.send(&trailers(&[("x-other", "1")]))
+        ("trailers without it", |conn| {
+            conn.send(&trailers(&[("x-other", "1")]))
         }),
-        ("no trailers", |line| line.send(&trailers(&[]))),
-        ("END_STREAM inside a message", |line| {
-            line.send(&frame(DATA, END_STREAM, STREAM, &[0, 0, 0, 0, 9, 1]))
+        ("no trailers", |conn| conn.send(&trailers(&[]))),
+        ("END_STREAM inside a message", |conn| {
+            conn.send(&frame(DATA, END_STREAM, STREAM, &[0, 0, 0, 0, 9, 1]))
         }),
     ];
-    for (name, act) in ends {
-        in_session(name, End::Lost, act);
-        at_start(name, Start::Fails, move |line| {
-            line.send(&answer_headers());
-            act(line);
+    for (name, fault) in ends {
+        in_session(name, End::Lost, fault);
+        at_start(name, Start::Fails, move |conn| {
+            conn.send(&answer_headers());
+            fault(conn);
         });
     }
 }
 
 // rule: F-8, T-6
 #[test]
-fn a_status_inside_a_message_is_a_violation_and_judges_nothing() {
-    let _alone = Alone::begin();
-    // 13 would be a judgement about what was sent, if the call had ended where a call can.
-    at_start("a message that never ends", Start::Fails, |line| {
-        line.send(&answer_headers());
-        line.send(&frame(DATA, 0, STREAM, &[0, 0, 0, 0, 9, 1]));
-        line.send(&trailers(&[("grpc-status", "13")]));
+fn status_inside_message_is_violation() {
+    let _guard = LeakGuard::begin();
+    // Between messages, status 13 would mean that the server rejected a frame.
+    at_start("a message that never ends", Start::Fails, |conn| {
+        conn.send(&answer_headers());
+        conn.send(&frame(DATA, 0, STREAM, &[0, 0, 0, 0, 9, 1]));
+        conn.send(&trailers(&[("grpc-status", "13")]));
     });
 }
 
 // rule: T-1, T-5
 #[test]
-fn each_http_status_ends_connecting_as_it_must() {
-    let _alone = Alone::begin();
+fn http_status_during_connect() {
+    let _guard = LeakGuard::begin();
     let statuses = [
         "200", "204", "301", "302", "307", "400", "401", "403", "404", "405", "408", "413", "415",
         "418", "429", "431", "500", "501", "502", "503", "504", "505", "599",
@@ -404,49 +403,49 @@ fn each_http_status_ends_connecting_as_it_must() {
     each(&statuses, |&status| {
         let start = match status {
             "401" => Start::Refused,
-            "429" | "502" | "503" | "504" => Start::Again,
+            "429" | "502" | "503" | "504" => Start::Retries,
             _ => Start::Fails,
         };
-        at_start(&format!("HTTP {status}"), start, move |line| {
+        at_start(&format!("HTTP {status}"), start, move |conn| {
             let fields = fields(&[(":status", status), ("content-type", "text/html")]);
-            line.send(&frame(HEADERS, END_HEADERS, STREAM, &fields));
-            line.send(&frame(DATA, END_STREAM, STREAM, b"<html>no</html>"));
+            conn.send(&frame(HEADERS, END_HEADERS, STREAM, &fields));
+            conn.send(&frame(DATA, END_STREAM, STREAM, b"<html>no</html>"));
         });
     });
-    // A status of gRPC says more than one of HTTP.
+    // The gRPC status takes precedence.
     for (http, grpc, start) in [
         ("503", "16", Start::Refused),
-        ("400", "14", Start::Again),
+        ("400", "14", Start::Retries),
         ("401", "5", Start::Fails),
     ] {
-        at_start(&format!("HTTP {http} and {grpc}"), start, move |line| {
-            line.send(&trailers(&[(":status", http), ("grpc-status", grpc)]));
+        at_start(&format!("HTTP {http} and {grpc}"), start, move |conn| {
+            conn.send(&trailers(&[(":status", http), ("grpc-status", grpc)]));
         });
     }
 }
 
 // rule: D-5, D-6, T-5, T-6
 #[test]
-fn a_server_that_refuses_a_reconnection_is_asked_again() {
-    let _alone = Alone::begin();
+fn refused_reconnect_is_retried() {
+    let _guard = LeakGuard::begin();
     each(&["1", "8", "11", "13", "14"], |&status| {
-        let peer = Peer::start(move |line| {
-            if !line.greet() || !line.request() {
+        let peer = Peer::start(move |conn| {
+            if !conn.greet() || !conn.request() {
                 return;
             }
-            match line.number {
+            match conn.number {
                 0 => {
-                    line.lead();
-                    line.next();
+                    conn.lead();
+                    conn.next();
                 }
                 1 => {
                     let head = [(":status", "200"), ("grpc-status", status)];
-                    line.send(&trailers(&head));
-                    line.serve();
+                    conn.send(&trailers(&head));
+                    conn.serve();
                 }
                 _ => {
-                    line.lead();
-                    line.serve();
+                    conn.lead();
+                    conn.serve();
                 }
             }
         });
@@ -455,7 +454,7 @@ fn a_server_that_refuses_a_reconnection_is_asked_again() {
         let outcome = session.execute(&execution, None);
         assert!(outcome.is_ok(), "{status}: {outcome:?}");
         let reference = execution.reference();
-        // No frame was on the call that ended so, and the command is sent again.
+        // The refused call carried no frames, so the command is resent.
         let commands = peer.commands();
         let sent = [(0, reference.to_owned()), (2, reference.to_owned())];
         assert_eq!(commands, sent, "{status}");
@@ -467,84 +466,84 @@ fn a_server_that_refuses_a_reconnection_is_asked_again() {
 const NO_STREAM: u32 = 0;
 const ANY_STREAM: u32 = 0x7fff_ffff;
 
-/// Those of HTTP/2, and two that are none.
+/// All HTTP/2 error codes, plus two unknown ones.
 const CODES: [u32; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, u32::MAX];
 
 // rule: D-6, E-3, T-6
 #[test]
-fn each_reset_is_a_lost_session() {
-    let _alone = Alone::begin();
+fn reset_loses_session() {
+    let _guard = LeakGuard::begin();
     each(&CODES, |&code| {
-        in_session(&format!("reset {code}"), End::Lost, move |line| {
-            line.send(&reset(code))
+        in_session(&format!("reset {code}"), End::Lost, move |conn| {
+            conn.send(&reset(code))
         });
-        at_start(&format!("reset {code}"), Start::Fails, move |line| {
-            line.send(&reset(code))
+        at_start(&format!("reset {code}"), Start::Fails, move |conn| {
+            conn.send(&reset(code))
         });
     });
 }
 
 // rule: D-6, E-3, T-6
 #[test]
-fn a_goaway_that_leaves_the_stream_out_is_a_lost_session() {
-    let _alone = Alone::begin();
+fn goaway_excluding_stream_loses_session() {
+    let _guard = LeakGuard::begin();
     each(&CODES, |&code| {
-        in_session(&format!("goaway {code}"), End::Lost, move |line| {
-            line.send(&go_away(NO_STREAM, code))
+        in_session(&format!("goaway {code}"), End::Lost, move |conn| {
+            conn.send(&go_away(NO_STREAM, code))
         });
-        at_start(&format!("goaway {code}"), Start::Fails, move |line| {
-            line.send(&go_away(NO_STREAM, code))
+        at_start(&format!("goaway {code}"), Start::Fails, move |conn| {
+            conn.send(&go_away(NO_STREAM, code))
         });
     });
 }
 
 // rule: C-4, D-6, E-3
 #[test]
-fn a_goaway_that_leaves_the_stream_in_ends_nothing_until_the_connection_ends() {
-    let _alone = Alone::begin();
+fn goaway_including_stream_keeps_session() {
+    let _guard = LeakGuard::begin();
     each(&CODES, |&code| {
         let last = if code % 2 == 0 { STREAM } else { ANY_STREAM };
-        in_session(&format!("goaway {code}"), End::GoesOn, move |line| {
-            line.send(&go_away(last, code))
+        in_session(&format!("goaway {code}"), End::Continues, move |conn| {
+            conn.send(&go_away(last, code))
         });
         in_session(
             &format!("goaway {code} and close"),
             End::Lost,
-            move |line| {
-                line.send(&go_away(last, code));
-                line.half_close();
+            move |conn| {
+                conn.send(&go_away(last, code));
+                conn.half_close();
             },
         );
     });
-    in_session("two of them", End::Lost, |line| {
-        line.send(&go_away(ANY_STREAM, 0));
-        line.send(&go_away(NO_STREAM, 0));
+    in_session("two of them", End::Lost, |conn| {
+        conn.send(&go_away(ANY_STREAM, 0));
+        conn.send(&go_away(NO_STREAM, 0));
     });
-    at_start("before the answer", Start::Opens, |line| {
-        line.send(&go_away(STREAM, 0))
+    at_start("before the answer", Start::Opens, |conn| {
+        conn.send(&go_away(STREAM, 0))
     });
 }
 
 // rule: D-6, E-3
 #[test]
-fn a_connection_that_closes_is_a_lost_session() {
-    let _alone = Alone::begin();
-    in_session("close", End::Lost, Line::half_close);
-    in_session("close inside a frame", End::Lost, |line| {
-        line.send(&frame(DATA, 0, STREAM, &[0; 64])[..20]);
-        line.half_close();
+fn closed_connection_loses_session() {
+    let _guard = LeakGuard::begin();
+    in_session("close", End::Lost, Conn::half_close);
+    in_session("close inside a frame", End::Lost, |conn| {
+        conn.send(&frame(DATA, 0, STREAM, &[0; 64])[..20]);
+        conn.half_close();
     });
-    at_start("close", Start::Fails, Line::half_close);
+    at_start("close", Start::Fails, Conn::half_close);
 }
 
-// ---- nonsense
+// ---- protocol violations
 
 fn repeated(bytes: &[u8], times: usize) -> Vec<u8> {
     bytes.repeat(times)
 }
 
-/// What breaks HTTP/2 whenever it comes.
-fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
+/// Frames that violate HTTP/2 at any point.
+fn invalid_frames() -> Vec<(&'static str, Vec<u8>)> {
     let status = fields(&[(":status", "200")]);
     let promise = [&2_u32.to_be_bytes()[..], &status].concat();
     vec![
@@ -558,7 +557,7 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
             "a frame above our limit",
             frame(DATA, 0, STREAM, &vec![0; (256 << 10) + 1]),
         ),
-        ("data on no stream", frame(DATA, 0, 0, &[0; 5])),
+        ("data on stream 0", frame(DATA, 0, 0, &[0; 5])),
         ("data on an idle stream", frame(DATA, 0, 99, &[0; 5])),
         ("data on a stream of the server", frame(DATA, 0, 2, &[0; 5])),
         (
@@ -567,7 +566,7 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
         ),
         ("no room for the padding", frame(DATA, PADDED, STREAM, &[])),
         (
-            "headers on no stream",
+            "headers on stream 0",
             frame(HEADERS, END_HEADERS, 0, &status),
         ),
         (
@@ -579,7 +578,7 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
             frame(HEADERS, END_HEADERS, STREAM, &[0xff, 0xff, 0xff, 0x7f]),
         ),
         (
-            "headers of index nothing",
+            "headers with index 0",
             frame(HEADERS, END_HEADERS, STREAM, &[0x80]),
         ),
         (
@@ -587,7 +586,7 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
             frame(HEADERS, END_HEADERS, STREAM, &[0, 10, b'a']),
         ),
         (
-            "headers of a number without end",
+            "headers with an unterminated integer",
             frame(HEADERS, END_HEADERS, STREAM, &[0xff; 40]),
         ),
         (
@@ -599,14 +598,14 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
             .concat(),
         ),
         (
-            "continuation of nothing",
+            "continuation without headers",
             frame(CONTINUATION, END_HEADERS, STREAM, &status),
         ),
         (
             "priority of a wrong length",
             frame(PRIORITY, 0, STREAM, &[0; 4]),
         ),
-        ("reset on no stream", frame(RST_STREAM, 0, 0, &[0; 4])),
+        ("reset on stream 0", frame(RST_STREAM, 0, 0, &[0; 4])),
         ("reset of an idle stream", frame(RST_STREAM, 0, 99, &[0; 4])),
         (
             "reset of a wrong length",
@@ -622,12 +621,12 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
             "a window above its limit in settings",
             settings(&[(4, 0x8000_0000)]),
         ),
-        ("a largest frame of nothing", settings(&[(5, 0)])),
+        ("a maximum frame size of 0", settings(&[(5, 0)])),
         (
             "a largest frame above its limit",
             settings(&[(5, 0x0100_0000)]),
         ),
-        ("push that is half on", settings(&[(2, 2)])),
+        ("an invalid ENABLE_PUSH", settings(&[(2, 2)])),
         (
             "a promise",
             frame(PUSH_PROMISE, END_HEADERS, STREAM, &promise),
@@ -636,9 +635,9 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
         ("ping on a stream", frame(PING, 0, STREAM, &[0; 8])),
         ("goaway of a wrong length", frame(GOAWAY, 0, 0, &[0; 7])),
         ("goaway on a stream", frame(GOAWAY, 0, STREAM, &[0; 8])),
-        ("a window that grows by nothing", window_update(0, 0)),
+        ("a window that grows by 0", window_update(0, 0)),
         (
-            "a window of the stream that grows by nothing",
+            "a window of the stream that grows by 0",
             window_update(STREAM, 0),
         ),
         (
@@ -659,14 +658,14 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
 
 // rule: D-6, F-8, E-3
 #[test]
-fn what_breaks_http2_is_a_lost_session() {
-    let _alone = Alone::begin();
-    each(&nonsense(), |(name, bytes)| {
+fn http2_violation_loses_session() {
+    let _guard = LeakGuard::begin();
+    each(&invalid_frames(), |(name, bytes)| {
         let (early, late) = (bytes.clone(), bytes.clone());
-        in_session(name, End::Lost, move |line| line.send(&late));
-        at_start(name, Start::Fails, move |line| line.send(&early));
+        in_session(name, End::Lost, move |conn| conn.send(&late));
+        at_start(name, Start::Fails, move |conn| conn.send(&early));
     });
-    // What only breaks an answer that has begun.
+    // Invalid only after the response headers.
     let second = fields(&[(":status", "200")]);
     for (name, bytes) in [
         (
@@ -682,11 +681,11 @@ fn what_breaks_http2_is_a_lost_session() {
             frame(HEADERS, END_HEADERS, STREAM, &fields(&[("a", "b")])),
         ),
         ("names in capitals", trailers(&[("Grpc-Status", "13")])),
-        ("a name of nothing", trailers(&[("", "x")])),
+        ("an empty header name", trailers(&[("", "x")])),
     ] {
-        in_session(name, End::Lost, move |line| line.send(&bytes));
+        in_session(name, End::Lost, move |conn| conn.send(&bytes));
     }
-    // And what only breaks one that has not.
+    // Invalid only before them.
     for (name, bytes) in [
         ("data before the answer", frame(DATA, 0, STREAM, &[0; 5])),
         (
@@ -729,14 +728,14 @@ fn what_breaks_http2_is_a_lost_session() {
             bytes
         }),
     ] {
-        at_start(name, Start::Fails, move |line| line.send(&bytes));
+        at_start(name, Start::Fails, move |conn| conn.send(&bytes));
     }
 }
 
 // rule: C-4, F-2
 #[test]
-fn what_http2_allows_ends_nothing() {
-    let _alone = Alone::begin();
+fn unusual_valid_frames_are_tolerated() {
+    let _guard = LeakGuard::begin();
     for (name, bytes) in [
         ("a frame of an unknown kind", frame(0xfa, 0xff, 0, &[1; 99])),
         (
@@ -747,30 +746,30 @@ fn what_http2_allows_ends_nothing() {
         ("an answer to no ping", frame(PING, ACK, 0, &[9; 8])),
         ("a priority", frame(PRIORITY, 0, STREAM, &[0, 0, 0, 3, 1])),
         (
-            "data without data",
+            "empty DATA frames",
             repeated(&frame(DATA, 0, STREAM, &[]), 3),
         ),
         ("padding alone", frame(DATA, PADDED, STREAM, &[3, 0, 0, 0])),
         ("a large window", window_update(0, 1 << 30)),
         ("small frames", settings(&[(5, 16384)])),
     ] {
-        in_session(name, End::GoesOn, move |line| line.send(&bytes));
+        in_session(name, End::Continues, move |conn| conn.send(&bytes));
     }
-    at_start("news before the answer", Start::Opens, |line| {
+    at_start("an informational response", Start::Opens, |conn| {
         let news = fields(&[(":status", "103"), ("link", "</style.css>")]);
-        line.send(&frame(HEADERS, END_HEADERS, STREAM, &news));
+        conn.send(&frame(HEADERS, END_HEADERS, STREAM, &news));
     });
 }
 
 // ---- floods
 
-/// Bytes that a flood may cost, whatever the size of it.
+/// The maximum memory growth during a flood, in bytes.
 const FLOOD_BOUND: usize = 48 << 20;
 
 // rule: C-7, T-8
 #[test]
-fn a_flood_ends_nothing_and_costs_no_memory() {
-    let _alone = Alone::begin();
+fn harmless_flood_uses_bounded_memory() {
+    let _guard = LeakGuard::begin();
     let before = resident();
     let floods: [(&str, Vec<u8>, usize); 4] = [
         ("pings", repeated(&frame(PING, 0, 0, &[7; 8]), 1000), 1000),
@@ -787,10 +786,10 @@ fn a_flood_ends_nothing_and_costs_no_memory() {
         ),
     ];
     for (name, bytes, answers) in floods {
-        in_session(name, End::GoesOn, move |line| {
+        in_session(name, End::Continues, move |conn| {
             for _ in 0..100 {
-                line.send(&bytes);
-                assert!(line.acknowledged(answers));
+                conn.send(&bytes);
+                assert!(conn.acknowledged(answers));
             }
         });
         let grown = resident().saturating_sub(before);
@@ -800,34 +799,34 @@ fn a_flood_ends_nothing_and_costs_no_memory() {
 
 // rule: C-7, D-6, T-8
 #[test]
-fn a_flood_of_what_is_held_is_a_lost_session_and_costs_no_memory() {
-    let _alone = Alone::begin();
+fn abusive_flood_disconnects_with_bounded_memory() {
+    let _guard = LeakGuard::begin();
     let before = resident();
     for size in [0, 1, 16384] {
         for started in [false, true] {
             let name = format!("continuations of {size} bytes, {started}");
-            let act = move |line: &mut Line| {
-                line.send(&frame(HEADERS, 0, STREAM, &[]));
+            let fault = move |conn: &mut Conn| {
+                conn.send(&frame(HEADERS, 0, STREAM, &[]));
                 let piece = repeated(&frame(CONTINUATION, 0, STREAM, &vec![0; size]), 10);
-                // It is told to stop long before.
-                while line.try_send(&piece) {}
+                // The client disconnects early.
+                while conn.try_send(&piece) {}
             };
             if started {
-                in_session(&name, End::Lost, act);
+                in_session(&name, End::Lost, fault);
             } else {
-                at_start(&name, Start::Fails, act);
+                at_start(&name, Start::Fails, fault);
             }
         }
     }
-    // Data costs its window, which is none here.
-    in_session("data without data", End::Lost, |line| {
+    // Empty DATA frames bypass flow control.
+    in_session("empty DATA frames", End::Lost, |conn| {
         let empty = repeated(&frame(DATA, 0, STREAM, &[]), 1000);
-        while line.try_send(&empty) {}
+        while conn.try_send(&empty) {}
     });
-    at_start("news without end", Start::Fails, |line| {
+    at_start("endless informational responses", Start::Fails, |conn| {
         let news = fields(&[(":status", "103"), ("link", "</style.css>")]);
         let news = repeated(&frame(HEADERS, END_HEADERS, STREAM, &news), 100);
-        while line.try_send(&news) {}
+        while conn.try_send(&news) {}
     });
     let grown = resident().saturating_sub(before);
     assert!(grown < FLOOD_BOUND, "{grown} bytes");
@@ -835,8 +834,8 @@ fn a_flood_of_what_is_held_is_a_lost_session_and_costs_no_memory() {
 
 // ---- silence
 
-/// A short request timeout. A large command has more time, so that it arrives on a busy machine, too.
-fn hasty(query: &str) -> Options {
+/// Returns a short request timeout, extended for large commands to tolerate a busy machine.
+fn short_timeouts(query: &str) -> Options {
     let millis = if query.len() > 1000 { 3000 } else { 300 };
     Options {
         request_timeout: Duration::from_millis(millis),
@@ -844,12 +843,16 @@ fn hasty(query: &str) -> Options {
     }
 }
 
-/// A server that stops in some way once the session is open; the session is replaced after the request timeout.
-fn stops(name: &str, query: &str, stop: impl Fn(&mut Line, &AtomicBool) + Send + Sync + 'static) {
+/// Checks that a stalled connection is replaced after the request timeout.
+fn check_stall(
+    name: &str,
+    query: &str,
+    stop: impl Fn(&mut Conn, &AtomicBool) + Send + Sync + 'static,
+) {
     let over = Arc::new(AtomicBool::new(false));
     let until = over.clone();
-    let peer = Peer::once(move |line| stop(line, &until));
-    let session = open(&peer.origin, &hasty(query)).unwrap();
+    let peer = Peer::once(move |conn| stop(conn, &until));
+    let session = open(&peer.origin, &short_timeouts(query)).unwrap();
     let execution = session.prepare(query, None).unwrap();
     let outcome = session.execute(&execution, None);
     let outcome = outcome.unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -857,61 +860,61 @@ fn stops(name: &str, query: &str, stop: impl Fn(&mut Line, &AtomicBool) + Send +
     let last = peer.commands().pop();
     assert_eq!(last, Some((1, execution.reference().to_owned())), "{name}");
     over.store(true, Ordering::SeqCst);
-    served(&session, name);
+    assert_usable(&session, name);
     assert_eq!(peer.connections(), 2, "{name}");
 }
 
 // rule: T-8, D-4, D-6, E-3
 #[test]
-fn a_server_that_stops_is_replaced_after_the_request_timeout() {
-    let _alone = Alone::begin();
+fn stalled_server_is_replaced() {
+    let _guard = LeakGuard::begin();
     let long = format!("CREATE {};", "x".repeat(3 << 20));
-    stops("answering", "CREATE X;", |line, _| {
-        if line.open() {
-            while line.next().is_some() {}
+    check_stall("answering", "CREATE X;", |conn, _| {
+        if conn.open() {
+            while conn.next().is_some() {}
         }
     });
-    stops("reading", &long, |line, until| {
-        if line.open() {
-            line.stand_still(until);
+    check_stall("reading", &long, |conn, until| {
+        if conn.open() {
+            conn.stall(until);
         }
     });
-    stops("reading, with no room left", &long, |line, until| {
-        if line.greet_with(&settings(&[(4, 0)])) && line.request() {
-            line.lead();
-            line.stand_still(until);
+    check_stall("reading, with no room left", &long, |conn, until| {
+        if conn.greet_with(&settings(&[(4, 0)])) && conn.request() {
+            conn.lead();
+            conn.stall(until);
         }
     });
-    stops("opening its window", "CREATE X;", |line, _| {
-        if line.greet_with(&settings(&[(4, 0)])) && line.request() {
-            line.lead();
-            // Nothing of the command can be sent, and it is not counted as if it had been.
-            assert!(line.next().is_none());
+    check_stall("opening its window", "CREATE X;", |conn, _| {
+        if conn.greet_with(&settings(&[(4, 0)])) && conn.request() {
+            conn.lead();
+            // The command cannot be sent, so it must not count as sent.
+            assert!(conn.next().is_none());
         }
     });
-    stops("in the middle of a frame", "CREATE X;", |line, _| {
-        if line.open() && line.next().is_some() {
-            line.send(&frame(DATA, 0, STREAM, &[0; 64])[..20]);
-            line.drain();
+    check_stall("in the middle of a frame", "CREATE X;", |conn, _| {
+        if conn.open() && conn.next().is_some() {
+            conn.send(&frame(DATA, 0, STREAM, &[0; 64])[..20]);
+            conn.drain();
         }
     });
-    stops("reading, and pings without end", "CREATE X;", |line, _| {
-        if line.open() && line.next().is_some() {
+    check_stall("reading, and pings without end", "CREATE X;", |conn, _| {
+        if conn.open() && conn.next().is_some() {
             let pings = repeated(&frame(PING, 0, 0, &[7; 8]), 1000);
-            while line.try_send(&pings) {}
+            while conn.try_send(&pings) {}
         }
     });
 }
 
 // rule: X-7, T-8
 #[test]
-fn a_session_is_let_go_of_at_once_whatever_its_server_does() {
-    let _alone = Alone::begin();
+fn drop_does_not_wait_for_stalled_server() {
+    let _guard = LeakGuard::begin();
     let over = Arc::new(AtomicBool::new(false));
     let until = over.clone();
-    let peer = Peer::start(move |line| {
-        if line.open() {
-            line.stand_still(&until);
+    let peer = Peer::start(move |conn| {
+        if conn.open() {
+            conn.stall(&until);
         }
     });
     let session = connect(&peer.origin).unwrap();
@@ -923,12 +926,12 @@ fn a_session_is_let_go_of_at_once_whatever_its_server_does() {
     assert!(error.message.contains("may have happened"), "{error}");
     let started = Instant::now();
     drop((execution, session));
-    // Generous: it waits for nobody.
+    // A generous bound: dropping does not block.
     assert!(started.elapsed() < Duration::from_secs(2));
-    // Its socket goes although nothing can be written to it, while the server still stands.
-    let descriptors = _alone.before.0;
-    while leftovers().0 > descriptors + 2 {
-        assert!(started.elapsed() < PATIENCE, "{:?}", leftovers());
+    // The socket closes even though the server is still not reading.
+    let descriptors = _guard.before.0;
+    while count_resources().0 > descriptors + 2 {
+        assert!(started.elapsed() < TIMEOUT, "{:?}", count_resources());
         std::thread::sleep(Duration::from_millis(5));
     }
     over.store(true, Ordering::SeqCst);
@@ -936,34 +939,34 @@ fn a_session_is_let_go_of_at_once_whatever_its_server_does() {
 
 // rule: T-8, D-4
 #[test]
-fn a_server_that_does_not_say_who_leads_is_given_up_after_ten_seconds() {
-    let _alone = Alone::begin();
+fn missing_leader_announcement_times_out() {
+    let _guard = LeakGuard::begin();
     let silences: [Named; 6] = [
-        ("nothing", Line::drain),
-        ("settings", |line| {
-            line.greet();
-            line.drain();
+        ("nothing", Conn::drain),
+        ("settings", |conn| {
+            conn.greet();
+            conn.drain();
         }),
-        ("no room for a stream", |line| {
-            line.greet_with(&settings(&[(3, 0)]));
-            assert!(line.next().is_none());
+        ("no room for a stream", |conn| {
+            conn.greet_with(&settings(&[(3, 0)]));
+            assert!(conn.next().is_none());
         }),
-        ("headers", |line| {
-            if line.greet() && line.request() {
-                line.send(&answer_headers());
-                line.drain();
+        ("headers", |conn| {
+            if conn.greet() && conn.request() {
+                conn.send(&answer_headers());
+                conn.drain();
             }
         }),
-        ("half a frame", |line| {
-            if line.greet() && line.request() {
-                line.send(&answer_headers());
-                line.send(&frame(DATA, 0, STREAM, &[0, 0, 0, 0, 99, 1, 2, 3]));
-                line.drain();
+        ("half a frame", |conn| {
+            if conn.greet() && conn.request() {
+                conn.send(&answer_headers());
+                conn.send(&frame(DATA, 0, STREAM, &[0, 0, 0, 0, 99, 1, 2, 3]));
+                conn.drain();
             }
         }),
-        ("pings", |line| {
-            if line.greet() && line.request() {
-                while line.try_send(&frame(PING, 0, 0, &[7; 8])) && line.acknowledged(1) {}
+        ("pings", |conn| {
+            if conn.greet() && conn.request() {
+                while conn.try_send(&frame(PING, 0, 0, &[7; 8])) && conn.acknowledged(1) {}
             }
         }),
     ];
@@ -975,7 +978,7 @@ fn a_server_that_does_not_say_who_leads_is_given_up_after_ten_seconds() {
                 assert_eq!(error.kind, ErrorKind::Connect, "{name}: {error}");
                 assert!(error.message.contains("10 s"), "{name}: {error}");
                 assert_eq!(peer.connections(), 1, "{name}");
-                served(&connect(&peer.origin).unwrap(), name);
+                assert_usable(&connect(&peer.origin).unwrap(), name);
             });
         }
     });
@@ -983,8 +986,8 @@ fn a_server_that_does_not_say_who_leads_is_given_up_after_ten_seconds() {
 
 // rule: D-3, D-5, T-8
 #[test]
-fn a_port_that_nobody_listens_on_any_more_is_told_and_the_next_server_serves() {
-    let _alone = Alone::begin();
+fn closed_port_fails_over() {
+    let _guard = LeakGuard::begin();
     let port = {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.local_addr().unwrap().port()
@@ -997,9 +1000,9 @@ fn a_port_that_nobody_listens_on_any_more_is_told_and_the_next_server_serves() {
     let error = connect(&closed).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Connect);
     assert!(error.message.contains(&port.to_string()), "{error}");
-    let peer = Peer::once(|line| {
-        if line.open() {
-            while let Some(received) = line.next() {
+    let peer = Peer::once(|conn| {
+        if conn.open() {
+            while let Some(received) = conn.next() {
                 if matches!(received.request, ClientRequest::CommandRequest(_)) {
                     return;
                 }
@@ -1011,6 +1014,6 @@ fn a_port_that_nobody_listens_on_any_more_is_told_and_the_next_server_serves() {
         ..Options::default()
     };
     let session = open(&closed, &options).unwrap();
-    served(&session, "the seed");
+    assert_usable(&session, "the seed");
     assert_eq!(peer.connections(), 2);
 }

@@ -1,7 +1,4 @@
-//! The domain clocks a session follows, and what its host has not read of them (K-1 to K-5, B-9).
-//!
-//! Owns which clock is known, which tick is the newest, and one coalesced set of events a domain. Knows no requests: it is
-//! told what was answered and which exchange is lost.
+//! Attached domain clocks and their unread events, coalesced per domain (K-1 to K-5, B-9).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +8,16 @@ use nervix_wire::types::{
     DomainClockTicked,
 };
 
-use crate::api::{brief, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
+use crate::api::{truncate_message, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
 use crate::projection::{DomainClock, Tick};
 use crate::restoration::RestorationCause;
 use crate::servers::{Backoff, Jitter, BACKGROUND};
 
-/// What an attachment is in the middle of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Held {
-    /// This exchange sends its frames.
-    By(ConnId),
-    /// No exchange does; it is attached again at this time, or as soon as an exchange is there.
+pub(crate) enum AttachState {
+    /// This exchange delivers the clock's frames.
+    Attached(ConnId),
+    /// Waiting to reattach at the given time, or as soon as an exchange is available.
     Waiting(Option<u64>),
 }
 
@@ -29,24 +25,24 @@ pub(crate) enum Held {
 struct Clock {
     id: ClockId,
     domain: Arc<str>,
-    held: Held,
-    /// An attach that the engine decided on is in flight there.
+    state: AttachState,
+    /// The exchange on which a reattach is in flight.
     attaching: Option<ConnId>,
-    /// The host's detach is unanswered, so nothing attaches it again (K-1).
+    /// The host's detach is in flight, which suppresses reattaching (K-1).
     detaching: bool,
     clock: DomainClockObservation,
     tick: Option<Tick>,
     /// The newest tick of a generation whose clock is not known yet.
-    early: Option<(u64, Tick)>,
+    early_tick: Option<(u64, Tick)>,
     backoff: Backoff,
-    /// Handles that read it by itself. Without any, its events are for whoever reads those of the session.
+    /// The number of dedicated readers. With none, events go to the session-wide reader.
     readers: usize,
     unread: Unread,
-    /// Counts the clocks of the session in the order in which they got something unread; 0 without anything.
-    number: u64,
+    /// Orders clocks by their oldest unread event; 0 if there is none.
+    sequence: u64,
 }
 
-/// What waits to be read, in this order.
+/// Unread events, in delivery order.
 #[derive(Debug, Default)]
 struct Unread {
     interrupted: bool,
@@ -69,12 +65,12 @@ impl Unread {
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
     clocks: BTreeMap<Arc<str>, Clock>,
-    /// Attachments that ended with something unread.
+    /// Ended attachments that still have unread events.
     ended: BTreeMap<Arc<str>, Clock>,
-    /// Attachments so far.
+    /// The most recently allocated clock ID.
     next: u64,
-    /// The newest number of a clock that got something unread.
-    touched: u64,
+    /// The most recently allocated sequence number.
+    last_sequence: u64,
 }
 
 impl Clocks {
@@ -93,7 +89,7 @@ impl Clocks {
         self.clocks.contains_key(domain)
     }
 
-    /// The clock as its host may read it now, never older than an event it was given (B-11).
+    /// Returns a snapshot that is at least as recent as any delivered event (B-11).
     pub(crate) fn read(&self, domain: &str) -> Option<DomainClock> {
         let clock = self.clocks.get(domain)?;
         Some(DomainClock {
@@ -103,13 +99,13 @@ impl Clocks {
         })
     }
 
-    /// Whether no exchange sends its frames now.
+    /// Returns whether the clock is waiting to be reattached.
     pub(crate) fn is_lost(&self, domain: &str) -> bool {
-        let lost = |clock: &Clock| matches!(clock.held, Held::Waiting(_));
+        let lost = |clock: &Clock| matches!(clock.state, AttachState::Waiting(_));
         self.clocks.get(domain).is_some_and(lost)
     }
 
-    /// A reader of its own takes the clock's events from here on.
+    /// Registers a dedicated reader.
     pub(crate) fn hold(&mut self, domain: &str) -> Option<ClockId> {
         let clock = self
             .clocks
@@ -119,28 +115,28 @@ impl Clocks {
         Some(clock.id)
     }
 
-    /// A reader of its own is gone.
+    /// Unregisters a dedicated reader.
     pub(crate) fn release(&mut self, id: ClockId) {
-        if let Some(clock) = self.with(id) {
+        if let Some(clock) = self.find_mut(id) {
             clock.readers = clock.readers.saturating_sub(1);
         }
     }
 
-    /// The attachment, as long as it goes on or has something unread.
-    fn with(&mut self, id: ClockId) -> Option<&mut Clock> {
+    /// Finds an attachment that is active or has unread events.
+    fn find_mut(&mut self, id: ClockId) -> Option<&mut Clock> {
         self.clocks
             .values_mut()
             .chain(self.ended.values_mut())
             .find(|clock| clock.id == id)
     }
 
-    pub(crate) fn is_held_by(&self, domain: &str, conn: ConnId) -> bool {
+    pub(crate) fn is_attached_on(&self, domain: &str, conn: ConnId) -> bool {
         self.clocks
             .get(domain)
-            .is_some_and(|clock| clock.held == Held::By(conn))
+            .is_some_and(|clock| clock.state == AttachState::Attached(conn))
     }
 
-    /// The host's attach was answered with a clock (K-2).
+    /// Handles a successful reply to the host's attach (K-2).
     pub(crate) fn attached(
         &mut self,
         domain: &str,
@@ -149,34 +145,36 @@ impl Clocks {
         awaited: bool,
     ) {
         let domain: Arc<str> = Arc::from(domain);
-        // What an earlier attachment left unread is over. A clock that was interrupted, or whose attach nobody waits for any
-        // more, is told, though: its first tick would come out of nothing (B-9).
-        let before = self.clocks.remove(&domain);
+        // Discard unread events of an earlier attachment. If the clock was interrupted or the
+        // attach was abandoned, queue a state event so that one precedes the first tick (B-9).
+        let previous = self.clocks.remove(&domain);
         self.ended.remove(&domain);
         self.next = self.next.saturating_add(1);
         let clock = Clock {
-            id: before.as_ref().map_or(ClockId(self.next), |clock| clock.id),
+            id: previous
+                .as_ref()
+                .map_or(ClockId(self.next), |clock| clock.id),
             domain: Arc::clone(&domain),
-            held: Held::By(conn),
+            state: AttachState::Attached(conn),
             attaching: None,
             detaching: false,
             clock: observed,
             tick: None,
-            early: None,
+            early_tick: None,
             backoff: Backoff::default(),
-            readers: before.as_ref().map_or(0, |clock| clock.readers),
+            readers: previous.as_ref().map_or(0, |clock| clock.readers),
             unread: Unread {
-                state: before.is_some() || !awaited,
+                state: previous.is_some() || !awaited,
                 ..Unread::default()
             },
-            number: 0,
+            sequence: 0,
         };
         self.clocks.insert(Arc::clone(&domain), clock);
         self.touch(&domain);
     }
 
-    /// The engine's attach was answered with a clock. Moved from an exchange that still held it, the newest tick of a clock
-    /// that stays paced in its generation is kept (K-5).
+    /// Handles a successful reattach. When moving from a live exchange, the latest tick is kept if
+    /// the clock is still paced and in the same generation (K-5).
     pub(crate) fn reattached(
         &mut self,
         domain: &str,
@@ -186,12 +184,12 @@ impl Clocks {
         let Some(clock) = self.attaching_on(domain, conn) else {
             return;
         };
-        let moved = matches!(clock.held, Held::By(old) if old != conn);
-        clock.held = Held::By(conn);
+        let moved = matches!(clock.state, AttachState::Attached(old) if old != conn);
+        clock.state = AttachState::Attached(conn);
         clock.attaching = None;
         clock.backoff.reset();
         if moved && is_behind(&observed, &clock.clock) {
-            // The exchange that held it told more than this one had seen; what this one sees next comes in its own frames.
+            // The new server lags behind the old one. Its later frames will catch up.
             return;
         }
         let changed = clock.clock != observed;
@@ -205,16 +203,16 @@ impl Clocks {
         self.touch(domain);
     }
 
-    /// The session holds the attachment already: its later frames tell the clock (K-5).
+    /// Handles an "already attached" reply. Later frames report the clock's state (K-5).
     pub(crate) fn already_attached(&mut self, domain: &str, conn: ConnId) {
         if let Some(clock) = self.attaching_on(domain, conn) {
-            clock.held = Held::By(conn);
+            clock.state = AttachState::Attached(conn);
             clock.attaching = None;
             clock.backoff.reset();
         }
     }
 
-    /// The engine's attach was refused, so the attachment is interrupted from here on, whatever held it before (K-5).
+    /// Handles a refused reattach, which interrupts even an attachment that was still live (K-5).
     pub(crate) fn reattach_refused(
         &mut self,
         domain: &str,
@@ -227,39 +225,39 @@ impl Clocks {
         let Some(clock) = self.attaching_on(domain, conn) else {
             return;
         };
-        if matches!(clock.held, Held::By(_)) {
+        if matches!(clock.state, AttachState::Attached(_)) {
             clock.interrupt();
         }
         let wait = clock.backoff.next(BACKGROUND, jitter);
-        clock.held = Held::Waiting(Some(now.saturating_add(wait)));
+        clock.state = AttachState::Waiting(Some(now.saturating_add(wait)));
         clock.attaching = None;
         clock.unread.restoration_failed = Some(ClockEventKind::RestorationFailed {
             cause,
             retry_after_ns: wait,
-            message: brief(message),
+            message: truncate_message(message),
         });
         self.touch(domain);
     }
 
-    /// The domain does not exist any more, says the answer to the engine's attach (K-5).
+    /// Handles a reattach that failed because the domain was removed (K-5).
     pub(crate) fn not_found(&mut self, domain: &str, conn: ConnId) {
         if self.attaching_on(domain, conn).is_some() {
             self.ended(domain, DomainClockAttachmentEndReason::DomainRemoved);
         }
     }
 
-    /// The clock that an attach in flight on this exchange is for, unless another exchange was asked since.
+    /// Returns the clock if its latest reattach is in flight on `conn`.
     fn attaching_on(&mut self, domain: &str, conn: ConnId) -> Option<&mut Clock> {
         self.clocks
             .get_mut(domain)
             .filter(|clock| clock.attaching == Some(conn))
     }
 
-    /// A new exchange is there: every clock is attached on it at once, ahead of all else (D-5).
+    /// Makes every clock due, so that clocks are restored first on the new exchange (D-5).
     pub(crate) fn exchange_opened(&mut self) {
         for clock in self.clocks.values_mut() {
             clock.attaching = None;
-            if let Held::Waiting(due) = &mut clock.held {
+            if let AttachState::Waiting(due) = &mut clock.state {
                 *due = None;
             }
         }
@@ -277,7 +275,7 @@ impl Clocks {
         }
     }
 
-    /// Stops following it, with what was unread (K-3).
+    /// Removes the clock and its unread events (K-3).
     pub(crate) fn detached(&mut self, domain: &str) {
         self.clocks.remove(domain);
         self.ended.remove(domain);
@@ -293,10 +291,10 @@ impl Clocks {
         }
     }
 
-    fn of(&mut self, domain: &str, conn: ConnId) -> Option<&mut Clock> {
+    fn attached_on(&mut self, domain: &str, conn: ConnId) -> Option<&mut Clock> {
         self.clocks
             .get_mut(domain)
-            .filter(|clock| clock.held == Held::By(conn))
+            .filter(|clock| clock.state == AttachState::Attached(conn))
     }
 
     /// The server installed a clock (K-3).
@@ -306,16 +304,16 @@ impl Clocks {
         conn: ConnId,
         observed: DomainClockObservation,
     ) {
-        let Some(clock) = self.of(domain, conn) else {
+        let Some(clock) = self.attached_on(domain, conn) else {
             return;
         };
-        let early = clock.early.take();
+        let early_tick = clock.early_tick.take();
         if clock.clock.generation != observed.generation || !is_paced(&observed) {
             clock.forget_tick();
         }
         clock.clock = observed;
         clock.unread.state = true;
-        if let Some((generation, tick)) = early {
+        if let Some((generation, tick)) = early_tick {
             if generation == clock.clock.generation {
                 clock.accept(tick);
             }
@@ -325,7 +323,7 @@ impl Clocks {
 
     /// The domain's authority accepted a tick (K-3).
     pub(crate) fn ticked(&mut self, conn: ConnId, ticked: &DomainClockTicked) {
-        let Some(clock) = self.of(&ticked.domain, conn) else {
+        let Some(clock) = self.attached_on(&ticked.domain, conn) else {
             return;
         };
         let tick = Tick {
@@ -337,12 +335,12 @@ impl Clocks {
         if ticked.generation == clock.clock.generation {
             clock.accept(tick);
         } else if ticked.generation > clock.clock.generation {
-            clock.early = Some((ticked.generation, tick));
+            clock.early_tick = Some((ticked.generation, tick));
         }
         self.touch(&ticked.domain);
     }
 
-    /// The exchange is over: its clocks have a gap (K-5).
+    /// Interrupts the clocks attached on a lost exchange (K-5).
     pub(crate) fn exchange_lost(&mut self, conn: ConnId) {
         let domains: Vec<Arc<str>> = self.clocks.keys().cloned().collect();
         for domain in domains {
@@ -352,11 +350,11 @@ impl Clocks {
             if clock.attaching == Some(conn) {
                 clock.attaching = None;
             }
-            if clock.held == Held::By(conn) {
-                clock.held = Held::Waiting(None);
+            if clock.state == AttachState::Attached(conn) {
+                clock.state = AttachState::Waiting(None);
                 clock.interrupt();
                 self.touch(&domain);
-            } else if let Held::Waiting(due) = &mut clock.held {
+            } else if let AttachState::Waiting(due) = &mut clock.state {
                 *due = None;
             }
         }
@@ -367,9 +365,9 @@ impl Clocks {
         let due = |clock: &&Clock| {
             clock.attaching.is_none()
                 && !clock.detaching
-                && match clock.held {
-                    Held::By(conn) => conn != current,
-                    Held::Waiting(due) => due.is_none_or(|due| due <= now),
+                && match clock.state {
+                    AttachState::Attached(conn) => conn != current,
+                    AttachState::Waiting(due) => due.is_none_or(|due| due <= now),
                 }
         };
         self.clocks
@@ -383,7 +381,7 @@ impl Clocks {
         self.clocks
             .values()
             .filter_map(|clock| {
-                if let Held::Waiting(due) = clock.held {
+                if let AttachState::Waiting(due) = clock.state {
                     due
                 } else {
                     None
@@ -392,27 +390,27 @@ impl Clocks {
             .min()
     }
 
-    /// Whether an exchange still sends a clock that no other one took over.
-    pub(crate) fn held_by(&self, conn: ConnId) -> bool {
+    /// Returns whether any clock is still attached on `conn`.
+    pub(crate) fn any_attached_on(&self, conn: ConnId) -> bool {
         self.clocks
             .values()
-            .any(|clock| clock.held == Held::By(conn))
+            .any(|clock| clock.state == AttachState::Attached(conn))
     }
 
-    /// The next event of one clock, or of those that have no reader of their own, the one that waits longest first.
-    pub(crate) fn take(&mut self, of: Option<ClockId>) -> Next<ClockEvent> {
-        let Some(id) = of.or_else(|| self.oldest()) else {
+    /// Takes the next event of the given clock, or the oldest among those with no dedicated reader.
+    pub(crate) fn take(&mut self, target: Option<ClockId>) -> Next<ClockEvent> {
+        let Some(id) = target.or_else(|| self.oldest()) else {
             return Next::Nothing;
         };
-        let Some(clock) = self.with(id) else {
-            return Next::Over;
+        let Some(clock) = self.find_mut(id) else {
+            return Next::EndOfStream;
         };
         let Some(kind) = clock.take() else {
             return Next::Nothing;
         };
         let domain = Arc::clone(&clock.domain);
         if !clock.unread.any() {
-            clock.number = 0;
+            clock.sequence = 0;
             self.ended.retain(|_, ended| ended.id != id);
         }
         Next::Event(ClockEvent { domain, kind })
@@ -423,19 +421,19 @@ impl Clocks {
             .values()
             .chain(self.ended.values())
             .filter(|clock| clock.readers == 0 && clock.unread.any())
-            .min_by_key(|clock| clock.number)
+            .min_by_key(|clock| clock.sequence)
             .map(|clock| clock.id)
     }
 
-    /// Gives a clock that has something unread its place among the others.
+    /// Assigns a sequence number when a clock gets its first unread event.
     fn touch(&mut self, domain: &str) {
         let clock = self
             .clocks
             .get_mut(domain)
             .or_else(|| self.ended.get_mut(domain));
-        if let Some(clock) = clock.filter(|clock| clock.unread.any() && clock.number == 0) {
-            self.touched = self.touched.saturating_add(1);
-            clock.number = self.touched;
+        if let Some(clock) = clock.filter(|clock| clock.unread.any() && clock.sequence == 0) {
+            self.last_sequence = self.last_sequence.saturating_add(1);
+            clock.sequence = self.last_sequence;
         }
     }
 }
@@ -459,7 +457,7 @@ impl Clock {
         }
     }
 
-    /// What is unread is over: a gap is told first, and once.
+    /// Replaces the unread events with a single interruption.
     fn interrupt(&mut self) {
         self.forget_tick();
         self.unread.state = false;
@@ -469,7 +467,7 @@ impl Clock {
 
     fn forget_tick(&mut self) {
         self.tick = None;
-        self.early = None;
+        self.early_tick = None;
         self.unread.tick = false;
     }
 
@@ -481,7 +479,8 @@ impl Clock {
     }
 }
 
-/// Whether a clock is one that the other came after: generations count up, and a stopped clock runs again in another one only.
+/// Returns whether `observed` predates `known`. Generations only increase, and a stopped clock
+/// restarts only in a new generation.
 fn is_behind(observed: &DomainClockObservation, known: &DomainClockObservation) -> bool {
     let stopped = |clock: &DomainClockObservation| {
         matches!(clock.state, DomainClockObservedState::StoppedDomainClock)

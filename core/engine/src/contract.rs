@@ -1,6 +1,4 @@
-//! What an endpoint promised when it was opened, and why a restored one is not the same (P-8, E-5 of the consumers).
-//!
-//! Owns the description of an open producer or consumer and its comparison. Knows no requests.
+//! Endpoint contracts, and detection of changes on restoration (P-8, E-5 of the consumers).
 
 use std::sync::Arc;
 
@@ -10,7 +8,7 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-/// What a host expects of an endpoint that it opens.
+/// The parameters for opening an endpoint.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OpenRequest {
     pub domain: String,
@@ -24,7 +22,7 @@ pub struct OpenRequest {
     pub bytes: u64,
 }
 
-/// What an open established. Never changes on a handle.
+/// The terms agreed when an endpoint was opened. Fixed for the lifetime of the handle.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Contract {
     pub domain: String,
@@ -33,7 +31,7 @@ pub struct Contract {
     /// The generation of the domain's START.
     pub generation: u64,
     pub digest: [u8; 32],
-    /// The most batches at once; None when they go one after the other.
+    /// The maximum number of concurrent batches; `None` if processing is sequential.
     pub window: Option<u64>,
     pub ack_timeout_nanos: u64,
     pub retry_backoff_nanos: u64,
@@ -44,7 +42,7 @@ pub struct Contract {
     pub max_batch_bytes: u64,
 }
 
-/// Why a handle is over, as the C interface numbers it.
+/// Why an endpoint must be reopened. The discriminants match the C interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReopenReason {
     DomainStopped = 1,
@@ -56,7 +54,7 @@ pub enum ReopenReason {
     Refused = 7,
 }
 
-/// Why an open was refused, as the C interface numbers it.
+/// Why an open was refused. The discriminants match the C interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum OpenRefusal {
     DomainNotFound = 1,
@@ -85,8 +83,8 @@ impl OpenRefusal {
         )
     }
 
-    /// What it means for a handle that was open before.
-    pub(crate) fn ends_with(self) -> (ReopenReason, Option<OpenRefusal>) {
+    /// Maps a refused restoration to the reason for reopening.
+    pub(crate) fn reopen_reason(self) -> (ReopenReason, Option<OpenRefusal>) {
         match self {
             Self::DomainStopped => (ReopenReason::DomainStopped, None),
             Self::DomainNotFound | Self::EndpointNotFound => (ReopenReason::EndpointRemoved, None),
@@ -101,13 +99,13 @@ impl OpenRefusal {
             Self::DomainNotFound => "the domain does not exist",
             Self::DomainStopped => "the domain is stopped",
             Self::EndpointNotFound => "the endpoint does not exist",
-            Self::NotClientEndpoint => "the endpoint is not one for clients",
+            Self::NotClientEndpoint => "the endpoint is not a client endpoint",
             Self::EndpointUnavailable => "the endpoint is not available now",
-            Self::SchemaMismatch => "the expected fields are not those of the endpoint",
+            Self::SchemaMismatch => "the expected fields do not match the endpoint's schema",
             Self::TooManyEndpoints => "the session has too many endpoints open",
             Self::SessionCapacityExhausted => "the session has no credit left",
             Self::NodeCapacityExhausted => "the node has no credit left",
-            Self::InvalidLimits => "the credit that was asked for does not suit the endpoint",
+            Self::InvalidLimits => "the requested credit is invalid for this endpoint",
             Self::InTransaction => "the session holds a transaction",
         }
     }
@@ -149,8 +147,8 @@ impl From<EmitterOpenRefusal> for OpenRefusal {
     }
 }
 
-/// The answers to the two kinds of opens say the same, under types of their own.
-macro_rules! contract_of {
+/// The producer and consumer replies have the same fields but distinct types.
+macro_rules! build_contract {
     ($opened:expr, $endpoint:ident, $parallel:path) => {
         Contract {
             domain: $opened.domain.clone(),
@@ -177,40 +175,40 @@ macro_rules! contract_of {
 }
 
 impl Contract {
-    pub(crate) fn of_producer(opened: &ProducerOpened) -> Self {
-        contract_of!(opened, ingestor, ProducerWindow::ParallelProducerWindow)
+    pub(crate) fn from_producer(opened: &ProducerOpened) -> Self {
+        build_contract!(opened, ingestor, ProducerWindow::ParallelProducerWindow)
     }
 
-    pub(crate) fn of_consumer(opened: &EmitterOpened) -> Self {
-        contract_of!(opened, emitter, ConsumerWindow::ParallelConsumerWindow)
+    pub(crate) fn from_consumer(opened: &EmitterOpened) -> Self {
+        build_contract!(opened, emitter, ConsumerWindow::ParallelConsumerWindow)
     }
 
-    /// Holds what was opened to what was asked for: the endpoint of other fields is refused, not opened, and credit that nobody
-    /// asked for would let a server have a host fill its memory.
-    pub(crate) fn answers(&self, asked: &OpenRequest) -> Result<(), Violation> {
+    /// Validates the contract against the request. A server must refuse a schema mismatch, and
+    /// excess credit would let it exhaust the host's memory.
+    pub(crate) fn validate(&self, request: &OpenRequest) -> Result<(), Violation> {
         let rule = "P-1";
-        if self.schema.fields != asked.fields {
+        if self.schema.fields != request.fields {
             return Err(Violation::new(
                 rule,
-                "an endpoint was opened whose fields are not those that were expected",
+                "the opened endpoint does not have the expected fields",
             ));
         }
-        if self.batches > asked.batches || self.bytes > asked.bytes {
+        if self.batches > request.batches || self.bytes > request.bytes {
             return Err(Violation::new(
                 rule,
-                "more credit was granted than was asked for",
+                "more credit was granted than requested",
             ));
         }
         Ok(())
     }
 
-    /// Why a fresh open is not the endpoint that this handle had.
-    pub(crate) fn drift(&self, fresh: &Contract) -> Option<ReopenReason> {
-        if self.generation != fresh.generation {
+    /// Compares a restored endpoint's contract with this one and returns the difference, if any.
+    pub(crate) fn drift(&self, restored: &Contract) -> Option<ReopenReason> {
+        if self.generation != restored.generation {
             Some(ReopenReason::GenerationChanged)
-        } else if self.schema != fresh.schema {
+        } else if self.schema != restored.schema {
             Some(ReopenReason::SchemaChanged)
-        } else if self != fresh {
+        } else if self != restored {
             Some(ReopenReason::ContractChanged)
         } else {
             None

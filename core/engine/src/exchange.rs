@@ -1,6 +1,4 @@
-//! One exchange with a server: its requests in flight and their identities (C-1 to C-6, F-7).
-//!
-//! Owns correlation. Knows nothing of what a reply means.
+//! Correlates requests and replies on one exchange (C-1 to C-6, F-7).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,41 +10,42 @@ use crate::api::{CallId, ConnId, EndpointId, ExecutionId, Role, SubscriptionId};
 use crate::origin::Origin;
 
 /// Requests in flight that a server promises to admit (C-6).
-const IN_FLIGHT: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 
-/// Replies that are not whole yet may have several times the transfer limit together, so that no server that means well meets it.
-const ASSEMBLING: usize = 4;
+/// The total size of partial replies, as a multiple of the transfer limit. High enough that a
+/// well-behaved server never reaches it.
+const REASSEMBLY_LIMIT_FACTOR: usize = 4;
 
-/// Who asked, and so what a reply is for.
+/// The purpose of a request, used to dispatch its reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PendingRequest {
     Command(ExecutionId),
-    /// As a command; its answer comes when all domains are captured.
+    /// A command whose reply arrives only after all domains are captured.
     Backup(ExecutionId),
     Domains(ExecutionId),
     Subscribe(ExecutionId),
     Unsubscribe(ExecutionId, SubscriptionId),
-    /// Opens a kept subscription again.
+    /// Restores a subscription.
     Reopen(SubscriptionId),
     /// Deletes a subscription whose reader was too slow.
     Drop(SubscriptionId),
     Suggest(CallId),
     Cancel,
-    /// Asks for anything at all, to see whether the server still answers.
+    /// Checks that the server is still responsive.
     Probe,
     AttachClock(ExecutionId),
     DetachClock(ExecutionId),
-    /// Attaches a followed clock again.
+    /// Restores a clock attachment.
     Reattach(Arc<str>),
     AttachTransaction,
     Open(CallId, Role),
-    /// Opens an endpoint again.
+    /// Restores an endpoint.
     Restore(EndpointId, Role),
     Submit(EndpointId, u64),
     Read(EndpointId),
     Settle(CallId),
     Close(EndpointId, Role),
-    /// Releases what was opened for nobody, by the identity of its open.
+    /// Releases the endpoint of an abandoned open, identified by its request ID.
     Release(u64, Role),
 }
 
@@ -65,8 +64,8 @@ impl PendingRequest {
         }
     }
 
-    /// Whether a call of the host asked, and not the session for itself.
-    fn of_the_host(&self) -> bool {
+    /// Returns whether a host call, rather than the engine, initiated the request.
+    fn is_host_initiated(&self) -> bool {
         !matches!(
             self,
             Self::Reopen(_)
@@ -80,23 +79,23 @@ impl PendingRequest {
         )
     }
 
-    /// Whether its answer waits for others, so that no request timeout ends it.
-    fn may_take_any_time(&self) -> bool {
+    /// Returns whether the reply depends on other work and may take arbitrarily long.
+    fn is_exempt_from_timeout(&self) -> bool {
         matches!(
             self,
             Self::Submit(..) | Self::Read(_) | Self::Close(_, Role::Producer) | Self::Backup(_)
         )
     }
 
-    /// Whether it counts among the requests in flight; submissions go by credit.
-    fn counts(&self) -> bool {
+    /// Submissions are limited by credit instead of the in-flight limit.
+    fn counts_toward_limit(&self) -> bool {
         !matches!(self, Self::Submit(..))
     }
 }
 
 #[derive(Debug)]
 struct Pending {
-    asked: PendingRequest,
+    purpose: PendingRequest,
     sent: u64,
     parts: Option<Reassembler>,
 }
@@ -106,84 +105,83 @@ pub(crate) struct Exchange {
     pub(crate) conn: ConnId,
     pub(crate) origin: Origin,
     pub(crate) dialect: Dialect,
-    /// How often the server reports that a request goes on, in milliseconds (C-12).
-    progress: u64,
-    /// When it became a session.
+    /// The interval between the server's progress reports (C-12).
+    progress_interval_ms: u64,
+    /// When the session was established.
     pub(crate) since: u64,
-    /// Something that the host asked was answered on it.
-    pub(crate) of_use: bool,
+    /// Whether a host request has been answered on this exchange.
+    pub(crate) served_host: bool,
     /// When a frame last arrived.
-    pub(crate) heard: u64,
+    pub(crate) last_received: u64,
     last_id: u64,
-    /// A request found no identity left.
-    spent: bool,
-    /// Another exchange took over, and some requests were given up.
-    left: bool,
+    /// Request IDs have run out.
+    ids_exhausted: bool,
+    /// Another exchange took over, so requests may have been abandoned.
+    superseded: bool,
     pending: BTreeMap<u64, Pending>,
-    /// Bytes of their replies that are not whole yet.
-    assembling: usize,
-    /// Those that were given up and that the server still counts as in flight (C-6).
-    given_up: BTreeSet<u64>,
+    /// The total size of partial replies.
+    reassembly_bytes: usize,
+    /// Abandoned requests that the server still counts as in flight (C-6).
+    abandoned: BTreeSet<u64>,
 }
 
 /// Why a request was not written.
 #[derive(Debug)]
 pub(crate) enum Unsent {
-    /// Wait until one in flight is answered.
+    /// The in-flight limit is reached; retry after a reply.
     Full,
-    /// It is no legal frame.
+    /// The request cannot be encoded as a valid frame.
     Refused(EncodeError),
 }
 
 impl Exchange {
-    /// `patience` is what one reply may take, in nanoseconds.
     pub(crate) fn new(
         conn: ConnId,
         origin: Origin,
         dialect: Dialect,
-        patience: u64,
+        request_timeout_ns: u64,
         now: u64,
     ) -> Self {
         Self {
             conn,
             origin,
             dialect,
-            progress: (patience / 4_000_000).max(100),
+            progress_interval_ms: (request_timeout_ns / 4_000_000).max(100),
             since: now,
-            of_use: false,
-            heard: now,
+            served_host: false,
+            last_received: now,
             last_id: 0,
-            spent: false,
-            left: false,
+            ids_exhausted: false,
+            superseded: false,
             pending: BTreeMap::new(),
-            assembling: 0,
-            given_up: BTreeSet::new(),
+            reassembly_bytes: 0,
+            abandoned: BTreeSet::new(),
         }
     }
 
-    /// Registers a request and gives its frame; the frame is sent after this (C-2).
+    /// Registers a request and returns its ID and frame. Must precede sending (C-2).
     pub(crate) fn register(
         &mut self,
-        asked: PendingRequest,
+        purpose: PendingRequest,
         request: ClientRequest,
         now: u64,
     ) -> Result<(u64, Outgoing), Unsent> {
-        // Where nothing in flight has a time to be answered in, only asking tells whether the server is there; that it has no
-        // room is an answer.
-        let only_way = asked == PendingRequest::Probe && self.oldest().is_none();
-        if asked.counts() && !self.has_room() && !only_way {
+        // If no request in flight can time out, only a probe can detect a dead server. Let it
+        // exceed the limit: even a rejection proves liveness.
+        let bypass_limit = purpose == PendingRequest::Probe && self.oldest().is_none();
+        if purpose.counts_toward_limit() && !self.has_room() && !bypass_limit {
             return Err(Unsent::Full);
         }
-        // 2^64 requests do not fit into the lifetime of a machine, but the identity must not wrap (C-1).
+        // Unreachable in practice, but request IDs must never wrap (C-1).
         let Some(id) = self.last_id.checked_add(1) else {
-            self.spent = true;
+            self.ids_exhausted = true;
             return Err(Unsent::Full);
         };
         let message = ClientMessage {
             request_id: id,
             request,
             progress_interval_ms: (self.dialect.protocol != ProtocolVersion::Nxsm)
-                .then_some(self.progress),
+                .then_some(self.progress_interval_ms),
         };
         let frame = nervix_wire::encode_request(message, &self.dialect);
         let frame = frame.map_err(Unsent::Refused)?;
@@ -191,7 +189,7 @@ impl Exchange {
         self.pending.insert(
             id,
             Pending {
-                asked,
+                purpose,
                 sent: now,
                 parts: None,
             },
@@ -199,14 +197,14 @@ impl Exchange {
         Ok((id, frame))
     }
 
-    /// Whether it can take no request any more, so that another session has to (C-1).
-    pub(crate) fn is_spent(&self) -> bool {
-        self.spent
+    /// Returns whether request IDs have run out, which requires a new session (C-1).
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.ids_exhausted
     }
 
-    /// Has the next request take this identity.
+    /// Sets the ID of the next request.
     #[cfg(test)]
-    pub(crate) fn begin_at(&mut self, id: u64) {
+    pub(crate) fn set_next_id(&mut self, id: u64) {
         self.last_id = id.saturating_sub(1);
     }
 
@@ -214,13 +212,13 @@ impl Exchange {
         let counted = self
             .pending
             .values()
-            .filter(|pending| pending.asked.counts())
+            .filter(|pending| pending.purpose.counts_toward_limit())
             .count();
-        counted.saturating_add(self.given_up.len()) < IN_FLIGHT
+        counted.saturating_add(self.abandoned.len()) < MAX_IN_FLIGHT
     }
 
-    /// Reads a reply to a request in flight, which stays in flight until [`Exchange::completed`]. None while parts are missing,
-    /// and for a reply nobody waits for (C-3).
+    /// Matches a reply to its request, which stays in flight until [`Exchange::completed`]. Returns
+    /// `None` for a partial reply or an unknown request (C-3).
     pub(crate) fn answered(
         &mut self,
         reply: Reply,
@@ -228,7 +226,7 @@ impl Exchange {
     ) -> Result<Option<(PendingRequest, ReplyBody)>, Violation> {
         let id = reply.request_id;
         let Some(pending) = self.pending.get_mut(&id) else {
-            // A reply may have been given up; parts are never begun under an identity that nothing has.
+            // The request may have been abandoned. Otherwise, a part with an unknown ID is invalid.
             let last = match &reply.body {
                 ReplyBody::RequestProgress => false,
                 ReplyBody::TransferPart(part) => {
@@ -238,69 +236,78 @@ impl Exchange {
                 _ => true,
             };
             if last {
-                self.given_up.remove(&id);
+                self.abandoned.remove(&id);
             }
             return match reply.body {
-                ReplyBody::TransferPart(_) if !self.left => Err(Violation::new(
+                ReplyBody::TransferPart(_) if !self.superseded => Err(Violation::new(
                     "F-7",
-                    "a part of a reply to no request in flight",
+                    "received a reply part for an unknown request",
                 )),
                 _ => Ok(None),
             };
         };
         let body = match reply.body {
-            // It says that the request goes on, and nothing else (C-12).
+            // A progress report only restarts the timeout (C-12).
             body @ ReplyBody::RequestProgress => {
                 pending.sent = now;
-                return Ok(Some((pending.asked.clone(), body)));
+                return Ok(Some((pending.purpose.clone(), body)));
             }
             ReplyBody::TransferPart(part) => {
                 let parts = pending
                     .parts
                     .get_or_insert_with(|| Reassembler::new(id, self.dialect));
                 let before = parts.received();
-                let whole = parts.push(id, &part)?;
-                self.assembling = self
-                    .assembling
+                let assembled = parts.push(id, &part)?;
+                self.reassembly_bytes = self
+                    .reassembly_bytes
                     .saturating_sub(before)
                     .saturating_add(parts.received());
-                let most = self.dialect.limits.transfer.saturating_mul(ASSEMBLING);
-                if self.assembling > most {
+                let limit = self
+                    .dialect
+                    .limits
+                    .transfer
+                    .saturating_mul(REASSEMBLY_LIMIT_FACTOR);
+                if self.reassembly_bytes > limit {
                     return Err(Violation::new(
                         "F-7",
-                        format!("more than {most} bytes of replies that are not whole"),
+                        format!("more than {limit} bytes of partial replies"),
                     ));
                 }
-                match whole {
+                match assembled {
                     None => return Ok(None),
                     Some(message) => match message.body {
                         ServerBody::Reply(reply) => reply.body,
-                        _ => return Err(Violation::new("F-7", "joined parts that are no reply")),
+                        _ => {
+                            return Err(Violation::new(
+                                "F-7",
+                                "the reassembled message is not a reply",
+                            ))
+                        }
                     },
                 }
             }
             _ if pending.parts.is_some() => {
                 return Err(Violation::new(
                     "F-7",
-                    "a whole reply between the parts of one",
+                    "a complete reply interrupted a multi-part reply",
                 ))
             }
             body => body,
         };
-        Ok(Some((pending.asked.clone(), body)))
+        Ok(Some((pending.purpose.clone(), body)))
     }
 
-    /// The reply was acted on: its request is over.
+    /// Removes a request after its reply has been handled.
     pub(crate) fn completed(&mut self, id: u64) {
         if let Some(pending) = self.pending.remove(&id) {
-            self.of_use |= pending.asked.of_the_host();
+            self.served_host |= pending.purpose.is_host_initiated();
         }
     }
 
-    pub(crate) fn asks(&self, wanted: &PendingRequest) -> Option<u64> {
+    pub(crate) fn find_request(&self, wanted: &PendingRequest) -> Option<u64> {
         self.pending
             .iter()
-            .find(|(_, pending)| pending.asked == *wanted)
+            .find(|(_, pending)| pending.purpose == *wanted)
             .map(|(id, _)| *id)
     }
 
@@ -312,27 +319,27 @@ impl Exchange {
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.pending
             .values()
-            .filter(|pending| !pending.asked.may_take_any_time())
+            .filter(|pending| !pending.purpose.is_exempt_from_timeout())
             .map(|pending| pending.sent)
             .min()
     }
 
     pub(crate) fn in_flight(&self) -> impl Iterator<Item = PendingRequest> + '_ {
-        self.pending.values().map(|pending| pending.asked.clone())
+        self.pending.values().map(|pending| pending.purpose.clone())
     }
 
-    /// Stops waiting for what another exchange does from now on.
-    pub(crate) fn keep_only(&mut self, keep: impl Fn(&PendingRequest) -> bool) {
-        self.left = true;
-        let given_up = &mut self.given_up;
-        let assembling = &mut self.assembling;
+    /// Abandons the requests that another exchange takes over.
+    pub(crate) fn retain_requests(&mut self, keep: impl Fn(&PendingRequest) -> bool) {
+        self.superseded = true;
+        let abandoned = &mut self.abandoned;
+        let reassembly_bytes = &mut self.reassembly_bytes;
         self.pending.retain(|id, pending| {
-            let kept = keep(&pending.asked);
+            let kept = keep(&pending.purpose);
             if let (false, Some(parts)) = (kept, &pending.parts) {
-                *assembling = assembling.saturating_sub(parts.received());
+                *reassembly_bytes = reassembly_bytes.saturating_sub(parts.received());
             }
-            if !kept && pending.asked.counts() {
-                given_up.insert(*id);
+            if !kept && pending.purpose.counts_toward_limit() {
+                abandoned.insert(*id);
             }
             kept
         });
@@ -361,23 +368,27 @@ mod tests {
 
     // rule: F-7
     #[test]
-    fn replies_in_parts_that_never_become_whole_are_bounded_together() {
+    fn partial_replies_share_a_size_limit() {
         let origin = Origin::parse("http://a:1").unwrap();
         let mut exchange = Exchange::new(ConnId(1), origin, Dialect::default(), 0, 0);
         let chunk = Bytes::from(vec![0; 4 << 20]);
-        let almost = TRANSFER_LIMIT / chunk.len() - 1;
-        let mut held = 0;
+        let part_count = TRANSFER_LIMIT / chunk.len() - 1;
+        let mut buffered = 0;
         let mut refused = false;
         for read in 1..=5 {
-            let asked = PendingRequest::Read(EndpointId(read));
+            let purpose = PendingRequest::Read(EndpointId(read));
             let request = ClientRequest::ListDomainsRequest;
-            let (id, _) = exchange.register(asked, request, 0).unwrap();
-            for index in 0..almost {
+            let (id, _) = exchange.register(purpose, request, 0).unwrap();
+            for index in 0..part_count {
                 let offset = (index * chunk.len()) as u64;
-                let taken = exchange.answered(part(id, offset, &chunk), 0);
-                held += chunk.len();
-                assert_eq!(taken.is_err(), held > ASSEMBLING * TRANSFER_LIMIT, "{held}");
-                refused |= taken.is_err();
+                let result = exchange.answered(part(id, offset, &chunk), 0);
+                buffered += chunk.len();
+                assert_eq!(
+                    result.is_err(),
+                    buffered > REASSEMBLY_LIMIT_FACTOR * TRANSFER_LIMIT,
+                    "{buffered}"
+                );
+                refused |= result.is_err();
             }
         }
         assert!(refused);

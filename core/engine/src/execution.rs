@@ -1,6 +1,4 @@
-//! Prepared commands, and outcomes made from replies (E-2, E-6 to E-8).
-//!
-//! Owns what must be kept of a command until its outcome is known. Knows nothing of connections.
+//! Prepared commands, and conversion of replies to outcomes (E-2, E-6 to E-8).
 
 use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
@@ -19,7 +17,7 @@ pub(crate) struct Execution {
     pub(crate) query: Arc<str>,
     pub(crate) domain: Option<String>,
     pub(crate) reference: Arc<str>,
-    /// What it is sent as; decided when it is first executed, and the same ever after (E-2).
+    /// Chosen on the first execution and fixed afterwards (E-2).
     pub(crate) route: Option<Route>,
     /// The only transaction that it may be sent in, if it was prepared for one.
     pub(crate) bound: Option<Arc<str>>,
@@ -27,28 +25,29 @@ pub(crate) struct Execution {
     pub(crate) transaction: Option<Arc<str>>,
     pub(crate) position: Option<u64>,
     pub(crate) preview: Option<TransactionPreviewIdentity>,
-    /// It was written to some session, so it may have happened.
+    /// It has been sent at least once, so it may have taken effect.
     pub(crate) written: bool,
-    /// It may have been sent before this session knew of it.
+    /// An earlier session may have sent it.
     pub(crate) recovered: bool,
-    /// For whoever wants to repeat it in another session.
+    /// The parameters needed to recover it in another session.
     pub(crate) sent: Arc<OnceLock<Sent>>,
-    /// An attempt ended without an answer, so a later refusal says nothing about the first.
-    pub(crate) doubtful: bool,
-    /// The exchange that a request of it is in flight on.
+    /// An attempt went unanswered, so a later refusal does not prove that it had no effect.
+    pub(crate) in_doubt: bool,
+    /// The exchange on which its request is in flight.
     pub(crate) flight: Option<ConnId>,
     pub(crate) outcome: Option<Arc<Outcome>>,
     /// Whether a call has received the outcome.
     pub(crate) reported: bool,
-    /// What is known of its archive, if it has one.
+    /// The state of its archive transfer, if any.
     pub(crate) archive: Option<Archive>,
-    /// Why the last attempt came to nothing.
+    /// Why the last attempt failed.
     pub(crate) cause: Option<(ErrorKind, String)>,
-    /// The host let go of it.
+    /// The host has released its handle.
     pub(crate) released: bool,
-    /// The server found its frame malformed or oversized: only the host sends it again (T-6).
+    /// The server rejected the frame as malformed or oversized; do not retry automatically (T-6).
     pub(crate) malformed: bool,
-    /// The host abandoned the transaction that this BEGIN began, or may have begun: random bytes for the reference of a REVERT.
+    /// Set if the host abandoned this BEGIN's transaction. Holds entropy for the REVERT's
+    /// reference.
     pub(crate) abandoned: Option<[u8; 10]>,
 }
 
@@ -66,7 +65,7 @@ impl Execution {
             written: false,
             recovered: false,
             sent: Arc::default(),
-            doubtful: false,
+            in_doubt: false,
             flight: None,
             outcome: None,
             reported: false,
@@ -78,7 +77,7 @@ impl Execution {
         }
     }
 
-    /// The same command as another execution: whatever runs it recovers what this one did (E-2, E-3).
+    /// Creates an execution that recovers this one's outcome (E-2, E-3).
     pub(crate) fn repetition(&self) -> Self {
         Self {
             route: self.route.clone(),
@@ -86,7 +85,7 @@ impl Execution {
             position: self.position,
             preview: self.preview.clone(),
             written: true,
-            doubtful: true,
+            in_doubt: true,
             malformed: self.malformed,
             ..Self::new(
                 &self.query,
@@ -96,7 +95,7 @@ impl Execution {
         }
     }
 
-    /// Keeps what it was first sent with.
+    /// Records the parameters of the first attempt.
     pub(crate) fn note_sent(&self) {
         self.sent.get_or_init(|| Sent {
             reference: Arc::clone(&self.reference),
@@ -106,25 +105,25 @@ impl Execution {
     }
 
     pub(crate) fn may_have_happened(&self) -> bool {
-        let moving = |archive: &Archive| archive.prepared && archive.step.is_some();
-        self.written || self.recovered || self.archive.as_ref().is_some_and(moving)
+        let transferring = |archive: &Archive| archive.prepared && archive.step.is_some();
+        self.written || self.recovered || self.archive.as_ref().is_some_and(transferring)
     }
 }
 
-/// How far a command's archive is.
+/// The progress of an archive transfer.
 #[derive(Debug, Default)]
 pub(crate) struct Archive {
-    /// This machine is ready for it.
+    /// Local preparation has finished.
     pub(crate) prepared: bool,
-    /// The step under way.
+    /// The running step.
     pub(crate) step: Option<ConnId>,
-    /// The most bytes that one attempt moved.
+    /// The most bytes transferred by any one attempt.
     pub(crate) moved: u64,
-    /// The outcome of a backup whose archive is not here yet.
+    /// The outcome of a backup whose archive has not been downloaded yet.
     pub(crate) backup: Option<Outcome>,
 }
 
-/// An outcome of this side of the wire.
+/// Builds an outcome with only a disposition and a message.
 pub(crate) fn outcome(disposition: Disposition, message: impl Into<String>) -> Outcome {
     Outcome {
         disposition,
@@ -155,7 +154,7 @@ pub(crate) fn local(disposition: Disposition, message: impl Into<String>) -> Out
     }
 }
 
-pub(crate) fn of_command(reply: CommandOutcome) -> Outcome {
+pub(crate) fn to_outcome(reply: CommandOutcome) -> Outcome {
     let (disposition, already_existed) = match &reply.disposition {
         CommandDisposition::CommandCompleted(completed) => {
             (Disposition::Completed, completed.already_existed)
@@ -176,7 +175,11 @@ pub(crate) fn of_command(reply: CommandOutcome) -> Outcome {
     Outcome {
         reference: Some(reply.execution_reference),
         diagnostics: reply.diagnostics,
-        statements: reply.statements.into_iter().map(of_statement).collect(),
+        statements: reply
+            .statements
+            .into_iter()
+            .map(to_statement_report)
+            .collect(),
         origin: Some(reply.origin),
         already_existed,
         backup: reply.backup,
@@ -189,7 +192,7 @@ pub(crate) fn of_command(reply: CommandOutcome) -> Outcome {
     }
 }
 
-fn of_statement(reply: StatementOutcome) -> StatementReport {
+fn to_statement_report(reply: StatementOutcome) -> StatementReport {
     let (disposition, already_existed) = match &reply.disposition {
         StatementDisposition::CommandCompleted(completed) => {
             (Disposition::Completed, completed.already_existed)
@@ -205,7 +208,7 @@ fn of_statement(reply: StatementOutcome) -> StatementReport {
     }
 }
 
-/// One domain a line.
+/// Formats one domain per line.
 pub(crate) fn render_domains(domains: &[DomainInfo]) -> String {
     let mut text = String::new();
     for info in domains {

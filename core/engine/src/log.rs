@@ -1,31 +1,29 @@
-//! What a session has to say beside its results: records for a log, and numbers.
-//!
-//! Owns the bound on records that nobody has read. Knows nothing of what they are about.
+//! A session's bounded log buffer and statistics.
 
 use std::collections::VecDeque;
 
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerNotice};
 
-use crate::api::{brief, CallResult, Event, EventKind, SubmissionResult};
+use crate::api::{truncate_message, CallResult, Event, EventKind, SubmissionResult};
 
 /// The bound on unread records.
 const MAX_RECORDS: usize = 1024;
 
-/// Something for the host's log.
+/// A log record for the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// When the event happened.
     pub unix_millis: u64,
     pub level: NoticeLevel,
-    /// Whether the server says so, and not the client.
+    /// Whether this is a server notice rather than a client message.
     pub notice: bool,
     pub message: String,
-    /// What a notice is about, from servers that say it.
+    /// The kind of notice, if the server reports it.
     pub kind: Option<NoticeKind>,
     pub error: Option<NoticeError>,
 }
 
-/// What a session did so far. Nothing here is ever set back.
+/// Cumulative session counters. They are never reset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
     pub connections: u64,
@@ -92,7 +90,7 @@ impl SessionLog {
             add(&mut self.evicted, 1);
             add(&mut self.counts.records_dropped, 1);
         }
-        record.message = brief(record.message);
+        record.message = truncate_message(record.message);
         self.records.push_back(record);
     }
 
@@ -111,10 +109,10 @@ impl SessionLog {
         records.into()
     }
 
-    /// Counts what a call is given.
-    pub(crate) fn count(&mut self, done: &CallResult) {
+    /// Updates the counters for a completed call.
+    pub(crate) fn count(&mut self, result: &CallResult) {
         let counts = &mut self.counts;
-        let counted = match done {
+        let counter = match result {
             CallResult::Outcome(_) => &mut counts.commands,
             CallResult::Event(event) => return self.count_event(event),
             CallResult::Submitted(_) => &mut counts.batches_sent,
@@ -122,7 +120,7 @@ impl SessionLog {
             CallResult::Settled(_) => &mut counts.settlements,
             _ => return,
         };
-        add(counted, 1);
+        add(counter, 1);
     }
 
     pub(crate) fn count_event(&mut self, event: &Event) {
@@ -141,17 +139,17 @@ impl SessionLog {
 }
 
 impl Stats {
-    /// Counts what became of a batch.
+    /// Counts a batch's outcome.
     pub(crate) fn batch(&mut self, result: SubmissionResult) {
-        let counted = match result {
+        let counter = match result {
             SubmissionResult::Completed => &mut self.batches_completed,
             SubmissionResult::OutcomeUnknown(_) => &mut self.batches_unknown,
             _ => &mut self.batches_failed,
         };
-        add(counted, 1);
+        add(counter, 1);
     }
 }
 
-fn add(count: &mut u64, more: usize) {
-    *count = count.saturating_add(u64::try_from(more).unwrap_or(u64::MAX));
+fn add(count: &mut u64, amount: usize) {
+    *count = count.saturating_add(u64::try_from(amount).unwrap_or(u64::MAX));
 }

@@ -1,14 +1,12 @@
 //! Server addresses (T-2).
-//!
-//! Owns what counts as an address and when one may be followed. Knows nothing of names, sockets or TLS.
 
 use std::fmt;
 
-/// The port a session address without one means.
+/// The port used when an address has none.
 pub const DEFAULT_PORT: u16 = 47391;
 
-/// The longest name that name resolution knows, which bounds what a server may have a client remember.
-const HOST_LIMIT: usize = 255;
+/// The DNS name limit. It also bounds the memory used by addresses learned from servers.
+const MAX_HOST_LEN: usize = 255;
 
 /// An http or https origin.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -20,33 +18,44 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Reads an origin; the error says what is wrong with the text, in one sentence.
+    /// Parses an origin. The error is a one-sentence message for the user.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (secure, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
-            _ => return Err(refusal(text, "it must begin with http:// or https://")),
+            _ => {
+                return Err(invalid_address(
+                    text,
+                    "it must begin with http:// or https://",
+                ))
+            }
         };
         if rest.contains(['?', '#']) {
-            return Err(refusal(text, "it must have no query and no fragment"));
+            return Err(invalid_address(
+                text,
+                "it must have no query and no fragment",
+            ));
         }
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.contains('/') {
-            return Err(refusal(text, "its path must be /"));
+            return Err(invalid_address(text, "its path must be /"));
         }
         if authority.contains('@') {
             return Err(
-                "the server address must have no user information: pass the credentials apart"
+                "the server address must not contain user information: pass credentials separately"
                     .to_owned(),
             );
         }
         let (host, port) = match authority.strip_prefix('[') {
             Some(bracketed) => {
                 let Some((host, after)) = bracketed.split_once(']') else {
-                    return Err(refusal(text, "its IPv6 address has no closing bracket"));
+                    return Err(invalid_address(
+                        text,
+                        "its IPv6 address has no closing bracket",
+                    ));
                 };
                 if host.parse::<std::net::Ipv6Addr>().is_err() {
-                    return Err(refusal(text, "what its brackets hold is no IPv6 address"));
+                    return Err(invalid_address(text, "its IPv6 address is invalid"));
                 }
                 (
                     host,
@@ -57,7 +66,7 @@ impl Origin {
             }
             None => match authority.split_once(':') {
                 Some((host, port)) if !port.contains(':') => (host, Some(port)),
-                Some(_) => return Err(refusal(text, "an IPv6 address needs brackets")),
+                Some(_) => return Err(invalid_address(text, "an IPv6 address needs brackets")),
                 None => (authority, Some("")),
             },
         };
@@ -66,14 +75,17 @@ impl Origin {
             Some(digits) if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) => {
                 match digits.parse() {
                     Ok(port) if port != 0 => port,
-                    _ => return Err(refusal(text, "its port must be 1 to 65535")),
+                    _ => return Err(invalid_address(text, "its port must be 1 to 65535")),
                 }
             }
-            _ => return Err(refusal(text, "its port must be a number")),
+            _ => return Err(invalid_address(text, "its port must be a number")),
         };
         let legal = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b':');
-        if host.is_empty() || host.len() > HOST_LIMIT || !host.bytes().all(legal) {
-            return Err(refusal(text, "its host is missing or is no host name"));
+        if host.is_empty() || host.len() > MAX_HOST_LEN || !host.bytes().all(legal) {
+            return Err(invalid_address(
+                text,
+                "its host is missing or is not a valid host name",
+            ));
         }
         Ok(Self {
             secure,
@@ -82,8 +94,8 @@ impl Origin {
         })
     }
 
-    /// Whether a client that started at `self` may follow a redirect or a seed to `other`: never from https to http.
-    pub fn may_lead_to(&self, other: &Origin) -> bool {
+    /// Returns whether `other` is allowed as a redirect or seed. Downgrades to http are not.
+    pub fn allows_redirect_to(&self, other: &Origin) -> bool {
         other.secure || !self.secure
     }
 
@@ -104,14 +116,16 @@ impl fmt::Display for Origin {
     }
 }
 
-fn refusal(text: &str, why: &str) -> String {
-    // Whatever is no part of an origin may hold a password, so its text is never repeated.
-    // One that a server named may be of any length.
+fn invalid_address(text: &str, reason: &str) -> String {
+    // Do not echo input that may contain a password, or an oversized address from a server.
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._:/[]".contains(&b);
-    if !text.bytes().all(plain) || text.len() > HOST_LIMIT {
-        format!("the server address is not usable: {why}")
+    if !text.bytes().all(plain) || text.len() > MAX_HOST_LEN {
+        format!("the server address is invalid: {reason}")
     } else {
-        format!("the server address {text:?} is not usable: {why}, as in http://127.0.0.1:{DEFAULT_PORT}")
+        format!(
+            "the server address {text:?} is invalid: {reason}, \
+             as in http://127.0.0.1:{DEFAULT_PORT}"
+        )
     }
 }
 
@@ -128,7 +142,7 @@ mod tests {
 
     // rule: T-2
     #[test]
-    fn reads_origins() {
+    fn parses_origins() {
         let origin = Origin::parse("HTTP://Node-1.example:99/").unwrap();
         assert_eq!(
             origin,
@@ -151,7 +165,7 @@ mod tests {
 
     // rule: T-2
     #[test]
-    fn refuses_what_is_no_origin() {
+    fn rejects_invalid_origins() {
         for text in [
             "",
             "127.0.0.1:1",
@@ -187,21 +201,23 @@ mod tests {
 
     // rule: T-2
     #[test]
-    fn never_leads_from_https_to_http() {
+    fn rejects_https_downgrade() {
         let (plain, secure) = (
             Origin::parse("http://a").unwrap(),
             Origin::parse("https://a").unwrap(),
         );
         assert!(
-            plain.may_lead_to(&secure) && plain.may_lead_to(&plain) && secure.may_lead_to(&secure)
+            plain.allows_redirect_to(&secure)
+                && plain.allows_redirect_to(&plain)
+                && secure.allows_redirect_to(&secure)
         );
-        assert!(!secure.may_lead_to(&plain));
+        assert!(!secure.allows_redirect_to(&plain));
     }
 
     proptest! {
         // rule: T-2
         #[test]
-        fn parsing_never_panics_and_printing_reads_back(text in "(http://|https://)?[a-z0-9:@/\\[\\]\\.#?é-]{0,20}") {
+        fn parse_round_trips(text in "(http://|https://)?[a-z0-9:@/\\[\\]\\.#?é-]{0,20}") {
             if let Ok(origin) = Origin::parse(&text) {
                 prop_assert_eq!(Origin::parse(&origin.to_string()).unwrap(), origin);
             }

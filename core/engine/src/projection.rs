@@ -1,8 +1,7 @@
-//! What a domain's paced clock says about instants (B-11, K-4).
+//! Conversions between wall time and a domain's logical time (B-11, K-4).
 //!
-//! Owns the arithmetic between wall time and logical time. Instants are signed nanoseconds since the Unix epoch; differences
-//! are taken in 128 bits; the one product and the one quotient with a rate are taken in double precision, as every client
-//! takes them. Knows no time of its own.
+//! Timestamps are signed nanoseconds since the Unix epoch. Differences use 128 bits. Scaling by the
+//! rate uses `f64`, to match other clients.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +20,7 @@ pub struct Tick {
     pub serving_logical: i64,
 }
 
-/// A domain's clock as a session knew it at one moment. Never changes.
+/// An immutable snapshot of a domain's clock.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DomainClock {
     pub domain: Arc<str>,
@@ -29,12 +28,12 @@ pub struct DomainClock {
     pub tick: Option<Tick>,
 }
 
-/// Why a projection has no answer.
+/// Why a projection failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProjectionError {
     /// A stopped or uninstalled clock has no logical time.
     NoTime,
-    /// The result is no instant or wait of 64 bits.
+    /// The resulting timestamp or duration does not fit in 64 bits.
     OutOfRange,
 }
 
@@ -42,7 +41,8 @@ impl fmt::Display for ProjectionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoTime => {
-                "the domain's clock is stopped or not installed, so it has no logical time: START; starts the domain"
+                "the domain's clock is stopped or not installed, so it has no logical time: \
+                 run START; to start the domain"
             }
             Self::OutOfRange => "the result does not fit into 64-bit nanoseconds",
         })
@@ -66,7 +66,7 @@ impl DomainClock {
         }
     }
 
-    /// The logical time at a wall instant; never before the origin of a paced clock.
+    /// Returns the logical time at `utc`, which is never before a paced clock's origin.
     pub fn logical_time_at(&self, utc: i64) -> Result<i64, ProjectionError> {
         match self.kind()? {
             Kind::Unpaced => Ok(utc),
@@ -74,7 +74,7 @@ impl DomainClock {
         }
     }
 
-    /// Nanoseconds of wall time from a wall instant until a logical one; 0 when it has come.
+    /// Returns the wall-clock nanoseconds from `utc` until logical time `target`, or 0 if past.
     pub fn wall_duration_until(&self, utc: i64, target: i64) -> Result<u64, ProjectionError> {
         let (now, rate) = match self.kind()? {
             Kind::Unpaced => (utc, 1.0),
@@ -87,12 +87,12 @@ impl DomainClock {
         let wait = if is_one(rate) {
             delta
         } else {
-            whole((delta as f64 / rate).ceil())?.max(1)
+            to_integer((delta as f64 / rate).ceil())?.max(1)
         };
         u64::try_from(wait).map_err(|_| ProjectionError::OutOfRange)
     }
 
-    /// The oldest and newest center that admit events at a wall instant; none for an unpaced clock.
+    /// Returns the oldest and newest centers that admit events at `utc`; `None` if unpaced.
     pub fn admission_window(&self, utc: i64) -> Result<Option<(i64, i64)>, ProjectionError> {
         match self.kind()? {
             Kind::Unpaced => Ok(None),
@@ -103,8 +103,8 @@ impl DomainClock {
         }
     }
 
-    /// Whether an event of this logical time is admitted at a wall instant. Below a skew of half a period there are gaps between
-    /// the centers, so the centers next to the event are tried, not the window.
+    /// Returns whether an event with this logical time is admitted at `utc`. A skew below half a
+    /// period leaves gaps in the window, so this checks the centers adjacent to the event.
     pub fn admits(&self, utc: i64, event: i64) -> Result<bool, ProjectionError> {
         let Kind::Paced(paced) = self.kind()? else {
             return Ok(true);
@@ -127,8 +127,8 @@ fn is_one(rate: f64) -> bool {
     rate.to_bits() == 1.0_f64.to_bits()
 }
 
-/// The whole number that a double is, when it is in the range of what is computed here.
-fn whole(value: f64) -> Result<i128, ProjectionError> {
+/// Converts an integral `f64`, rejecting values that could overflow later arithmetic.
+fn to_integer(value: f64) -> Result<i128, ProjectionError> {
     // Far beyond 64 bits, well within 128.
     const BOUND: f64 = 1e30;
     if value.is_finite() && value.abs() < BOUND {
@@ -143,10 +143,10 @@ fn logical_time(paced: &PacedDomainClock, utc: i64) -> Result<i64, ProjectionErr
     let logical = if is_one(paced.time_rate) {
         elapsed
     } else {
-        whole((elapsed as f64 * paced.time_rate).floor())?
+        to_integer((elapsed as f64 * paced.time_rate).floor())?
     };
-    let instant = i128::from(paced.logical_origin_unix_nanos) + logical;
-    i64::try_from(instant).map_err(|_| ProjectionError::OutOfRange)
+    let timestamp = i128::from(paced.logical_origin_unix_nanos) + logical;
+    i64::try_from(timestamp).map_err(|_| ProjectionError::OutOfRange)
 }
 
 fn kept_centers(paced: &PacedDomainClock, utc: i64) -> Result<(i128, i128), ProjectionError> {
@@ -196,7 +196,7 @@ mod tests {
 
     // rule: B-11
     #[test]
-    fn worked_values() {
+    fn known_values() {
         let fast = clock(1, 0, 0, 0, 4.0);
         assert_eq!(
             fast.wall_duration_until(0, 1_000_000_000).unwrap(),
@@ -237,7 +237,7 @@ mod tests {
 
     // rule: B-11
     #[test]
-    fn a_clock_without_time_projects_nothing() {
+    fn stopped_or_uninstalled_clock_has_no_time() {
         for state in [
             DomainClockObservedState::StoppedDomainClock,
             DomainClockObservedState::UninstalledDomainClock,
@@ -263,8 +263,9 @@ mod tests {
     proptest! {
         // rule: B-11
         #[test]
-        fn admits_is_the_distance_to_some_kept_center(
-            period in 1_u64..2000, skew in 0_u64..3000, origin in -5000_i64..5000, utc in 0_i64..700_000, event in -9000_i64..700_000,
+        fn admits_matches_brute_force(
+            period in 1_u64..2000, skew in 0_u64..3000, origin in -5000_i64..5000,
+            utc in 0_i64..700_000, event in -9000_i64..700_000,
         ) {
             let clock = clock(period, skew, origin, 0, 1.0);
             let newest = utc / period as i64;
@@ -275,8 +276,9 @@ mod tests {
 
         // rule: B-11, K-4
         #[test]
-        fn nothing_panics_at_the_extremes(
-            period in any::<u64>(), skew in any::<u64>(), origin in any::<i64>(), anchor in any::<i64>(),
+        fn extreme_values_do_not_panic(
+            period in any::<u64>(), skew in any::<u64>(),
+            origin in any::<i64>(), anchor in any::<i64>(),
             rate in prop_oneof![Just(1.0), Just(f64::MIN_POSITIVE), Just(f64::MAX), 1e-9..1e9_f64],
             utc in any::<i64>(), other in any::<i64>(),
         ) {

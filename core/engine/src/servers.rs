@@ -1,38 +1,36 @@
-//! Which servers to try, in which order, and how long to wait between tries (D-2, D-3, T-2).
-//!
-//! Owns the seeds, the endpoints learned from servers, and the growing waits. Knows nothing of connections.
+//! Server selection and retry backoff (D-2, D-3, T-2).
 
 use std::collections::VecDeque;
 
 use crate::origin::Origin;
 
-/// Endpoints remembered beside the seeds.
-const LEARNED: usize = 32;
+/// The limit on addresses remembered in addition to the seeds.
+const MAX_LEARNED: usize = 32;
 
-/// 100 ms, doubling to 1 s: the waits of a call while no leader or no server is there.
-pub(crate) const RETRY: Growth = Growth {
-    first: 100_000_000,
-    last: 1_000_000_000,
+/// Backoff for a call that is waiting for a leader or a reachable server.
+pub(crate) const RETRY: BackoffPolicy = BackoffPolicy {
+    initial_ns: 100_000_000,
+    max_ns: 1_000_000_000,
 };
-/// The waits between attempts to reach a server that no call is waiting for, and between refused restorations.
-pub(crate) const BACKGROUND: Growth = Growth {
-    first: 200_000_000,
-    last: 15_000_000_000,
+/// Backoff for background reconnects and refused restorations.
+pub(crate) const BACKGROUND: BackoffPolicy = BackoffPolicy {
+    initial_ns: 200_000_000,
+    max_ns: 15_000_000_000,
 };
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Growth {
-    first: u64,
-    last: u64,
+pub(crate) struct BackoffPolicy {
+    initial_ns: u64,
+    max_ns: u64,
 }
 
-impl Growth {
+impl BackoffPolicy {
     pub(crate) fn longest(self) -> u64 {
-        self.last
+        self.max_ns
     }
 }
 
-/// A small generator for jitter alone.
+/// A non-cryptographic random number generator for jitter.
 #[derive(Debug)]
 pub(crate) struct Jitter(u64);
 
@@ -41,9 +39,9 @@ impl Jitter {
         Self(seed)
     }
 
-    /// Anything from 0 to `bound`.
+    /// Returns a value in `0..=bound`.
     pub(crate) fn up_to(&mut self, bound: u64) -> u64 {
-        // SplitMix64: a counter and a mix of its bits.
+        // SplitMix64.
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -53,16 +51,16 @@ impl Jitter {
     }
 }
 
-/// A wait that doubles with each failure, half of it random so that many clients spread out.
+/// Exponential backoff. Half of each delay is random, to spread out clients.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    pub(crate) fn next(&mut self, growth: Growth, jitter: &mut Jitter) -> u64 {
+    pub(crate) fn next(&mut self, policy: BackoffPolicy, jitter: &mut Jitter) -> u64 {
         let factor = 1_u64.checked_shl(self.failures.min(32)).unwrap_or(u64::MAX);
-        let full = growth.first.saturating_mul(factor).min(growth.last);
+        let full = policy.initial_ns.saturating_mul(factor).min(policy.max_ns);
         self.failures = self.failures.saturating_add(1);
         full / 2 + jitter.up_to(full / 2)
     }
@@ -85,7 +83,7 @@ impl ServerList {
         let seeds = match seeds.first().cloned() {
             Some(first) => seeds
                 .into_iter()
-                .filter(|seed| first.may_lead_to(seed))
+                .filter(|seed| first.allows_redirect_to(seed))
                 .collect(),
             None => seeds,
         };
@@ -96,12 +94,12 @@ impl ServerList {
         }
     }
 
-    /// Reads an address that a server named. The error says why this session does not follow it.
+    /// Parses an address received from a server and checks that it is safe to follow.
     pub(crate) fn follow(&self, uri: &str) -> Result<Origin, String> {
         let origin = Origin::parse(uri)?;
         match self.seeds.first() {
-            Some(first) if !first.may_lead_to(&origin) => Err(format!(
-                "a session that began with https is not led to {origin}"
+            Some(first) if !first.allows_redirect_to(&origin) => Err(format!(
+                "a session that began with https cannot be redirected to {origin}"
             )),
             _ => Ok(origin),
         }
@@ -111,7 +109,7 @@ impl ServerList {
         if self.seeds.contains(origin) || self.learned.contains(origin) {
             return;
         }
-        if self.learned.len() >= LEARNED {
+        if self.learned.len() >= MAX_LEARNED {
             self.learned.pop_front();
         }
         self.learned.push_back(origin.clone());
@@ -125,7 +123,7 @@ impl ServerList {
         distinct(self.seeds.iter())
     }
 
-    /// Every known server once: the seeds, what was learned, oldest first, and the one last used.
+    /// Returns the seeds, learned servers (oldest first) and last used server, without duplicates.
     pub(crate) fn candidates(&self) -> VecDeque<Origin> {
         distinct(
             self.seeds
@@ -166,34 +164,34 @@ mod tests {
 
     // rule: D-3
     #[test]
-    fn remembers_a_bounded_number_of_learned_endpoints_and_every_seed() {
-        let mut reach = ServerList::new(vec![origin(1), origin(2), origin(1)]);
+    fn bounds_learned_servers_and_keeps_seeds() {
+        let mut servers = ServerList::new(vec![origin(1), origin(2), origin(1)]);
         for port in 1..=100 {
-            reach.learn(&origin(port));
-            reach.learn(&origin(port));
+            servers.learn(&origin(port));
+            servers.learn(&origin(port));
         }
-        reach.used(&origin(7));
-        let ports: Vec<u16> = reach.candidates().iter().map(|o| o.port).collect();
+        servers.used(&origin(7));
+        let ports: Vec<u16> = servers.candidates().iter().map(|o| o.port).collect();
         let expected: Vec<u16> = [1, 2].into_iter().chain(69..=100).chain([7]).collect();
         assert_eq!(ports, expected);
     }
 
     // rule: T-2
     #[test]
-    fn follows_no_downgrade_and_no_nonsense() {
-        let reach = ServerList::new(vec![
+    fn rejects_downgrades_and_invalid_addresses() {
+        let servers = ServerList::new(vec![
             Origin::parse("https://a").unwrap(),
             Origin::parse("http://b").unwrap(),
         ]);
-        assert_eq!(reach.seeds().len(), 1);
-        assert!(reach.follow("http://c").is_err());
-        assert!(reach.follow("nonsense").is_err());
-        assert!(reach.follow("https://c:1").is_ok());
+        assert_eq!(servers.seeds().len(), 1);
+        assert!(servers.follow("http://c").is_err());
+        assert!(servers.follow("nonsense").is_err());
+        assert!(servers.follow("https://c:1").is_ok());
     }
 
     // rule: D-2
     #[test]
-    fn waits_grow_within_their_bounds() {
+    fn backoff_grows_within_bounds() {
         let (mut backoff, mut jitter) = (Backoff::default(), Jitter::new(7));
         let mut full = 100_000_000;
         for _ in 0..100 {

@@ -4,7 +4,7 @@ use nervix_wire::types::{Diagnostic, SourceSpan};
 
 use crate::lexer::{tokenize, Token, TokenKind};
 
-/// What a client does with a text.
+/// How the client handles a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
     Command(TransactionEffect),
@@ -12,7 +12,7 @@ pub(crate) enum Route {
         domain: String,
     },
     ListDomains,
-    /// `name` is what the statement seems to call the subscription; the server decides.
+    /// `name` is the client's best guess; the server's reply is authoritative.
     Subscribe {
         name: String,
     },
@@ -26,7 +26,7 @@ pub(crate) enum Route {
         resource: String,
         directory: String,
     },
-    /// Sent as a RestoreBackup call: the statement as that has it, and the file that its archive is read from.
+    /// Sent as a RestoreBackup call, with the normalized statement and the archive in `file`.
     Restore {
         statement: String,
         file: String,
@@ -38,17 +38,17 @@ pub(crate) enum Route {
     },
 }
 
-/// What a command does with the transaction that a session may hold.
+/// A command's effect on the session's transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TransactionEffect {
     Begin,
     Commit,
     Revert,
-    /// It changes nothing, and takes no position.
+    /// Changes nothing and takes no position.
     Read,
-    /// It is carried out at once, or appended to the transaction.
+    /// Executed immediately, or appended to the open transaction.
     Change,
-    /// Its archive is downloaded once it completed (A-1).
+    /// The archive is downloaded after the command completes (A-1).
     Backup,
 }
 
@@ -63,7 +63,7 @@ fn statements(query: &str) -> Vec<Vec<Token<'_>>> {
         .collect()
 }
 
-/// Statements that a client of this library sends on their own, or not at all.
+/// Statements that need special handling in the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Special {
     Use,
@@ -72,7 +72,7 @@ enum Special {
     Unsubscribe,
     AttachClock,
     DetachClock,
-    /// A reading of transactions, which goes with no other statement.
+    /// Transaction inspection, which cannot be combined with other statements.
     Transactions,
     Transaction(TransactionEffect),
     Upload,
@@ -81,7 +81,7 @@ enum Special {
     Restore,
 }
 
-/// The same by the words that they begin with.
+/// The leading keywords of each special statement.
 const SPECIAL: &[(&str, Special)] = &[
     ("USE", Special::Use),
     ("LIST DOMAINS", Special::ListDomains),
@@ -107,10 +107,10 @@ fn begins(words: &[Token<'_>], keywords: &str) -> bool {
 }
 
 fn special(words: &[Token<'_>]) -> Option<Special> {
-    listed(words).map(|(_, special)| special)
+    find_special(words).map(|(_, special)| special)
 }
 
-fn listed(words: &[Token<'_>]) -> Option<(&'static str, Special)> {
+fn find_special(words: &[Token<'_>]) -> Option<(&'static str, Special)> {
     let mut table = SPECIAL.iter().copied();
     table.find(|(keywords, _)| begins(words, keywords))
 }
@@ -143,28 +143,28 @@ fn refused_statement(words: &[Token<'_>], message: &str) -> Route {
     refused_at(message, start, words.last().map_or(start, Token::end))
 }
 
-/// The one name after `keywords` words, or the refusal of what is there instead.
-fn name(words: &[Token<'_>], keywords: usize, what: &str, alone: bool) -> Result<String, Route> {
+/// Parses the name after the first `keywords` tokens. If `is_last`, nothing may follow it.
+fn name(words: &[Token<'_>], keywords: usize, label: &str, is_last: bool) -> Result<String, Route> {
     let Some(word) = words.get(keywords) else {
         let end = words.last().map_or(0, Token::end);
         return Err(refused_at(
-            format!("the name of the {what} is missing"),
+            format!("the name of the {label} is missing"),
             end,
             end,
         ));
     };
     if word.kind != TokenKind::Word {
         return Err(refused_at(
-            format!("this is not the name of a {what}"),
+            format!("this is not the name of a {label}"),
             word.start,
             word.end(),
         ));
     }
     match words.get(keywords.saturating_add(1)) {
-        Some(extra) if alone => {
+        Some(extra) if is_last => {
             let end = words.last().map_or(extra.end(), Token::end);
             Err(refused_at(
-                format!("nothing may follow the name of the {what}"),
+                format!("unexpected text after the {label} name"),
                 extra.start,
                 end,
             ))
@@ -178,11 +178,11 @@ fn canonical_name(word: &Token<'_>) -> String {
     word.text.trim_matches('`').to_ascii_lowercase()
 }
 
-/// Refuses words after a statement that is whole.
-fn nothing_after(words: &[Token<'_>], keywords: usize) -> Result<(), Route> {
+/// Rejects trailing tokens after a complete statement.
+fn expect_end(words: &[Token<'_>], keywords: usize) -> Result<(), Route> {
     match (words.get(keywords), words.last()) {
         (Some(extra), Some(last)) => Err(refused_at(
-            "nothing may follow here: the statement is whole before it",
+            "unexpected text after the end of the statement",
             extra.start,
             last.end(),
         )),
@@ -190,9 +190,9 @@ fn nothing_after(words: &[Token<'_>], keywords: usize) -> Result<(), Route> {
     }
 }
 
-fn act(words: &[Token<'_>]) -> TransactionEffect {
+fn effect(words: &[Token<'_>]) -> TransactionEffect {
     match special(words) {
-        Some(Special::Transaction(act)) => act,
+        Some(Special::Transaction(effect)) => effect,
         Some(Special::Backup) => TransactionEffect::Backup,
         _ if words.first().is_some_and(|word| {
             ["SHOW", "DESCRIBE", "LOOKUP"]
@@ -206,36 +206,39 @@ fn act(words: &[Token<'_>]) -> TransactionEffect {
     }
 }
 
-/// Decides what to do with a text (L-2), and what of it a session that holds a transaction may not send (L-3).
+/// Routes a query (L-2), refusing statements that are not allowed in a transaction (L-3).
 pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
     let all = statements(query);
     let words = match all.as_slice() {
-        [] => return refused("the query holds no statement"),
+        [] => return refused("the query contains no statement"),
         [words] => words,
         several @ [_, second, ..] => {
-            let apart = |words: &Vec<Token<'_>>| {
+            let standalone = |words: &Vec<Token<'_>>| {
                 special(words).is_some_and(|special| !matches!(special, Special::Transaction(_)))
             };
             let is_sql_comment = |words: &&Vec<Token<'_>>| begins(words, "- -");
             return if let Some(comment) = several.iter().find(is_sql_comment) {
                 refused_statement(comment, "write // before a comment, not --")
-            } else if let Some(apart) = several.iter().find(|words| apart(words)) {
+            } else if let Some(standalone) = several.iter().find(|words| standalone(words)) {
                 refused_statement(
-                    apart,
-                    "this statement is sent on its own: run the statements one by one",
+                    standalone,
+                    "this statement must be sent on its own: run the statements one by one",
                 )
             } else if in_transaction
                 || several
                     .first()
-                    .is_some_and(|words| act(words) == TransactionEffect::Begin)
+                    .is_some_and(|words| effect(words) == TransactionEffect::Begin)
             {
-                let ends = several.iter().map(|words| act(words)).find(|act| {
-                    matches!(act, TransactionEffect::Commit | TransactionEffect::Revert)
+                let ends = several.iter().map(|words| effect(words)).find(|effect| {
+                    matches!(
+                        effect,
+                        TransactionEffect::Commit | TransactionEffect::Revert
+                    )
                 });
                 let begins = several
                     .iter()
-                    .map(|words| act(words))
-                    .find(|act| *act == TransactionEffect::Begin);
+                    .map(|words| effect(words))
+                    .find(|effect| *effect == TransactionEffect::Begin);
                 Route::Command(ends.or(begins).unwrap_or(TransactionEffect::Change))
             } else {
                 refused_statement(
@@ -245,7 +248,7 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
             };
         }
     };
-    let held = in_transaction
+    let forbidden = in_transaction
         && matches!(
             special(words),
             Some(
@@ -259,43 +262,48 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
                     | Special::Restore
             )
         );
-    if held {
-        return refused("this statement is not sent while the session holds a transaction: COMMIT or REVERT it first");
+    if forbidden {
+        return refused(
+            "this statement is not sent while the session holds a transaction: \
+             COMMIT or REVERT it first",
+        );
     }
     let route = match special(words) {
         None | Some(Special::Transactions | Special::Transaction(_)) => {
-            Ok(Route::Command(act(words)))
+            Ok(Route::Command(effect(words)))
         }
-        Some(Special::ListDomains) => nothing_after(words, 2).map(|()| Route::ListDomains),
-        Some(Special::AttachClock) => nothing_after(words, 3).map(|()| Route::AttachClock),
-        Some(Special::DetachClock) => nothing_after(words, 3).map(|()| Route::DetachClock),
+        Some(Special::ListDomains) => expect_end(words, 2).map(|()| Route::ListDomains),
+        Some(Special::AttachClock) => expect_end(words, 3).map(|()| Route::AttachClock),
+        Some(Special::DetachClock) => expect_end(words, 3).map(|()| Route::DetachClock),
         Some(Special::Use) => name(words, 1, "domain", true).map(|domain| Route::Use { domain }),
         Some(Special::Unsubscribe) => {
             name(words, 2, "subscription", true).map(|name| Route::Unsubscribe { name })
         }
-        // What is wrong with it is the server's to say, in its own words and with its own span.
+        // Leave syntax errors to the server, which has better diagnostics.
         Some(Special::Subscribe) => Ok(Route::Subscribe {
-            name: words
-                .get(2)
-                .map_or_else(String::new, canonical_name),
+            name: words.get(2).map_or_else(String::new, canonical_name),
         }),
         Some(Special::Upload) => upload(words),
-        Some(Special::Backup) => path_after(words, "TO", "the file that the archive goes to")
+        Some(Special::Backup) => path_after(words, "TO", "the backup destination")
             .map(|_| Route::Command(TransactionEffect::Backup)),
-        Some(Special::DescribeBackup) => Err(refused_statement(words, "this client does not support DESCRIBE BACKUP; check the archive with RESTORE ... DRY RUN")),
+        Some(Special::DescribeBackup) => Err(refused_statement(
+            words,
+            "this client does not support DESCRIBE BACKUP; \
+             check the archive with RESTORE ... DRY RUN",
+        )),
         Some(Special::Restore) => restore(words),
     };
     route.unwrap_or_else(|refusal| refusal)
 }
 
-/// The file that the archive of a BACKUP goes to.
+/// Returns the destination path of a BACKUP.
 pub(crate) fn backup_file(query: &str) -> Option<String> {
     let all = statements(query);
     path_after(all.first()?, "TO", "").ok()
 }
 
-/// The path that follows a keyword, or the refusal of what is there instead.
-fn path_after(words: &[Token<'_>], keyword: &str, what: &str) -> Result<String, Route> {
+/// Parses the quoted path after `keyword`.
+fn path_after(words: &[Token<'_>], keyword: &str, label: &str) -> Result<String, Route> {
     let end = words.last().map_or(0, Token::end);
     let at = words.iter().rposition(|word| word.is(keyword));
     let after = at.and_then(|at| words.get(at.saturating_add(1)));
@@ -304,12 +312,12 @@ fn path_after(words: &[Token<'_>], keyword: &str, what: &str) -> Result<String, 
             Ok(path.to_owned())
         }
         Some((word, _)) => Err(refused_at(
-            format!("{what} is a path in quotes, as in {keyword} '/tmp/archive'"),
+            format!("{label} must be a quoted path, as in {keyword} '/tmp/archive'"),
             word.start,
             word.end(),
         )),
         None => Err(refused_at(
-            format!("{what} is missing: {keyword} '<path>'"),
+            format!("{label} is missing: {keyword} '<path>'"),
             end,
             end,
         )),
@@ -320,16 +328,16 @@ fn path_after(words: &[Token<'_>], keyword: &str, what: &str) -> Result<String, 
 fn upload(words: &[Token<'_>]) -> Result<Route, Route> {
     let resource = name(words, 2, "resource", false)?;
     let directory = path_after(words, "VERSION", "the directory to upload")?;
-    nothing_after(words, 5)?;
+    expect_end(words, 5)?;
     Ok(Route::Upload {
         resource,
         directory,
     })
 }
 
-/// RESTORE … FROM 'file' …: in capitals, with single spaces, and without the clause that says what happens anyway (RP-1).
+/// Normalizes a RESTORE: uppercase keywords, single spaces and no default clause (RP-1).
 fn restore(words: &[Token<'_>]) -> Result<Route, Route> {
-    let file = path_after(words, "FROM", "the file of the archive")?;
+    let file = path_after(words, "FROM", "the archive file")?;
     let default = ["ON", "EXISTING", "USER", "FAIL"];
     let is_default = |words: &[Token<'_>]| {
         words
@@ -337,35 +345,35 @@ fn restore(words: &[Token<'_>]) -> Result<Route, Route> {
             .zip(default)
             .all(|(word, keyword)| word.is(keyword))
     };
-    let left_out = words.windows(default.len()).position(is_default);
-    let left_out = left_out.map_or(0..0, |at| at..at.saturating_add(default.len()));
-    let mut said: Vec<String> = Vec::new();
-    let mut before = "";
+    let omitted = words.windows(default.len()).position(is_default);
+    let omitted = omitted.map_or(0..0, |at| at..at.saturating_add(default.len()));
+    let mut normalized: Vec<String> = Vec::new();
+    let mut previous = "";
     for (_, word) in words
         .iter()
         .enumerate()
-        .filter(|(at, _)| !left_out.contains(at))
+        .filter(|(at, _)| !omitted.contains(at))
     {
         let is_name = ["DOMAIN", "AS"]
             .iter()
-            .any(|keyword| keyword.eq_ignore_ascii_case(before));
-        let kept = is_name || word.contents().is_some();
-        said.push(if is_name {
+            .any(|keyword| keyword.eq_ignore_ascii_case(previous));
+        let verbatim = is_name || word.contents().is_some();
+        normalized.push(if is_name {
             canonical_name(word)
-        } else if kept {
+        } else if verbatim {
             word.text.to_owned()
         } else {
             word.text.to_uppercase()
         });
-        before = if kept { "" } else { word.text };
+        previous = if verbatim { "" } else { word.text };
     }
     Ok(Route::Restore {
-        statement: format!("{};", said.join(" ")),
+        statement: format!("{};", normalized.join(" ")),
         file,
     })
 }
 
-/// One statement of a script, without its semicolon: bytes of the text.
+/// The byte range of a statement in a script, excluding its semicolon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Statement {
     pub start: usize,
@@ -376,7 +384,7 @@ pub struct Statement {
 
 /// Classifies a statement by its head alone: later words may be names.
 fn classify(words: &[Token<'_>]) -> &'static str {
-    if let Some((keywords, _)) = listed(words) {
+    if let Some((keywords, _)) = find_special(words) {
         return keywords;
     }
     let verb_len = if begins(words, "CREATE IF NOT EXISTS") {
@@ -392,7 +400,7 @@ fn classify(words: &[Token<'_>]) -> &'static str {
             .iter()
             .any(|kind| begins(after_labels.unwrap_or(object), kind))
     };
-    if act(words) == TransactionEffect::Read {
+    if effect(words) == TransactionEffect::Read {
         "READ"
     } else if head_is(&["START", "STOP"]) || object_is(&["DOMAIN", "PACED", "UNPACED"]) {
         "DOMAIN"
@@ -416,7 +424,6 @@ pub fn split(script: &str) -> Vec<Statement> {
     statements(script).iter().map(located).collect()
 }
 
-/// Whether a text is one statement.
 pub(crate) fn is_one_statement(query: &str) -> bool {
     statements(query).len() == 1
 }
@@ -447,7 +454,7 @@ mod tests {
 
     // rule: L-2
     #[test]
-    fn recognises_the_statements_that_are_requests_of_their_own() {
+    fn routes_special_statements() {
         assert_eq!(route("use  d ;", false), Route::Use { domain: "d".into() });
         assert_eq!(route("USE d", false), Route::Use { domain: "d".into() });
         assert_eq!(
@@ -484,7 +491,7 @@ mod tests {
 
     // rule: L-2
     #[test]
-    fn refuses_several_statements_and_none() {
+    fn refuses_empty_and_multi_statement_queries() {
         for query in [
             "",
             " ;; // x",
@@ -498,7 +505,7 @@ mod tests {
 
     // rule: L-3, X-2
     #[test]
-    fn a_transaction_takes_several_statements_and_refuses_what_is_not_of_it() {
+    fn routes_statements_in_transaction() {
         assert_eq!(
             route("DROP RELAY a; DROP RELAY b;", true),
             Route::Command(TransactionEffect::Change)
@@ -554,7 +561,7 @@ mod tests {
 
     // rule: L-2
     #[test]
-    fn a_refusal_points_at_what_is_wrong() {
+    fn refusal_spans() {
         assert_eq!(span("USE;"), (3, 3));
         assert_eq!(span("USE 'a';"), (4, 7));
         assert_eq!(span("DELETE SUBSCRIPTION a b c;"), (22, 25));
@@ -564,7 +571,7 @@ mod tests {
 
     // rule: L-2
     #[test]
-    fn strings_have_three_forms_and_nothing_in_them_is_escaped() {
+    fn string_quoting_without_escapes() {
         for (text, read) in [
             ("'a;b' x", Some("a;b")),
             ("'a''b'", Some("a")),
@@ -598,7 +605,7 @@ mod tests {
 
     // rule: L-2, RP-1
     #[test]
-    fn a_restore_is_sent_as_one_line_that_is_the_same_however_it_was_written() {
+    fn normalizes_restore() {
         for (query, sent) in [
             (
                 "restore  cluster\nfrom '/tmp/a b' // x\n on existing user fail dry run",
@@ -622,7 +629,7 @@ mod tests {
 
     // rule: L-2
     #[test]
-    fn an_archive_needs_a_path_and_the_refusal_points_at_its_place() {
+    fn archive_statements_require_a_path() {
         assert_eq!(
             route("UPLOAD RESOURCE r VERSION '/tmp/x';", false),
             Route::Upload {
@@ -641,8 +648,10 @@ mod tests {
     }
 
     #[test]
-    fn a_script_is_split_and_says_of_what_kind_each_statement_is() {
-        let script = "// the shop;\nCREATE UNPACED DOMAIN shop; USE shop;\nCREATE SCHEMA s (a I64) ;; begin; START;";
+    fn splits_and_classifies_script() {
+        let script =
+            "// the shop;\nCREATE UNPACED DOMAIN shop; USE shop;\nCREATE SCHEMA s (a I64) \
+                      ;; begin; START;";
         let parts = split(script);
         let texts: Vec<(&str, &str)> = parts
             .iter()
@@ -663,7 +672,7 @@ mod tests {
     proptest! {
         // rule: L-2
         #[test]
-        fn any_text_is_routed_and_spans_lie_in_it(query in "(USE|LIST|DOMAINS|DELETE SUBSCRIPTION|[ ;'/\\né世a])*") {
+        fn spans_are_valid(query in "(USE|LIST|DOMAINS|DELETE SUBSCRIPTION|[ ;'/\\né世a])*") {
             if let Route::Refused { diagnostics, .. } = route(&query, false) {
                 for diagnostic in diagnostics {
                     let span = diagnostic.span.unwrap();

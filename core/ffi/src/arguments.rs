@@ -1,6 +1,4 @@
-//! How a function of the C interface is written: [`export`], and the types that its parameters can have.
-//!
-//! Owns the rules about pointers, lengths and text, and keeping panics inside. Knows nothing of what the arguments mean.
+//! The [`export`] macro, which validates C arguments and catches panics at the boundary.
 
 use std::any::Any;
 use std::ffi::c_void;
@@ -14,92 +12,103 @@ use nervix_engine::{Error, ErrorKind};
 
 use crate::errors::ErrorObject;
 
-pub(crate) type Outcome<T = ()> = Result<T, Error>;
+pub(crate) type FfiResult<T = ()> = Result<T, Error>;
 
-/// Runs an entry that can fail; a panic is a PROTOCOL error like any defect.
-pub(crate) fn guarded(entry: impl FnOnce() -> Outcome) -> *mut ErrorObject {
-    let result =
-        catch_unwind(AssertUnwindSafe(entry)).unwrap_or_else(|panic| Err(defect(panic.as_ref())));
+/// Runs a fallible entry point, converting a panic to a PROTOCOL error.
+pub(crate) fn run_fallible(entry: impl FnOnce() -> FfiResult) -> *mut ErrorObject {
+    let result = catch_unwind(AssertUnwindSafe(entry))
+        .unwrap_or_else(|panic| Err(panic_error(panic.as_ref())));
     match result {
         Ok(()) => null_mut(),
-        Err(error) if error.kind == ErrorKind::GoesOn => null_mut(),
+        Err(error) if error.kind == ErrorKind::Pending => null_mut(),
         Err(error) => Box::into_raw(Box::new(ErrorObject::new(error))),
     }
 }
 
-/// Runs an entry that cannot fail. What it cannot answer, for NULL or a panic, is nothing: 0, false or NULL.
-pub(crate) fn contained<T: Default>(entry: impl FnOnce() -> Outcome<T>) -> T {
+/// Runs an infallible entry point. Returns 0, false or NULL on a NULL argument or a panic.
+pub(crate) fn run_infallible<T: Default>(entry: impl FnOnce() -> FfiResult<T>) -> T {
     let result = catch_unwind(AssertUnwindSafe(entry));
     result.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-fn defect(panic: &(dyn Any + Send)) -> Error {
-    let what = panic.downcast_ref::<&str>().copied();
-    let what = what
+fn panic_error(panic: &(dyn Any + Send)) -> Error {
+    let message = panic.downcast_ref::<&str>().copied();
+    let message = message
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("no message");
-    let line: String = what
+    let line: String = message
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect();
     Error::new(
         ErrorKind::Protocol,
-        format!("the library failed, which is a defect of it: {line}"),
+        format!("internal error (this is a bug in the library): {line}"),
     )
 }
 
-pub(crate) fn invalid(why: impl Into<String>) -> Error {
-    Error::new(ErrorKind::InvalidArgument, why)
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidArgument, message)
 }
 
-/// Refuses to block a thread that drives an async runtime: the runtime could wait for itself (B-5).
-pub(crate) fn may_block() -> Outcome {
+/// Fails on a thread that drives an async runtime, where blocking could deadlock (B-5).
+pub(crate) fn check_can_block() -> FfiResult {
     match tokio::runtime::Handle::try_current() {
-        Ok(_) => Err(invalid("this thread drives an async runtime, which a blocking call would stall: call from another thread")),
+        Ok(_) => Err(invalid(
+            "this thread drives an async runtime, which a blocking call would stall: \
+            call from another thread",
+        )),
         Err(_) => Ok(()),
     }
 }
 
-/// Functions of the C interface. The types of the parameters read what the host passes. A pair of names is a pointer and its
-/// length. A function that returns an `Outcome` returns an nx_error. The others answer 0, false or nothing when an object that
-/// they need is NULL.
+/// Defines C functions whose arguments are converted by [`Parameter`], or by [`Buffer`] for a
+/// `(pointer, length)` pair. An `FfiResult` is returned as an `nx_error`. Other functions return
+/// their default value if a required argument is NULL.
 macro_rules! export {
-    ($($(#[$about:meta])* fn $name:ident($($parameter:tt: $type:ty),* $(,)?) $(-> $result:ident)? $body:block)*) => {$(
-        $crate::arguments::export!(@ [$(#[$about])* $name] [$($result)?] $body [] [] $($parameter: $type,)*);
+    ($($(#[$attr:meta])* fn $name:ident($($parameter:tt: $type:ty),* $(,)?)
+        $(-> $result:ident)? $body:block)*) => {$(
+        $crate::arguments::export!(@ [$(#[$attr])* $name] [$($result)?] $body [] []
+            $($parameter: $type,)*);
     )*};
-    // One parameter after the other becomes those of the C function, and what reads them.
-    (@ $name:tt $result:tt $body:block [$($c:tt)*] [$($read:tt)*] ($pointer:ident, $len:ident): $type:ty, $($rest:tt)*) => {
+    // Accumulate the C parameters and their conversions, one parameter at a time.
+    (@ $name:tt $result:tt $body:block [$($c:tt)*] [$($read:tt)*]
+        ($pointer:ident, $len:ident): $type:ty, $($rest:tt)*) => {
         $crate::arguments::export!(@ $name $result $body
-            [$($c)* $pointer: <$type as $crate::arguments::Buffer>::Pointer, $len: <$type as $crate::arguments::Buffer>::Length,]
-            [$($read)* $pointer = <$type as $crate::arguments::Buffer>::read(stringify!($pointer), $pointer, $len),]
+            [$($c)* $pointer: <$type as $crate::arguments::Buffer>::Pointer,
+                $len: <$type as $crate::arguments::Buffer>::Length,]
+            [$($read)* $pointer =
+                <$type as $crate::arguments::Buffer>::read(stringify!($pointer), $pointer, $len),]
             $($rest)*);
     };
-    (@ $name:tt $result:tt $body:block [$($c:tt)*] [$($read:tt)*] $parameter:ident: $type:ty, $($rest:tt)*) => {
+    (@ $name:tt $result:tt $body:block [$($c:tt)*] [$($read:tt)*]
+        $parameter:ident: $type:ty, $($rest:tt)*) => {
         $crate::arguments::export!(@ $name $result $body
             [$($c)* $parameter: <$type as $crate::arguments::Parameter>::Raw,]
-            [$($read)* $parameter = <$type as $crate::arguments::Parameter>::read(stringify!($parameter), $parameter),]
+            [$($read)* $parameter =
+                <$type as $crate::arguments::Parameter>::read(stringify!($parameter), $parameter),]
             $($rest)*);
     };
-    (@ $name:tt [Outcome] $body:block $c:tt $read:tt) => {
-        $crate::arguments::export!(@ $name (*mut $crate::errors::ErrorObject) guarded $body $c $read);
+    (@ $name:tt [FfiResult] $body:block $c:tt $read:tt) => {
+        $crate::arguments::export!(@ $name (*mut $crate::errors::ErrorObject)
+            run_fallible $body $c $read);
     };
     (@ $name:tt [] $body:block $c:tt $read:tt) => {
-        $crate::arguments::export!(@ $name (()) contained { Ok((|| $body)()) } $c $read);
+        $crate::arguments::export!(@ $name (()) run_infallible { Ok((|| $body)()) } $c $read);
     };
     (@ $name:tt [$result:ident] $body:block $c:tt $read:tt) => {
-        $crate::arguments::export!(@ $name ($result) contained { Ok((|| $body)()) } $c $read);
+        $crate::arguments::export!(@ $name ($result) run_infallible { Ok((|| $body)()) } $c $read);
     };
-    (@ [$(#[$about:meta])* $name:ident] ($result:ty) $run:ident $body:block
+    (@ [$(#[$attr:meta])* $name:ident] ($result:ty) $run:ident $body:block
         [$($c:tt)*] [$($parameter:ident = $read:expr,)*]) => {
-        $(#[$about])*
+        $(#[$attr])*
         /// # Safety
-        /// As the header says.
+        /// The arguments must meet the contract in the C header.
         #[no_mangle]
         // A body may return early.
         #[allow(clippy::redundant_closure_call)]
         pub unsafe extern "C" fn $name($($c)*) -> $result {
             $crate::arguments::$run(|| {
-                // SAFETY: the host passes what the header asks for.
+                // SAFETY: the host upholds the contract in the C header.
                 $(let $parameter = unsafe { $read };)*
                 $(let $parameter = $parameter?;)*
                 $body
@@ -108,8 +117,8 @@ macro_rules! export {
     };
 }
 
-/// The function that frees an object. NULL is nothing to free.
-macro_rules! freed {
+/// Defines a free function that accepts NULL.
+macro_rules! export_free {
     ($name:ident, $object:ty) => {
         $crate::arguments::export! {
             fn $name(object: Box<$object>) { drop(object) }
@@ -117,11 +126,11 @@ macro_rules! freed {
     };
 }
 
-/// The functions that add and drop a reference to an object.
-macro_rules! counted {
+/// Defines the retain and release functions of a reference-counted object.
+macro_rules! export_refcount {
     ($retain:ident, $release:ident, $object:ty) => {
         /// # Safety
-        /// As the header says.
+        /// The arguments must meet the contract in the C header.
         #[no_mangle]
         pub unsafe extern "C" fn $retain(object: *mut $object) -> *mut $object {
             if !object.is_null() {
@@ -137,26 +146,32 @@ macro_rules! counted {
     };
 }
 
-pub(crate) use {counted, export, freed};
+pub(crate) use {export, export_free, export_refcount};
 
-/// A type that one parameter can have.
+/// A type that is converted from one C argument.
 pub(crate) trait Parameter: Sized {
     /// The type in the C function.
     type Raw;
 
     /// # Safety
-    /// The host passes what the header asks for: an object of this library that it has not freed, a place that can be written to.
-    unsafe fn read(name: &'static str, raw: Self::Raw) -> Outcome<Self>;
+    /// A non-null pointer must be a live object of this library or, for an out-parameter, valid for
+    /// writes.
+    unsafe fn read(name: &'static str, raw: Self::Raw) -> FfiResult<Self>;
 }
 
-/// A type of a pointer and a length together.
+/// A type that is converted from a pointer and a length.
 pub(crate) trait Buffer: Sized {
     type Pointer;
     type Length;
 
     /// # Safety
-    /// As [`Parameter::read`]; a buffer has the length that comes with it, and is only used by this call.
-    unsafe fn read(name: &'static str, pointer: Self::Pointer, len: Self::Length) -> Outcome<Self>;
+    /// See [`Parameter::read`]. The buffer must have the stated length, and must not be used
+    /// elsewhere during the call.
+    unsafe fn read(
+        name: &'static str,
+        pointer: Self::Pointer,
+        len: Self::Length,
+    ) -> FfiResult<Self>;
 }
 
 fn null(name: &str) -> Error {
@@ -164,11 +179,9 @@ fn null(name: &str) -> Error {
     invalid(format!("{name} is NULL"))
 }
 
-fn nowhere(name: &str) -> Error {
+fn null_output(name: &str) -> Error {
     let name = name.trim_start_matches("r#");
-    invalid(format!(
-        "{name} is NULL: the call has nowhere to write its result"
-    ))
+    invalid(format!("{name} is NULL: pass a pointer for the result"))
 }
 
 macro_rules! values {
@@ -176,7 +189,7 @@ macro_rules! values {
         impl Parameter for $type {
             type Raw = Self;
 
-            unsafe fn read(_: &'static str, raw: Self) -> Outcome<Self> {
+            unsafe fn read(_: &'static str, raw: Self) -> FfiResult<Self> {
                 Ok(raw)
             }
         }
@@ -185,22 +198,22 @@ macro_rules! values {
 
 values!(bool, i32, i64, u16, u32, u64, usize);
 
-/// An object that must be there.
+/// A required object.
 impl<T> Parameter for &T {
     type Raw = *const T;
 
-    unsafe fn read(name: &'static str, raw: *const T) -> Outcome<Self> {
-        // SAFETY: the caller's promise.
+    unsafe fn read(name: &'static str, raw: *const T) -> FfiResult<Self> {
+        // SAFETY: guaranteed by the caller.
         unsafe { raw.as_ref() }.ok_or_else(|| null(name))
     }
 }
 
-/// An object that no other call uses.
+/// An exclusively borrowed object.
 impl<T> Parameter for &mut T {
     type Raw = *mut T;
 
-    unsafe fn read(name: &'static str, raw: *mut T) -> Outcome<Self> {
-        // SAFETY: the caller's promise.
+    unsafe fn read(name: &'static str, raw: *mut T) -> FfiResult<Self> {
+        // SAFETY: guaranteed by the caller.
         unsafe { raw.as_mut() }.ok_or_else(|| null(name))
     }
 }
@@ -208,45 +221,45 @@ impl<T> Parameter for &mut T {
 impl<T> Parameter for Option<&T> {
     type Raw = *const T;
 
-    unsafe fn read(_: &'static str, raw: *const T) -> Outcome<Self> {
-        // SAFETY: the caller's promise.
+    unsafe fn read(_: &'static str, raw: *const T) -> FfiResult<Self> {
+        // SAFETY: guaranteed by the caller.
         Ok(unsafe { raw.as_ref() })
     }
 }
 
-/// An object that the host gives up.
+/// Takes ownership of the host's object.
 impl<T> Parameter for Box<T> {
     type Raw = *mut T;
 
-    unsafe fn read(name: &'static str, raw: *mut T) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, raw: *mut T) -> FfiResult<Self> {
         let raw = NonNull::new(raw).ok_or_else(|| null(name))?;
-        // SAFETY: the caller's promise; such objects were made by `Out::give`.
+        // SAFETY: guaranteed by the caller; the pointer came from `Out::give`.
         Ok(unsafe { Self::from_raw(raw.as_ptr()) })
     }
 }
 
-/// A reference that the host gives up.
+/// Takes over the host's reference.
 impl<T> Parameter for Arc<T> {
     type Raw = *mut T;
 
-    unsafe fn read(name: &'static str, raw: *mut T) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, raw: *mut T) -> FfiResult<Self> {
         let raw = NonNull::new(raw).ok_or_else(|| null(name))?;
-        // SAFETY: the caller's promise; such objects were made by `Out::share`.
+        // SAFETY: guaranteed by the caller; the pointer came from `Out::share`.
         Ok(unsafe { Self::from_raw(raw.as_ptr()) })
     }
 }
 
-/// An object that the host keeps. The call gets a reference of its own.
+/// A new reference to an object that the host still owns.
 pub(crate) struct Shared<T>(pub(crate) Arc<T>);
 
 impl<T> Parameter for Shared<T> {
     type Raw = *const T;
 
-    unsafe fn read(name: &'static str, raw: *const T) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, raw: *const T) -> FfiResult<Self> {
         if raw.is_null() {
             return Err(null(name));
         }
-        // SAFETY: the caller's promise; such objects were made by `Out::share`.
+        // SAFETY: guaranteed by the caller; the pointer came from `Out::share`.
         unsafe {
             Arc::increment_strong_count(raw);
             Ok(Self(Arc::from_raw(raw)))
@@ -254,73 +267,73 @@ impl<T> Parameter for Shared<T> {
     }
 }
 
-/// A pointer that the call reads itself.
+/// An unchecked pointer.
 impl<T> Parameter for *mut T {
     type Raw = Self;
 
-    unsafe fn read(_: &'static str, raw: Self) -> Outcome<Self> {
+    unsafe fn read(_: &'static str, raw: Self) -> FfiResult<Self> {
         Ok(raw)
     }
 }
 
-/// A number that may be absent.
+/// An optional number.
 impl Parameter for Option<u64> {
     type Raw = *const u64;
 
-    unsafe fn read(_: &'static str, raw: *const u64) -> Outcome<Self> {
-        // SAFETY: the caller's promise; a host's pointer need not be aligned for us.
+    unsafe fn read(_: &'static str, raw: *const u64) -> FfiResult<Self> {
+        // SAFETY: guaranteed by the caller. The pointer may be unaligned.
         Ok((!raw.is_null()).then(|| unsafe { raw.read_unaligned() }))
     }
 }
 
-/// What can end the call before it is done. A call that has it may wait.
+/// An optional cancel token, which marks the function as blocking.
 impl Parameter for Option<Cancel> {
     type Raw = *const Cancel;
 
-    unsafe fn read(_: &'static str, raw: *const Cancel) -> Outcome<Self> {
-        may_block()?;
-        // SAFETY: the caller's promise. The token is held for as long as the call needs it.
+    unsafe fn read(_: &'static str, raw: *const Cancel) -> FfiResult<Self> {
+        check_can_block()?;
+        // SAFETY: guaranteed by the caller. The clone keeps the token alive during the call.
         Ok(unsafe { raw.as_ref() }.cloned())
     }
 }
 
-/// A parameter whose failure the call itself looks at.
-impl<T: Parameter> Parameter for Outcome<T> {
+/// Lets the function body handle a failed conversion.
+impl<T: Parameter> Parameter for FfiResult<T> {
     type Raw = T::Raw;
 
-    unsafe fn read(name: &'static str, raw: T::Raw) -> Outcome<Self> {
-        // SAFETY: the caller's promise.
+    unsafe fn read(name: &'static str, raw: T::Raw) -> FfiResult<Self> {
+        // SAFETY: guaranteed by the caller.
         Ok(unsafe { T::read(name, raw) })
     }
 }
 
-/// A place that a call writes to when it succeeds.
+/// A required out-parameter, written on success.
 pub(crate) struct Out<T>(NonNull<T>);
 
 impl<T> Parameter for Out<T> {
     type Raw = *mut T;
 
-    unsafe fn read(name: &'static str, raw: *mut T) -> Outcome<Self> {
-        NonNull::new(raw).map(Self).ok_or_else(|| nowhere(name))
+    unsafe fn read(name: &'static str, raw: *mut T) -> FfiResult<Self> {
+        NonNull::new(raw).map(Self).ok_or_else(|| null_output(name))
     }
 }
 
 impl<T> Out<T> {
-    pub(crate) fn put(self, value: T) -> Outcome {
-        // SAFETY: the host promised that the place can be written to; it need not be aligned for us.
+    pub(crate) fn put(self, value: T) -> FfiResult {
+        // SAFETY: the host guarantees that the pointer is writable. It may be unaligned.
         unsafe { self.0.as_ptr().write_unaligned(value) }
         Ok(())
     }
 }
 
 impl<T> Out<*mut T> {
-    /// Hands an object to the host, which frees it.
-    pub(crate) fn give(self, object: T) -> Outcome {
+    /// Transfers ownership of `object` to the host.
+    pub(crate) fn give(self, object: T) -> FfiResult {
         self.put(Box::into_raw(Box::new(object)))
     }
 
     /// Hands a reference to the host, or NULL.
-    pub(crate) fn share(self, object: impl Into<Option<Arc<T>>>) -> Outcome {
+    pub(crate) fn share(self, object: impl Into<Option<Arc<T>>>) -> FfiResult {
         let object = object
             .into()
             .map_or(null_mut(), |object| Arc::into_raw(object).cast_mut());
@@ -328,53 +341,61 @@ impl<T> Out<*mut T> {
     }
 }
 
-/// A place that the host may leave out.
+/// An optional out-parameter.
 pub(crate) struct MaybeOut<T>(Option<Out<T>>);
 
 impl<T> Parameter for MaybeOut<T> {
     type Raw = *mut T;
 
-    unsafe fn read(_: &'static str, raw: *mut T) -> Outcome<Self> {
+    unsafe fn read(_: &'static str, raw: *mut T) -> FfiResult<Self> {
         Ok(Self(NonNull::new(raw).map(Out)))
     }
 }
 
 impl<T> MaybeOut<T> {
     pub(crate) fn put(self, value: T) {
-        let _ = self.0.map(|place| place.put(value));
+        let _ = self.0.map(|slot| slot.put(value));
     }
 }
 
-/// A place for bytes that the host borrows. They live as long as the object that the call reads.
+/// Out-parameters for bytes that the host borrows from an object.
 pub(crate) struct OutBytes(Out<*const u8>, Out<usize>);
 
 impl Buffer for OutBytes {
     type Pointer = *mut *const u8;
     type Length = *mut usize;
 
-    unsafe fn read(name: &'static str, pointer: *mut *const u8, len: *mut usize) -> Outcome<Self> {
-        let len = NonNull::new(len).ok_or_else(|| nowhere(&format!("{name}_len")));
-        // SAFETY: the caller's promise.
+    unsafe fn read(
+        name: &'static str,
+        pointer: *mut *const u8,
+        len: *mut usize,
+    ) -> FfiResult<Self> {
+        let len = NonNull::new(len).ok_or_else(|| null_output(&format!("{name}_len")));
+        // SAFETY: guaranteed by the caller.
         Ok(Self(unsafe { Parameter::read(name, pointer) }?, Out(len?)))
     }
 }
 
 impl OutBytes {
-    pub(crate) fn put(self, value: &(impl AsRef<[u8]> + ?Sized)) -> Outcome {
+    pub(crate) fn put(self, value: &(impl AsRef<[u8]> + ?Sized)) -> FfiResult {
         self.0.put(value.as_ref().as_ptr())?;
         self.1.put(value.as_ref().len())
     }
 }
 
-/// As [`OutBytes`], but the host may leave out either.
+/// Like [`OutBytes`], but either pointer may be NULL.
 pub(crate) struct MaybeOutBytes(MaybeOut<*const u8>, MaybeOut<usize>);
 
 impl Buffer for MaybeOutBytes {
     type Pointer = *mut *const u8;
     type Length = *mut usize;
 
-    unsafe fn read(name: &'static str, pointer: *mut *const u8, len: *mut usize) -> Outcome<Self> {
-        // SAFETY: the caller's promise.
+    unsafe fn read(
+        name: &'static str,
+        pointer: *mut *const u8,
+        len: *mut usize,
+    ) -> FfiResult<Self> {
+        // SAFETY: guaranteed by the caller.
         unsafe {
             Ok(Self(
                 Parameter::read(name, pointer)?,
@@ -391,15 +412,19 @@ impl MaybeOutBytes {
     }
 }
 
-/// As [`MaybeOutBytes`], and empty until something is put: also when the object is NULL.
+/// Like [`MaybeOutBytes`], but initialised to empty, even if the object is NULL.
 pub(crate) struct Text(MaybeOutBytes);
 
 impl Buffer for Text {
     type Pointer = *mut *const u8;
     type Length = *mut usize;
 
-    unsafe fn read(name: &'static str, pointer: *mut *const u8, len: *mut usize) -> Outcome<Self> {
-        // SAFETY: the caller's promise.
+    unsafe fn read(
+        name: &'static str,
+        pointer: *mut *const u8,
+        len: *mut usize,
+    ) -> FfiResult<Self> {
+        // SAFETY: guaranteed by the caller.
         unsafe {
             <MaybeOutBytes as Buffer>::read(name, pointer, len)?.put("");
             Ok(Self(Buffer::read(name, pointer, len)?))
@@ -413,12 +438,12 @@ impl Text {
     }
 }
 
-/// Bytes, or None when they are absent: NULL without a length.
+/// Optional bytes. NULL with length 0 is `None`.
 impl Buffer for Option<&[u8]> {
     type Pointer = *const u8;
     type Length = usize;
 
-    unsafe fn read(name: &'static str, pointer: *const u8, len: usize) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, pointer: *const u8, len: usize) -> FfiResult<Self> {
         if pointer.is_null() {
             return match len {
                 0 => Ok(None),
@@ -427,33 +452,31 @@ impl Buffer for Option<&[u8]> {
                 ))),
             };
         }
-        bounded(name, len)?;
-        // SAFETY: the caller's promise, and the length is one that a buffer can have.
+        check_length(name, len)?;
+        // SAFETY: guaranteed by the caller, and the length was checked above.
         Ok(Some(unsafe { std::slice::from_raw_parts(pointer, len) }))
     }
 }
 
-fn bounded(name: &str, len: usize) -> Outcome {
+fn check_length(name: &str, len: usize) -> FfiResult {
     match isize::try_from(len) {
         Ok(_) => Ok(()),
-        Err(_) => Err(invalid(format!(
-            "{name} has the length {len}, which no buffer has"
-        ))),
+        Err(_) => Err(invalid(format!("{name} has an impossible length of {len}"))),
     }
 }
 
-/// Several objects.
+/// An array of object pointers.
 impl<'a, T> Buffer for Vec<&'a T> {
     type Pointer = *const *const T;
     type Length = usize;
 
-    unsafe fn read(name: &'static str, pointer: *const *const T, len: usize) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, pointer: *const *const T, len: usize) -> FfiResult<Self> {
         let bytes = len.saturating_mul(size_of::<*const T>());
-        // SAFETY: the caller's promise.
-        let places: &[u8] = unsafe { Buffer::read(name, pointer.cast(), bytes) }?;
-        let (places, _) = places.as_chunks();
-        let objects = places.iter().map(|place| {
-            let object = usize::from_ne_bytes(*place) as *const T;
+        // SAFETY: guaranteed by the caller.
+        let pointers: &[u8] = unsafe { Buffer::read(name, pointer.cast(), bytes) }?;
+        let (pointers, _) = pointers.as_chunks();
+        let objects = pointers.iter().map(|slot| {
+            let object = usize::from_ne_bytes(*slot) as *const T;
             // SAFETY: the host's objects live as long as the call.
             unsafe { object.as_ref::<'a>() }.ok_or_else(|| invalid(format!("{name} holds NULL")))
         });
@@ -461,16 +484,17 @@ impl<'a, T> Buffer for Vec<&'a T> {
     }
 }
 
-/// The pointers and lengths of one kind of buffer, read by way of another.
+/// Implements [`Buffer`] for a type in terms of another implementation.
 macro_rules! buffers {
-    ($($(#[$about:meta])* $type:ty, $pointer:ty: |$name:ident, $value:ident: $inner:ty| $read:expr;)*) => {$(
-        $(#[$about])*
+    ($($(#[$attr:meta])* $type:ty, $pointer:ty:
+        |$name:ident, $value:ident: $inner:ty| $read:expr;)*) => {$(
+        $(#[$attr])*
         impl Buffer for $type {
             type Pointer = $pointer;
             type Length = usize;
 
-            unsafe fn read($name: &'static str, pointer: $pointer, len: usize) -> Outcome<Self> {
-                // SAFETY: the caller's promise.
+            unsafe fn read($name: &'static str, pointer: $pointer, len: usize) -> FfiResult<Self> {
+                // SAFETY: guaranteed by the caller.
                 let $value = unsafe { <$inner as Buffer>::read($name, pointer.cast(), len) }?;
                 $read
             }
@@ -478,7 +502,7 @@ macro_rules! buffers {
     )*};
 }
 
-/// Text that must be there.
+/// A non-empty string.
 pub(crate) struct Name<'a>(pub(crate) &'a str);
 
 impl Name<'_> {
@@ -488,7 +512,7 @@ impl Name<'_> {
     }
 }
 
-/// Values of the width that the call says, at any address.
+/// Fixed-width values, possibly unaligned.
 pub(crate) struct Values<'a>(pub(crate) &'a [u8]);
 
 buffers! {
@@ -508,16 +532,16 @@ buffers! {
     };
 }
 
-/// Offsets, at any address.
+/// Offsets, possibly unaligned.
 pub(crate) struct Offsets<'a>(&'a [u8]);
 
 impl Buffer for Offsets<'_> {
     type Pointer = *const u64;
     type Length = usize;
 
-    unsafe fn read(name: &'static str, pointer: *const u64, len: usize) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, pointer: *const u64, len: usize) -> FfiResult<Self> {
         let bytes = len.saturating_mul(size_of::<u64>());
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { Buffer::read(name, pointer.cast(), bytes) }.map(Self)
     }
 }
@@ -529,25 +553,25 @@ impl<'a> Offsets<'a> {
     }
 }
 
-/// A host's buffer that the call fills, with room for `len` values of type `T`.
-pub(crate) struct Room<'a, T> {
+/// A host-allocated output buffer of `len` values.
+pub(crate) struct OutBuffer<'a, T> {
     name: &'static str,
     pub(crate) len: usize,
     bytes: Option<&'a mut [u8]>,
     of: PhantomData<T>,
 }
 
-impl<T> Buffer for Room<'_, T> {
+impl<T> Buffer for OutBuffer<'_, T> {
     type Pointer = *mut T;
     type Length = usize;
 
-    unsafe fn read(name: &'static str, pointer: *mut T, len: usize) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, pointer: *mut T, len: usize) -> FfiResult<Self> {
         let size = len.saturating_mul(size_of::<T>());
         let pointer = NonNull::new(pointer.cast::<u8>());
         if pointer.is_some() {
-            bounded(name, size)?;
+            check_length(name, size)?;
         }
-        // SAFETY: the caller's promise, and the length is one that a buffer can have; bytes have no alignment.
+        // SAFETY: guaranteed by the caller. The length was checked, and bytes need no alignment.
         let bytes = pointer
             .map(|pointer| unsafe { std::slice::from_raw_parts_mut(pointer.as_ptr(), size) });
         Ok(Self {
@@ -559,40 +583,40 @@ impl<T> Buffer for Room<'_, T> {
     }
 }
 
-impl<'a, T> Room<'a, T> {
+impl<'a, T> OutBuffer<'a, T> {
     pub(crate) fn is_null(&self) -> bool {
         self.bytes.is_none()
     }
 
-    /// The buffer, which must have room for exactly what the call writes: `wanted` values, or None for more than there can be.
+    /// Returns the buffer if it holds exactly `expected` values. `None` means the size overflowed.
     pub(crate) fn exactly(
         self,
-        wanted: impl Into<Option<usize>>,
-        whose: &str,
-    ) -> Outcome<&'a mut [u8]> {
-        match wanted.into() {
-            Some(wanted) if wanted == self.len => self.bytes(),
-            Some(wanted) => {
+        expected: impl Into<Option<usize>>,
+        subject: &str,
+    ) -> FfiResult<&'a mut [u8]> {
+        match expected.into() {
+            Some(expected) if expected == self.len => self.bytes(),
+            Some(expected) => {
                 let (name, len) = (self.name, self.len);
                 Err(invalid(format!(
-                    "{name}_len is {len}, and {whose} needs {wanted}"
+                    "{name}_len is {len}, and {subject} needs {expected}"
                 )))
             }
-            None => Err(invalid(format!("{whose} is too long"))),
+            None => Err(invalid(format!("{subject} is too long"))),
         }
     }
 
-    pub(crate) fn bytes(self) -> Outcome<&'a mut [u8]> {
+    pub(crate) fn bytes(self) -> FfiResult<&'a mut [u8]> {
         match self.bytes {
             None if self.len == 0 => Ok(&mut []),
-            bytes => bytes.ok_or_else(|| nowhere(self.name)),
+            bytes => bytes.ok_or_else(|| null_output(self.name)),
         }
     }
 }
 
-/// Writes offsets or other numbers of 8 bytes to a buffer of exactly as many.
+/// Writes 64-bit values to a buffer of matching size.
 pub(crate) fn fill(buffer: &mut [u8], values: impl Iterator<Item = u64>) {
-    for (place, value) in buffer.chunks_exact_mut(size_of::<u64>()).zip(values) {
-        place.copy_from_slice(&value.to_ne_bytes());
+    for (slot, value) in buffer.chunks_exact_mut(size_of::<u64>()).zip(values) {
+        slot.copy_from_slice(&value.to_ne_bytes());
     }
 }

@@ -1,6 +1,4 @@
-//! Batches as Arrow of any library: nxx_batch_arrow, nxx_batch_from_stream.
-//!
-//! Owns the structures of the Arrow C data and stream interfaces. Knows nothing of what is converted, or how.
+//! Import and export of batches through the Arrow C data and stream interfaces.
 
 use std::ffi::{c_char, c_int, c_void, CStr};
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -17,10 +15,10 @@ use nervix_batch::{write_text, Batch, Conversion, DataError, Options};
 use nervix_wire::types::RowSchema;
 use serde_json::json;
 
-use crate::arguments::{export, invalid, MaybeOut, Out, Outcome, Parameter, Shared};
+use crate::arguments::{export, invalid, FfiResult, MaybeOut, Out, Parameter, Shared};
 use crate::batch::refused;
 use crate::convert::give_batch;
-use crate::event::mistyped;
+use crate::event::type_error;
 use crate::text::TextObject;
 
 /// struct ArrowArrayStream. Its release callback is called when it is dropped.
@@ -34,7 +32,7 @@ pub struct ArrowArrayStream {
 }
 
 impl ArrowArrayStream {
-    /// One that was released.
+    /// Returns a stream in the released state.
     pub fn empty() -> Self {
         Self {
             get_schema: None,
@@ -45,51 +43,51 @@ impl ArrowArrayStream {
         }
     }
 
-    /// Refuses a call that failed, in the words of the stream.
-    fn done(&mut self, code: c_int) -> Outcome {
+    /// Converts a failure code to an error with the stream's own message.
+    fn check_status(&mut self, code: c_int) -> FfiResult {
         if code == 0 {
             return Ok(());
         }
         let text = self.get_last_error.map_or(std::ptr::null(), |text| {
-            // SAFETY: the host's stream is as the C stream interface says, and its last call failed.
+            // SAFETY: the stream follows the C stream interface, and its last call failed.
             unsafe { text(self) }
         });
-        let why = match text.is_null() {
+        let reason = match text.is_null() {
             true => format!("error {code}").into(),
-            // SAFETY: the text is the stream's until its next call.
+            // SAFETY: the string is valid until the next call on the stream.
             false => unsafe { CStr::from_ptr(text) }.to_string_lossy(),
         };
-        Err(invalid(format!("the stream cannot be read: {why}")))
+        Err(invalid(format!("the stream cannot be read: {reason}")))
     }
 
-    fn schema(&mut self) -> Outcome<DataType> {
+    fn schema(&mut self) -> FfiResult<DataType> {
         let mut schema = FFI_ArrowSchema::empty();
         let call = self.get_schema.ok_or_else(released)?;
-        // SAFETY: the host's stream is as the C stream interface says, and the place can be written to.
+        // SAFETY: the stream follows the C stream interface, and `schema` is writable.
         let code = unsafe { call(self, &mut schema) };
-        self.done(code)?;
+        self.check_status(code)?;
         DataType::try_from(&schema)
             .map_err(|error| invalid(format!("the schema of the stream cannot be read: {error}")))
     }
 
     /// The next array; none at the end.
-    fn next(&mut self, data_type: &DataType) -> Outcome<Option<ArrayData>> {
+    fn next(&mut self, data_type: &DataType) -> FfiResult<Option<ArrayData>> {
         let mut array = FFI_ArrowArray::empty();
         let call = self.get_next.ok_or_else(released)?;
-        // SAFETY: the host's stream is as the C stream interface says, and the place can be written to.
+        // SAFETY: the stream follows the C stream interface, and `array` is writable.
         let code = unsafe { call(self, &mut array) };
-        self.done(code)?;
+        self.check_status(code)?;
         if array.is_released() {
             return Ok(None);
         }
-        bounded(&array)?;
-        // SAFETY: the host's arrays are as the C data interface says.
+        check_lengths(&array)?;
+        // SAFETY: the host's arrays follow the C data interface.
         let array = unsafe { from_ffi_and_data_type(array, data_type.clone()) };
         let array = array.map_err(|error| invalid(format!("an array cannot be read: {error}")))?;
         Ok(Some(array))
     }
 
-    fn columns(&mut self) -> Outcome<Fields> {
+    fn columns(&mut self) -> FfiResult<Fields> {
         match self.schema()? {
             DataType::Struct(fields) => Ok(fields),
             other => Err(invalid(format!(
@@ -98,7 +96,7 @@ impl ArrowArrayStream {
         }
     }
 
-    fn chunks(&mut self, columns: &Fields) -> Outcome<Vec<ArrayData>> {
+    fn chunks(&mut self, columns: &Fields) -> FfiResult<Vec<ArrayData>> {
         let data_type = DataType::Struct(columns.clone());
         std::iter::from_fn(|| self.next(&data_type).transpose()).collect()
     }
@@ -108,7 +106,7 @@ impl ArrowArrayStream {
         &mut self,
         schema: &Arc<RowSchema>,
         options: &Options,
-    ) -> Outcome<Result<Batch, DataError>> {
+    ) -> FfiResult<Result<Batch, DataError>> {
         let columns = self.columns()?;
         Ok(match Conversion::new(schema, &columns, options) {
             Ok(conversion) => conversion.batch(&self.chunks(&columns)?),
@@ -116,7 +114,7 @@ impl ArrowArrayStream {
         })
     }
 
-    fn text(&mut self, options: &Options) -> Outcome<String> {
+    fn text(&mut self, options: &Options) -> FfiResult<String> {
         let (columns, mut text) = (self.columns()?, String::new());
         for chunk in self.chunks(&columns)? {
             write_text(&columns, &chunk, options, &mut text)
@@ -126,8 +124,8 @@ impl ArrowArrayStream {
     }
 }
 
-/// Arrow's readers trust that the structures fit together, and panic when they do not.
-fn read_foreign<T>(read: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+/// Catches the panics that arrow-rs raises for inconsistent structures.
+fn read_foreign<T>(read: impl FnOnce() -> FfiResult<T>) -> FfiResult<T> {
     catch_unwind(AssertUnwindSafe(read))
         .unwrap_or_else(|_| Err(invalid("the stream does not fit its own schema")))
 }
@@ -135,47 +133,49 @@ fn read_foreign<T>(read: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
 impl Drop for ArrowArrayStream {
     fn drop(&mut self) {
         if let Some(release) = self.release {
-            // SAFETY: a stream that was not released has to be, once.
+            // SAFETY: the callback is set, so the stream has not been released yet.
             unsafe { release(self) }
         }
     }
 }
 
 fn released() -> nervix_engine::Error {
-    invalid("the stream was released: it holds nothing any more")
+    invalid("the stream was already released")
 }
 
-/// Refuses lengths that no batch has, before buffers of such lengths are imagined.
-fn bounded(array: &FFI_ArrowArray) -> Outcome {
+/// Rejects impossible lengths before they are used to compute buffer sizes.
+fn check_lengths(array: &FFI_ArrowArray) -> FfiResult {
     for length in [array.len(), array.offset(), array.num_children()] {
         if u32::try_from(length).is_err() {
-            return Err(invalid(
-                "an array has a negative length, or one that no batch has",
-            ));
+            return Err(invalid("an array has a negative length or is too long"));
         }
     }
-    array.dictionary().map_or(Ok(()), bounded)?;
-    (0..array.num_children()).try_for_each(|index| bounded(array.child(index)))
+    array.dictionary().map_or(Ok(()), check_lengths)?;
+    (0..array.num_children()).try_for_each(|index| check_lengths(array.child(index)))
 }
 
-/// A stream that the host gives up: it finds a released one in its place, whatever comes of the call.
+/// Moves the stream out and leaves a released one behind, even if the call fails.
 impl Parameter for ArrowArrayStream {
     type Raw = *mut Self;
 
-    unsafe fn read(name: &'static str, raw: *mut Self) -> Outcome<Self> {
+    unsafe fn read(name: &'static str, raw: *mut Self) -> FfiResult<Self> {
         if raw.is_null() {
             return Err(invalid(format!("{name} is NULL")));
         }
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         Ok(unsafe { raw.replace(Self::empty()) })
     }
 }
 
 export! {
-    fn nxx_batch_arrow(batch: &Batch, schema: MaybeOut<FFI_ArrowSchema>, array: Out<FFI_ArrowArray>) -> Outcome {
+    fn nxx_batch_arrow(
+        batch: &Batch,
+        schema: MaybeOut<FFI_ArrowSchema>,
+        array: Out<FFI_ArrowArray>,
+    ) -> FfiResult {
         let rows = batch.to_arrow().map_err(refused)?;
-        let misfit = |error| mistyped(format!("the batch does not fit Arrow: {error}"));
-        schema.put(FFI_ArrowSchema::try_from(rows.data_type()).map_err(misfit)?);
+        let export_error = |error| type_error(format!("the batch does not fit Arrow: {error}"));
+        schema.put(FFI_ArrowSchema::try_from(rows.data_type()).map_err(export_error)?);
         array.put(FFI_ArrowArray::new(&rows.into_data()))
     }
 
@@ -185,7 +185,7 @@ export! {
         (options, options_len): &str,
         out: Out<*mut Batch>,
         report: Out<*mut TextObject>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let (mut stream, options) = (stream, Options::parse(options).map_err(refused)?);
         let result = read_foreign(|| stream.batch(&schema.0, &options))?;
         give_batch(result.map(|batch| (batch, json!({}))), out, report)
@@ -195,7 +195,7 @@ export! {
         stream: ArrowArrayStream,
         (options, options_len): &str,
         out: Out<*mut TextObject>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let (mut stream, options) = (stream, Options::parse(options).map_err(refused)?);
         out.give(TextObject(read_foreign(|| stream.text(&options))?))
     }

@@ -1,6 +1,4 @@
-//! Batches: nx_batch.
-//!
-//! Owns copying columns into a host's buffers. Knows nothing of streams.
+//! `nx_batch`: copies columns into host buffers.
 
 use std::ffi::c_void;
 use std::sync::Arc;
@@ -9,9 +7,10 @@ use nervix_batch::{Batch, Refusal};
 use nervix_engine::{Error, ErrorKind};
 use nervix_wire::types::RowSchema;
 
-use crate::arguments::{counted, export, fill, invalid, Out, OutBytes, Outcome, Room, Shared};
+use crate::arguments::{
+    export, export_refcount, fill, invalid, FfiResult, Out, OutBuffer, OutBytes, Shared,
+};
 
-/// What a batch refuses, as a host reads it.
 pub(crate) fn refused(refusal: Refusal) -> Error {
     match refusal {
         Refusal::Argument(why) => Error::new(ErrorKind::InvalidArgument, why),
@@ -20,20 +19,21 @@ pub(crate) fn refused(refusal: Refusal) -> Error {
     }
 }
 
-/// The host's room for the offsets and the bytes of `cells` texts, which have `total` bytes. None when it only asks for that.
-pub(crate) fn varlen_rooms<'a>(
+/// Validates the output buffers for `cells` values of `total` bytes. Returns `None` if the host
+/// only asked for the size.
+pub(crate) fn varlen_buffers<'a>(
     whose: &str,
     cells: usize,
     total: usize,
-    (offsets, data): (Room<'a, u64>, Room<'a, u8>),
+    (offsets, data): (OutBuffer<'a, u64>, OutBuffer<'a, u8>),
     data_len: Out<usize>,
-) -> Outcome<Option<(&'a mut [u8], &'a mut [u8])>> {
+) -> FfiResult<Option<(&'a mut [u8], &'a mut [u8])>> {
     if data.is_null() {
         data_len.put(total)?;
         return Ok(None);
     }
     let offsets = offsets.exactly(cells.checked_add(1), whose)?;
-    // Also for a failure that the length would help with.
+    // Written even on failure, so that the host can retry with a larger buffer.
     data_len.put(total)?;
     let capacity = data.len;
     match data.bytes()?.get_mut(..total) {
@@ -49,7 +49,7 @@ export! {
         schema: Shared<RowSchema>,
         (ipc, ipc_len): &[u8],
         out: Out<*mut Batch>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let batch = Batch::read(schema.0, ipc.to_vec().into()).map_err(refused)?;
         out.share(Arc::new(batch))
     }
@@ -58,19 +58,23 @@ export! {
         batch.rows()
     }
 
-    fn nx_batch_schema(batch: &Batch, out: Out<*mut RowSchema>) -> Outcome {
+    fn nx_batch_schema(batch: &Batch, out: Out<*mut RowSchema>) -> FfiResult {
         out.share(Arc::clone(batch.schema()))
     }
 
-    fn nx_batch_ipc(batch: &Batch, (ipc, ipc_len): OutBytes) -> Outcome {
+    fn nx_batch_ipc(batch: &Batch, (ipc, ipc_len): OutBytes) -> FfiResult {
         ipc.put(batch.stream().map_err(refused)?)
     }
 
-    fn nx_batch_cells(batch: &Batch, column: usize, level: usize, cells: Out<usize>) -> Outcome {
+    fn nx_batch_cells(batch: &Batch, column: usize, level: usize, cells: Out<usize>) -> FfiResult {
         cells.put(batch.cells(column, level).map_err(refused)?)
     }
 
-    fn nx_batch_states(batch: &Batch, column: usize, (states, states_len): Room<u8>) -> Outcome {
+    fn nx_batch_states(
+        batch: &Batch,
+        column: usize,
+        (states, states_len): OutBuffer<u8>,
+    ) -> FfiResult {
         let valid = batch.states(column).map_err(refused)?;
         let states = states.exactly(batch.rows(), "the column")?;
         let missing = if batch.is_redacted(column) { 3 } else { 2 };
@@ -80,13 +84,23 @@ export! {
         Ok(())
     }
 
-    fn nx_batch_offsets(batch: &Batch, column: usize, level: usize, (offsets, offsets_len): Room<u64>) -> Outcome {
+    fn nx_batch_offsets(
+        batch: &Batch,
+        column: usize,
+        level: usize,
+        (offsets, offsets_len): OutBuffer<u64>,
+    ) -> FfiResult {
         let values = batch.offsets(column, level).map_err(refused)?;
         fill(offsets.exactly(values.len(), "the level")?, values.into_iter());
         Ok(())
     }
 
-    fn nx_batch_fixed(batch: &Batch, column: usize, level: usize, (values, values_len): Room<c_void>) -> Outcome {
+    fn nx_batch_fixed(
+        batch: &Batch,
+        column: usize,
+        level: usize,
+        (values, values_len): OutBuffer<c_void>,
+    ) -> FfiResult {
         let wanted = batch.fixed_len(column, level).map_err(refused)?;
         let values = values.exactly(wanted, "the level")?;
         batch.write_fixed(column, level, values).map_err(refused)
@@ -96,13 +110,14 @@ export! {
         batch: &Batch,
         column: usize,
         level: usize,
-        (offsets, offsets_len): Room<u64>,
-        (data, data_capacity): Room<u8>,
+        (offsets, offsets_len): OutBuffer<u64>,
+        (data, data_capacity): OutBuffer<u8>,
         data_len: Out<usize>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let values = batch.varlen(column, level).map_err(refused)?;
         let (all, cells) = (values.data(), values.offsets().len().saturating_sub(1));
-        if let Some((offsets, data)) = varlen_rooms("the level", cells, all.len(), (offsets, data), data_len)? {
+        if let Some((offsets, data)) =
+            varlen_buffers("the level", cells, all.len(), (offsets, data), data_len)? {
             fill(offsets, values.offsets());
             data.copy_from_slice(all);
         }
@@ -110,4 +125,4 @@ export! {
     }
 }
 
-counted!(nx_batch_retain, nx_batch_release, Batch);
+export_refcount!(nx_batch_retain, nx_batch_release, Batch);

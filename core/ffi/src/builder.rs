@@ -1,21 +1,27 @@
-//! Building batches: nx_batch_builder.
-//!
-//! Owns reading a host's buffers. Knows nothing of what they must be.
+//! `nx_batch_builder`: builds batches from host buffers.
 
 use std::sync::Arc;
 
 use nervix_batch::{Batch, Builder};
 use nervix_wire::types::RowSchema;
 
-use crate::arguments::{export, freed, Offsets, Out, Shared, Values};
+use crate::arguments::{export, export_free, Offsets, Out, Shared, Values};
 use crate::batch::refused;
 
 export! {
-    fn nx_batch_builder_new(schema: Shared<RowSchema>, rows: usize, out: Out<*mut Builder>) -> Outcome {
+    fn nx_batch_builder_new(
+        schema: Shared<RowSchema>,
+        rows: usize,
+        out: Out<*mut Builder>,
+    ) -> FfiResult {
         out.give(Builder::new(schema.0, rows).map_err(refused)?)
     }
 
-    fn nx_batch_builder_states(builder: &mut Builder, column: usize, (states, states_len): &[u8]) -> Outcome {
+    fn nx_batch_builder_states(
+        builder: &mut Builder,
+        column: usize,
+        (states, states_len): &[u8],
+    ) -> FfiResult {
         builder.states(column, states).map_err(refused)
     }
 
@@ -24,7 +30,7 @@ export! {
         column: usize,
         level: usize,
         (offsets, offsets_len): Offsets,
-    ) -> Outcome {
+    ) -> FfiResult {
         builder.offsets(column, level, offsets.iter()).map_err(refused)
     }
 
@@ -33,7 +39,7 @@ export! {
         column: usize,
         level: usize,
         (values, values_len): Values,
-    ) -> Outcome {
+    ) -> FfiResult {
         builder.fixed(column, level, values.0).map_err(refused)
     }
 
@@ -43,13 +49,13 @@ export! {
         level: usize,
         (offsets, offsets_len): Offsets,
         (data, data_len): &[u8],
-    ) -> Outcome {
+    ) -> FfiResult {
         builder.varlen(column, level, offsets.iter(), data).map_err(refused)
     }
 
-    fn nx_batch_builder_finish(builder: &mut Builder, out: Out<*mut Batch>) -> Outcome {
+    fn nx_batch_builder_finish(builder: &mut Builder, out: Out<*mut Batch>) -> FfiResult {
         out.share(Arc::new(builder.finish().map_err(refused)?))
     }
 }
 
-freed!(nx_batch_builder_free, Builder);
+export_free!(nx_batch_builder_free, Builder);

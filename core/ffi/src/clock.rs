@@ -1,6 +1,4 @@
-//! Domain clocks: nx_clock_event, nx_domain_clock.
-//!
-//! Owns the numbers of clock events and states, and which accessor an event has. Knows nothing of how clocks project.
+//! Domain clocks: `nx_clock_event` and `nx_domain_clock`.
 
 use std::sync::Arc;
 
@@ -8,8 +6,10 @@ use nervix_client::{Cancel, Session};
 use nervix_engine::{ClockEvent, ClockEventKind, DomainClock, Error};
 use nervix_wire::types::{DomainClockAttachmentEndReason, DomainClockObservedState};
 
-use crate::arguments::{counted, export, may_block, MaybeOut, MaybeOutBytes, Name, Out, Text};
-use crate::event::mistyped;
+use crate::arguments::{
+    check_can_block, export, export_refcount, MaybeOut, MaybeOutBytes, Name, Out, Text,
+};
+use crate::event::type_error;
 
 fn state_number(state: &DomainClockObservedState) -> i32 {
     match state {
@@ -20,14 +20,18 @@ fn state_number(state: &DomainClockObservedState) -> i32 {
     }
 }
 
-fn not_of(what: &str) -> Error {
-    mistyped(format!(
-        "the clock event carries no {what}: look at its kind first"
+fn missing_field(field: &str) -> Error {
+    type_error(format!(
+        "the clock event carries no {field}: check its kind first"
     ))
 }
 
 export! {
-    fn nx_session_next_clock_event(session: &Session, cancel: Option<Cancel>, out: Out<*mut ClockEvent>) -> Outcome {
+    fn nx_session_next_clock_event(
+        session: &Session,
+        cancel: Option<Cancel>,
+        out: Out<*mut ClockEvent>,
+    ) -> FfiResult {
         out.share(Arc::new(session.next_clock_event(cancel.as_ref())?))
     }
 
@@ -62,18 +66,18 @@ export! {
         domain.put(&*event.domain)
     }
 
-    fn nx_clock_event_generation(event: &ClockEvent, generation: Out<u64>) -> Outcome {
+    fn nx_clock_event_generation(event: &ClockEvent, generation: Out<u64>) -> FfiResult {
         match &event.kind {
             ClockEventKind::State(clock) => generation.put(clock.generation),
             ClockEventKind::Tick { generation: number, .. } => generation.put(*number),
-            _ => Err(not_of("generation")),
+            _ => Err(missing_field("generation")),
         }
     }
 
-    fn nx_clock_event_state(event: &ClockEvent, state: Out<i32>) -> Outcome {
+    fn nx_clock_event_state(event: &ClockEvent, state: Out<i32>) -> FfiResult {
         match &event.kind {
             ClockEventKind::State(clock) => state.put(state_number(&clock.state)),
-            _ => Err(not_of("state")),
+            _ => Err(missing_field("state")),
         }
     }
 
@@ -84,12 +88,12 @@ export! {
         logical_origin: MaybeOut<i64>,
         utc_anchor: MaybeOut<i64>,
         time_rate: MaybeOut<f64>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let ClockEventKind::State(clock) = &event.kind else {
-            return Err(not_of("pace"));
+            return Err(missing_field("pace"));
         };
         let DomainClockObservedState::PacedDomainClock(paced) = &clock.state else {
-            return Err(not_of("pace"));
+            return Err(missing_field("pace"));
         };
         period_nanos.put(paced.period_nanos);
         skew_nanos.put(paced.skew_nanos);
@@ -105,9 +109,9 @@ export! {
         logical_boundary: MaybeOut<i64>,
         authority_utc: MaybeOut<i64>,
         serving_logical: MaybeOut<i64>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let ClockEventKind::Tick { tick, .. } = &event.kind else {
-            return Err(not_of("tick"));
+            return Err(missing_field("tick"));
         };
         tick_id.put(tick.id);
         logical_boundary.put(tick.logical_boundary);
@@ -116,10 +120,10 @@ export! {
         Ok(())
     }
 
-    fn nx_clock_event_end_reason(event: &ClockEvent, reason: Out<i32>) -> Outcome {
+    fn nx_clock_event_end_reason(event: &ClockEvent, reason: Out<i32>) -> FfiResult {
         match &event.kind {
             ClockEventKind::Ended(DomainClockAttachmentEndReason::DomainRemoved) => reason.put(1),
-            _ => Err(not_of("end")),
+            _ => Err(missing_field("end")),
         }
     }
 
@@ -127,8 +131,8 @@ export! {
         session: &Session,
         (domain, domain_len): Name,
         out: Out<*mut DomainClock>,
-    ) -> Outcome {
-        may_block()?;
+    ) -> FfiResult {
+        check_can_block()?;
         out.share(session.domain_clock(&domain.canonical())?.map(Arc::new))
     }
 
@@ -151,9 +155,9 @@ export! {
         logical_origin: MaybeOut<i64>,
         utc_anchor: MaybeOut<i64>,
         time_rate: MaybeOut<f64>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let DomainClockObservedState::PacedDomainClock(paced) = &clock.clock.state else {
-            return Err(mistyped("the clock is not paced: look at its state first"));
+            return Err(type_error("the clock is not paced: check its state first"));
         };
         period_nanos.put(paced.period_nanos);
         skew_nanos.put(paced.skew_nanos);
@@ -180,7 +184,11 @@ export! {
         true
     }
 
-    fn nx_domain_clock_logical_time_at(clock: &DomainClock, utc: i64, logical: Out<i64>) -> Outcome {
+    fn nx_domain_clock_logical_time_at(
+        clock: &DomainClock,
+        utc: i64,
+        logical: Out<i64>,
+    ) -> FfiResult {
         logical.put(clock.logical_time_at(utc)?)
     }
 
@@ -189,7 +197,7 @@ export! {
         utc: i64,
         target: i64,
         wait_nanos: Out<u64>,
-    ) -> Outcome {
+    ) -> FfiResult {
         wait_nanos.put(clock.wall_duration_until(utc, target)?)
     }
 
@@ -199,7 +207,7 @@ export! {
         has_window: Out<bool>,
         earliest_center: MaybeOut<i64>,
         latest_center: MaybeOut<i64>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let window = clock.admission_window(utc)?;
         if let Some((earliest, latest)) = window {
             earliest_center.put(earliest);
@@ -208,10 +216,15 @@ export! {
         has_window.put(window.is_some())
     }
 
-    fn nx_domain_clock_admits(clock: &DomainClock, utc: i64, event: i64, admitted: Out<bool>) -> Outcome {
+    fn nx_domain_clock_admits(
+        clock: &DomainClock,
+        utc: i64,
+        event: i64,
+        admitted: Out<bool>,
+    ) -> FfiResult {
         admitted.put(clock.admits(utc, event)?)
     }
 }
 
-counted!(nx_clock_event_retain, nx_clock_event_release, ClockEvent);
-counted!(nx_domain_clock_retain, nx_domain_clock_release, DomainClock);
+export_refcount!(nx_clock_event_retain, nx_clock_event_release, ClockEvent);
+export_refcount!(nx_domain_clock_retain, nx_domain_clock_release, DomainClock);

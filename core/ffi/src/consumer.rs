@@ -1,6 +1,4 @@
-//! Consumers and deliveries: nx_consumer, nx_delivery.
-//!
-//! Owns the numbers of settlements. Knows nothing of how deliveries come and are settled.
+//! `nx_consumer` and `nx_delivery`.
 
 use std::sync::Arc;
 
@@ -8,12 +6,14 @@ use nervix_batch::Batch;
 use nervix_client::{Cancel, Consumer, Delivery};
 use nervix_engine::Settlement;
 
-use crate::arguments::{counted, export, MaybeOutBytes, Out, Text};
+use crate::arguments::{export, export_refcount, MaybeOutBytes, Out, Text};
 use crate::endpoint::endpoint;
 
 endpoint! {
-    consumer: Consumer, opened by subscribe_emitter as emitter, emitter_len of nx_session_subscribe_emitter,
-    nx_consumer_schema, nx_consumer_generation, nx_consumer_contract, nx_consumer_grant, nx_consumer_policy,
+    consumer: Consumer,
+    opened by subscribe_emitter as emitter, emitter_len of nx_session_subscribe_emitter,
+    nx_consumer_schema, nx_consumer_generation, nx_consumer_contract,
+    nx_consumer_grant, nx_consumer_policy,
     nx_consumer_state, nx_consumer_reopen_reason, nx_consumer_close, nx_consumer_free
 }
 
@@ -28,7 +28,11 @@ fn settlement_number(settlement: Settlement) -> i32 {
 }
 
 export! {
-    fn nx_consumer_next(consumer: &Consumer, cancel: Option<Cancel>, out: Out<*mut Delivery>) -> Outcome {
+    fn nx_consumer_next(
+        consumer: &Consumer,
+        cancel: Option<Cancel>,
+        out: Out<*mut Delivery>,
+    ) -> FfiResult {
         out.share(Arc::new(consumer.next(cancel.as_ref())?))
     }
 
@@ -37,43 +41,54 @@ export! {
     }
 
     fn nx_delivery_identity(delivery: &Delivery, (identity, identity_len): Text) {
-        identity.put(&delivery.facts().identity)
+        identity.put(&delivery.raw().identity)
     }
 
     fn nx_delivery_reference(delivery: &Delivery, (reference, reference_len): Text) {
-        reference.put(&delivery.facts().reference)
+        reference.put(&delivery.raw().reference)
     }
 
     fn nx_delivery_source_relay(delivery: &Delivery, (name, name_len): Text) {
-        name.put(&*delivery.facts().source_relay)
+        name.put(&*delivery.raw().source_relay)
     }
 
-    fn nx_delivery_branch_fingerprint(delivery: &Delivery, (fingerprint, fingerprint_len): MaybeOutBytes) -> bool {
-        let bytes = delivery.facts().branch_fingerprint.as_ref();
+    fn nx_delivery_branch_fingerprint(
+        delivery: &Delivery,
+        (fingerprint, fingerprint_len): MaybeOutBytes,
+    ) -> bool {
+        let bytes = delivery.raw().branch_fingerprint.as_ref();
         bytes.map(|bytes| fingerprint.put(bytes)).is_some()
     }
 
     fn nx_delivery_members(delivery: &Delivery) -> u32 {
-        delivery.facts().members
+        delivery.raw().members
     }
 
     fn nx_delivery_execution_now(delivery: &Delivery) -> i64 {
-        delivery.facts().execution_now
+        delivery.raw().execution_now
     }
 
     fn nx_delivery_ipc(delivery: &Delivery, (ipc, ipc_len): Text) {
-        ipc.put(&delivery.facts().batch)
+        ipc.put(&delivery.raw().batch)
     }
 
-    fn nx_delivery_batch(delivery: &Delivery, out: Out<*mut Batch>) -> Outcome {
+    fn nx_delivery_batch(delivery: &Delivery, out: Out<*mut Batch>) -> FfiResult {
         out.share(delivery.batch()?)
     }
 
-    fn nx_delivery_ack(delivery: &Delivery, cancel: Option<Cancel>, settlement: Out<i32>) -> Outcome {
+    fn nx_delivery_ack(
+        delivery: &Delivery,
+        cancel: Option<Cancel>,
+        settlement: Out<i32>,
+    ) -> FfiResult {
         settlement.put(settlement_number(delivery.ack(cancel.as_ref())?))
     }
 
-    fn nx_delivery_retry(delivery: &Delivery, cancel: Option<Cancel>, settlement: Out<i32>) -> Outcome {
+    fn nx_delivery_retry(
+        delivery: &Delivery,
+        cancel: Option<Cancel>,
+        settlement: Out<i32>,
+    ) -> FfiResult {
         settlement.put(settlement_number(delivery.retry(cancel.as_ref())?))
     }
 
@@ -82,9 +97,9 @@ export! {
         (reason, reason_len): &str,
         cancel: Option<Cancel>,
         settlement: Out<i32>,
-    ) -> Outcome {
+    ) -> FfiResult {
         settlement.put(settlement_number(delivery.reject(reason, cancel.as_ref())?))
     }
 }
 
-counted!(nx_delivery_retain, nx_delivery_release, Delivery);
+export_refcount!(nx_delivery_retain, nx_delivery_release, Delivery);

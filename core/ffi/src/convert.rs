@@ -6,7 +6,7 @@ use nervix_batch::{infer_text, read_text, Batch, Consumed, DataError, InferredCo
 use nervix_wire::types::RowSchema;
 use serde_json::{json, Value};
 
-use crate::arguments::{export, Out, Outcome, Shared};
+use crate::arguments::{export, FfiResult, Out, Shared};
 use crate::batch::refused;
 use crate::text::TextObject;
 
@@ -44,7 +44,7 @@ pub(crate) fn give_batch(
     result: Result<(Batch, Value), DataError>,
     out: Out<*mut Batch>,
     report: Out<*mut TextObject>,
-) -> Outcome {
+) -> FfiResult {
     let (batch, json) = match result {
         Ok((batch, json)) => (Some(Arc::new(batch)), json),
         Err(error) => (None, error_report(&error)),
@@ -60,7 +60,7 @@ export! {
         (options, options_len): &str,
         out: Out<*mut Batch>,
         report: Out<*mut TextObject>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let result = read_text(&schema.0, block, &Options::parse(options).map_err(refused)?);
         give_batch(result.map(|(batch, read)| (batch, text_report(&read, &[]))), out, report)
     }
@@ -69,7 +69,7 @@ export! {
         (block, block_len): &[u8],
         (options, options_len): &str,
         report: Out<*mut TextObject>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let json = match infer_text(block, &Options::parse(options).map_err(refused)?) {
             Ok((columns, consumed)) => text_report(&consumed, &columns),
             Err(error) => error_report(&error),

@@ -1,6 +1,4 @@
-//! What producers and consumers have in common.
-//!
-//! Owns the numbers of their states and reasons, and reading what an open established. Knows nothing of what flows through them.
+//! Functions shared by producers and consumers.
 
 use nervix_engine::{EndpointState, ReopenReason};
 
@@ -26,11 +24,13 @@ pub(crate) fn reason_number(reason: ReopenReason) -> i32 {
     }
 }
 
-/// The functions of an endpoint, which only differ in their names.
+/// Defines the shared functions under the given names.
 macro_rules! endpoint {
     (
-        $endpoint:ident: $type:ty, opened by $session_open:ident as $name:ident, $name_len:ident of $open:ident,
-        $schema:ident, $generation:ident, $contract:ident, $grant:ident, $policy:ident, $state:ident, $reopen_reason:ident,
+        $endpoint:ident: $type:ty,
+        opened by $session_open:ident as $name:ident, $name_len:ident of $open:ident,
+        $schema:ident, $generation:ident, $contract:ident, $grant:ident, $policy:ident,
+        $state:ident, $reopen_reason:ident,
         $close:ident, $free:ident
     ) => {
         $crate::arguments::export! {
@@ -43,8 +43,8 @@ macro_rules! endpoint {
                 bytes: u64,
                 cancel: Option<nervix_client::Cancel>,
                 out: $crate::arguments::Out<*mut $type>,
-            ) -> Outcome {
-                let expected = nervix_client::Expected {
+            ) -> FfiResult {
+                let expected = nervix_client::EndpointOptions {
                     domain: &domain.canonical(),
                     endpoint: &$name.canonical(),
                     fields: &fields.complete()?,
@@ -54,7 +54,10 @@ macro_rules! endpoint {
                 out.give(session.$session_open(&expected, cancel.as_ref())?)
             }
 
-            fn $schema($endpoint: &$type, out: $crate::arguments::Out<*mut nervix_wire::types::RowSchema>) -> Outcome {
+            fn $schema(
+                $endpoint: &$type,
+                out: $crate::arguments::Out<*mut nervix_wire::types::RowSchema>,
+            ) -> FfiResult {
                 out.share(std::sync::Arc::clone(&$endpoint.contract().schema))
             }
 
@@ -105,22 +108,22 @@ macro_rules! endpoint {
                 reason: $crate::arguments::MaybeOut<i32>,
                 refusal: $crate::arguments::MaybeOut<i32>,
             ) -> bool {
-                let Some((why, refused)) = $endpoint.reopen_reason() else {
+                let Some((cause, refused)) = $endpoint.reopen_reason() else {
                     return false;
                 };
-                reason.put($crate::endpoint::reason_number(why));
+                reason.put($crate::endpoint::reason_number(cause));
                 if let Some(refused) = refused {
                     refusal.put($crate::errors::refusal_number(refused));
                 }
                 true
             }
 
-            fn $close($endpoint: &$type, cancel: Option<nervix_client::Cancel>) -> Outcome {
+            fn $close($endpoint: &$type, cancel: Option<nervix_client::Cancel>) -> FfiResult {
                 $endpoint.close(cancel.as_ref())
             }
         }
 
-        $crate::arguments::freed!($free, $type);
+        $crate::arguments::export_free!($free, $type);
     };
 }
 

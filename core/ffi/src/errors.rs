@@ -1,10 +1,8 @@
-//! Errors: nx_error.
-//!
-//! Owns the numbers of error kinds and refusals. Knows nothing of how failures come about.
+//! `nx_error` and its codes.
 
 use nervix_engine::{Error, ErrorKind, OpenRefusal};
 
-use crate::arguments::{export, freed, MaybeOut, MaybeOutBytes, Text};
+use crate::arguments::{export, export_free, MaybeOut, MaybeOutBytes, Text};
 
 /// nx_error.
 pub struct ErrorObject {
@@ -12,7 +10,7 @@ pub struct ErrorObject {
 }
 
 impl ErrorObject {
-    /// The message becomes one line, whatever a server put in it.
+    /// Collapses the message to a single line.
     pub(crate) fn new(mut error: Error) -> Self {
         if error.message.contains(char::is_control) {
             error.message = error
@@ -27,7 +25,7 @@ impl ErrorObject {
 
 fn number(kind: ErrorKind) -> i32 {
     match kind {
-        ErrorKind::GoesOn => 0,
+        ErrorKind::Pending => 0,
         ErrorKind::InvalidArgument => 1,
         ErrorKind::Connect => 2,
         ErrorKind::Transport => 3,
@@ -69,7 +67,10 @@ export! {
         message.put(&error.error.message)
     }
 
-    fn nx_error_execution_reference(error: &ErrorObject, (reference, reference_len): MaybeOutBytes) -> bool {
+    fn nx_error_execution_reference(
+        error: &ErrorObject,
+        (reference, reference_len): MaybeOutBytes,
+    ) -> bool {
         let text = error.error.reference.as_deref();
         text.map(|text| reference.put(text)).is_some()
     }
@@ -79,9 +80,9 @@ export! {
     }
 
     fn nx_error_open_refusal(error: &ErrorObject, refusal: MaybeOut<i32>) -> bool {
-        let why = error.error.refusal;
-        why.map(|why| refusal.put(refusal_number(why))).is_some()
+        let cause = error.error.refusal;
+        cause.map(|cause| refusal.put(refusal_number(cause))).is_some()
     }
 }
 
-freed!(nx_error_free, ErrorObject);
+export_free!(nx_error_free, ErrorObject);

@@ -1,6 +1,4 @@
-//! Subscription events and their rows: nx_event.
-//!
-//! Owns the numbers of event kinds, causes and cell states, and copying columns into a host's buffers.
+//! `nx_event`: subscription events and their columns.
 
 use std::ffi::c_void;
 use std::sync::Arc;
@@ -13,23 +11,24 @@ use nervix_wire::types::{
 use nervix_wire::{CellRef, CheckedRows, Part};
 
 use crate::arguments::{
-    counted, export, fill, invalid, MaybeOut, MaybeOutBytes, Out, OutBytes, Outcome, Room, Text,
+    export, export_refcount, fill, invalid, FfiResult, MaybeOut, MaybeOutBytes, Out, OutBuffer,
+    OutBytes, Text,
 };
-use crate::batch::{refused, varlen_rooms};
+use crate::batch::{refused, varlen_buffers};
 use crate::schema;
 
-/// How much memory the events may take whose rows are joined in one batch.
-const JOINED: usize = 64 << 20;
+/// The memory limit for events that are concatenated into one batch.
+const MAX_CONCAT_BYTES: usize = 64 << 20;
 
-pub(crate) fn mistyped(why: impl Into<String>) -> Error {
-    Error::new(ErrorKind::Type, why)
+pub(crate) fn type_error(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::Type, message)
 }
 
-/// The rows, or the refusal that every reader of rows gives for an event without any.
-fn rows_of(event: &Event) -> Outcome<&CheckedRows> {
+/// Returns the event's rows, or a TYPE error if it has none.
+fn require_rows(event: &Event) -> FfiResult<&CheckedRows> {
     match &event.kind {
         EventKind::Rows(rows) => Ok(rows),
-        _ => Err(mistyped(
+        _ => Err(type_error(
             "the event carries no rows: read them from a ROWS event",
         )),
     }
@@ -45,8 +44,8 @@ struct Column<'a> {
 }
 
 impl<'a> Column<'a> {
-    fn find(event: &'a Event, part: i32, index: usize) -> Outcome<Self> {
-        let rows = rows_of(event)?;
+    fn find(event: &'a Event, part: i32, index: usize) -> FfiResult<Self> {
+        let rows = require_rows(event)?;
         let part = schema::part(part)?;
         let fields = rows.fields(part);
         let Some(field) = fields.get(index) else {
@@ -68,22 +67,22 @@ impl<'a> Column<'a> {
         })
     }
 
-    fn cells(&self) -> Outcome<impl ExactSizeIterator<Item = CellRef<'a>> + Clone> {
+    fn cells(&self) -> FfiResult<impl ExactSizeIterator<Item = CellRef<'a>> + Clone> {
         self.rows
             .column(self.part, self.index)
             .ok_or_else(|| invalid(format!("the event has no column {}", self.index)))
     }
 
-    /// The column in words.
+    /// Describes the column for error messages.
     fn name(&self) -> String {
         format!("the column {:?} of {} cells", self.field.name, self.count)
     }
 
     /// The column's scalar type; a list column has none.
-    fn scalar(&self) -> Outcome<ScalarType> {
+    fn scalar(&self) -> FfiResult<ScalarType> {
         match &self.field.field_type.shape {
             FieldTypeShape::ScalarFieldType(scalar) => Ok(scalar.scalar),
-            _ => Err(mistyped(format!(
+            _ => Err(type_error(format!(
                 "the column {:?} holds lists: read it through Arrow or from the frame",
                 self.field.name
             ))),
@@ -91,10 +90,10 @@ impl<'a> Column<'a> {
     }
 
     /// Refuses a column whose values have a fixed width.
-    fn varlen(&self) -> Outcome {
+    fn varlen(&self) -> FfiResult {
         match self.scalar()? {
             ScalarType::String | ScalarType::Bytes => Ok(()),
-            _ => Err(mistyped(format!(
+            _ => Err(type_error(format!(
                 "the column {:?} holds values of a fixed width: read it with nx_event_column_fixed",
                 self.field.name
             ))),
@@ -102,21 +101,22 @@ impl<'a> Column<'a> {
     }
 }
 
-/// Writes one value of N bytes a cell; a cell without a value is zero.
+/// Writes `N` bytes per cell, with zeros for null and redacted cells.
 fn copy<'a, const N: usize>(
     values: &mut [u8],
     cells: impl Iterator<Item = CellRef<'a>>,
     value: impl Fn(CellRef<'a>) -> Option<[u8; N]>,
 ) {
-    for (place, cell) in values.chunks_exact_mut(N).zip(cells) {
-        place.copy_from_slice(&value(cell).unwrap_or([0; N]));
+    for (slot, cell) in values.chunks_exact_mut(N).zip(cells) {
+        slot.copy_from_slice(&value(cell).unwrap_or([0; N]));
     }
 }
 
-/// The bytes of a text or bytes value. A null or redacted cell has none.
+/// Returns a STRING or BYTES value, or an empty slice for a null or redacted cell.
 ///
-/// This is no `Option`: optimised code would test the uninitialised pointer of a null cell, and valgrind would report it.
-fn octets(cell: CellRef<'_>) -> &[u8] {
+/// With an `Option`, optimised code would test the uninitialised pointer of a null cell, which
+/// valgrind reports.
+fn cell_bytes(cell: CellRef<'_>) -> &[u8] {
     match cell {
         CellRef::String(text) => text.as_bytes(),
         CellRef::Bytes(bytes) => bytes,
@@ -137,7 +137,11 @@ export! {
         }
     }
 
-    fn nx_event_subscription(event: Option<&Event>, (name, name_len): Text, generation: MaybeOut<u64>) {
+    fn nx_event_subscription(
+        event: Option<&Event>,
+        (name, name_len): Text,
+        generation: MaybeOut<u64>,
+    ) {
         generation.put(event.map_or(0, |event| event.generation));
         name.put(event.map_or("", |event| &event.name))
     }
@@ -150,21 +154,26 @@ export! {
         }
     }
 
-    fn nx_event_schema(event: &Event, out: Out<*mut RowSchema>) -> Outcome {
-        out.share(Arc::clone(rows_of(event)?.schema()))
+    fn nx_event_schema(event: &Event, out: Out<*mut RowSchema>) -> FfiResult {
+        out.share(Arc::clone(require_rows(event)?.schema()))
     }
 
-    fn nx_event_frame(event: &Event, (frame, frame_len): OutBytes) -> Outcome {
-        frame.put(rows_of(event)?.frame().as_slice())
+    fn nx_event_frame(event: &Event, (frame, frame_len): OutBytes) -> FfiResult {
+        frame.put(require_rows(event)?.frame().as_slice())
     }
 
-    fn nxx_event_batch(event: &Event, part: i32, out: Out<*mut Batch>) -> Outcome {
-        let batch = Batch::of_rows(rows_of(event)?, schema::part(part)?).map_err(refused)?;
+    fn nxx_event_batch(event: &Event, part: i32, out: Out<*mut Batch>) -> FfiResult {
+        let batch = Batch::of_rows(require_rows(event)?, schema::part(part)?).map_err(refused)?;
         out.share(Arc::new(batch))
     }
 
-    fn nxx_events_batch((events, events_len): Vec<&Event>, taken: Out<usize>, out: Out<*mut Batch>) -> Outcome {
-        let events: Vec<&CheckedRows> = events.into_iter().map(rows_of).collect::<Outcome<_>>()?;
+    fn nxx_events_batch(
+        (events, events_len): Vec<&Event>,
+        taken: Out<usize>,
+        out: Out<*mut Batch>,
+    ) -> FfiResult {
+        let events: Vec<&CheckedRows> =
+            events.into_iter().map(require_rows).collect::<FfiResult<_>>()?;
         let mut bytes = 0_usize;
         let joins = |rows: &&&CheckedRows| {
             let is_first = bytes == 0;
@@ -172,7 +181,7 @@ export! {
             let alike = |first: &&CheckedRows| {
                 Arc::ptr_eq(first.schema(), rows.schema()) || first.schema() == rows.schema()
             };
-            is_first || bytes <= JOINED && events.first().is_some_and(alike)
+            is_first || bytes <= MAX_CONCAT_BYTES && events.first().is_some_and(alike)
         };
         let mut count = events.iter().take_while(joins).count();
         let mut batch = Batch::of_events(events.get(..count).unwrap_or_default());
@@ -186,7 +195,12 @@ export! {
         out.share(Arc::new(batch))
     }
 
-    fn nx_event_column_states(event: &Event, part: i32, column: usize, (states, states_len): Room<u8>) -> Outcome {
+    fn nx_event_column_states(
+        event: &Event,
+        part: i32,
+        column: usize,
+        (states, states_len): OutBuffer<u8>,
+    ) -> FfiResult {
         let column = Column::find(event, part, column)?;
         let states = states.exactly(column.count, &column.name())?;
         for (state, cell) in states.iter_mut().zip(column.cells()?) {
@@ -199,7 +213,12 @@ export! {
         Ok(())
     }
 
-    fn nx_event_column_fixed(event: &Event, part: i32, column: usize, (values, values_len): Room<c_void>) -> Outcome {
+    fn nx_event_column_fixed(
+        event: &Event,
+        part: i32,
+        column: usize,
+        (values, values_len): OutBuffer<c_void>,
+    ) -> FfiResult {
         let column = Column::find(event, part, column)?;
         let scalar = column.scalar()?;
         let width = match scalar {
@@ -213,7 +232,7 @@ export! {
             | ScalarType::Duration => 8,
             ScalarType::String | ScalarType::Bytes => {
                 let name = &column.field.name;
-                return Err(mistyped(format!(
+                return Err(type_error(format!(
                     "the column {name:?} holds text or bytes: read it with nx_event_column_varlen"
                 )));
             }
@@ -254,15 +273,15 @@ export! {
         event: &Event,
         part: i32,
         column: usize,
-        (offsets, offsets_len): Room<u64>,
-        (data, data_capacity): Room<u8>,
+        (offsets, offsets_len): OutBuffer<u64>,
+        (data, data_capacity): OutBuffer<u8>,
         data_len: Out<usize>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let column = Column::find(event, part, column)?;
         column.varlen()?;
-        let values = column.cells()?.map(octets);
+        let values = column.cells()?.map(cell_bytes);
         let total = values.clone().map(<[u8]>::len).sum();
-        let rooms = varlen_rooms(&column.name(), column.count, total, (offsets, data), data_len)?;
+        let rooms = varlen_buffers(&column.name(), column.count, total, (offsets, data), data_len)?;
         let Some((offsets, data)) = rooms else {
             return Ok(());
         };
@@ -274,10 +293,10 @@ export! {
         fill(offsets, std::iter::once(0).chain(ends));
         let mut rest = data;
         for value in values {
-            let Some((place, after)) = rest.split_at_mut_checked(value.len()) else {
+            let Some((slot, after)) = rest.split_at_mut_checked(value.len()) else {
                 break;
             };
-            place.copy_from_slice(value);
+            slot.copy_from_slice(value);
             rest = after;
         }
         Ok(())
@@ -289,26 +308,28 @@ export! {
         row: usize,
         column: usize,
         (value, value_len): OutBytes,
-    ) -> Outcome {
+    ) -> FfiResult {
         let column = Column::find(event, part, column)?;
         column.varlen()?;
         let Some(cell) = column.rows.cell(column.part, row, column.index) else {
             return Err(invalid(format!("there is no row {row}: the part has {}", column.count)));
         };
-        let what = match cell {
+        let state = match cell {
             CellRef::Null => "null",
             CellRef::Redacted => "redacted",
-            _ => return value.put(octets(cell)),
+            _ => return value.put(cell_bytes(cell)),
         };
         let name = &column.field.name;
-        Err(mistyped(format!("row {row} of the column {name:?} is {what}: read the states first")))
+        Err(type_error(format!(
+            "row {row} of the column {name:?} is {state}: read the states first"
+        )))
     }
 
     fn nxx_event_end_reason(event: &Event, reason: MaybeOut<i32>) -> bool {
-        let EventKind::Ended { reason: why, .. } = &event.kind else {
+        let EventKind::Ended { reason: value, .. } = &event.kind else {
             return false;
         };
-        reason.put(match why {
+        reason.put(match value {
             SubscriptionEndReason::RelayRemoved => 1,
             SubscriptionEndReason::RelayChanged => 2,
         });
@@ -316,10 +337,10 @@ export! {
     }
 
     fn nxx_event_skip_cause(event: &Event, cause: MaybeOut<i32>) -> bool {
-        let EventKind::RowsSkipped { cause: why, .. } = &event.kind else {
+        let EventKind::RowsSkipped { cause: value, .. } = &event.kind else {
             return false;
         };
-        cause.put(match why {
+        cause.put(match value {
             RowsSkippedCause::FilterFailed => 1,
             RowsSkippedCause::DomainTimeUnavailable => 2,
             RowsSkippedCause::EncodingFailed => 3,
@@ -358,10 +379,10 @@ export! {
             | EventKind::Ended { message, .. }
             | EventKind::Interrupted { message }
             | EventKind::RestorationFailed { message, .. } => message.as_str(),
-            EventKind::Overflow { .. } => "the reader was too slow: what was queued is dropped",
+            EventKind::Overflow { .. } => "the reader was too slow: queued rows were dropped",
             EventKind::Rows(_) | EventKind::DeliveryLost { .. } => "",
         })
     }
 }
 
-counted!(nx_event_retain, nx_event_release, Event);
+export_refcount!(nx_event_retain, nx_event_release, Event);

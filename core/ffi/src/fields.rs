@@ -1,6 +1,4 @@
-//! Expected fields: nx_fields.
-//!
-//! Owns how a list of fields is described step by step, and what no field can be. Knows nothing of who expects them.
+//! `nx_fields`: builds and validates the fields that a host expects of an endpoint.
 
 use std::ptr::null_mut;
 use std::sync::Arc;
@@ -10,15 +8,15 @@ use nervix_wire::types::{
     ScalarFieldType, ScalarType,
 };
 
-use crate::arguments::{export, freed, invalid, Name, Out, Outcome};
+use crate::arguments::{export, export_free, invalid, FfiResult, Name, Out};
 
-/// The most lists around a scalar.
+/// The maximum nesting depth of lists.
 const MAX_LISTS: usize = 32;
 
 const FIXED_LIST: i32 = 15;
 const LIST: i32 = 16;
 
-/// A list type, from the outermost on.
+/// One level of a list type.
 #[derive(Debug, Clone, Copy)]
 enum List {
     Fixed(u32),
@@ -68,12 +66,12 @@ fn scalar(number: i32) -> Option<ScalarType> {
 }
 
 /// The level that a host describes by an nx_type and a length.
-fn level(number: i32, length: u32) -> Outcome<Level> {
+fn level(number: i32, length: u32) -> FfiResult<Level> {
     if number == FIXED_LIST {
         return match i32::try_from(length) {
             Ok(1..) => Ok(Level::List(List::Fixed(length))),
             _ => Err(invalid(format!(
-                "a fixed list of {length} elements cannot be: its length is 1 to {}",
+                "invalid fixed list length {length}: it must be 1 to {}",
                 i32::MAX
             ))),
         };
@@ -86,13 +84,13 @@ fn level(number: i32, length: u32) -> Outcome<Level> {
     match length {
         0 => Ok(level),
         length => Err(invalid(format!(
-            "length is {length}: it is 0 for every type but a fixed list"
+            "length is {length}: it must be 0 except for a fixed list"
         ))),
     }
 }
 
 impl Draft {
-    fn put(&mut self, level: Level) -> Outcome {
+    fn put(&mut self, level: Level) -> FfiResult {
         match level {
             Level::Scalar(scalar) => self.scalar = Some(scalar),
             Level::List(_) if self.lists.len() >= MAX_LISTS => {
@@ -106,10 +104,10 @@ impl Draft {
         Ok(())
     }
 
-    fn complete(&self) -> Outcome<RowField> {
+    fn complete(&self) -> FfiResult<RowField> {
         let scalar = self.scalar.ok_or_else(|| {
             invalid(format!(
-                "the field {:?} is a list without a type of its elements: complete it with nx_fields_element",
+                "the field {:?} has no element type: set it with nx_fields_element",
                 self.name
             ))
         })?;
@@ -138,7 +136,7 @@ impl Draft {
 
 impl FieldsObject {
     /// The fields, once each is complete.
-    pub(crate) fn complete(&self) -> Outcome<Vec<RowField>> {
+    pub(crate) fn complete(&self) -> FfiResult<Vec<RowField>> {
         self.fields.iter().map(Draft::complete).collect()
     }
 }
@@ -156,7 +154,7 @@ export! {
         length: u32,
         nullable: bool,
         sensitive: bool,
-    ) -> Outcome {
+    ) -> FfiResult {
         if let Some(last) = fields.fields.last() {
             last.complete()?;
         }
@@ -167,7 +165,7 @@ export! {
         Ok(())
     }
 
-    fn nx_fields_element(fields: &mut FieldsObject, r#type: i32, length: u32) -> Outcome {
+    fn nx_fields_element(fields: &mut FieldsObject, r#type: i32, length: u32) -> FfiResult {
         match fields.fields.last_mut() {
             Some(draft) if draft.scalar.is_none() => draft.put(level(r#type, length)?),
             Some(draft) => Err(invalid(format!(
@@ -178,11 +176,11 @@ export! {
         }
     }
 
-    fn nxx_fields_schema(fields: &FieldsObject, out: Out<*mut RowSchema>) -> Outcome {
+    fn nxx_fields_schema(fields: &FieldsObject, out: Out<*mut RowSchema>) -> FfiResult {
         let fields = fields.complete()?;
         let branch = None;
         out.share(Arc::new(RowSchema { fields, branch }))
     }
 }
 
-freed!(nx_fields_free, FieldsObject);
+export_free!(nx_fields_free, FieldsObject);

@@ -1,6 +1,4 @@
-//! Connect options: nxx_connect_options.
-//!
-//! Owns what a host may choose about a session, until it connects.
+//! `nxx_connect_options`.
 
 use std::ptr::null_mut;
 use std::time::Duration;
@@ -8,39 +6,42 @@ use std::time::Duration;
 use nervix_client::Options;
 use nervix_engine::Origin;
 
-use crate::arguments::{export, freed, invalid, Name, Outcome};
+use crate::arguments::{export, export_free, invalid, FfiResult, Name};
 
 #[no_mangle]
 pub extern "C" fn nxx_connect_options_new() -> *mut Options {
     std::panic::catch_unwind(|| Box::into_raw(Box::default())).unwrap_or(null_mut())
 }
 
-fn timeout(what: &str, millis: u64) -> Outcome<Duration> {
+fn timeout(name: &str, millis: u64) -> FfiResult<Duration> {
     match millis {
         0 => Err(invalid(format!(
-            "{what} is 0: it is at least 1 millisecond"
+            "{name} is 0: it must be at least 1 millisecond"
         ))),
         millis => Ok(Duration::from_millis(millis)),
     }
 }
 
 export! {
-    fn nxx_connect_options_add_seed(options: &mut Options, (server, server_len): Name) -> Outcome {
+    fn nxx_connect_options_add_seed(
+        options: &mut Options,
+        (server, server_len): Name,
+    ) -> FfiResult {
         options.seeds.push(Origin::parse(server.0).map_err(invalid)?);
         Ok(())
     }
 
-    fn nxx_connect_options_request_timeout(options: &mut Options, millis: u64) -> Outcome {
+    fn nxx_connect_options_request_timeout(options: &mut Options, millis: u64) -> FfiResult {
         options.request_timeout = timeout("the request timeout", millis)?;
         Ok(())
     }
 
-    fn nxx_connect_options_retry_timeout(options: &mut Options, millis: u64) -> Outcome {
+    fn nxx_connect_options_retry_timeout(options: &mut Options, millis: u64) -> FfiResult {
         options.retry_timeout = timeout("the retry timeout", millis)?;
         Ok(())
     }
 
-    fn nxx_connect_options_archive_timeout(options: &mut Options, millis: u64) -> Outcome {
+    fn nxx_connect_options_archive_timeout(options: &mut Options, millis: u64) -> FfiResult {
         let time = timeout("the archive timeout", millis)?;
         if time > Duration::from_secs(24 * 60 * 60) {
             return Err(invalid("the archive timeout is longer than 24 hours"));
@@ -49,17 +50,17 @@ export! {
         Ok(())
     }
 
-    fn nxx_connect_options_keepalive_interval(options: &mut Options, millis: u64) -> Outcome {
+    fn nxx_connect_options_keepalive_interval(options: &mut Options, millis: u64) -> FfiResult {
         options.keepalive.interval = timeout("the keepalive interval", millis)?;
         Ok(())
     }
 
-    fn nxx_connect_options_keepalive_timeout(options: &mut Options, millis: u64) -> Outcome {
+    fn nxx_connect_options_keepalive_timeout(options: &mut Options, millis: u64) -> FfiResult {
         options.keepalive.timeout = timeout("the keepalive timeout", millis)?;
         Ok(())
     }
 
-    fn nxx_connect_options_ca_file(options: &mut Options, (path, path_len): &[u8]) -> Outcome {
+    fn nxx_connect_options_ca_file(options: &mut Options, (path, path_len): &[u8]) -> FfiResult {
         if path.is_empty() {
             return Err(invalid("path is empty: name the CA file"));
         }
@@ -69,4 +70,4 @@ export! {
     }
 }
 
-freed!(nxx_connect_options_free, Options);
+export_free!(nxx_connect_options_free, Options);

@@ -1,11 +1,9 @@
-//! Outcomes: nx_outcome.
-//!
-//! Owns the numbers of dispositions and origins, and which part of an outcome each accessor reads.
+//! `nx_outcome` and its accessors.
 
 use std::sync::{Arc, OnceLock};
 
 use nervix_batch::Batch;
-use nervix_engine::{Disposition, Error, ErrorKind, Outcome as Answer, StatementReport};
+use nervix_engine::{Disposition, Error, ErrorKind, Outcome, StatementReport};
 use nervix_wire::types::{
     Cell, Diagnostic, OutcomeOrigin, RestoreMode, RestoreStepOutcome, RestoredDomain, RowSchema,
     ServerBody, StateInspectionPage, StateInspectionResult, StateInspectionSection, StateRowFrame,
@@ -16,22 +14,22 @@ use nervix_wire::{
 };
 
 use crate::arguments::{
-    export, freed, invalid, MaybeOut, MaybeOutBytes, Out, OutBytes, Outcome, Text,
+    export, export_free, invalid, FfiResult, MaybeOut, MaybeOutBytes, Out, OutBytes, Text,
 };
 use crate::batch::refused;
 use crate::report::{impact, report};
 
 /// nx_outcome.
 pub struct OutcomeObject {
-    pub(crate) outcome: Arc<Answer>,
-    /// What it says of an archive, once that was asked for.
+    pub(crate) outcome: Arc<Outcome>,
+    /// The archive report as JSON, rendered on first use.
     report: OnceLock<Option<String>>,
     /// The impact report as JSON, rendered on first use.
     impact: OnceLock<String>,
 }
 
 impl OutcomeObject {
-    pub(crate) fn new(outcome: Arc<Answer>) -> Self {
+    pub(crate) fn new(outcome: Arc<Outcome>) -> Self {
         Self {
             outcome,
             report: OnceLock::new(),
@@ -39,7 +37,7 @@ impl OutcomeObject {
         }
     }
 
-    fn statement(&self, index: usize) -> Outcome<&StatementReport> {
+    fn statement(&self, index: usize) -> FfiResult<&StatementReport> {
         let count = self.outcome.statements.len();
         self.outcome.statements.get(index).ok_or_else(|| {
             invalid(format!(
@@ -49,7 +47,7 @@ impl OutcomeObject {
     }
 }
 
-/// The rows of a state, part by part. A section without rows is one part.
+/// Iterates over the row frames of a state. An empty section counts as one part.
 fn state_parts(
     page: &StateInspectionPage,
 ) -> impl Iterator<Item = (&StateInspectionSection, Option<&StateRowFrame>)> {
@@ -61,22 +59,22 @@ fn state_parts(
     })
 }
 
-/// A part of a state as a batch. It is read as the rows of a subscription are.
-fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -> Outcome<Batch> {
+/// Converts one part of a state to a batch, reusing the subscription row decoder.
+fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -> FfiResult<Batch> {
     let schema = Arc::new(section.schema.clone());
     let Some(rows) = rows else {
         return Batch::empty(schema).map_err(refused);
     };
-    let broken = |why: &dyn std::fmt::Display| {
+    let malformed = |error: &dyn std::fmt::Display| {
         let message = format!(
-            "the rows of the state {:?} cannot be read: {why}",
+            "the rows of the state {:?} cannot be read: {error}",
             section.name
         );
         Error::new(ErrorKind::Protocol, message)
     };
     let protocol = Dialect::of(ProtocolVersion::Nxel);
     let frame = Frame::copy_from(&rows.data).in_dialect(protocol);
-    let batch = decode_state_rows(&frame).map_err(|why| broken(&why))?;
+    let batch = decode_state_rows(&frame).map_err(|error| malformed(&error))?;
     let values = |cells: Vec<Cell>| cells.into_iter().map(|cell| cell.value).collect::<Vec<_>>();
     let key = batch.branch_key.map(|key| values(key.cells));
     let rows: Vec<_> = batch
@@ -88,16 +86,16 @@ fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -
         name: section.name.clone(),
         generation: 1,
     };
-    let bytes =
-        encode_rows(&handle, &protocol, key.as_deref(), &rows).map_err(|why| broken(&why))?;
+    let bytes = encode_rows(&handle, &protocol, key.as_deref(), &rows)
+        .map_err(|error| malformed(&error))?;
     let message = decode_server(&Frame::copy_from(&bytes).in_dialect(protocol))
-        .map_err(|why| broken(&why))?;
+        .map_err(|error| malformed(&error))?;
     match message.body {
         ServerBody::SubscriptionRows(rows) => {
-            let rows = rows.check(schema).map_err(|why| broken(&why))?;
+            let rows = rows.check(schema).map_err(|error| malformed(&error))?;
             Batch::of_rows(&rows, Part::Rows).map_err(refused)
         }
-        _ => Err(broken(&"they are no rows")),
+        _ => Err(malformed(&"expected a rows frame")),
     }
 }
 
@@ -139,7 +137,7 @@ fn put_diagnostic(
     message: OutBytes,
     has_span: Out<bool>,
     (start, end): (Out<u32>, Out<u32>),
-) -> Outcome {
+) -> FfiResult {
     let Some(diagnostic) = all.get(index) else {
         let count = all.len();
         return Err(invalid(format!(
@@ -164,7 +162,10 @@ export! {
         message.put(&outcome.outcome.message)
     }
 
-    fn nx_outcome_execution_reference(outcome: &OutcomeObject, (reference, reference_len): MaybeOutBytes) -> bool {
+    fn nx_outcome_execution_reference(
+        outcome: &OutcomeObject,
+        (reference, reference_len): MaybeOutBytes,
+    ) -> bool {
         let text = outcome.outcome.reference.as_deref();
         text.map(|text| reference.put(text)).is_some()
     }
@@ -180,7 +181,7 @@ export! {
         has_span: Out<bool>,
         start: Out<u32>,
         end: Out<u32>,
-    ) -> Outcome {
+    ) -> FfiResult {
         put_diagnostic(&outcome.outcome.diagnostics, index, message, has_span, (start, end))
     }
 
@@ -221,7 +222,9 @@ export! {
         let Some(report) = &outcome.outcome.restore else {
             return false;
         };
-        let sum = |of: fn(&RestoredDomain) -> u64| report.domains.iter().map(of).fold(0, u64::saturating_add);
+        let sum = |of: fn(&RestoredDomain) -> u64| {
+            report.domains.iter().map(of).fold(0, u64::saturating_add)
+        };
         dry_run.put(report.mode == RestoreMode::DryRun);
         domains.put(report.domains.len() as u64);
         resource_versions.put(sum(|domain| domain.resource_versions));
@@ -260,8 +263,8 @@ export! {
     }
 
     fn nxx_outcome_archive(outcome: &OutcomeObject, (text, text_len): MaybeOutBytes) -> bool {
-        let said = outcome.report.get_or_init(|| report(&outcome.outcome));
-        said.as_ref().map(|said| text.put(said)).is_some()
+        let json = outcome.report.get_or_init(|| report(&outcome.outcome));
+        json.as_ref().map(|json| text.put(json)).is_some()
     }
 
     fn nxx_outcome_state(
@@ -277,19 +280,24 @@ export! {
         true
     }
 
-    fn nxx_outcome_state_part(outcome: &OutcomeObject, part: usize, out: Out<*mut Batch>) -> Outcome {
-        let found = match &outcome.outcome.state {
+    fn nxx_outcome_state_part(
+        outcome: &OutcomeObject,
+        part: usize,
+        out: Out<*mut Batch>,
+    ) -> FfiResult {
+        let entry = match &outcome.outcome.state {
             Some(StateInspectionResult::StateInspectionPage(page)) => state_parts(page).nth(part),
             _ => None,
         };
-        let (section, rows) = found.ok_or_else(|| invalid(format!("the outcome has no part {part} of a state")))?;
+        let (section, rows) =
+            entry.ok_or_else(|| invalid(format!("the outcome has no part {part} of a state")))?;
         out.share(Arc::new(state_batch(section, rows)?))
     }
 
-    fn nx_outcome_schema(outcome: &OutcomeObject, out: Out<*mut RowSchema>) -> Outcome {
+    fn nx_outcome_schema(outcome: &OutcomeObject, out: Out<*mut RowSchema>) -> FfiResult {
         match &outcome.outcome.subscription {
             Some(opened) => out.share(Arc::clone(&opened.schema)),
-            None => Err(invalid("the command opened no subscription, so its outcome has no schema")),
+            None => Err(invalid("the command opened no subscription, so it has no schema")),
         }
     }
 
@@ -325,7 +333,7 @@ export! {
         already_existed: Out<bool>,
         (message, message_len): OutBytes,
         diagnostic_count: Out<usize>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let statement = outcome.statement(index)?;
         disposition.put(number(statement.disposition))?;
         already_existed.put(statement.already_existed)?;
@@ -341,7 +349,7 @@ export! {
         has_span: Out<bool>,
         start: Out<u32>,
         end: Out<u32>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let all = &outcome.statement(index)?.diagnostics;
         put_diagnostic(all, diagnostic, message, has_span, (start, end))
     }
@@ -371,7 +379,8 @@ export! {
         (error, error_len): MaybeOutBytes,
     ) -> bool {
         let status = outcome.outcome.transaction.as_ref();
-        let Some(TransactionState::TransactionFailed(failed)) = status.map(|status| &status.state) else {
+        let Some(TransactionState::TransactionFailed(failed)) =
+            status.map(|status| &status.state) else {
             return false;
         };
         operation.put(failed.failing_operation);
@@ -405,4 +414,4 @@ export! {
     }
 }
 
-freed!(nx_outcome_free, OutcomeObject);
+export_free!(nx_outcome_free, OutcomeObject);

@@ -1,6 +1,4 @@
-//! Producers and the outcomes of their submissions: nx_producer, nx_submission_outcome.
-//!
-//! Owns the numbers of results and causes, and which cause a result has. Knows nothing of credit or of sending.
+//! `nx_producer` and `nx_submission_outcome`.
 
 use std::ptr::null_mut;
 
@@ -9,24 +7,26 @@ use nervix_client::{Cancel, Producer};
 use nervix_engine::{Error, SubmissionOutcome, SubmissionResult, Uncertainty};
 use nervix_wire::types::{ProcessingFailure, ProducerAdmission, SubmissionRefusal};
 
-use crate::arguments::{export, fill, freed, may_block, Buffer, Out, Room, Text};
+use crate::arguments::{check_can_block, export, export_free, fill, Buffer, Out, OutBuffer, Text};
 use crate::endpoint::endpoint;
-use crate::event::mistyped;
+use crate::event::type_error;
 
 endpoint! {
-    producer: Producer, opened by open_ingestor as ingestor, ingestor_len of nx_session_open_ingestor,
-    nx_producer_schema, nx_producer_generation, nx_producer_contract, nx_producer_grant, nx_producer_policy,
+    producer: Producer,
+    opened by open_ingestor as ingestor, ingestor_len of nx_session_open_ingestor,
+    nx_producer_schema, nx_producer_generation, nx_producer_contract,
+    nx_producer_grant, nx_producer_policy,
     nx_producer_state, nx_producer_reopen_reason, nx_producer_close, nx_producer_free
 }
 
-fn no(what: &str) -> Error {
-    mistyped(format!(
-        "the submission has no {what}: look at its result first"
+fn missing_field(field: &str) -> Error {
+    type_error(format!(
+        "the submission has no {field}: check its result first"
     ))
 }
 
-/// The nx_submission_refusal and the nx_batch_defect of what the server says.
-fn numbers(refusal: SubmissionRefusal) -> (i32, Option<i32>) {
+/// Maps a refusal to its `nx_submission_refusal` and `nx_batch_defect`.
+fn refusal_numbers(refusal: SubmissionRefusal) -> (i32, Option<i32>) {
     match refusal {
         SubmissionRefusal::MalformedBatch => (1, Some(1)),
         SubmissionRefusal::UnexpectedMessage => (1, Some(2)),
@@ -52,7 +52,12 @@ export! {
         }
     }
 
-    fn nx_producer_submit(producer: &Producer, batch: &Batch, cancel: Option<Cancel>, submission: Out<u64>) -> Outcome {
+    fn nx_producer_submit(
+        producer: &Producer,
+        batch: &Batch,
+        cancel: Option<Cancel>,
+        submission: Out<u64>,
+    ) -> FfiResult {
         submission.put(producer.submit(batch, cancel.as_ref())?)
     }
 
@@ -61,7 +66,7 @@ export! {
         (ipc, ipc_len): &[u8],
         cancel: Option<Cancel>,
         submission: Out<u64>,
-    ) -> Outcome {
+    ) -> FfiResult {
         submission.put(producer.submit_ipc(ipc, cancel.as_ref())?)
     }
 
@@ -70,7 +75,7 @@ export! {
         submission: u64,
         cancel: Option<Cancel>,
         out: Out<*mut SubmissionOutcome>,
-    ) -> Outcome {
+    ) -> FfiResult {
         out.give(producer.rejoin(submission, cancel.as_ref())?)
     }
 
@@ -80,29 +85,33 @@ export! {
         resolved: *mut bool,
         capacity: usize,
         count: Out<usize>,
-    ) -> Outcome {
-        may_block()?;
+    ) -> FfiResult {
+        check_can_block()?;
         let pending = producer.pending()?;
         // SAFETY: a buffer that is not NULL has room for `capacity` values.
         let (submissions, resolved) = unsafe {
             (
-                <Room<u64> as Buffer>::read("submissions", submissions, capacity)?,
-                <Room<bool> as Buffer>::read("resolved", resolved, capacity)?,
+                <OutBuffer<u64> as Buffer>::read("submissions", submissions, capacity)?,
+                <OutBuffer<bool> as Buffer>::read("resolved", resolved, capacity)?,
             )
         };
         if let Ok(submissions) = submissions.bytes() {
             fill(submissions, pending.iter().map(|(submission, _)| *submission));
         }
         if let Ok(resolved) = resolved.bytes() {
-            for (place, (_, has_outcome)) in resolved.iter_mut().zip(&pending) {
-                *place = u8::from(*has_outcome);
+            for (slot, (_, has_outcome)) in resolved.iter_mut().zip(&pending) {
+                *slot = u8::from(*has_outcome);
             }
         }
         count.put(pending.len())
     }
 
-    fn nx_producer_release(producer: &Producer, submission: u64, out: Out<*mut SubmissionOutcome>) -> Outcome {
-        may_block()?;
+    fn nx_producer_release(
+        producer: &Producer,
+        submission: u64,
+        out: Out<*mut SubmissionOutcome>,
+    ) -> FfiResult {
+        check_can_block()?;
         match producer.release(submission)? {
             Some(outcome) => out.give(outcome),
             None => out.put(null_mut()),
@@ -122,37 +131,40 @@ export! {
         message.put(&outcome.message)
     }
 
-    fn nx_submission_outcome_refusal(outcome: &SubmissionOutcome, refusal: Out<i32>) -> Outcome {
+    fn nx_submission_outcome_refusal(outcome: &SubmissionOutcome, refusal: Out<i32>) -> FfiResult {
         match &outcome.result {
-            SubmissionResult::NotAdmitted(why) => refusal.put(numbers(*why).0),
-            _ => Err(no("refusal")),
+            SubmissionResult::NotAdmitted(why) => refusal.put(refusal_numbers(*why).0),
+            _ => Err(missing_field("refusal")),
         }
     }
 
-    fn nx_submission_outcome_defect(outcome: &SubmissionOutcome, defect: Out<i32>) -> Outcome {
+    fn nx_submission_outcome_defect(outcome: &SubmissionOutcome, defect: Out<i32>) -> FfiResult {
         let number = match &outcome.result {
-            SubmissionResult::NotAdmitted(why) => numbers(*why).1,
+            SubmissionResult::NotAdmitted(why) => refusal_numbers(*why).1,
             _ => None,
         };
-        defect.put(number.ok_or_else(|| no("defect of its batch"))?)
+        defect.put(number.ok_or_else(|| missing_field("batch defect"))?)
     }
 
-    fn nx_submission_outcome_failure(outcome: &SubmissionOutcome, failure: Out<i32>) -> Outcome {
+    fn nx_submission_outcome_failure(outcome: &SubmissionOutcome, failure: Out<i32>) -> FfiResult {
         match &outcome.result {
             SubmissionResult::ProcessingFailed(ProcessingFailure::AckTimedOut) => failure.put(1),
             SubmissionResult::ProcessingFailed(ProcessingFailure::Rejected) => failure.put(2),
-            _ => Err(no("failure")),
+            _ => Err(missing_field("failure")),
         }
     }
 
-    fn nx_submission_outcome_uncertainty(outcome: &SubmissionOutcome, uncertainty: Out<i32>) -> Outcome {
+    fn nx_submission_outcome_uncertainty(
+        outcome: &SubmissionOutcome,
+        uncertainty: Out<i32>,
+    ) -> FfiResult {
         match &outcome.result {
             SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted) => uncertainty.put(1),
             SubmissionResult::OutcomeUnknown(Uncertainty::OwnerLost) => uncertainty.put(2),
             SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost) => uncertainty.put(3),
-            _ => Err(no("uncertainty")),
+            _ => Err(missing_field("uncertainty")),
         }
     }
 }
 
-freed!(nx_submission_outcome_free, SubmissionOutcome);
+export_free!(nx_submission_outcome_free, SubmissionOutcome);

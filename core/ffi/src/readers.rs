@@ -1,13 +1,11 @@
-//! Subscriptions and clocks that are read by themselves: nxx_subscription, nxx_clock.
-//!
-//! Owns nothing but the handles.
+//! Dedicated readers: `nxx_subscription` and `nxx_clock`.
 
 use std::sync::Arc;
 
 use nervix_client::{Cancel, Clock, Session, Subscription};
 use nervix_engine::{ClockEvent, DomainClock, Event, EventKind};
 
-use crate::arguments::{export, freed, invalid, may_block, Name, Out};
+use crate::arguments::{check_can_block, export, export_free, invalid, Name, Out};
 
 export! {
     fn nxx_session_subscription(
@@ -15,21 +13,25 @@ export! {
         (name, name_len): Name,
         generation: u64,
         out: Out<*mut Subscription>,
-    ) -> Outcome {
-        may_block()?;
+    ) -> FfiResult {
+        check_can_block()?;
         out.give(session.subscription(&name.canonical(), generation)?)
     }
 
-    fn nxx_subscription_next(subscription: &Subscription, cancel: Option<Cancel>, out: Out<*mut Event>) -> Outcome {
+    fn nxx_subscription_next(
+        subscription: &Subscription,
+        cancel: Option<Cancel>,
+        out: Out<*mut Event>,
+    ) -> FfiResult {
         out.share(subscription.next(cancel.as_ref())?.map(Arc::new))
     }
 
     fn nxx_subscription_try_next(subscription: &Subscription, out: Out<*mut Event>) -> bool {
-        let event = subscription.arrived();
+        let event = subscription.try_next();
         event.is_some_and(|event| out.share(Arc::new(event)).is_ok())
     }
 
-    fn nxx_event_skip_rows(event: &Event, count: usize, out: Out<*mut Event>) -> Outcome {
+    fn nxx_event_skip_rows(event: &Event, count: usize, out: Out<*mut Event>) -> FfiResult {
         let rest = match &event.kind {
             EventKind::Rows(rows) => rows.skip(count),
             _ => None,
@@ -47,11 +49,15 @@ export! {
         (domain, domain_len): Name,
         cancel: Option<Cancel>,
         out: Out<*mut Clock>,
-    ) -> Outcome {
+    ) -> FfiResult {
         out.give(session.clock(&domain.canonical(), cancel.as_ref())?)
     }
 
-    fn nxx_clock_next(clock: &Clock, cancel: Option<Cancel>, out: Out<*mut ClockEvent>) -> Outcome {
+    fn nxx_clock_next(
+        clock: &Clock,
+        cancel: Option<Cancel>,
+        out: Out<*mut ClockEvent>,
+    ) -> FfiResult {
         out.share(clock.next(cancel.as_ref())?.map(Arc::new))
     }
 
@@ -60,11 +66,11 @@ export! {
         planned: &DomainClock,
         center: i64,
         cancel: Option<Cancel>,
-        came: Out<bool>,
-    ) -> Outcome {
-        came.put(session.sleep_until(planned, center, cancel.as_ref())?)
+        reached: Out<bool>,
+    ) -> FfiResult {
+        reached.put(session.sleep_until(planned, center, cancel.as_ref())?)
     }
 }
 
-freed!(nxx_subscription_free, Subscription);
-freed!(nxx_clock_free, Clock);
+export_free!(nxx_subscription_free, Subscription);
+export_free!(nxx_clock_free, Clock);

@@ -1,6 +1,4 @@
-//! What an outcome says of an archive, as JSON: many small numbers that a host reads at once.
-//!
-//! Owns the names of its members.
+//! JSON reports of archives and transactions.
 
 use nervix_engine::Outcome;
 use nervix_wire::types::{
@@ -9,7 +7,7 @@ use nervix_wire::types::{
 };
 use serde_json::{json, Value};
 
-/// The archive of an upload, a backup or a restore; nothing for any other outcome.
+/// Renders the result of an upload, backup or restore. Returns `None` for other outcomes.
 pub(crate) fn report(outcome: &Outcome) -> Option<String> {
     let report = if let Some(version) = outcome.uploaded {
         json!({ "version": version })

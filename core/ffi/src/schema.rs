@@ -1,6 +1,4 @@
-//! Schemas: nx_schema.
-//!
-//! Owns the numbers of types and parts, and how nested lists read as levels.
+//! `nx_schema`. Nested list types are exposed as levels.
 
 use std::sync::Arc;
 
@@ -8,10 +6,10 @@ use nervix_batch::levels;
 use nervix_wire::types::{FieldType, FieldTypeShape, RowField, RowSchema, ScalarType};
 use nervix_wire::Part;
 
-use crate::arguments::{export, invalid, MaybeOutBytes, Out, OutBytes, Outcome};
+use crate::arguments::{export, invalid, FfiResult, MaybeOutBytes, Out, OutBytes};
 
-/// The part that an nx_part names.
-pub(crate) fn part(number: i32) -> Outcome<Part> {
+/// Decodes an `nx_part`.
+pub(crate) fn part(number: i32) -> FfiResult<Part> {
     match number {
         1 => Ok(Part::Rows),
         2 => Ok(Part::BranchKey),
@@ -28,7 +26,7 @@ fn fields(schema: &RowSchema, part: Part) -> &[RowField] {
     }
 }
 
-fn field(schema: &RowSchema, number: i32, index: usize) -> Outcome<&RowField> {
+fn field(schema: &RowSchema, number: i32, index: usize) -> FfiResult<&RowField> {
     let fields = fields(schema, part(number)?);
     fields.get(index).ok_or_else(|| {
         invalid(format!(
@@ -38,7 +36,7 @@ fn field(schema: &RowSchema, number: i32, index: usize) -> Outcome<&RowField> {
     })
 }
 
-/// The nx_type of the outermost level, and its length: the element count of a fixed list, 0 otherwise.
+/// Returns the outermost `nx_type` and its length, which is 0 except for fixed lists.
 fn outermost(field_type: &FieldType) -> (i32, u32) {
     match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => {
@@ -67,7 +65,7 @@ fn outermost(field_type: &FieldType) -> (i32, u32) {
 }
 
 export! {
-    fn nx_schema_field_count(schema: &RowSchema, part: i32, count: Out<usize>) -> Outcome {
+    fn nx_schema_field_count(schema: &RowSchema, part: i32, count: Out<usize>) -> FfiResult {
         count.put(fields(schema, self::part(part)?).len())
     }
 
@@ -79,7 +77,7 @@ export! {
         r#type: Out<i32>,
         nullable: Out<bool>,
         sensitive: Out<bool>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let field = field(schema, part, index)?;
         name.put(&field.name)?;
         r#type.put(outermost(&field.field_type).0)?;
@@ -87,7 +85,12 @@ export! {
         sensitive.put(field.sensitive)
     }
 
-    fn nx_schema_field_levels(schema: &RowSchema, part: i32, index: usize, levels: Out<usize>) -> Outcome {
+    fn nx_schema_field_levels(
+        schema: &RowSchema,
+        part: i32,
+        index: usize,
+        levels: Out<usize>,
+    ) -> FfiResult {
         let field = field(schema, part, index)?;
         levels.put(self::levels(&field.field_type).count())
     }
@@ -99,13 +102,13 @@ export! {
         level: usize,
         r#type: Out<i32>,
         length: Out<u32>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let field = field(schema, part, index)?;
-        let Some(found) = levels(&field.field_type).nth(level) else {
+        let Some(level_type) = levels(&field.field_type).nth(level) else {
             let count = levels(&field.field_type).count();
             return Err(invalid(format!("there is no level {level}: the field has {count}")));
         };
-        let (number, count) = outermost(found);
+        let (number, count) = outermost(level_type);
         r#type.put(number)?;
         length.put(count)
     }

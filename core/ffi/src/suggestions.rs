@@ -1,10 +1,8 @@
-//! Completions: nx_suggestions.
-//!
-//! Owns the numbers of their statuses and kinds.
+//! Completions: `nx_suggestions`.
 
 use nervix_wire::types::{SuggestOutcome, SuggestionKind, SuggestionStatus};
 
-use crate::arguments::{export, freed, invalid, MaybeOutBytes, Out, OutBytes};
+use crate::arguments::{export, export_free, invalid, MaybeOutBytes, Out, OutBytes};
 
 export! {
     fn nx_suggestions_status(suggestions: &SuggestOutcome) -> i32 {
@@ -28,7 +26,7 @@ export! {
         start: Out<u32>,
         end: Out<u32>,
         (replacement, replacement_len): OutBytes,
-    ) -> Outcome {
+    ) -> FfiResult {
         let Some(suggestion) = suggestions.suggestions.get(index) else {
             let count = suggestions.suggestions.len();
             return Err(invalid(format!("there is no suggestion {index}: the page has {count}")));
@@ -52,4 +50,4 @@ export! {
     }
 }
 
-freed!(nx_suggestions_free, SuggestOutcome);
+export_free!(nx_suggestions_free, SuggestOutcome);

@@ -1,16 +1,14 @@
-//! Texts that a host frees, and what answers with one: nxx_text.
-//!
-//! Owns the JSON of statements, of log records and of a session's numbers.
+//! `nxx_text`, and the functions that return strings or JSON in one.
 
 use nervix_client::{Cancel, Session};
 use nervix_engine::Connection;
 use nervix_wire::types::{DomainEntity, DomainPace, NoticeLevel};
 use serde_json::{json, Value};
 
-use crate::arguments::{export, freed, Name, Out, Text};
+use crate::arguments::{export, export_free, Name, Out, Text};
 use crate::outcome::OutcomeObject;
 
-/// Text of the library that the host holds.
+/// A string owned by the host.
 #[derive(Debug)]
 pub struct TextObject(pub(crate) String);
 
@@ -20,7 +18,7 @@ impl TextObject {
     }
 }
 
-/// The name of a value as words: "cluster parameters".
+/// Formats a variant name as lower-case words, such as "cluster parameters".
 fn words(value: impl std::fmt::Debug) -> String {
     let mut words = String::new();
     for letter in format!("{value:?}").chars() {
@@ -37,7 +35,7 @@ export! {
         bytes.put(&text.0)
     }
 
-    fn nxx_script_tokenize((script, script_len): &str, out: Out<*mut TextObject>) -> Outcome {
+    fn nxx_script_tokenize((script, script_len): &str, out: Out<*mut TextObject>) -> FfiResult {
         let tokens = nervix_engine::tokenize(script)
             .map(|token| json!([words(token.kind), token.start, token.end()]));
         out.give(TextObject::json(&Value::Array(tokens.collect())))
@@ -47,14 +45,16 @@ export! {
         (script, script_len): &str,
         (query, query_len): &str,
         out: Out<*mut TextObject>,
-    ) -> Outcome {
+    ) -> FfiResult {
         out.give(TextObject(nervix_engine::redact(script, query)))
     }
 
-    fn nxx_script_split((script, script_len): &str, out: Out<*mut TextObject>) -> Outcome {
+    fn nxx_script_split((script, script_len): &str, out: Out<*mut TextObject>) -> FfiResult {
         let statements = nervix_engine::split(script)
             .into_iter()
-            .map(|one| json!({ "start": one.start, "end": one.end, "kind": one.kind }));
+            .map(|statement| json!({
+                "start": statement.start, "end": statement.end, "kind": statement.kind
+            }));
         out.give(TextObject::json(&Value::Array(statements.collect())))
     }
 
@@ -63,7 +63,7 @@ export! {
         (domain, domain_len): Name,
         cancel: Option<Cancel>,
         out: Out<*mut TextObject>,
-    ) -> Outcome {
+    ) -> FfiResult {
         let snapshot = session.snapshot(domain.canonical(), cancel.as_ref())?;
         let entities = snapshot.entities.iter().map(|entry| match &entry.entity {
             DomainEntity::ModelEntity(model) => json!([model.node.name, words(model.node.kind)]),
@@ -105,7 +105,11 @@ export! {
                 NoticeLevel::Error => "error",
             };
             let error = record.error.map(|error| {
-                json!({ "class": words(error.class), "kind": words(error.node.kind), "node": error.node.name })
+                json!({
+                    "class": words(error.class),
+                    "kind": words(error.node.kind),
+                    "node": error.node.name
+                })
             });
             json!({
                 "unix_millis": record.unix_millis,
@@ -116,7 +120,7 @@ export! {
         out.give(TextObject::json(&Value::Array(records.collect()))).is_ok()
     }
 
-    fn nxx_session_status(session: &Session, out: Out<*mut TextObject>) -> Outcome {
+    fn nxx_session_status(session: &Session, out: Out<*mut TextObject>) -> FfiResult {
         let (connection, server, counts) = session.status()?;
         let connection = match connection {
             Connection::Online => "online",
@@ -147,4 +151,4 @@ export! {
     }
 }
 
-freed!(nxx_text_free, TextObject);
+export_free!(nxx_text_free, TextObject);

@@ -1,5 +1,4 @@
-//! The frames of uploads, downloads and restores. Six roots, told apart by the identifier of the frame; each reader is given
-//! every frame.
+//! Feeds each input to the decoders of all six upload, download and restore roots.
 
 use nervix_wire::Frame;
 

@@ -1,5 +1,4 @@
-//! Arrow IPC streams of a peer against a schema. What is accepted can be read whole, is valid as Arrow says, survives the C data
-//! interface, and is the same batch when it is written anew.
+//! An accepted IPC stream must be valid Arrow and round-trip through IPC and the C data interface.
 
 use std::sync::Arc;
 
@@ -62,7 +61,7 @@ fn read(batch: &Batch) {
     assert!(batch.cells(batch.schema().fields.len(), 0).is_err());
 }
 
-fn survey(schema: &Arc<RowSchema>, stream: Bytes) -> bool {
+fn check_input(schema: &Arc<RowSchema>, stream: Bytes) -> bool {
     let Ok(batch) = Batch::read(Arc::clone(schema), stream) else {
         return false;
     };
@@ -84,7 +83,7 @@ fn survey(schema: &Arc<RowSchema>, stream: Bytes) -> bool {
     true
 }
 
-fn made(u: &mut Unstructured<'_>) -> Result<()> {
+fn generate(u: &mut Unstructured<'_>) -> Result<()> {
     let schema = Arc::new(RowSchema {
         fields: given::fields(u, false)?,
         branch: None,
@@ -93,27 +92,27 @@ fn made(u: &mut Unstructured<'_>) -> Result<()> {
     read(&built);
     let stream = built.stream().unwrap().clone();
     assert!(
-        survey(&schema, stream.clone()),
+        check_input(&schema, stream.clone()),
         "a batch that was built reads"
     );
     let mut damaged = stream.to_vec();
     given::damage(u, &mut damaged)?;
-    survey(&schema, damaged.into());
+    check_input(&schema, damaged.into());
     let other = Arc::new(RowSchema {
         fields: given::fields(u, false)?,
         branch: None,
     });
-    survey(&other, stream);
+    check_input(&other, stream);
     Ok(())
 }
 
-/// A byte says how many bytes describe the schema; the stream follows them. 255 is for a stream that is made up here.
+/// Input: schema length, schema, stream. A first byte of 255 generates the stream instead.
 pub fn run(data: &[u8]) {
     let Some((length, rest)) = data.split_first() else {
         return;
     };
     if *length == u8::MAX {
-        let _ = made(&mut Unstructured::new(rest));
+        let _ = generate(&mut Unstructured::new(rest));
         return;
     }
     if let Some((described, stream)) = rest.split_at_checked(usize::from(*length)) {
@@ -122,7 +121,7 @@ pub fn run(data: &[u8]) {
                 fields,
                 branch: None,
             });
-            survey(&schema, Bytes::copy_from_slice(stream));
+            check_input(&schema, Bytes::copy_from_slice(stream));
         }
     }
 }

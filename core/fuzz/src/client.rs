@@ -1,4 +1,4 @@
-//! A frame of a client: read, or refused; the request identity that a refusal names is that of the request.
+//! Decodes client frames. A rejection must carry the request's ID.
 
 use nervix_wire::{client_request_id, decode_client, encode_client, Frame};
 

@@ -1,6 +1,7 @@
-//! An engine under hosts that call in any order, connections that come and go, and servers that answer well, badly, late, twice
-//! or not at all. Whatever happens: each call ends once, what is sent is a frame of the protocol under an identity of its own, a
-//! repeated command is the same, and no server is approached in a way that nobody named.
+//! Drives the engine with random calls, connection events and server replies.
+//!
+//! Each call must complete once, requests must be valid and have unique IDs, retries must be
+//! identical, and only configured or advertised origins may be contacted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -46,7 +47,7 @@ struct Connection {
     flights: BTreeMap<u64, ClientRequest>,
 }
 
-struct Play {
+struct Harness {
     engine: Engine,
     now: u64,
     secure: bool,
@@ -60,12 +61,12 @@ struct Play {
     subscriptions: Vec<(String, u64, RowSchema)>,
     connections: BTreeMap<ConnId, Connection>,
     commands: HashMap<String, CommandRequest>,
-    /// Steps of archives under way.
+    /// Archive steps in flight.
     steps: BTreeSet<ConnId>,
     shut: bool,
 }
 
-impl Play {
+impl Harness {
     fn time(&self) -> Now {
         Now {
             mono: self.now,
@@ -73,7 +74,7 @@ impl Play {
         }
     }
 
-    /// Never the same twice.
+    /// Returns a unique value.
     fn entropy(&mut self) -> [u8; 10] {
         self.prepared += 1;
         let mut entropy = [7; 10];
@@ -81,13 +82,16 @@ impl Play {
         entropy
     }
 
-    /// Takes what the engine puts out, and holds it to what no peer can excuse.
+    /// Drains the engine's output and checks the invariants.
     fn take(&mut self) {
         while let Some(output) = self.engine.output() {
             match output {
                 Output::Open { conn, origin } => {
                     let origin = origin.to_string();
-                    assert!(self.named.contains(&origin), "nobody named {origin} (D-2)");
+                    assert!(
+                        self.named.contains(&origin),
+                        "unknown origin {origin} (D-2)"
+                    );
                     assert!(
                         !self.secure || origin.starts_with("https:"),
                         "{origin} after https (T-2)"
@@ -149,8 +153,8 @@ impl Play {
                 Output::Archive { conn, .. } => {
                     assert!(self.steps.insert(conn), "{conn:?} begun twice");
                 }
-                Output::GiveUp { conn } => {
-                    assert!(self.steps.remove(&conn), "{conn:?} was not under way");
+                Output::AbortArchive { conn } => {
+                    assert!(self.steps.remove(&conn), "{conn:?} was not in flight");
                 }
                 Output::Forget { .. } => {}
                 Output::Done { call, result } => {
@@ -183,10 +187,10 @@ impl Play {
         }
     }
 
-    fn call(&mut self, what: Call) {
+    fn call(&mut self, request: Call) {
         let call = CallId(self.calls.len() as u64 + 1);
         self.calls.insert(call, true);
-        self.engine.call(self.time(), call, what);
+        self.engine.call(self.time(), call, request);
         self.take();
     }
 
@@ -220,7 +224,7 @@ impl Play {
                     transaction: u.ratio(1, 6)?.then(|| "t".to_owned()),
                     preview: u.ratio(1, 3)?.then(|| preview("t", 1, 2)),
                 };
-                // A host repeats a command as it was, with all that would be filled in now if it were left out.
+                // A retry repeats all of the original options, so that no new defaults apply.
                 let known = self.commands.values().filter(|sent| {
                     let commits = sent.query.starts_with("COMMIT");
                     let position = sent.expected_transaction_position;
@@ -258,12 +262,12 @@ impl Play {
             }
             5 if !self.calls.is_empty() => {
                 let call = CallId(u.int_in_range(0..=self.calls.len() as u64 + 1)?);
-                let why = if u.ratio(1, 2)? {
+                let reason = if u.ratio(1, 2)? {
                     Stop::Cancelled
                 } else {
                     Stop::Deadline
                 };
-                self.engine.stop(now, call, why);
+                self.engine.stop(now, call, reason);
             }
             6 => self.call(Call::NextEvent),
             7 => self.call(Call::NextClockEvent),
@@ -498,11 +502,11 @@ impl Play {
             let at = u.choose_index(frames.len())?;
             given::damage(u, &mut frames[at])?;
         }
-        // Whoever a server names may be gone to; the frames are the only ones that name anybody, the parts of a reply together.
+        // The engine may contact any origin named in a frame or in a reassembled reply.
         let mut joined = Vec::new();
         for frame in frames {
             if let Ok(message) = nervix_wire::decode_server(&Frame::copy_from(&frame)) {
-                self.hear(&format!("{message:?}"));
+                self.record_origins(&format!("{message:?}"));
                 if let ServerBody::Reply(Reply {
                     body: ReplyBody::TransferPart(part),
                     ..
@@ -510,7 +514,7 @@ impl Play {
                 {
                     joined.extend_from_slice(&part.chunk);
                     if let Ok(whole) = nervix_wire::decode_server(&Frame::copy_from(&joined)) {
-                        self.hear(&format!("{whole:?}"));
+                        self.record_origins(&format!("{whole:?}"));
                     }
                 }
             }
@@ -521,8 +525,8 @@ impl Play {
         Ok(())
     }
 
-    /// Notes every URI in the words of a message.
-    fn hear(&mut self, words: &str) {
+    /// Records every URI in a formatted message.
+    fn record_origins(&mut self, words: &str) {
         for quoted in words.split('"') {
             if let Ok(origin) = Origin::parse(quoted) {
                 self.named.insert(origin.to_string());
@@ -535,15 +539,15 @@ impl Play {
         let end = match u.int_in_range(0..=9)? {
             0 => ArchiveEnd::Failed("the disk is full".to_owned()),
             1 => ArchiveEnd::Lost {
-                cause: Cause::Lost("it fell over".to_owned()),
+                cause: Cause::Lost("connection lost".to_owned()),
                 moved: u.int_in_range(0..=9)?,
                 whole: u.arbitrary()?,
             },
             2 => ArchiveEnd::Uploaded(given::sample(u)?),
             3 => ArchiveEnd::Restored(Box::new(given::sample(u)?)),
-            _ => ArchiveEnd::CallResult,
+            _ => ArchiveEnd::Done,
         };
-        self.hear(&format!("{end:?}"));
+        self.record_origins(&format!("{end:?}"));
         self.steps.remove(&conn);
         self.engine
             .input(self.time(), Input::Archived { conn, end });
@@ -572,15 +576,15 @@ impl Play {
         let conn = *u.choose(&open)?;
         match u.int_in_range(0..=15)? {
             0 => {
-                let why = String::from("it fell over");
+                let reason = String::from("connection lost");
                 let cause = match u.int_in_range(0..=3)? {
-                    0 => Cause::Unreachable(why),
+                    0 => Cause::Unreachable(reason),
                     1 => Cause::Status {
                         code: u.int_in_range(0..=20)?,
-                        message: why,
+                        message: reason,
                     },
-                    2 => Cause::Lost(why),
-                    _ => Cause::Violation(why),
+                    2 => Cause::Lost(reason),
+                    _ => Cause::Violation(reason),
                 };
                 if let Some(on) = self.connections.get_mut(&conn) {
                     on.over = true;
@@ -608,7 +612,7 @@ impl Play {
     }
 }
 
-fn play(u: &mut Unstructured<'_>) -> Result<()> {
+fn harness(u: &mut Unstructured<'_>) -> Result<()> {
     let secure = u.ratio(1, 4)?;
     let scheme = if secure { "https" } else { "http" };
     let seeds: Vec<Origin> = ["a:1", "b:2"]
@@ -617,7 +621,7 @@ fn play(u: &mut Unstructured<'_>) -> Result<()> {
         .map(|host| Origin::parse(&format!("{scheme}://{host}")).unwrap())
         .collect();
     let second = 1_000_000_000;
-    let mut play = Play {
+    let mut harness = Harness {
         named: seeds.iter().map(Origin::to_string).collect(),
         engine: Engine::new(Config {
             seeds,
@@ -642,23 +646,25 @@ fn play(u: &mut Unstructured<'_>) -> Result<()> {
         shut: false,
     };
     if u.ratio(19, 20)? {
-        play.call(Call::Connect);
-        let conn = play.connections.keys().next().copied();
+        harness.call(Call::Connect);
+        let conn = harness.connections.keys().next().copied();
         for frame in [
             leadership(leads_itself()),
             encode_server(&domains(&["d"])).unwrap(),
         ] {
             if let Some(conn) = conn {
                 let frame = Frame::copy_from(&frame);
-                play.engine.input(play.time(), Input::Frame { conn, frame });
-                play.take();
+                harness
+                    .engine
+                    .input(harness.time(), Input::Frame { conn, frame });
+                harness.take();
             }
         }
     }
     while !u.is_empty() {
         let acted = match u.int_in_range(0..=9)? {
-            0..=3 => play.host(u),
-            4..=8 => play.network(u),
+            0..=3 => harness.host(u),
+            4..=8 => harness.network(u),
             _ => {
                 let passed = *u.choose(&[
                     1,
@@ -668,24 +674,28 @@ fn play(u: &mut Unstructured<'_>) -> Result<()> {
                     11 * second,
                     60 * second,
                 ])?;
-                play.now += passed;
-                play.engine.wake(play.time());
+                harness.now += passed;
+                harness.engine.wake(harness.time());
                 Ok(())
             }
         };
-        play.take();
+        harness.take();
         if acted.is_err() {
             break;
         }
     }
-    play.shut = true;
-    play.engine.shut_down();
-    play.take();
-    let left: Vec<_> = play.calls.iter().filter(|(_, waiting)| **waiting).collect();
+    harness.shut = true;
+    harness.engine.shut_down();
+    harness.take();
+    let left: Vec<_> = harness
+        .calls
+        .iter()
+        .filter(|(_, waiting)| **waiting)
+        .collect();
     assert!(left.is_empty(), "{left:?} were never answered");
     Ok(())
 }
 
 pub fn run(data: &[u8]) {
-    let _ = play(&mut Unstructured::new(data));
+    let _ = harness(&mut Unstructured::new(data));
 }

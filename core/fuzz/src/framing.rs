@@ -1,4 +1,4 @@
-//! The messages of a stream, in whatever pieces they arrive: the same frames come out, or the same refusal.
+//! Framing must give the same result however the stream is split into chunks.
 
 use arbitrary::{Result, Unstructured};
 use bytes::{Buf, Bytes};

@@ -1,4 +1,4 @@
-//! Schemas, values and damage from the bytes of an input.
+//! Generators for schemas, values and corruptions.
 
 use std::sync::Arc;
 

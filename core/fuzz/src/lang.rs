@@ -1,4 +1,4 @@
-//! Statements in whatever words: refused with a place in the text, or printed as a statement that says the same.
+//! A statement either fails to parse at a valid position or round-trips through the printer.
 
 pub fn run(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
@@ -7,7 +7,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// What the client's own glance at a statement makes of it.
+/// Runs the client's statement classifier.
 fn glance(text: &str) {
     let mut engine = nervix_engine::Engine::new(nervix_engine::Config {
         seeds: Vec::new(),

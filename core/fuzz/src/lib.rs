@@ -1,8 +1,4 @@
-//! What the fuzz targets do, one module a target: `run` takes whatever bytes libFuzzer made up, and panics where a promise of
-//! the code under it is broken.
-//!
-//! Owns the promises that can be checked of any input. Knows the crates through what they make public; what is private in the
-//! client is compiled in from its place.
+//! One module per fuzz target. Each `run` takes arbitrary bytes and panics if an invariant fails.
 
 #![allow(
     clippy::unwrap_used,
@@ -37,10 +33,10 @@ pub mod samples;
 
 use std::fmt::Debug;
 
-/// Both are the same, not-a-numbers included.
+/// Asserts equality, treating NaNs as equal.
 #[track_caller]
-fn same<T: PartialEq + Debug>(one: &T, other: &T) {
-    if one != other {
-        assert_eq!(format!("{one:?}"), format!("{other:?}"));
+fn same<T: PartialEq + Debug>(left: &T, right: &T) {
+    if left != right {
+        assert_eq!(format!("{left:?}"), format!("{right:?}"));
     }
 }

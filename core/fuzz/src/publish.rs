@@ -1,5 +1,4 @@
-//! What is published at the node past every endpoint: Arrow IPC streams, damaged or of other fields, and JSON. The node refuses
-//! it, or takes as many rows as its client would read.
+//! The node must reject published IPC or JSON, or accept as many rows as the client would decode.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -73,10 +72,10 @@ fn publish(stream: &[u8]) -> bool {
     theirs.is_ok()
 }
 
-fn made(u: &mut Unstructured<'_>) -> Result<()> {
+fn generate(u: &mut Unstructured<'_>) -> Result<()> {
     let built = given::batch(u, &SCHEMA.with(Arc::clone))?;
     let stream = built.stream().unwrap();
-    // One of no rows is taken or refused.
+    // An empty batch may be accepted or rejected.
     assert!(
         publish(stream) || built.rows() == 0,
         "{} rows",
@@ -88,14 +87,14 @@ fn made(u: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The first byte says what follows: bytes to make a stream of, a stream, or JSON.
+/// The first byte selects a generated stream, a raw stream or JSON.
 pub fn run(data: &[u8]) {
     let Some((kind, rest)) = data.split_first() else {
         return;
     };
     match kind {
         0..=100 => {
-            let _ = made(&mut Unstructured::new(rest));
+            let _ = generate(&mut Unstructured::new(rest));
         }
         101..=200 => {
             publish(rest);

@@ -1,4 +1,4 @@
-//! The parts of a reply, in order or not: what F-7 accepts is exactly what a reader of the rule accepts.
+//! Compares reply reassembly with a reference model of F-7.
 
 use arbitrary::{Result, Unstructured};
 use bytes::Bytes;
@@ -21,8 +21,8 @@ fn whole(u: &mut Unstructured<'_>, id: u64) -> Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// What the joined bytes are worth by themselves.
-fn judged(id: u64, bytes: &[u8]) -> Option<ServerMessage> {
+/// Decodes the joined bytes without the reassembler.
+fn expected_reply(id: u64, bytes: &[u8]) -> Option<ServerMessage> {
     let message = decode_server(&Frame::copy_from(bytes)).ok()?;
     match &message.body {
         ServerBody::Reply(reply)
@@ -78,7 +78,7 @@ fn transfer(u: &mut Unstructured<'_>) -> Result<()> {
             assert!(matches!(pushed, Ok(None)));
             continue;
         }
-        match (pushed, judged(id, &joined)) {
+        match (pushed, expected_reply(id, &joined)) {
             (Ok(Some(message)), Some(wanted)) => same(&message, &wanted),
             (Err(_), None) => {}
             (pushed, wanted) => panic!("{wanted:?} was joined as {pushed:?}"),

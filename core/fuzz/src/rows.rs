@@ -1,5 +1,4 @@
-//! Rows against a schema: those of a frame as it comes, or of one that was written and damaged. What passes R-2 hands out
-//! every cell, says the same in each way of reading, and passes again when it is written anew.
+//! Rows that pass R-2 must read the same through every accessor and survive re-encoding.
 
 use std::sync::Arc;
 
@@ -9,12 +8,12 @@ use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Frame, Part,
 
 use crate::given;
 
-/// The form that has every type.
+/// The protocol version that supports every type.
 fn newest() -> Dialect {
     Dialect::of(ProtocolVersion::Nxel)
 }
 
-/// Rows that conform. The reader of whole messages, which knows nothing of rows, finds the same values in them.
+/// Validates rows and compares them with the generic decoder's result.
 fn check(frame: &[u8], schema: &Arc<RowSchema>) -> Option<CheckedRows> {
     let frame = Frame::copy_from(frame).in_dialect(newest());
     let ServerBody::SubscriptionRows(rows) = decode_server(&frame).ok()?.body else {
@@ -22,7 +21,7 @@ fn check(frame: &[u8], schema: &Arc<RowSchema>) -> Option<CheckedRows> {
     };
     let slow = rows.to_values();
     let rows = rows.check(Arc::clone(schema)).ok()?;
-    let slow = slow.expect("what conforms can be read").batch;
+    let slow = slow.expect("valid rows must decode").batch;
     let values = |cells: Vec<Cell>| cells.into_iter().map(|cell| cell.value).collect::<Vec<_>>();
     let (key, slow): (Vec<_>, Vec<_>) = (
         slow.branch_key
@@ -31,7 +30,7 @@ fn check(frame: &[u8], schema: &Arc<RowSchema>) -> Option<CheckedRows> {
             .collect(),
         slow.rows.into_iter().map(|row| values(row.cells)).collect(),
     );
-    // As text, for a NaN is not equal to itself.
+    // Compare as strings, because NaN != NaN.
     assert_eq!(
         format!("{:?}", cells(&rows, Part::Rows)),
         format!("{slow:?}")
@@ -67,7 +66,7 @@ fn cells(rows: &CheckedRows, part: Part) -> Vec<Vec<CellValue>> {
         .collect()
 }
 
-fn survey(frame: &[u8], schema: &Arc<RowSchema>) -> bool {
+fn check_input(frame: &[u8], schema: &Arc<RowSchema>) -> bool {
     let Some(rows) = check(frame, schema) else {
         return false;
     };
@@ -75,8 +74,7 @@ fn survey(frame: &[u8], schema: &Arc<RowSchema>) -> bool {
     assert_eq!(rows.has_key(), schema.branch.is_some());
     let key_cells = key.first().map(Vec::as_slice);
     if let Ok(again) = encode_rows(rows.subscription(), &newest(), key_cells, &values) {
-        let again =
-            check(&again, schema).expect("rows that conform do so when they are written anew");
+        let again = check(&again, schema).expect("re-encoded rows must stay valid");
         assert_eq!(
             format!("{:?}", cells(&again, Part::Rows)),
             format!("{values:?}")
@@ -89,7 +87,7 @@ fn survey(frame: &[u8], schema: &Arc<RowSchema>) -> bool {
     true
 }
 
-fn made(u: &mut Unstructured<'_>) -> Result<()> {
+fn generate(u: &mut Unstructured<'_>) -> Result<()> {
     let schema = Arc::new(given::schema(u)?);
     let handle = SubscriptionHandle {
         name: "s".into(),
@@ -104,27 +102,30 @@ fn made(u: &mut Unstructured<'_>) -> Result<()> {
         .map(|_| given::cells(u, &schema.fields))
         .collect();
     let mut frame = encode_rows(&handle, &newest(), key.as_deref(), &rows?).unwrap();
-    assert!(survey(&frame, &schema), "rows of the schema conform to it");
+    assert!(
+        check_input(&frame, &schema),
+        "rows of the schema conform to it"
+    );
     given::damage(u, &mut frame)?;
-    survey(&frame, &schema);
-    // Or they are read against another schema than they were written for.
+    check_input(&frame, &schema);
+    // Also try a mismatched schema.
     let other = Arc::new(given::schema(u)?);
-    survey(&frame, &other);
+    check_input(&frame, &other);
     Ok(())
 }
 
-/// A byte says how many bytes describe the schema; the frame follows them. 255 is for a frame that is made up here.
+/// Input: schema length, schema, frame. A first byte of 255 generates the frame instead.
 pub fn run(data: &[u8]) {
     let Some((length, rest)) = data.split_first() else {
         return;
     };
     if *length == u8::MAX {
-        let _ = made(&mut Unstructured::new(rest));
+        let _ = generate(&mut Unstructured::new(rest));
         return;
     }
     if let Some((described, frame)) = rest.split_at_checked(usize::from(*length)) {
         if let Ok(schema) = given::schema(&mut Unstructured::new(described)) {
-            survey(frame, &Arc::new(schema));
+            check_input(frame, &Arc::new(schema));
         }
     }
 }

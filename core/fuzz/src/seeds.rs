@@ -1,7 +1,4 @@
-//! Inputs to begin with, one list a target: frames of every kind that our own encoders write, batches, statements, and plain
-//! noise for the targets that make up what they test. Without them a target would seldom get past the verifier of its format.
-//!
-//! The same every time.
+//! Deterministic seed corpora. Without them, few inputs would get past format verification.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -16,7 +13,7 @@ use nervix_wire::*;
 use crate::samples::Sample;
 use crate::{given, publish};
 
-/// A target and what makes its seeds.
+/// Each target with its seed generator.
 pub const TARGETS: &[(&str, fn() -> Vec<Vec<u8>>)] = &[
     ("server", server),
     ("client", client),
@@ -51,7 +48,7 @@ pub fn write(corpus: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// As many bytes as asked for, that look random (splitmix64).
+/// Pseudorandom bytes (splitmix64).
 pub fn bytes(number: u64, length: usize) -> Vec<u8> {
     let mut state = number.wrapping_mul(0xa076_1d64_78bd_642f);
     let words = std::iter::repeat_with(|| {
@@ -71,14 +68,14 @@ fn noise(numbers: std::ops::Range<u64>, longest: usize) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// A leading byte that says what follows it.
+/// Prepends a tag byte.
 fn tagged(tag: usize, rest: &[&[u8]]) -> Vec<u8> {
     let mut bytes = vec![u8::try_from(tag).unwrap()];
     rest.iter().for_each(|part| bytes.extend_from_slice(part));
     bytes
 }
 
-/// Whether the sample of a number is worth an input: the first of its kind are, and then every sixteenth.
+/// Keeps the first samples of each kind, then every sixteenth.
 fn chosen<K: Eq + Hash>(kinds: &mut HashMap<K, usize>, kind: K) -> bool {
     let count = kinds.entry(kind).or_default();
     *count += 1;
@@ -124,7 +121,7 @@ fn archives() -> Vec<Vec<u8>> {
     .concat()
 }
 
-/// The bytes that describe a schema in the targets `rows` and `batch`, and more to fill its fields with.
+/// Generator input for a schema and for its values.
 fn described(number: u64) -> (Vec<u8>, Vec<u8>) {
     let mut all = bytes(number, 2048);
     let rest = all.split_off(40);

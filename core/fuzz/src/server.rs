@@ -1,4 +1,4 @@
-//! A frame of a server on a session: read, or refused; what was read is written again and reads the same.
+//! A server frame that decodes must round-trip.
 
 use nervix_wire::types::ServerBody;
 use nervix_wire::{decode_server, encode_server, Frame};
@@ -14,7 +14,7 @@ pub fn run(data: &[u8]) {
         let _ = rows.row_count();
         return;
     }
-    // What a frame shares between its tables may be too long when it is written once each.
+    // Re-encoding duplicates shared tables, which may exceed the size limit.
     if let Ok(bytes) = encode_server(&message) {
         same(&decode_server(&Frame::copy_from(&bytes)).unwrap(), &message);
     }

@@ -1,5 +1,6 @@
-//! An echo of the session protocol, with which the benchmarks measure the client alone: what a session submits, it can read.
-//! Has no graph and checks nothing. Its argument is how many rows each batch has. Prints its port, and ends with its input.
+//! A minimal server for benchmarking the client: it delivers each submitted batch back unchecked.
+//!
+//! Its argument is the number of rows per batch. It prints its port and exits at end of input.
 
 #![allow(clippy::indexing_slicing)]
 
@@ -21,22 +22,22 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::grpc::{Incoming, MessageReader};
 
-// With the system's allocator, large batches take up to a quarter longer, and the client is what is measured.
+// The system allocator is up to 25% slower on large batches, which would skew the benchmark.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 type Failure = Box<dyn Error>;
 
 const WINDOW: u32 = 64 << 20;
-/// Replies up to this size go out in one piece.
-const JOINED: usize = 16 << 10;
+/// Replies up to this size are sent in one write.
+const MAX_COALESCED_BYTES: usize = 16 << 10;
 
-// One thread does all: a session then costs no wakeup between threads.
+// A single thread avoids cross-thread wakeups.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
     let rows = std::env::args()
         .nth(1)
-        .ok_or("how many rows has a batch?")?;
+        .ok_or("usage: echo ROWS_PER_BATCH")?;
     let rows: u32 = rows.parse()?;
     std::thread::spawn(|| {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
@@ -68,9 +69,8 @@ async fn connection(stream: TcpStream, rows: u32) {
     };
     while let Some(Ok((request, respond))) = connection.accept().await {
         tokio::task::spawn_local(async move {
-            // It ends with the client, whichever way that goes.
-            if let Err(failure) = session(request.into_body(), respond, rows).await {
-                eprintln!("a session ended: {failure}");
+            if let Err(error) = session(request.into_body(), respond, rows).await {
+                eprintln!("a session ended: {error}");
             }
         });
     }
@@ -95,7 +95,7 @@ async fn session(
     let mut messages = MessageReader::new(body, Dialect::default());
     let mut batches: VecDeque<Bytes> = VecDeque::new();
     let mut reads: VecDeque<u64> = VecDeque::new();
-    let mut letter = Letter::default();
+    let mut template = ReplyTemplate::default();
     while let Incoming::Message(frame) = messages.next().await {
         let message = nervix_wire::decode_client(&frame)?;
         let reply = match message.request {
@@ -118,22 +118,22 @@ async fn session(
             send(&mut out, &[reply]).await?;
         }
         while let (Some(batch), Some(read)) = (batches.front(), reads.front()) {
-            if letter.size != batch.len() {
-                letter = Letter::new(batch.len(), rows)?;
+            if template.size != batch.len() {
+                template = ReplyTemplate::new(batch.len(), rows)?;
             }
-            send(&mut out, &letter.around(batch.clone(), *read)).await?;
+            send(&mut out, &template.around(batch.clone(), *read)).await?;
             batches.pop_front();
             reads.pop_front();
         }
     }
     let mut trailers = http::HeaderMap::new();
     trailers.insert("grpc-status", http::HeaderValue::from(grpc::OK));
-    // A client that is gone already needs none.
+    // The client may already have disconnected.
     let _ = out.send_trailers(trailers);
     Ok(())
 }
 
-/// What answers all that neither brings nor takes a batch.
+/// Answers requests other than submits and reads.
 fn answer(request: ClientRequest) -> Result<ReplyBody, Failure> {
     const NANOS: u64 = 1_000_000_000;
     let message = String::new();
@@ -215,7 +215,7 @@ fn answer(request: ClientRequest) -> Result<ReplyBody, Failure> {
                 message,
             })
         }
-        other => return Err(format!("the echo has no answer to {other:?}").into()),
+        other => return Err(format!("unsupported request {other:?}").into()),
     })
 }
 
@@ -223,21 +223,21 @@ fn encode(body: ServerBody) -> Result<Bytes, Failure> {
     Ok(nervix_wire::encode_server(&ServerMessage { body })?.into())
 }
 
-/// The reply to a read without its batch, so that no batch is copied into one. It fits all batches of one size.
+/// A pre-encoded read reply for batches of one size, which avoids copying each batch.
 #[derive(Default)]
-struct Letter {
+struct ReplyTemplate {
     size: usize,
     bytes: Vec<u8>,
-    /// Where the batch belongs.
+    /// The offset of the batch.
     cut: usize,
-    /// Where the request's number belongs. It is also the delivery's identity and reference.
-    places: Vec<usize>,
+    /// The offsets of the request id, which is also the delivery's identity and reference.
+    id_offsets: Vec<usize>,
 }
 
-impl Letter {
-    /// Stands where the number belongs.
+impl ReplyTemplate {
+    /// Placeholder for the request id.
     const MARK: [u8; 8] = 0x5eed_c0de_0ddb_a115_u64.to_le_bytes();
-    /// Stands where the batch belongs.
+    /// Placeholder for the batch.
     const FILLER: u8 = 0xee;
 
     fn new(size: usize, rows: u32) -> Result<Self, Failure> {
@@ -265,21 +265,21 @@ impl Letter {
         let cut = bytes.windows(filler.len()).position(|part| part == filler);
         let cut = cut.ok_or("a batch is too small")?;
         bytes.drain(cut..cut + size);
-        let mut places = bytes.windows(8).enumerate();
-        let places = std::iter::from_fn(|| places.find(|(_, part)| *part == Self::MARK));
+        let mut id_offsets = bytes.windows(8).enumerate();
+        let id_offsets = std::iter::from_fn(|| id_offsets.find(|(_, part)| *part == Self::MARK));
         Ok(Self {
             size,
             cut,
-            places: places.map(|(place, _)| place).collect(),
+            id_offsets: id_offsets.map(|(offset, _)| offset).collect(),
             bytes,
         })
     }
 
-    /// The frame of the reply with this batch.
+    /// Returns the parts of the reply frame for this batch.
     fn around(&self, batch: Bytes, request_id: u64) -> [Bytes; 3] {
         let mut bytes = self.bytes.clone();
-        for place in &self.places {
-            bytes[*place..*place + 8].copy_from_slice(&request_id.to_le_bytes());
+        for offset in &self.id_offsets {
+            bytes[*offset..*offset + 8].copy_from_slice(&request_id.to_le_bytes());
         }
         let mut head = Bytes::from(bytes);
         let tail = head.split_off(self.cut);
@@ -287,13 +287,19 @@ impl Letter {
     }
 }
 
-/// Sends the parts of a frame, together when it is small.
+/// Sends the parts of a frame, coalescing them if it is small.
 async fn send(out: &mut SendStream<Bytes>, parts: &[Bytes]) -> Result<(), Failure> {
     let length = parts.iter().map(Bytes::len).sum::<usize>();
-    let mut start = BytesMut::with_capacity(5 + if length <= JOINED { length } else { 0 });
+    let mut start = BytesMut::with_capacity(
+        5 + if length <= MAX_COALESCED_BYTES {
+            length
+        } else {
+            0
+        },
+    );
     start.put_u8(0);
     start.put_u32(u32::try_from(length)?);
-    if length <= JOINED {
+    if length <= MAX_COALESCED_BYTES {
         parts.iter().for_each(|part| start.extend_from_slice(part));
         return send_all(out, start.freeze()).await;
     }

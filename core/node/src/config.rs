@@ -1,4 +1,4 @@
-//! The command line: what the options are called and what they default to. Must not know what they cause.
+//! Command-line options.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,14 +9,13 @@ use nervix_wire::ProtocolVersion;
 
 use crate::plexus::units::parse_duration;
 
-/// Everything the command line decides.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where the first node listens; further nodes take the ports after it, or free ones when the port is 0.
+    /// The first node's address. Other nodes use the following ports, or free ones for port 0.
     pub listen: SocketAddr,
-    /// The form of the protocol that each node serves.
+    /// The protocol version of each node.
     pub nodes: Vec<ProtocolVersion>,
-    /// Empty: every call is accepted, whatever credentials it brings.
+    /// If empty, any credentials are accepted.
     pub accounts: Vec<Account>,
     /// Certificate chain and key, when sessions are served over TLS.
     pub tls: Option<(PathBuf, PathBuf)>,
@@ -112,7 +111,7 @@ fn command() -> Command {
         ])
 }
 
-/// What the command line asks for.
+/// The parsed command line.
 #[derive(Debug)]
 pub enum Parsed {
     Run(Options),
@@ -144,7 +143,7 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
         each if each.len() == nodes => forms,
         each => {
             return Err(format!(
-                "--protocol names {} forms for {nodes} nodes: name one, or one for each node",
+                "--protocol lists {} versions for {nodes} nodes; pass one, or one per node",
                 each.len()
             ))
         }
@@ -152,7 +151,7 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
     let tls = match (path("tls-cert"), path("tls-key")) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
-        _ => return Err("--tls-cert and --tls-key come together".to_owned()),
+        _ => return Err("--tls-cert and --tls-key must be used together".to_owned()),
     };
     Ok(Parsed::Run(Options {
         listen: value(&matches, "listen")?,
@@ -194,32 +193,30 @@ fn accounts(matches: &ArgMatches) -> Result<Vec<Account>, String> {
         .collect()
 }
 
-/// The form that goes by this name.
+/// Parses the name of a protocol version.
 pub fn protocol(name: &str) -> Result<ProtocolVersion, String> {
     let named = |protocol: &ProtocolVersion| protocol.identifier().eq_ignore_ascii_case(name);
-    let found = ProtocolVersion::ALL.into_iter().find(named);
-    found.ok_or_else(|| format!("a form is nxsm or nxel, not `{name}`"))
+    let version = ProtocolVersion::ALL.into_iter().find(named);
+    version.ok_or_else(|| format!("the protocol must be nxsm or nxel, not `{name}`"))
 }
 
 fn listen(text: &str) -> Result<SocketAddr, String> {
     let address: SocketAddr = text.parse().map_err(|_| {
-        format!("--listen is an address and port such as 127.0.0.1:0, not `{text}`")
+        format!("--listen must be an address and port such as 127.0.0.1:0, not `{text}`")
     })?;
     if !address.ip().is_loopback() {
         return Err(format!(
-            "--listen serves loopback addresses only, and {} is none",
+            "--listen serves loopback addresses only, not {}",
             address.ip()
         ));
     }
     Ok(address)
 }
 
-/// A duration such as `15m`, in nanoseconds: a whole number and one of ns, us, ms, s, m, h.
+/// Parses a duration such as `15m` into nanoseconds. The units are ns, us, ms, s, m and h.
 pub fn duration_nanos(text: &str) -> Result<i64, String> {
     let complaint = || {
-        format!(
-            "`{text}` is no duration; write a whole number and ns, us, ms, s, m or h, such as 15m"
-        )
+        format!("`{text}` is not a duration; use an integer and ns, us, ms, s, m or h, such as 15m")
     };
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at_checked(digits).ok_or_else(complaint)?;
@@ -240,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_the_documented_ones() {
+    fn defaults() {
         let options = run(&[]).unwrap();
         assert_eq!(options.listen.to_string(), "127.0.0.1:47391");
         assert_eq!(options.nodes, [ProtocolVersion::Nxel]);
@@ -250,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_belongs_to_the_user_named_before_it() {
+    fn pairs_passwords_with_users() {
         let options = run(&["--password", "a", "--user", "ann", "--password", "b"]).unwrap();
         let users: Vec<_> = options
             .accounts
@@ -264,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_has_its_form() {
+    fn protocol_per_node() {
         let forms = |arguments: &[&str]| run(arguments).unwrap().nodes;
         assert_eq!(
             forms(&["--nodes", "3", "--protocol", "nxel"]),
@@ -281,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_with_a_sentence() {
+    fn rejects_invalid_arguments() {
         for arguments in [
             &["--nodes", "2"][..],
             &["--protocol", "nxxx"],
@@ -302,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_in_every_unit() {
+    fn parses_duration_units() {
         assert_eq!(duration_nanos("5ns"), Ok(5));
         assert_eq!(duration_nanos("2us"), Ok(2_000));
         assert_eq!(duration_nanos("3ms"), Ok(3_000_000));

@@ -1,5 +1,4 @@
-//! What the fuzz targets in core/fuzz reach of the node. Owns nothing: each entry drives a part of the node with whatever it
-//! is given, and panics where that part breaks a promise of its own.
+//! Entry points for the targets in `core/fuzz`. They panic when an invariant is violated.
 
 #![allow(clippy::panic)]
 
@@ -19,7 +18,7 @@ use crate::plexus::split;
 use crate::start;
 use crate::transport::outbox::Finish;
 
-/// Whatever is a script prints as a script that says the same, and an error points into the text.
+/// Checks that valid scripts survive printing and reparsing, and that error spans are in range.
 pub fn language(text: &str) {
     for (end, _) in text.char_indices() {
         if end > 200 {
@@ -36,9 +35,8 @@ pub fn language(text: &str) {
         Ok(script) => {
             for located in script {
                 let printed = located.statement.to_string();
-                let again = parse_script(&printed).unwrap_or_else(|error| {
-                    panic!("{printed:?} is printed and no statement: {error}")
-                });
+                let again = parse_script(&printed)
+                    .unwrap_or_else(|error| panic!("{printed:?} does not reparse: {error}"));
                 let printed_again: Vec<String> = again
                     .iter()
                     .map(|located| located.statement.to_string())
@@ -53,7 +51,7 @@ pub fn language(text: &str) {
     }
 }
 
-/// A relay that takes what it is given.
+/// A standalone relay to publish to.
 pub struct Relay {
     world: World,
 }
@@ -63,7 +61,7 @@ const RELAY: &str = "r";
 const NOW: Now = Now(1_700_000_000_000_000_000);
 
 impl Relay {
-    /// With these fields, as a schema writes them; None when they are none.
+    /// Creates a relay from fields in CREATE SCHEMA syntax. Returns `None` if they are invalid.
     pub fn new(fields: &str) -> Option<Self> {
         let mut world = World::new();
         for statement in [
@@ -82,13 +80,13 @@ impl Relay {
         Some(Self { world })
     }
 
-    /// The rows of a stream that was accepted.
+    /// Publishes an Arrow IPC stream and returns its row count.
     pub fn publish(&mut self, stream: &[u8]) -> Result<u64, String> {
         let published = self.world.publish_ipc(NOW, DOMAIN, RELAY, stream)?;
         Ok(published.rows)
     }
 
-    /// The rows of a JSON text that was accepted.
+    /// Publishes JSON rows and returns their count.
     pub fn publish_json(&mut self, text: &[u8]) -> Result<u64, String> {
         let rows = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let published = self.world.publish_json(NOW, DOMAIN, RELAY, &rows)?;
@@ -96,21 +94,21 @@ impl Relay {
     }
 }
 
-/// A node in this process, with three places to reach it, that serves until it is dropped.
+/// An in-process cluster of three nodes, which serves until dropped.
 pub struct Node {
     uri: String,
     cluster: Arc<Cluster>,
-    /// Dropped to end it.
+    /// Dropping this shuts the cluster down.
     serving: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Node {
-    /// Runs statements, each in its domain, and serves.
+    /// Starts the cluster with the given `(domain, statement)` pairs applied.
     pub fn start(statements: &[(&str, &str)]) -> Result<Self, String> {
         let arguments = ["--listen", "127.0.0.1:0", "--nodes", "3"];
         let Parsed::Run(options) = config::parse(arguments.map(str::to_owned))? else {
-            return Err("these arguments start no node".into());
+            return Err("the arguments did not produce run options".into());
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -134,7 +132,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Runs a statement that no session sent; no domain is an empty one.
+    /// Runs a statement without a session. An empty `domain` means none.
     pub fn execute(&self, domain: &str, statement: &str) -> Result<(), String> {
         let domain = Some(domain).filter(|domain| !domain.is_empty());
         let result = self.cluster.run_statement(domain, statement);
@@ -149,12 +147,12 @@ impl Node {
         self.cluster.remove_domain(domain);
     }
 
-    /// Where it serves.
+    /// Returns the address to connect to.
     pub fn uri(&self) -> &str {
         &self.uri
     }
 
-    /// Does what a client does not like.
+    /// Injects the fault that `how` selects.
     pub fn disturb(&self, how: u8) {
         let finish = |last, finish| self.cluster.finish(&Scope::default(), last, &finish);
         match how % 10 {

@@ -1,7 +1,6 @@
-//! nervix-loopback: an embedded stand-in for a Nervix cluster, for development and tests. Owns the process: arguments,
-//! the runtime, the line that says where it serves, and its end.
+//! nervix-loopback: a simulated Nervix cluster for development and tests.
 //!
-//! A library, so that the fuzz targets reach its parts.
+//! It is a library so that the fuzz targets can use it.
 
 mod archive;
 mod cluster;
@@ -33,10 +32,10 @@ use crate::faults::Scope;
 use crate::server::Server;
 use crate::transport::outbox::Finish;
 
-/// How long sessions get to take their last frame.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+/// How long clients get to read their last frame at shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
-/// The program: serves until a signal or its starter ends it.
+/// Serves until a signal arrives or the parent process ends it.
 #[must_use]
 pub fn main() -> ExitCode {
     let options = match config::parse(std::env::args().skip(1)) {
@@ -58,11 +57,11 @@ pub fn main() -> ExitCode {
     let served = match runtime {
         Ok(runtime) => {
             let served = runtime.block_on(serve(options));
-            // A thread that waits for standard input's end must not keep the process.
+            // The thread that blocks on standard input must not keep the process alive.
             runtime.shutdown_background();
             served
         }
-        Err(error) => Err(format!("no runtime can be started: {error}")),
+        Err(error) => Err(format!("cannot start the runtime: {error}")),
     };
     match served {
         Ok(()) => ExitCode::SUCCESS,
@@ -84,7 +83,7 @@ async fn serve(options: Options) -> Result<(), String> {
             () = platform::parent_exit(), if exit_with_parent => {}
         }
     });
-    // A file to load may be a pipe that nobody writes to.
+    // `--load` may block forever on a pipe.
     let (cluster, control_address) = tokio::select! {
         // Poll `end` first, so that it records the parent before the node announces itself.
         biased;
@@ -93,11 +92,11 @@ async fn serve(options: Options) -> Result<(), String> {
     };
     announce(&cluster, control_address)?;
     end.await;
-    say_goodbye(&cluster).await;
+    shut_down(&cluster).await;
     Ok(())
 }
 
-/// Serves every node and the control endpoint, whose address comes back.
+/// Starts all nodes and the control endpoint. Returns the cluster and the control address.
 async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     let tls = match &options.tls {
         Some((certificate, key)) => Some(transport::tls::acceptor(certificate, key)?),
@@ -106,10 +105,10 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let mut bound = Vec::new();
     for offset in 0..options.nodes.len() {
-        let address = address_of(options.listen, offset)?;
+        let address = node_address(options.listen, offset)?;
         bound.push(
             server::bind(address)
-                .map_err(|error| format!("{address} cannot be listened on: {error}"))?,
+                .map_err(|error| format!("cannot listen on {address}: {error}"))?,
         );
     }
     let nodes = bound
@@ -156,7 +155,7 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     Ok((cluster, control_address))
 }
 
-fn address_of(first: SocketAddr, offset: usize) -> Result<SocketAddr, String> {
+fn node_address(first: SocketAddr, offset: usize) -> Result<SocketAddr, String> {
     if first.port() == 0 {
         return Ok(first);
     }
@@ -173,21 +172,22 @@ fn address_of(first: SocketAddr, offset: usize) -> Result<SocketAddr, String> {
         })
 }
 
-/// Prints the one line that a starter waits for.
+/// Prints the readiness line that the parent process waits for.
 fn announce(cluster: &Cluster, control: SocketAddr) -> Result<(), String> {
     let nodes: Vec<Value> = cluster
         .nodes()
         .into_iter()
         .map(|(name, uri, _)| json!({ "name": name, "uri": uri }))
         .collect();
-    let line = json!({ "nodes": nodes, "leader": cluster.leader(), "control": format!("http://{control}") });
+    let control = format!("http://{control}");
+    let line = json!({ "nodes": nodes, "leader": cluster.leader(), "control": control });
     let mut output = std::io::stdout().lock();
     writeln!(output, "{line}")
         .and_then(|()| output.flush())
         .map_err(|error| format!("standard output cannot be written: {error}"))
 }
 
-/// Waits until something that blocks its thread is over.
+/// Awaits a blocking function.
 async fn ended(wait: impl FnOnce() + Send + 'static) {
     let (ended, end) = oneshot::channel();
     std::thread::spawn(move || {
@@ -203,7 +203,7 @@ fn end_of_input() {
     while matches!(input.read(&mut buffer), Ok(read) if read > 0) {}
 }
 
-async fn say_goodbye(cluster: &Cluster) {
+async fn shut_down(cluster: &Cluster) {
     let finish = Finish::Status {
         code: transport::grpc::OK,
         message: String::new(),
@@ -213,10 +213,10 @@ async fn say_goodbye(cluster: &Cluster) {
         Some(SessionEndReason::ServerShuttingDown),
         &finish,
     );
-    let nobody = [faults::metrics::Condition {
+    let no_sessions = [faults::metrics::Condition {
         subject: faults::metrics::Subject::Sessions,
         count: 0,
         exactly: true,
     }];
-    let _ = tokio::time::timeout(LAST_WORDS, cluster.counts.wait(&nobody)).await;
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, cluster.counts.wait(&no_sessions)).await;
 }

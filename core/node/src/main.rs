@@ -1,4 +1,4 @@
-//! The program nervix-loopback.
+//! The nervix-loopback executable.
 
 fn main() -> std::process::ExitCode {
     nervix_loopback::main()

@@ -1,4 +1,4 @@
-//! Uploads, backups and restores, as a client on the wire meets them.
+//! Wire-level tests of uploads, backups and restores.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -21,7 +21,7 @@ use support::archives::{
     begin, command_as, download, download_as, ended, entry, joined, restore, restore_as,
     restore_start, tar, upload, upload_start,
 };
-use support::{call, command, Node, Over, Session};
+use support::{call, command, CallEnd, Node, Session};
 
 /// A node whose domain `d` declares the resource `x`.
 async fn with_resource(arguments: &[&str]) -> Node {
@@ -47,7 +47,7 @@ fn failed(reply: &UploadReply) -> &UploadFailed {
 
 // rule: U-1, U-3
 #[tokio::test]
-async fn an_upload_becomes_the_next_version_of_its_resource() {
+async fn upload_creates_next_version() {
     let node = with_resource(&[]).await;
     let address = node.address(0);
     let long = format!("{}/file", "n".repeat(150));
@@ -97,7 +97,7 @@ async fn an_upload_becomes_the_next_version_of_its_resource() {
 
 // rule: U-2, U-4, U-5
 #[tokio::test]
-async fn an_upload_identity_stands_for_one_archive() {
+async fn upload_identity_is_bound_to_archive() {
     let node = with_resource(&[]).await;
     let address = node.address(0);
     let archive = tar(&[("a", b"1")]);
@@ -110,7 +110,7 @@ async fn an_upload_identity_stands_for_one_archive() {
         .await
         .unwrap();
     let other = failed(&other);
-    let expected = match support::TODAY {
+    let expected = match support::NXEL {
         true => UploadFailure::IdentityConflict,
         false => UploadFailure::InstallationFailed,
     };
@@ -120,7 +120,7 @@ async fn an_upload_identity_stands_for_one_archive() {
 
 // rule: U-1, U-4
 #[tokio::test]
-async fn an_upload_that_breaks_a_rule_installs_nothing() {
+async fn invalid_upload_installs_nothing() {
     let node = with_resource(&[]).await;
     let address = node.address(0);
     let archive = tar(&[("a", b"1")]);
@@ -164,7 +164,7 @@ async fn an_upload_that_breaks_a_rule_installs_nothing() {
 
 // rule: U-4
 #[tokio::test]
-async fn a_follower_redirects_an_upload_from_its_start_alone() {
+async fn follower_redirects_upload_at_start() {
     let node = with_resource(&["--nodes", "3"]).await;
     let mut call = begin(&node.address(1), "UploadResource").await;
     let start = upload_start("upload", &[0; 1024]);
@@ -184,13 +184,13 @@ async fn every_call_needs_credentials() {
     for method in ["UploadResource", "DownloadBackup", "RestoreBackup"] {
         let path = format!("/nervix.session.Session/{method}");
         let mut refused = call(&node.address(0), &path, None).await.unwrap();
-        assert_eq!(refused.end().await, Over::Status(16), "{method}");
+        assert_eq!(refused.end().await, CallEnd::Status(16), "{method}");
     }
 }
 
 // rule: U-3, U-4, U-5
 #[tokio::test]
-async fn the_next_upload_is_answered_as_a_test_wants() {
+async fn injected_upload_faults() {
     let node = with_resource(&[]).await;
     let address = node.address(0);
     let archive = tar(&[("a", b"1")]);
@@ -215,7 +215,7 @@ async fn the_next_upload_is_answered_as_a_test_wants() {
     let reply = upload(&address, &next(), &archive).await.unwrap();
     assert_eq!((reply.request_id, installed(&reply).version), (Some(8), 1));
 
-    // A call that is cut after it was carried out installed the version, one that is cut before did not.
+    // The version is installed only if the cut comes after execution.
     for (fault, origin) in [
         (json!({"how": "reset"}), OutcomeOrigin::Executed),
         (
@@ -230,7 +230,7 @@ async fn the_next_upload_is_answered_as_a_test_wants() {
         arm(fault.clone()).await;
         let start = next();
         let cut = upload(&address, &start, &archive).await;
-        assert_eq!(cut.unwrap_err(), Over::Reset(8), "{fault}");
+        assert_eq!(cut.unwrap_err(), CallEnd::Reset(8), "{fault}");
         let again = upload(&address, &start, &archive).await.unwrap();
         assert_eq!(installed(&again).origin, origin, "{fault}");
     }
@@ -263,7 +263,7 @@ fn completed(outcome: CommandOutcome) -> CommandOutcome {
     outcome
 }
 
-/// Runs a BACKUP that must complete; gives its reference and summary.
+/// Runs a BACKUP that must complete, and returns its reference and summary.
 async fn back_up(node: &Node, statement: &str) -> (String, BackupArchiveSummary) {
     let mut session = Session::begun(&node.address(0)).await;
     let outcome = completed(session.command(command(Some("d"), statement)).await);
@@ -277,7 +277,7 @@ fn failure(parts: &[BackupDownloadPart]) -> BackupDownloadFailure {
     }
 }
 
-async fn archive_of(node: &Node, statement: &str) -> Vec<u8> {
+async fn fetch_archive(node: &Node, statement: &str) -> Vec<u8> {
     let (reference, _) = back_up(node, statement).await;
     let (parts, _) = download(&node.address(0), &reference).await;
     joined(&parts)
@@ -285,7 +285,7 @@ async fn archive_of(node: &Node, statement: &str) -> Vec<u8> {
 
 // rule
 #[tokio::test]
-async fn a_backup_is_downloaded_once_as_its_summary_says() {
+async fn backup_downloads_once_and_matches_summary() {
     let node = with_content(&["--frozen-time"]).await;
     node.execute(None, &["CREATE UNPACED DOMAIN c;"]).await;
     let (reference, summary) = back_up(&node, "BACKUP CLUSTER TO 'all';").await;
@@ -310,7 +310,7 @@ async fn a_backup_is_downloaded_once_as_its_summary_says() {
     assert_eq!((running.revision, running.sections), (3, 2));
 
     let (parts, over) = download(&node.address(0), &reference).await;
-    assert_eq!(over, Over::Status(0));
+    assert_eq!(over, CallEnd::Status(0));
     let archive = joined(&parts);
     assert_eq!(archive.len() as u64, summary.total_bytes);
     assert_eq!(blake3::hash(&archive).as_bytes(), &summary.digest.bytes);
@@ -330,7 +330,7 @@ async fn a_backup_is_downloaded_once_as_its_summary_says() {
 
 // rule: A-1
 #[tokio::test]
-async fn the_cut_of_a_backup_is_the_one_asked_for() {
+async fn backup_uses_requested_cut() {
     let node = with_content(&[]).await;
     for (clause, kind, resources, sections) in [
         ("", BackupCutKind::Quiesced, BackupResources::Included, 2),
@@ -372,11 +372,11 @@ async fn the_cut_of_a_backup_is_the_one_asked_for() {
 
 // rule: A-8, E-3
 #[tokio::test]
-async fn a_backup_is_recovered_for_another_file_and_no_other_scope() {
+async fn backup_retry_may_change_file_but_not_scope() {
     let node = with_content(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     let first = command(Some("d"), "BACKUP DOMAIN d TO 'a';");
-    let made = completed(session.command(first.clone()).await);
+    let original = completed(session.command(first.clone()).await);
     let elsewhere = CommandRequest {
         query: "backup domain d to \"b\"".to_owned(),
         ..first.clone()
@@ -384,7 +384,7 @@ async fn a_backup_is_recovered_for_another_file_and_no_other_scope() {
     let again = session.command(elsewhere).await;
     assert_eq!(
         (again.origin, again.backup),
-        (OutcomeOrigin::Recovered, made.backup)
+        (OutcomeOrigin::Recovered, original.backup)
     );
     let other = CommandRequest {
         query: "BACKUP CLUSTER TO 'a';".to_owned(),
@@ -399,13 +399,13 @@ async fn a_backup_is_recovered_for_another_file_and_no_other_scope() {
 
 // rule: A-5
 #[tokio::test]
-async fn an_archive_is_kept_for_its_owner_until_its_reference_expires() {
+async fn archive_is_retained_for_owner_until_expiry() {
     let node = with_content(&["--nodes", "3", "--frozen-time"]).await;
     let (reference, _) = back_up(&node, "BACKUP CLUSTER TO 'all';").await;
     let (followed, _) = download(&node.address(1), &reference).await;
     assert!(match followed.as_slice() {
-        [BackupDownloadPart::BackupArchiveHolder(_)] => support::TODAY,
-        [BackupDownloadPart::LeaderRedirect(_)] => !support::TODAY,
+        [BackupDownloadPart::BackupArchiveHolder(_)] => support::NXEL,
+        [BackupDownloadPart::LeaderRedirect(_)] => !support::NXEL,
         _ => false,
     });
     let address = node.address(0);
@@ -423,7 +423,7 @@ async fn an_archive_is_kept_for_its_owner_until_its_reference_expires() {
 
 // rule
 #[tokio::test]
-async fn the_next_download_is_broken_as_a_test_wants() {
+async fn injected_download_faults() {
     let node = with_content(&[]).await;
     let address = node.address(0);
     let (reference, summary) = back_up(&node, "BACKUP CLUSTER TO 'all';").await;
@@ -446,7 +446,7 @@ async fn the_next_download_is_broken_as_a_test_wants() {
 
     arm(json!({"how": "status", "code": 0, "frames": 3})).await;
     let (truncated, over) = download(&address, &reference).await;
-    assert_eq!((truncated.len(), over), (3, Over::Status(0)));
+    assert_eq!((truncated.len(), over), (3, CallEnd::Status(0)));
 
     // A download that is cut before its last frame leaves the archive.
     for change in ["TamperedChunk", "Short", "Long"] {
@@ -479,10 +479,10 @@ fn steps(report: &RestoreReport) -> Vec<(RestoreStepKind, RestoreStepOutcome)> {
 
 // rule: RP-1, RP-3, RP-4
 #[tokio::test]
-async fn a_restored_domain_runs_again_in_its_generation() {
+async fn restore_resumes_generation() {
     let from = with_content(&[]).await;
     from.execute(Some("d"), &["STOP;", "START;"]).await;
-    let archive = archive_of(&from, "BACKUP CLUSTER TO 'all';").await;
+    let archive = fetch_archive(&from, "BACKUP CLUSTER TO 'all';").await;
     let node = Node::start(&[]).await;
     let address = node.address(0);
 
@@ -531,10 +531,10 @@ async fn a_restored_domain_runs_again_in_its_generation() {
 
 // rule: RP-2, RP-4, RP-5
 #[tokio::test]
-async fn a_restore_is_recovered_from_its_start_alone() {
+async fn restore_is_recovered_at_start() {
     let node = with_content(&[]).await;
     let address = node.address(0);
-    let archive = archive_of(&node, "BACKUP DOMAIN d TO 'd';").await;
+    let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
     let start = restore_start("RESTORE DOMAIN d AS e FROM 'd';", &archive);
     let first = completed(restored(restore(&address, &start, &archive).await.unwrap()));
     assert!(first.message.contains("run USE e; and START;"));
@@ -566,10 +566,10 @@ async fn a_restore_is_recovered_from_its_start_alone() {
 
 // rule: RP-1, RP-4
 #[tokio::test]
-async fn a_restore_that_breaks_a_rule_changes_nothing() {
+async fn invalid_restore_changes_nothing() {
     let node = with_content(&[]).await;
     let address = node.address(0);
-    let archive = archive_of(&node, "BACKUP DOMAIN d TO 'd';").await;
+    let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
     let statement = "RESTORE DOMAIN d AS e FROM $$it's$$;";
     let start = |statement| restore_start(statement, &archive);
     let sized = RestoreStart {
@@ -611,7 +611,7 @@ async fn a_restore_that_breaks_a_rule_changes_nothing() {
     let start = restore_start(statement, &foreign);
     let refused = restored(restore(&address, &start, &foreign).await.unwrap());
     assert_eq!(refused.disposition, CommandDisposition::RequestFailed);
-    assert!(refused.message.contains("no backup of nervix-loopback"));
+    assert!(refused.message.contains("not a nervix-loopback backup"));
     let (status, _) = node
         .try_post(
             "execute",
@@ -623,10 +623,10 @@ async fn a_restore_that_breaks_a_rule_changes_nothing() {
 
 // rule: RP-4
 #[tokio::test]
-async fn a_failed_step_leaves_those_before_it_and_an_obstacle_nothing() {
+async fn failed_restore_keeps_only_applied_steps() {
     let node = with_content(&[]).await;
     let address = node.address(0);
-    let archive = archive_of(&node, "BACKUP DOMAIN d TO 'd';").await;
+    let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
 
     let start = restore_start("RESTORE DOMAIN d FROM 'd';", &archive);
     let exists = restored(restore(&address, &start, &archive).await.unwrap());
@@ -664,7 +664,7 @@ async fn a_failed_step_leaves_those_before_it_and_an_obstacle_nothing() {
 
 // rule: RP-4
 #[tokio::test]
-async fn users_of_a_backup_meet_those_that_exist() {
+async fn restore_handles_existing_users() {
     let accounts = ["--password", "a", "--user", "ann", "--password", "b"];
     // default:a
     let default = Some("Basic ZGVmYXVsdDph");
@@ -700,10 +700,10 @@ async fn users_of_a_backup_meet_those_that_exist() {
 
 // rule: RP-3, RP-4, RP-5
 #[tokio::test]
-async fn the_next_restore_is_answered_as_a_test_wants() {
+async fn injected_restore_faults() {
     let node = with_content(&[]).await;
     let address = node.address(0);
-    let archive = archive_of(&node, "BACKUP DOMAIN d TO 'd';").await;
+    let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
     let start = restore_start("RESTORE DOMAIN d AS e FROM 'd';", &archive);
     let arm = |mut fault: serde_json::Value| {
         fault["kind"] = json!("RestoreBackup");

@@ -1,4 +1,4 @@
-//! Domain clocks of a running node as a client on the wire follows them. Time stands still unless a test moves it.
+//! Wire-level tests of domain clocks. Time is frozen unless a test advances it.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -70,35 +70,34 @@ fn paced(clock: &DomainClockObservation) -> &PacedDomainClock {
     }
 }
 
-/// News of clocks, in their order.
 #[derive(Debug, PartialEq)]
-enum News {
+enum ClockEvent {
     State(DomainClockObservation),
     Tick(DomainClockTicked),
     Ended(DomainClockAttachmentEndReason),
 }
 
-async fn news(session: &mut Session) -> News {
+async fn next_clock_event(session: &mut Session) -> ClockEvent {
     session
         .event_where(|event| match event {
-            ServerBody::DomainClockObserved(observed) => Some(News::State(observed.clock)),
-            ServerBody::DomainClockTicked(tick) => Some(News::Tick(tick)),
-            ServerBody::DomainClockAttachmentEnded(ended) => Some(News::Ended(ended.reason)),
+            ServerBody::DomainClockObserved(observed) => Some(ClockEvent::State(observed.clock)),
+            ServerBody::DomainClockTicked(tick) => Some(ClockEvent::Tick(tick)),
+            ServerBody::DomainClockAttachmentEnded(ended) => Some(ClockEvent::Ended(ended.reason)),
             _ => None,
         })
         .await
 }
 
 async fn tick(session: &mut Session) -> DomainClockTicked {
-    match news(session).await {
-        News::Tick(tick) => tick,
+    match next_clock_event(session).await {
+        ClockEvent::Tick(tick) => tick,
         other => panic!("{other:?}"),
     }
 }
 
 async fn state(session: &mut Session) -> DomainClockObservation {
-    match news(session).await {
-        News::State(clock) => clock,
+    match next_clock_event(session).await {
+        ClockEvent::State(clock) => clock,
         other => panic!("{other:?}"),
     }
 }
@@ -113,12 +112,13 @@ async fn scenario() -> Node {
 
 // rule: K-1
 #[tokio::test]
-async fn a_session_follows_a_domain_at_most_once() {
+async fn attaches_at_most_once() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     let missing = attached(session.ask(attach("nowhere")).await);
     assert!(
-        matches!(&missing, DomainClockAttachDisposition::DomainNotFound(missing) if missing.domain == "nowhere")
+        matches!(&missing, DomainClockAttachDisposition::DomainNotFound(missing)
+            if missing.domain == "nowhere")
     );
     assert!(matches!(
         detached(session.ask(detach("conformance")).await),
@@ -144,7 +144,7 @@ async fn a_session_follows_a_domain_at_most_once() {
 
 // rule: K-2, K-3, K-4, K-5
 #[tokio::test]
-async fn a_clock_is_followed_through_generations_and_lost_sessions() {
+async fn follows_generations_and_reconnects() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     let first = follow(&mut session, "conformance").await;
@@ -158,10 +158,10 @@ async fn a_clock_is_followed_through_generations_and_lost_sessions() {
         (100_000_000, 10_000_000, FIRST_ORIGIN)
     );
     assert_eq!(paced(&first).time_rate.to_bits(), 2.0_f64.to_bits());
-    // The first tick was due at the start; whoever attaches later is told the newest.
-    let told = tick(&mut session).await;
-    assert_eq!((told.generation, told.tick_id), (1, 1));
-    assert_eq!(told.logical_boundary_unix_nanos, FIRST_ORIGIN);
+    // A late attach receives the newest tick, here the one from the start.
+    let observed = tick(&mut session).await;
+    assert_eq!((observed.generation, observed.tick_id), (1, 1));
+    assert_eq!(observed.logical_boundary_unix_nanos, FIRST_ORIGIN);
     step(&node, "50ms").await;
     let second = tick(&mut session).await;
     assert_eq!((second.generation, second.tick_id), (1, 2));
@@ -203,36 +203,36 @@ async fn a_clock_is_followed_through_generations_and_lost_sessions() {
         DomainClockDetachDisposition::DomainClockDetached(_)
     ));
     step(&node, "1s").await;
-    // Nothing about the clock came before the answer to what was asked afterwards.
-    session.news.clear();
+    // No clock event may precede the reply to a later request.
+    session.events.clear();
     session.ask(ClientRequest::ListDomainsRequest).await;
-    assert!(session.news.is_empty());
+    assert!(session.events.is_empty());
 }
 
 // rule: K-3
 #[tokio::test]
-async fn what_a_slow_reader_missed_is_joined_to_the_newest() {
+async fn coalesces_ticks_for_slow_reader() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     step(&node, "10s").await;
-    // 10 s at twice the speed are 200 periods; the ticks in between may be left out, and none comes twice.
+    // 10 s at double speed is 200 periods. Ticks may be skipped but never repeated.
     let mut newest = 0;
     while newest < 201 {
-        let told = tick(&mut session).await;
-        assert!(told.tick_id > newest);
+        let observed = tick(&mut session).await;
+        assert!(observed.tick_id > newest);
         assert_eq!(
-            told.logical_boundary_unix_nanos,
-            FIRST_ORIGIN + (i64::try_from(told.tick_id).unwrap() - 1) * PERIOD
+            observed.logical_boundary_unix_nanos,
+            FIRST_ORIGIN + (i64::try_from(observed.tick_id).unwrap() - 1) * PERIOD
         );
-        newest = told.tick_id;
+        newest = observed.tick_id;
     }
     assert_eq!(newest, 201);
 }
 
 // rule: K-2
 #[tokio::test]
-async fn what_happens_while_an_attach_is_answered_follows_the_answer() {
+async fn events_follow_attach_reply() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post("delay", json!({"kind": "AttachDomainClockRequest"}))
@@ -241,17 +241,17 @@ async fn what_happens_while_an_attach_is_answered_follows_the_answer() {
     node.wait(json!({"held": 1})).await;
     node.execute(Some("conformance"), &["STOP;"]).await;
     node.post("release", json!({})).await;
-    let DomainClockAttachDisposition::DomainClockAttached(told) =
+    let DomainClockAttachDisposition::DomainClockAttached(observed) =
         attached(session.reply_to(request).await)
     else {
         panic!("not attached")
     };
-    assert_eq!(told.clock.generation, 1);
-    paced(&told.clock);
-    // Ticks of the clock that stopped meanwhile are not told.
+    assert_eq!(observed.clock.generation, 1);
+    paced(&observed.clock);
+    // The stopped clock's ticks are discarded.
     assert_eq!(
-        news(&mut session).await,
-        News::State(DomainClockObservation {
+        next_clock_event(&mut session).await,
+        ClockEvent::State(DomainClockObservation {
             generation: 1,
             state: DomainClockObservedState::StoppedDomainClock
         })
@@ -260,7 +260,7 @@ async fn what_happens_while_an_attach_is_answered_follows_the_answer() {
 
 // rule: K-1, C-9
 #[tokio::test]
-async fn an_attach_that_is_cancelled_attaches_nothing() {
+async fn cancelled_attach_has_no_effect() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     for (when, stage) in [
@@ -284,7 +284,7 @@ async fn an_attach_that_is_cancelled_attaches_nothing() {
             panic!("not cancelled")
         };
         assert_eq!(cancelled.stage, stage);
-        // The next attach waits in the ordered lane until this one is over.
+        // The next attach is queued behind this one.
         follow(&mut session, "conformance").await;
         session.ask(detach("conformance")).await;
     }
@@ -293,7 +293,7 @@ async fn an_attach_that_is_cancelled_attaches_nothing() {
 
 // rule: K-2, K-4
 #[tokio::test]
-async fn an_attachment_ends_with_its_domain() {
+async fn attachment_ends_with_its_domain() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     follow(&mut session, "conformance").await;
@@ -301,15 +301,15 @@ async fn an_attachment_ends_with_its_domain() {
     node.post("remove_domain", json!({"domain": "conformance"}))
         .await;
     loop {
-        match news(&mut session).await {
-            News::Ended(reason) => {
+        match next_clock_event(&mut session).await {
+            ClockEvent::Ended(reason) => {
                 assert_eq!(reason, DomainClockAttachmentEndReason::DomainRemoved);
                 break;
             }
-            News::State(clock) => {
+            ClockEvent::State(clock) => {
                 assert_eq!(clock.state, DomainClockObservedState::StoppedDomainClock);
             }
-            News::Tick(_) => {}
+            ClockEvent::Tick(_) => {}
         }
     }
     assert!(matches!(
@@ -324,7 +324,7 @@ async fn an_attachment_ends_with_its_domain() {
 
 // rule: K-4
 #[tokio::test]
-async fn a_clock_has_each_of_its_states() {
+async fn reports_every_clock_state() {
     let node = Node::start(&["--frozen-time"]).await;
     node.execute(
         None,
@@ -367,7 +367,7 @@ async fn a_clock_has_each_of_its_states() {
 
 // rule: K-1, K-5
 #[tokio::test]
-async fn attaches_are_refused_and_answered_as_a_test_wants() {
+async fn injected_attach_replies() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post(
@@ -397,7 +397,7 @@ async fn attaches_are_refused_and_answered_as_a_test_wants() {
 
 // rule: K-2, K-3
 #[tokio::test]
-async fn untrue_frames_of_a_clock_are_sent_as_told() {
+async fn injected_clock_frames() {
     let node = scenario().await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post(
@@ -405,26 +405,36 @@ async fn untrue_frames_of_a_clock_are_sent_as_told() {
         json!({"what": "tick", "domain": "conformance", "generation": 7, "tick_id": 3}),
     )
     .await;
-    let told = tick(&mut session).await;
-    assert_eq!((told.generation, told.tick_id), (7, 3));
+    let observed = tick(&mut session).await;
+    assert_eq!((observed.generation, observed.tick_id), (7, 3));
     node.post(
         "clock_frame",
-        json!({"what": "state", "domain": "conformance", "generation": 7, "state": "paced", "rate": 0.5, "origin": -4}),
+        json!({
+            "what": "state",
+            "domain": "conformance",
+            "generation": 7,
+            "state": "paced",
+            "rate": 0.5,
+            "origin": -4,
+        }),
     )
     .await;
-    let told = state(&mut session).await;
-    assert_eq!(paced(&told).logical_origin_unix_nanos, -4);
+    let observed = state(&mut session).await;
+    assert_eq!(paced(&observed).logical_origin_unix_nanos, -4);
     node.post(
         "clock_frame",
         json!({"what": "ended", "domain": "conformance"}),
     )
     .await;
-    assert!(matches!(news(&mut session).await, News::Ended(_)));
+    assert!(matches!(
+        next_clock_event(&mut session).await,
+        ClockEvent::Ended(_)
+    ));
 }
 
 // rule: K-3
 #[tokio::test]
-async fn ticks_come_by_themselves_while_time_passes() {
+async fn ticks_in_real_time() {
     let node = Node::start(&["--load", SCENARIO]).await;
     let mut session = Session::begun(&node.address(0)).await;
     follow(&mut session, "conformance").await;
@@ -435,7 +445,7 @@ async fn ticks_come_by_themselves_while_time_passes() {
 
 // rule: K-1
 #[tokio::test]
-async fn any_node_tells_the_clock_whoever_leads() {
+async fn followers_serve_clocks() {
     let node = Node::start(&["--frozen-time", "--nodes", "3", "--load", SCENARIO]).await;
     let mut session = Session::begun(&node.address(2)).await;
     follow(&mut session, "conformance").await;

@@ -1,5 +1,4 @@
-//! Producers and consumers of a running node as a client on the wire meets them: limits, credit, order, ends, and what
-//! tests can arm.
+//! Wire-level tests of producers and consumers: limits, credit, ordering, ends and faults.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -89,7 +88,7 @@ async fn close(session: &mut Session, producer: u64) -> CloseIngestorDisposition
     }
 }
 
-/// Returns once everything sent before was taken, batches and closes included.
+/// Waits until the node has processed all earlier requests, including batches and closes.
 async fn taken(session: &mut Session) {
     assert_eq!(
         close(session, u64::MAX).await,
@@ -117,7 +116,7 @@ async fn parallel_node() -> Node {
 
 // rule: P-1, EC-1
 #[tokio::test]
-async fn opens_are_refused_by_what_is_wrong_with_them() {
+async fn open_refusal_reasons() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let s = &mut session;
@@ -178,7 +177,7 @@ async fn opens_are_refused_by_what_is_wrong_with_them() {
 
 // rule: C-1, P-2
 #[tokio::test]
-async fn an_identity_that_is_open_is_not_opened_again() {
+async fn rejects_duplicate_identity() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -236,7 +235,7 @@ async fn sessions_and_nodes_share_their_limits() {
         refused_consumer(&mut last, emitter(1, 64 * KIB)).await,
         EmitterOpenRefusal::NodeCapacityExhausted
     );
-    // What is closed gives its credit back.
+    // Closing releases the credit.
     let (session, producer) = &mut sessions[0];
     assert_eq!(
         close(session, *producer).await,
@@ -247,7 +246,7 @@ async fn sessions_and_nodes_share_their_limits() {
 
 // rule: P-4
 #[tokio::test]
-async fn a_batch_beyond_the_credit_ends_its_producer() {
+async fn batch_beyond_the_credit_ends_its_producer() {
     let node = parallel_node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -257,7 +256,7 @@ async fn a_batch_beyond_the_credit_ends_its_producer() {
     let outcome = session.outcome(beyond).await;
     assert_eq!(refusal(&outcome), Some(SubmissionRefusal::CreditExceeded));
     assert!(interrupted(&session.outcome(within).await));
-    assert!(session.news.is_empty());
+    assert!(session.events.is_empty());
     assert_eq!(
         producer_end(&mut session).await,
         (producer, ProducerEndReason::ProtocolViolated)
@@ -272,7 +271,7 @@ async fn a_batch_beyond_the_credit_ends_its_producer() {
 
 // rule: P-3, P-5
 #[tokio::test]
-async fn a_batch_that_is_none_is_not_admitted_and_holds_no_credit() {
+async fn invalid_batch_is_refused_and_frees_credit() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, opened) = session.producer(ingestor(1, MIB)).await;
@@ -296,7 +295,7 @@ async fn a_batch_that_is_none_is_not_admitted_and_holds_no_credit() {
         (rows(0..65_537).to_vec(), SubmissionRefusal::TooManyRows),
         (
             vec![0; usize::try_from(opened.max_batch_bytes).unwrap() + 1],
-            // With the whole credit granted, what is too large for a batch is too much for the credit.
+            // With the maximum grant, an oversized batch also exceeds the credit.
             SubmissionRefusal::CreditExceeded,
         ),
     ] {
@@ -317,7 +316,7 @@ fn length_at(stream: &[u8], at: usize) -> usize {
 
 // rule: P-6, P-8, EC-5
 #[tokio::test]
-async fn endpoints_end_with_what_they_are_endpoints_of() {
+async fn endpoints_end_with_their_models() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -371,7 +370,7 @@ async fn batches_do_not_count_as_requests_in_flight() {
 
 // rule: P-7
 #[tokio::test]
-async fn a_submitted_batch_cannot_be_cancelled() {
+async fn submitted_batch_cannot_be_cancelled() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -393,7 +392,7 @@ async fn a_submitted_batch_cannot_be_cancelled() {
 
 // rule: P-8
 #[tokio::test]
-async fn a_close_waits_for_every_outcome() {
+async fn close_waits_for_every_outcome() {
     let node = parallel_node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(4, MIB)).await;
@@ -417,7 +416,7 @@ async fn a_close_waits_for_every_outcome() {
 
 // rule: EC-2
 #[tokio::test]
-async fn one_read_of_a_consumer_waits_at_a_time() {
+async fn one_pending_read_per_consumer() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -425,7 +424,7 @@ async fn one_read_of_a_consumer_waits_at_a_time() {
     node.wait(json!({"parked_reads": 1})).await;
     let body = session.ask(read(consumer)).await;
     assert_eq!(rejection(&body), Some(RequestRejection::InvalidRequest));
-    // Nothing else of the session waits for it.
+    // The read does not block other requests.
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     session.submit(producer, &rows([7])).await;
     let delivery = received(session.reply_to(parked).await).unwrap();
@@ -434,7 +433,7 @@ async fn one_read_of_a_consumer_waits_at_a_time() {
 
 // rule: EC-3, EC-4, EC-6
 #[tokio::test]
-async fn settlements_are_held_to_their_consumer_and_reference() {
+async fn settlement_checks_consumer_and_reference() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -473,7 +472,7 @@ async fn settlements_are_held_to_their_consumer_and_reference() {
             EmitterSettlement::Confirmed
         );
     }
-    // A close revokes what is not settled, and the batch comes again.
+    // Closing revokes unsettled deliveries, so the batch is redelivered.
     let submission = session.submit(producer, &rows([2])).await;
     let delivery = session.next(consumer).await;
     let parked = session.send(read(consumer)).await;
@@ -504,7 +503,7 @@ async fn settlements_are_held_to_their_consumer_and_reference() {
 
 // rule: P-5, EC-5
 #[tokio::test]
-async fn an_attempt_that_is_not_settled_times_out() {
+async fn unsettled_delivery_times_out() {
     let node = Node::start(&["--frozen-time"])
         .await
         .with_endpoints("SEQUENTIAL")
@@ -528,13 +527,14 @@ async fn an_attempt_that_is_not_settled_times_out() {
     );
     assert!(matches!(
         session.outcome(submission).await,
-        SubmissionDisposition::SubmissionFailed(failed) if failed.failure == ProcessingFailure::AckTimedOut
+        SubmissionDisposition::SubmissionFailed(failed)
+            if failed.failure == ProcessingFailure::AckTimedOut
     ));
 }
 
 // rule: P-6, P-8, EC-5
 #[tokio::test]
-async fn a_domain_that_stops_ends_its_endpoints_after_their_outcomes() {
+async fn stop_ends_endpoints_after_outcomes() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, first) = session.producer(ingestor(1, MIB)).await;
@@ -563,7 +563,7 @@ async fn a_domain_that_stops_ends_its_endpoints_after_their_outcomes() {
 
 // rule: P-6
 #[tokio::test]
-async fn an_ingestor_is_suspended_and_resumed() {
+async fn ingestor_is_suspended_and_resumed() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -620,7 +620,7 @@ async fn producers_are_ended_for_each_reason() {
 
 // rule: EC-3, EC-6
 #[tokio::test]
-async fn a_consumer_is_ended_and_its_batch_comes_again() {
+async fn redelivers_after_consumer_ends() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -644,7 +644,7 @@ async fn a_consumer_is_ended_and_its_batch_comes_again() {
 
 // rule: P-6, P-8
 #[tokio::test]
-async fn an_outcome_that_is_kept_back_keeps_the_end_back_too() {
+async fn delayed_outcome_delays_producer_end() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -666,7 +666,7 @@ async fn an_outcome_that_is_kept_back_keeps_the_end_back_too() {
 
 // rule: P-5, EC-4, EC-6
 #[tokio::test]
-async fn answers_about_batches_are_lost_although_they_took_effect() {
+async fn dropped_replies_still_take_effect() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -694,7 +694,7 @@ async fn answers_about_batches_are_lost_although_they_took_effect() {
     let lost = session.submit(producer, &rows([2])).await;
     let delivery = session.next(consumer).await;
     session.ack(consumer, &delivery).await;
-    // An outcome that is lost keeps nothing waiting in the node.
+    // A dropped outcome does not block the node.
     assert_eq!(
         close(&mut session, producer).await,
         CloseIngestorDisposition::ProducerClosed
@@ -725,7 +725,7 @@ const SUBMISSIONS: &[&str] = &[
 
 // rule: P-1, P-5, EC-1, EC-4
 #[tokio::test]
-async fn requests_about_endpoints_are_answered_as_a_test_wants() {
+async fn injected_endpoint_replies() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -783,7 +783,7 @@ async fn requests_about_endpoints_are_answered_as_a_test_wants() {
         node.post("answer", body).await;
         assert_eq!(session.ack(consumer, &delivery).await, settlement);
     }
-    // The batch is still to be settled, and now is, whatever is said.
+    // This time the settlement takes effect, despite the injected reply.
     let body =
         json!({"kind": "SettleEmitterBatchRequest", "with": "StaleReference", "execute": true});
     node.post("answer", body).await;
@@ -809,14 +809,20 @@ async fn requests_about_endpoints_are_answered_as_a_test_wants() {
 
 // rule: P-5
 #[tokio::test]
-async fn an_ingestor_is_busy_as_often_as_told_and_resends_are_counted() {
+async fn counts_resends_after_busy() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     node.post(
         "answer",
-        json!({"kind": "SubmitBatchRequest", "with": "Busy", "count": 2, "domain": "d", "ingestor": "i"}),
+        json!({
+            "kind": "SubmitBatchRequest",
+            "with": "Busy",
+            "count": 2,
+            "domain": "d",
+            "ingestor": "i",
+        }),
     )
     .await;
     let batch = rows([1]);
@@ -834,14 +840,14 @@ async fn an_ingestor_is_busy_as_often_as_told_and_resends_are_counted() {
         counts["batches"],
         json!({"received": 3, "resent": 2, "forbidden_resends": 0, "contents": 1})
     );
-    // A batch that was completed must not come again by itself.
+    // Resending a completed batch is forbidden.
     session.submit(producer, &batch).await;
     let counts = node.wait(json!({"batches": 4})).await;
     assert_eq!(counts["batches"]["forbidden_resends"], 1);
 }
 
 #[tokio::test]
-async fn clearing_forgets_what_an_endpoint_was_to_answer() {
+async fn clear_removes_injected_replies() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
@@ -870,7 +876,7 @@ async fn clearing_forgets_what_an_endpoint_was_to_answer() {
 
 // rule: P-8, EC-5
 #[tokio::test]
-async fn endpoints_are_described_otherwise_as_a_test_wants() {
+async fn injected_description_changes() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     let (_, producer) = session.producer(ingestor(2, MIB)).await;
@@ -909,7 +915,7 @@ async fn endpoints_are_described_otherwise_as_a_test_wants() {
 
 // rule: P-2, P-6
 #[tokio::test]
-async fn untrue_frames_of_a_producer_are_sent_as_told() {
+async fn injected_producer_frames() {
     let node = node().await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post(
@@ -934,7 +940,7 @@ async fn untrue_frames_of_a_producer_are_sent_as_told() {
 
 // rule: P-1, EC-1
 #[tokio::test]
-async fn endpoints_live_on_any_node_and_outlive_a_change_of_leaders() {
+async fn endpoints_survive_leader_change() {
     let node = Node::start(&["--nodes", "3"])
         .await
         .with_endpoints("SEQUENTIAL")
@@ -960,7 +966,7 @@ async fn endpoints_live_on_any_node_and_outlive_a_change_of_leaders() {
 
 // rule: EC-6, P-8
 #[tokio::test]
-async fn a_session_that_ends_lets_go_of_what_it_had_open() {
+async fn session_end_releases_endpoints() {
     let node = node().await;
     let mut feeding = Session::begun(&node.address(0)).await;
     let (producer, _) = feeding.producer(ingestor(1, MIB)).await;
@@ -978,7 +984,7 @@ async fn a_session_that_ends_lets_go_of_what_it_had_open() {
         "sessions": 0, "producers": 0, "consumers": 0, "parked_reads": 0, "outstanding_batches": 0
     }))
     .await;
-    // What was submitted goes on, and what was delivered comes again.
+    // Submitted batches are still processed, and unsettled ones are redelivered.
     let mut other = Session::begun(&node.address(0)).await;
     let (consumer, _) = other.consumer(emitter(1, MIB)).await;
     let again = other.next(consumer).await;
@@ -991,7 +997,7 @@ async fn a_session_that_ends_lets_go_of_what_it_had_open() {
 
 // rule: S-9, P-5
 #[tokio::test]
-async fn a_blocking_subscription_holds_back_what_producers_feed() {
+async fn blocking_subscription_stalls_producers() {
     let node = parallel_node().await;
     node.execute(Some("d"), &["STOP;", "DROP EMITTER e;", "START;"])
         .await;
@@ -1004,7 +1010,7 @@ async fn a_blocking_subscription_holds_back_what_producers_feed() {
     let wide: Vec<u32> = (0..opened.max_batch_rows.min(20_000)).collect();
     let batch = rows(wide.iter().copied());
     let mut fed = 0;
-    let held = loop {
+    let blocked = loop {
         let submission = feeding.submit(producer, &batch).await;
         fed += wide.len();
         taken(&mut feeding).await;
@@ -1019,12 +1025,12 @@ async fn a_blocking_subscription_holds_back_what_producers_feed() {
         }
     }
     assert_eq!(read, fed);
-    feeding.outcome(held).await;
+    feeding.outcome(blocked).await;
 }
 
 // rule: P-1, EC-1, D-5
 #[tokio::test]
-async fn what_is_opened_ahead_of_a_transaction_is_not_opened_inside_of_it() {
+async fn open_before_begin_stays_outside_transaction() {
     let node = Node::start(&[])
         .await
         .with_endpoints("PARALLEL MAX 8")

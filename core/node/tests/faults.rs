@@ -1,4 +1,4 @@
-//! The faults a test can arm in a running node, each as a client on the wire meets it.
+//! Wire-level tests of fault injection.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -16,7 +16,7 @@ use nervix_wire::types::{
 };
 use nervix_wire::{decode_server, encode_server_in, Reassembler};
 use serde_json::json;
-use support::{call, command, Node, Over, Session};
+use support::{call, command, CallEnd, Node, Session};
 
 fn show() -> ClientRequest {
     ClientRequest::CommandRequest(command(None, "SHOW CLUSTER STATUS;"))
@@ -24,16 +24,16 @@ fn show() -> ClientRequest {
 
 // rule: D-6
 #[tokio::test]
-async fn a_session_is_cut_in_each_way() {
+async fn cut_modes() {
     let node = Node::start(&[]).await;
     for (body, over) in [
-        (json!({}), Over::Lost),
-        (json!({"how": "abort"}), Over::Lost),
-        (json!({"how": "reset", "code": 2}), Over::Reset(2)),
-        (json!({"how": "goaway", "code": 11}), Over::GoAway(11)),
+        (json!({}), CallEnd::Lost),
+        (json!({"how": "abort"}), CallEnd::Lost),
+        (json!({"how": "reset", "code": 2}), CallEnd::Reset(2)),
+        (json!({"how": "goaway", "code": 11}), CallEnd::GoAway(11)),
         (
             json!({"how": "status", "code": 14, "message": "going"}),
-            Over::Status(14),
+            CallEnd::Status(14),
         ),
     ] {
         let mut session = Session::begun(&node.address(0)).await;
@@ -46,7 +46,7 @@ async fn a_session_is_cut_in_each_way() {
 
 // rule: D-6, E-3
 #[tokio::test]
-async fn a_session_is_cut_before_or_after_a_frame_of_either_direction() {
+async fn cut_at_frame() {
     let node = Node::start(&[]).await;
     for (index, (direction, kind, when, how, answered, executed)) in [
         ("in", "CommandRequest", "before", "close", false, false),
@@ -60,7 +60,7 @@ async fn a_session_is_cut_before_or_after_a_frame_of_either_direction() {
     .enumerate()
     {
         let mut session = Session::begun(&node.address(0)).await;
-        // The first command passes, the second meets the cut.
+        // The second command triggers the cut.
         node.post(
             "cut",
             json!({"how": how, "direction": direction, "kind": kind, "when": when, "nth": 2}),
@@ -95,7 +95,7 @@ async fn a_session_is_cut_before_or_after_a_frame_of_either_direction() {
 
 // rule: E-3, E-6
 #[tokio::test]
-async fn the_reply_of_a_command_is_dropped_and_recovered() {
+async fn dropped_reply_is_recovered() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post("drop_reply", json!({})).await;
@@ -116,7 +116,7 @@ async fn the_reply_of_a_command_is_dropped_and_recovered() {
 
 // rule: E-6
 #[tokio::test]
-async fn a_disposition_is_answered_with_or_without_execution() {
+async fn injected_disposition() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     for (name, execute) in [("a", false), ("b", true)] {
@@ -138,7 +138,11 @@ async fn a_disposition_is_answered_with_or_without_execution() {
     for disposition in [
         json!({"disposition": "LeaderRedirect"}),
         json!({"disposition": "LeaderRedirect", "leader": "node-1"}),
-        json!({"disposition": "LeaderRedirect", "leader": "node-7", "grpc_uri": "http://127.0.0.1:1"}),
+        json!({
+            "disposition": "LeaderRedirect",
+            "leader": "node-7",
+            "grpc_uri": "http://127.0.0.1:1",
+        }),
         json!({"disposition": "TransactionDetached", "transaction_id": "t"}),
         json!({"disposition": "TransactionTakenOver", "transaction_id": "t"}),
         json!({"disposition": "ExecutionReferenceConflict", "conflict": "Owner"}),
@@ -163,7 +167,7 @@ async fn a_disposition_is_answered_with_or_without_execution() {
 
 // rule: C-8
 #[tokio::test]
-async fn requests_of_a_kind_are_rejected_for_a_reason() {
+async fn injected_rejection() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post(
@@ -187,7 +191,7 @@ async fn requests_of_a_kind_are_rejected_for_a_reason() {
 
 // rule: F-7
 #[tokio::test]
-async fn replies_are_split_with_other_frames_between_the_parts() {
+async fn interleaved_transfer_parts() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post("parts", json!({"bytes": 16, "notices": true}))
@@ -205,7 +209,7 @@ async fn replies_are_split_with_other_frames_between_the_parts() {
             break whole;
         }
     };
-    assert!(!session.news.is_empty());
+    assert!(!session.events.is_empty());
     let ServerBody::Reply(reply) = whole.body else {
         panic!("no reply")
     };
@@ -229,10 +233,10 @@ async fn replies_are_split_with_other_frames_between_the_parts() {
 
 // rule: F-3, F-4
 #[tokio::test]
-async fn a_frame_of_a_kind_is_corrupted() {
+async fn corrupted_frames() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
-    for what in [
+    for defect in [
         "identifier",
         "union_tag",
         "enum",
@@ -242,11 +246,11 @@ async fn a_frame_of_a_kind_is_corrupted() {
         "nesting",
         "tables",
     ] {
-        node.post("corrupt", json!({"what": what, "kind": "CommandOutcome"}))
+        node.post("corrupt", json!({"what": defect, "kind": "CommandOutcome"}))
             .await;
         session.send(show()).await;
         let frame = session.raw_frame().await.unwrap();
-        assert!(decode_server(&frame).is_err(), "{what}");
+        assert!(decode_server(&frame).is_err(), "{defect}");
     }
     node.post("corrupt", json!({"what": "oversize"})).await;
     session.send(show()).await;
@@ -262,7 +266,7 @@ async fn a_frame_of_a_kind_is_corrupted() {
 
 // rule: E-5
 #[tokio::test]
-async fn an_outcome_carries_another_reference() {
+async fn wrong_reference() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post("wrong_reference", json!({})).await;
@@ -279,7 +283,7 @@ async fn raw_frames_and_notices_are_sent() {
     let notice = ServerNotice {
         level: NoticeLevel::Warning,
         message: "soon".to_owned(),
-        kind: support::TODAY.then_some(NoticeKind::ControlPlane),
+        kind: support::NXEL.then_some(NoticeKind::ControlPlane),
         error: None,
     };
     let message = ServerMessage {
@@ -329,7 +333,7 @@ async fn sessions_are_ended_with_each_reason() {
             }
         };
         assert_eq!(name, expected);
-        assert_eq!(session.end().await, Over::Status(0));
+        assert_eq!(session.end().await, CallEnd::Status(0));
     }
 }
 
@@ -344,7 +348,7 @@ async fn nodes_stop_start_and_refuse_connections() {
         .post("node", json!({"node": "node-1", "state": "stopped"}))
         .await;
     assert_eq!(health["leader"], json!(null));
-    assert_eq!(on_leader.end().await, Over::Lost);
+    assert_eq!(on_leader.end().await, CallEnd::Lost);
     assert!(matches!(
         follower.event().await,
         ServerBody::LeadershipObserved(_)
@@ -372,7 +376,7 @@ async fn nodes_stop_start_and_refuse_connections() {
 }
 
 #[tokio::test]
-async fn the_clock_stands_still_and_moves_when_told() {
+async fn clock_freezes_and_advances() {
     let node = Node::start(&["--frozen-time"]).await;
     let before = node.post("clock", json!({})).await;
     assert_eq!(before["frozen"], true);
@@ -387,7 +391,7 @@ async fn the_clock_stands_still_and_moves_when_told() {
 
 // rule: C-4, T-8
 #[tokio::test]
-async fn a_silent_connection_says_nothing_until_it_is_let_speak() {
+async fn silence_stalls_connection() {
     let node = Node::start(&["--nodes", "3"]).await;
     let mut silent = Session::begun(&node.address(0)).await;
     let mut other = Session::begun(&node.address(1)).await;
@@ -410,12 +414,12 @@ async fn a_silent_connection_says_nothing_until_it_is_let_speak() {
 
     node.post("silence", json!({"node": "node-1"})).await;
     node.post("cut", json!({"node": "node-1"})).await;
-    assert_eq!(silent.end().await, Over::Lost);
+    assert_eq!(silent.end().await, CallEnd::Lost);
 }
 
 // rule: C-5, P-7
 #[tokio::test]
-async fn what_no_client_may_do_is_counted() {
+async fn counts_violations() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     node.post(

@@ -1,5 +1,4 @@
-//! The whole way of typed rows over the wire: submitted by a producer, delivered to a consumer, retried, rejected,
-//! acknowledged, held across a lost session.
+//! End-to-end test of typed rows: submit, deliver, retry, reject, acknowledge and reconnect.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -82,18 +81,18 @@ fn fields_not_sensitive(mut fields: Vec<RowField>) -> Vec<RowField> {
     fields
 }
 
-fn instants(values: Vec<i64>) -> TimestampNanosecondArray {
+fn timestamps(values: Vec<i64>) -> TimestampNanosecondArray {
     TimestampNanosecondArray::from(values).with_timezone("+00:00")
 }
 
-fn inner_of(data_type: &DataType) -> arrow_schema::FieldRef {
+fn element_field(data_type: &DataType) -> arrow_schema::FieldRef {
     match data_type {
         DataType::List(inner) | DataType::FixedSizeList(inner, _) => inner.clone(),
         other => panic!("{other}"),
     }
 }
 
-/// The columns of the three rows that hold every extreme.
+/// Three rows with the extreme values of every type.
 fn columns() -> Vec<ArrayRef> {
     let types: Vec<DataType> = support::batches::arrow_schema(&input_fields())
         .fields()
@@ -101,32 +100,32 @@ fn columns() -> Vec<ArrayRef> {
         .map(|field| field.data_type().clone())
         .collect();
     let tags = ListArray::new(
-        inner_of(&types[17]),
+        element_field(&types[17]),
         OffsetBuffer::from_lengths([3, 0, 1]),
         Arc::new(StringArray::from(vec!["a", "", "héllo", "x"])),
         None,
     );
     let cells: Vec<i16> = vec![1, -2, 32767, -32768, 0, 0, 0, 0, -1, 1, 2, -2];
-    let rows_of_grid = inner_of(&types[18]);
+    let rows_of_grid = element_field(&types[18]);
     let grid = FixedSizeListArray::new(
         rows_of_grid.clone(),
         2,
         Arc::new(FixedSizeListArray::new(
-            inner_of(rows_of_grid.data_type()),
+            element_field(rows_of_grid.data_type()),
             2,
             Arc::new(Int16Array::from(cells)),
             None,
         )),
         None,
     );
-    let pair = inner_of(&types[19]);
+    let pair = element_field(&types[19]);
     let spans = ListArray::new(
         pair.clone(),
         OffsetBuffer::from_lengths([1, 0, 0]),
         Arc::new(FixedSizeListArray::new(
-            inner_of(pair.data_type()),
+            element_field(pair.data_type()),
             2,
-            Arc::new(instants(vec![i64::MIN, i64::MAX])),
+            Arc::new(timestamps(vec![i64::MIN, i64::MAX])),
             None,
         )),
         Some(NullBuffer::from(vec![true, false, true])),
@@ -163,7 +162,7 @@ fn columns() -> Vec<ArrayRef> {
             Some(&[]),
             None,
         ])),
-        Arc::new(instants(vec![i64::MAX, i64::MIN, 1])),
+        Arc::new(timestamps(vec![i64::MAX, i64::MIN, 1])),
         Arc::new(Int64Array::from(vec![None, Some(0), Some(1 << 53)])),
         Arc::new(tags),
         Arc::new(grid),
@@ -176,7 +175,7 @@ fn typed_rows() -> Bytes {
     stream(&input_fields(), columns())
 }
 
-/// One row that is told apart by its number.
+/// A single row with the given id.
 fn row(id: u32) -> Bytes {
     let mut columns: Vec<ArrayRef> = columns().iter().map(|column| column.slice(2, 1)).collect();
     columns[0] = Arc::new(UInt32Array::from(vec![id]));
@@ -195,7 +194,7 @@ fn not_admitted(disposition: &SubmissionDisposition) -> Option<SubmissionRefusal
     }
 }
 
-/// Submits a batch again and again while the ingestor's window is full, as a client may.
+/// Resubmits a batch while the ingestor's window is full.
 async fn submit_when_admitted(
     session: &mut Session,
     node: &Node,
@@ -204,7 +203,7 @@ async fn submit_when_admitted(
 ) -> u64 {
     loop {
         let submission = session.submit(producer, batch).await;
-        // What follows a submission in the lane of batches is answered after it was taken.
+        // A close is queued behind submissions, so its reply acts as a barrier.
         session.ask(close_ingestor(u64::MAX)).await;
         if !session.answered_meanwhile(submission) {
             return submission;
@@ -288,8 +287,8 @@ fn check_delivery(delivery: &EmitterBatchReceived) {
 
 // rule: P-1, P-2, P-5, P-8, EC-1, EC-2, EC-3, EC-4, EC-5, EC-6
 #[tokio::test]
-async fn typed_rows_go_the_whole_way() {
-    let suffix = if support::TODAY { "plexus" } else { "nspl" };
+async fn typed_rows_round_trip() {
+    let suffix = if support::NXEL { "plexus" } else { "nspl" };
     let graph = format!("{SCENARIO}.{suffix}");
     let node = Node::start(&["--nodes", "3", "--load", &graph]).await;
     let mut session = Session::begun(&node.address(1)).await;
@@ -305,7 +304,8 @@ async fn typed_rows_go_the_whole_way() {
         .await;
     assert!(matches!(
         producer_disposition(body),
-        OpenIngestorDisposition::ProducerRefused(refused) if refused.refusal == ProducerRefusal::SchemaMismatch
+        OpenIngestorDisposition::ProducerRefused(refused)
+            if refused.refusal == ProducerRefusal::SchemaMismatch
     ));
     let body = session
         .ask(open_emitter(
@@ -318,11 +318,12 @@ async fn typed_rows_go_the_whole_way() {
         .await;
     assert!(matches!(
         consumer_disposition(body),
-        OpenEmitterDisposition::EmitterRefused(refused) if refused.refusal == EmitterOpenRefusal::SchemaMismatch
+        OpenEmitterDisposition::EmitterRefused(refused)
+            if refused.refusal == EmitterOpenRefusal::SchemaMismatch
     ));
     let Endpoints { producer, consumer } = opened(&mut session).await;
 
-    // A read that nothing came for has no effect when it is taken back.
+    // Cancelling a parked read has no effect.
     let parked = session.send(read(consumer)).await;
     node.wait(json!({"parked_reads": 1})).await;
     session
@@ -393,7 +394,8 @@ async fn typed_rows_go_the_whole_way() {
     assert_eq!(rejected, EmitterSettlement::Confirmed);
     assert!(matches!(
         session.outcome(second).await,
-        SubmissionDisposition::SubmissionFailed(failed) if failed.failure == ProcessingFailure::Rejected
+        SubmissionDisposition::SubmissionFailed(failed)
+            if failed.failure == ProcessingFailure::Rejected
     ));
 
     // The window takes one batch at a time.
@@ -422,7 +424,7 @@ async fn typed_rows_go_the_whole_way() {
         .producer(open_ingestor(DOMAIN, "typed_in", input_fields(), 1, MIB))
         .await;
     session.submit(extra, &row(7)).await;
-    let held = session.next(consumer).await;
+    let unsettled = session.next(consumer).await;
     node.post("cut", json!({})).await;
     session.end().await;
     node.wait(json!({"producers": 0, "consumers": 0, "outstanding_batches": 0}))
@@ -431,15 +433,15 @@ async fn typed_rows_go_the_whole_way() {
     let mut session = Session::begun(&node.address(2)).await;
     let Endpoints { producer, consumer } = opened(&mut session).await;
     assert_eq!(
-        session.ack(consumer, &held).await,
+        session.ack(consumer, &unsettled).await,
         EmitterSettlement::StaleReference
     );
     let redelivered = session.next(consumer).await;
     assert_eq!(
         (redelivered.identity, &redelivered.batch),
-        (held.identity, &held.batch)
+        (unsettled.identity, &unsettled.batch)
     );
-    assert_ne!(redelivered.reference, held.reference);
+    assert_ne!(redelivered.reference, unsettled.reference);
     session.ack(consumer, &redelivered).await;
     let sixth = submit_when_admitted(&mut session, &node, producer, &row(8)).await;
     let delivery = session.next(consumer).await;
@@ -459,11 +461,11 @@ async fn typed_rows_go_the_whole_way() {
     assert_eq!(closed.disposition, EmitterCloseDisposition::Closed);
     let ingestor = node.describe(DOMAIN, "INGESTOR typed_in").await;
     for line in ["producers: 0", "outstanding batches: 0"] {
-        assert!(ingestor.iter().any(|said| said == line), "{ingestor:?}");
+        assert!(ingestor.iter().any(|actual| actual == line), "{ingestor:?}");
     }
     let emitter = node.describe(DOMAIN, "EMITTER typed_out").await;
     for line in ["consumers: 0", "retained batches: 0"] {
-        assert!(emitter.iter().any(|said| said == line), "{emitter:?}");
+        assert!(emitter.iter().any(|actual| actual == line), "{emitter:?}");
     }
     let counts = node.counts().await;
     assert_eq!(counts["batches"]["forbidden_resends"], 0);

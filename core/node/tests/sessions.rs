@@ -1,5 +1,4 @@
-//! Sessions of a running node as a client on the wire sees them: opening, requests and their answers, commands and
-//! their records, redirects.
+//! Wire-level tests of sessions, requests, execution records and redirects.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -19,7 +18,7 @@ use nervix_wire::types::{
     RequestRejection, SelectDomainRequest, ServerBody, SessionEndReason, SuggestRequest,
 };
 use serde_json::{json, Value};
-use support::{call, command, reference, subscribe, Node, Over, Session, PATIENCE};
+use support::{call, command, reference, subscribe, CallEnd, Node, Session, TIMEOUT};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -46,14 +45,15 @@ fn suggest(page_size: u16) -> ClientRequest {
 
 // rule: T-1, C-4
 #[tokio::test]
-async fn a_session_begins_with_leadership_and_domains_and_runs_a_command() {
+async fn opens_session_and_runs_command() {
     let node = Node::start(&[]).await;
     let mut session = Session::open(&node.address(0)).await;
     let ServerBody::LeadershipObserved(observed) = session.frame().await.unwrap() else {
         panic!("not first")
     };
     assert!(
-        matches!(observed.leadership, Leadership::LeaderIsServingNode(leader) if leader.node == "node-1")
+        matches!(observed.leadership, Leadership::LeaderIsServingNode(leader)
+            if leader.node == "node-1")
     );
     let ServerBody::DomainsObserved(observed) = session.frame().await.unwrap() else {
         panic!("not second")
@@ -72,7 +72,7 @@ async fn a_session_begins_with_leadership_and_domains_and_runs_a_command() {
 
 // rule: E-3, E-6, E-8
 #[tokio::test]
-async fn a_repeated_reference_recovers_conflicts_or_expires() {
+async fn repeated_reference_recovers_conflicts_or_expires() {
     let node = Node::start(&[]).await;
     let first = command(None, "CREATE UNPACED DOMAIN d;");
     let mut session = Session::begun(&node.address(0)).await;
@@ -143,7 +143,7 @@ async fn bad_references_are_rejected_before_any_effect() {
 
 // rule: L-2
 #[tokio::test]
-async fn a_command_is_one_statement_and_none_that_is_a_request() {
+async fn refuses_multiple_and_client_side_statements() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     for (query, named) in [
@@ -172,7 +172,7 @@ async fn a_command_is_one_statement_and_none_that_is_a_request() {
 
 // rule: C-8
 #[tokio::test]
-async fn defects_of_a_request_are_answered_with_the_field_and_end_nothing() {
+async fn invalid_request_names_field_and_keeps_session() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     for page_size in [0, 101] {
@@ -211,7 +211,7 @@ async fn defects_of_a_request_are_answered_with_the_field_and_end_nothing() {
 }
 
 #[tokio::test]
-async fn selecting_a_domain_is_followed_by_what_only_that_brings() {
+async fn select_domain_sends_snapshot() {
     let node = Node::start(&[]).await;
     node.post("execute", json!({"statement": "CREATE UNPACED DOMAIN d;"}))
         .await;
@@ -281,7 +281,7 @@ async fn requests_in_flight_are_limited_and_unique() {
 
 // rule: C-9, C-10
 #[tokio::test]
-async fn a_cancellation_says_whether_the_request_was_admitted() {
+async fn cancel_reports_admission() {
     let node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     for (when, stage, executed) in [
@@ -414,32 +414,32 @@ async fn credentials_are_required_where_a_password_is_set() {
 
 // rule: T-6, F-6
 #[tokio::test]
-async fn broken_framing_ends_the_call_with_the_status_that_says_so() {
+async fn framing_errors_end_call_with_status() {
     let node = Node::start(&[]).await;
     let address = node.address(0);
     let mut session = Session::begun(&address).await;
     session.send_raw(0, b"not a frame").await;
-    assert_eq!(session.end().await, Over::Status(13));
+    assert_eq!(session.end().await, CallEnd::Status(13));
     let mut session = Session::begun(&address).await;
     session
         .send_raw(0, &vec![0; nervix_wire::FRAME_LIMIT + 1])
         .await;
-    assert_eq!(session.end().await, Over::Status(11));
+    assert_eq!(session.end().await, CallEnd::Status(11));
     let mut session = Session::begun(&address).await;
     session.send_raw(1, b"compressed").await;
-    assert_eq!(session.end().await, Over::Status(12));
+    assert_eq!(session.end().await, CallEnd::Status(12));
     let counts = node.wait(json!({"ended": {"server": 3}})).await;
     assert_eq!(counts["frames"]["in"], json!({"Malformed": 3}));
 }
 
 // rule: X-7
 #[tokio::test]
-async fn each_end_of_a_session_is_told_apart() {
+async fn distinguishes_session_ends() {
     let node = Node::start(&[]).await;
     let address = node.address(0);
     let mut session = Session::begun(&address).await;
     session.half_close();
-    assert_eq!(session.end().await, Over::Status(0));
+    assert_eq!(session.end().await, CallEnd::Status(0));
     node.wait(json!({"ended": {"end_stream": 1}})).await;
     let mut session = Session::begun(&address).await;
     session.reset();
@@ -461,7 +461,7 @@ fn terminate(process: &Child) {
 
 // rule: C-4, D-6
 #[tokio::test]
-async fn a_terminated_node_says_goodbye_to_its_sessions() {
+async fn sigterm_notifies_sessions() {
     let mut node = Node::start(&[]).await;
     let mut session = Session::begun(&node.address(0)).await;
     terminate(&node.child);
@@ -469,19 +469,19 @@ async fn a_terminated_node_says_goodbye_to_its_sessions() {
         panic!("no ending")
     };
     assert_eq!(ending.reason, SessionEndReason::ServerShuttingDown);
-    assert_eq!(session.end().await, Over::Status(0));
+    assert_eq!(session.end().await, CallEnd::Status(0));
     assert!(node.ended().await.success());
 }
 
 #[tokio::test]
-async fn a_node_that_waits_for_its_file_ends_when_told() {
+async fn sigterm_interrupts_load() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_nervix-loopback"))
         .args(["--listen", "127.0.0.1:0", "--load", "/dev/stdin"])
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
     let mut input = child.stdin.take().unwrap();
-    // More than a pipe holds: the node reads.
+    // This exceeds the pipe's capacity, so it returns only once the node is reading.
     input.write_all(&[b' '; 1 << 20]).unwrap();
     terminate(&child);
     let line = Value::Null;
@@ -496,7 +496,7 @@ async fn a_node_that_waits_for_its_file_ends_when_told() {
 }
 
 #[tokio::test]
-async fn a_node_ends_with_its_parent_though_others_hold_its_input() {
+async fn exits_with_parent_despite_open_stdin() {
     // The shell is the parent; this process holds the input.
     let mut parent = Command::new("sh")
         .args([
@@ -513,24 +513,25 @@ async fn a_node_ends_with_its_parent_though_others_hold_its_input() {
     output.read_line(&mut String::new()).unwrap();
     parent.kill().unwrap();
     parent.wait().unwrap();
-    // Its end, which comes once the node is gone.
+    // End of output means that the node has exited.
     let end = spawn_blocking(move || output.read_line(&mut String::new()).unwrap());
-    assert_eq!(timeout(PATIENCE, end).await.unwrap().unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, end).await.unwrap().unwrap(), 0);
 }
 
 #[tokio::test]
-async fn a_node_ends_with_the_process_that_started_it() {
+async fn exits_with_parent() {
     let mut node = Node::start(&[]).await;
     drop(node.child.stdin.take());
     assert!(node.ended().await.success());
 }
 
 #[tokio::test]
-async fn a_file_of_statements_is_loaded_before_serving() {
+async fn loads_script_before_serving() {
     let path = std::env::temp_dir().join(format!("{}.plexus", reference()));
     std::fs::write(
         &path,
-        "// two domains\nCREATE UNPACED DOMAIN d; CREATE UNPACED DOMAIN e;\nUSE d; CREATE SCHEMA s (n U32);\n\
+        "// two domains\nCREATE UNPACED DOMAIN d; CREATE UNPACED DOMAIN e;\n\
+         USE d; CREATE SCHEMA s (n U32);\n\
          CREATE RELAY r SCHEMA s UNBRANCHED; START;",
     )
     .unwrap();
@@ -549,7 +550,7 @@ async fn a_file_of_statements_is_loaded_before_serving() {
 }
 
 #[tokio::test]
-async fn the_control_endpoint_says_what_is_wrong_with_a_body() {
+async fn control_reports_invalid_body() {
     let node = Node::start(&[]).await;
     for (action, body, complaint) in [
         ("nothing", json!({}), "no action"),
@@ -583,7 +584,7 @@ async fn the_control_endpoint_says_what_is_wrong_with_a_body() {
 }
 
 #[tokio::test]
-async fn a_body_with_an_unknown_field_has_done_nothing() {
+async fn unknown_field_prevents_action() {
     let node = Node::start(&["--nodes", "3", "--frozen-time"])
         .await
         .with_endpoints("SEQUENTIAL")
@@ -655,7 +656,7 @@ async fn a_body_with_an_unknown_field_has_done_nothing() {
         );
         assert_eq!(node.post("clock", json!({})).await, before, "{action}");
     }
-    // Nothing was published, nobody was told anything, and what is asked next is answered as ever.
+    // No rows were published, no events were sent, and no fault is armed.
     let counts = node.counts().await;
     assert_eq!(counts["published_rows"], 0);
     assert_eq!(counts["sessions"]["opened"], 1);
@@ -667,6 +668,6 @@ async fn a_body_with_an_unknown_field_has_done_nothing() {
         panic!("no list")
     };
     assert_eq!(list.domains.len(), 1);
-    assert!(session.news.is_empty(), "{:?}", session.news);
+    assert!(session.events.is_empty(), "{:?}", session.events);
     Session::begun(&node.address(0)).await;
 }

@@ -1,4 +1,4 @@
-//! Subscriptions of a running node as a client on the wire sees them: opening, rows, loss, ends.
+//! Wire-level tests of subscriptions.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -27,7 +27,7 @@ fn unsubscribe(name: &str) -> ClientRequest {
     })
 }
 
-fn handle_of(event: &ServerBody) -> SubscriptionHandle {
+fn event_handle(event: &ServerBody) -> SubscriptionHandle {
     match event {
         ServerBody::SubscriptionRows(rows) => rows.subscription.clone(),
         ServerBody::SubscriptionDeliveryLost(lost) => lost.subscription.clone(),
@@ -112,7 +112,7 @@ async fn rows_follow_the_opening_reply_in_frames_of_at_most_256() {
 
 // rule: S-6
 #[tokio::test]
-async fn a_name_is_held_once_and_free_after_its_deletion() {
+async fn name_is_exclusive_until_deleted() {
     let node = Node::start(&[]).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
     let first = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
@@ -139,7 +139,7 @@ async fn a_name_is_held_once_and_free_after_its_deletion() {
 
 // rule: S-1
 #[tokio::test]
-async fn what_is_no_subscription_is_refused_with_a_diagnostic() {
+async fn invalid_statement_has_diagnostic() {
     let node = Node::start(&[]).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
     for statement in [
@@ -162,7 +162,7 @@ async fn what_is_no_subscription_is_refused_with_a_diagnostic() {
 
 // rule: S-4
 #[tokio::test]
-async fn an_ended_generation_gives_its_name_to_the_next() {
+async fn name_is_reusable_after_end() {
     let node = Node::start(&[]).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
@@ -197,7 +197,7 @@ async fn an_ended_generation_gives_its_name_to_the_next() {
 
 // rule: S-5
 #[tokio::test]
-async fn a_dropping_subscription_that_is_not_read_counts_what_it_lost() {
+async fn dropping_counts_lost_rows() {
     let node = Node::start(&[]).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
     let opened = session
@@ -209,11 +209,11 @@ async fn a_dropping_subscription_that_is_not_read_counts_what_it_lost() {
         json!({"domain": "d", "relay": "r", "rows": rows(0..batch), "times": times}),
     )
     .await;
-    // The flood came to an end although nobody read: what is on the way is read now, and a last row behind it.
+    // The flood finished without a reader. Drain the queued rows, then one final row.
     let (mut received, mut lost) = (0, 0);
     while received + lost < u64::from(times * batch) {
         let event = session.event().await;
-        assert_eq!(handle_of(&event), opened.subscription);
+        assert_eq!(event_handle(&event), opened.subscription);
         match event {
             ServerBody::SubscriptionRows(rows) => received += rows.row_count() as u64,
             ServerBody::SubscriptionDeliveryLost(loss) => lost += loss.dropped_rows,
@@ -227,7 +227,7 @@ async fn a_dropping_subscription_that_is_not_read_counts_what_it_lost() {
 
 // rule: S-9
 #[tokio::test]
-async fn a_blocking_subscription_holds_back_the_relay_and_loses_nothing() {
+async fn blocking_applies_backpressure() {
     let node = Arc::new(Node::start(&[]).await.with_relay().await);
     let mut session = Session::begun(&node.address(0)).await;
     let opened = session
@@ -245,7 +245,7 @@ async fn a_blocking_subscription_holds_back_the_relay_and_loses_nothing() {
         }
     });
     node.wait(json!({"blocked_publications": 1})).await;
-    // Other requests of the session go on while its rows wait.
+    // Other requests continue while the rows wait.
     let received = numbers(&mut session, &opened, times * batch as usize).await;
     assert_eq!(received.len(), times * batch as usize);
     assert_eq!(flood.await.unwrap()["rows"], times * batch as usize);
@@ -253,7 +253,7 @@ async fn a_blocking_subscription_holds_back_the_relay_and_loses_nothing() {
 
 // rule: S-9
 #[tokio::test]
-async fn a_held_back_relay_goes_on_when_the_session_that_holds_it_ends() {
+async fn session_end_unblocks_relay() {
     let node = Arc::new(Node::start(&[]).await.with_relay().await);
     let mut session = Session::begun(&node.address(0)).await;
     session
@@ -278,13 +278,18 @@ async fn a_held_back_relay_goes_on_when_the_session_that_holds_it_ends() {
 
 // rule: D-6
 #[tokio::test]
-async fn nothing_is_opened_for_a_session_that_is_over() {
+async fn ended_session_leaks_no_subscriptions() {
     let node = Node::start(&[]).await.with_relay().await;
     for round in 1..=100 {
-        let cut = json!({"direction": "in", "when": "before", "kind": "ListDomainsRequest", "how": "abort"});
+        let cut = json!({
+            "direction": "in",
+            "when": "before",
+            "kind": "ListDomainsRequest",
+            "how": "abort",
+        });
         node.post("cut", cut).await;
         let mut session = Session::open(&node.address(0)).await;
-        // The cut comes while those before it are being carried out.
+        // The cut arrives while earlier requests are executing.
         for number in 0..20 {
             let statement = format!("CREATE SUBSCRIPTION s{number} TO r;");
             session.send(subscribe(&statement)).await;

@@ -1,4 +1,4 @@
-//! Transactions of a running node as a client on the wire sees them: appends, previews, commits, and who holds one.
+//! Wire-level tests of transactions: appends, previews, commits and attachment.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -21,8 +21,8 @@ use nervix_wire::types::{
 use serde_json::{json, Value};
 use support::{command, subscribe, Node, Session};
 
-/// An operation of a transaction in the form that nodes serve.
-const OPERATION: &str = if support::TODAY {
+/// A statement that a transaction accepts in the current protocol version.
+const OPERATION: &str = if support::NXEL {
     "CREATE RESOURCE z"
 } else {
     "STOP"
@@ -116,8 +116,8 @@ async fn inspect(
     }
 }
 
-async fn exists(node: &Node, what: &str) -> bool {
-    let statement = format!("SHOW CREATE {what};");
+async fn exists(node: &Node, target: &str) -> bool {
+    let statement = format!("SHOW CREATE {target};");
     let body = json!({"domain": "d", "statement": statement});
     node.try_post("execute", body).await.0 == 200
 }
@@ -128,7 +128,7 @@ async fn only(node: &Node) -> Value {
 
 // rule: X-1
 #[tokio::test]
-async fn a_transaction_begins_in_a_domain_that_exists_and_once_a_session() {
+async fn begin_requires_domain_and_no_open_transaction() {
     let (_node, mut session) = started().await;
     for domain in [None, Some("nowhere")] {
         let outcome = session.command(command(domain, "BEGIN;")).await;
@@ -142,12 +142,12 @@ async fn a_transaction_begins_in_a_domain_that_exists_and_once_a_session() {
 
 // rule
 #[tokio::test]
-async fn appends_are_checked_and_carried_out_together_in_order() {
+async fn commit_applies_appends_in_order() {
     let (node, mut session) = started().await;
     let id = begin(&mut session).await;
     let first = append(&mut session, 0, SCHEMA).await;
     assert!(!exists(&node, "SCHEMA t").await);
-    // It needs the one before it, which is nowhere but in the transaction.
+    // This depends on the uncommitted schema.
     let second = append(&mut session, 1, RELAY).await;
     let admission = second.transaction_admission.clone().unwrap();
     assert_eq!((admission.operation, admission.preview.position), (2, 2));
@@ -175,11 +175,11 @@ async fn appends_are_checked_and_carried_out_together_in_order() {
 
 // rule
 #[tokio::test]
-async fn a_refused_append_leaves_the_transaction_as_it_was() {
+async fn refused_append_changes_nothing() {
     let (node, mut session) = started().await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
-    for (request, told) in [
+    for (request, fragment) in [
         (at(1, SCHEMA), None),
         (at(1, "CREATE NONSENSE;"), None),
         (at(1, "CREATE UNPACED DOMAIN e;"), None),
@@ -204,11 +204,11 @@ async fn a_refused_append_leaves_the_transaction_as_it_was() {
             (TransactionState::TransactionOpen, 1)
         );
         let after = node.counts().await["forbidden_in_transaction"].clone();
-        match told {
+        match fragment {
             None => assert_eq!(before, after),
-            Some(what) => assert_eq!(
-                after[what].as_u64().unwrap(),
-                before[what].as_u64().unwrap_or(0) + 1
+            Some(target) => assert_eq!(
+                after[target].as_u64().unwrap(),
+                before[target].as_u64().unwrap_or(0) + 1
             ),
         }
     }
@@ -267,7 +267,7 @@ async fn several_statements_are_reported_one_by_one() {
 
 // rule: X-4
 #[tokio::test]
-async fn a_commit_against_another_preview_applies_nothing_and_leaves_it_open() {
+async fn stale_preview_leaves_transaction_open() {
     let (node, mut session) = started().await;
     begin(&mut session).await;
     let old = append(&mut session, 0, SCHEMA).await;
@@ -290,7 +290,7 @@ async fn a_commit_against_another_preview_applies_nothing_and_leaves_it_open() {
 
 // rule: X-3, N-2
 #[tokio::test]
-async fn a_commit_that_fails_names_its_operation_and_applies_none() {
+async fn failed_commit_names_operation() {
     let (node, mut session) = started().await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
@@ -300,10 +300,13 @@ async fn a_commit_that_fails_names_its_operation_and_applies_none() {
     let outcome = session.command(at(2, "COMMIT;")).await;
     assert!(failed(&outcome));
     let status = status(&outcome);
-    let TransactionState::TransactionFailed(why) = status.state else {
+    let TransactionState::TransactionFailed(reason) = status.state else {
         panic!("{status:?}")
     };
-    assert_eq!((why.failing_operation, status.applied_operations), (2, 0));
+    assert_eq!(
+        (reason.failing_operation, status.applied_operations),
+        (2, 0)
+    );
     assert!(!exists(&node, "SCHEMA t").await);
     assert!(completed(
         &session.command(command(Some("d"), SCHEMA)).await
@@ -312,7 +315,7 @@ async fn a_commit_that_fails_names_its_operation_and_applies_none() {
 
 // rule: X-7
 #[tokio::test]
-async fn reverts_apply_nothing_and_only_a_clean_end_is_one() {
+async fn reverts_on_request_or_clean_close() {
     let (node, mut session) = started().await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
@@ -334,7 +337,7 @@ async fn reverts_apply_nothing_and_only_a_clean_end_is_one() {
         let _ = session.end().await;
         node.wait(json!({"sessions": {"exactly": 1}})).await;
         let list = node.get("transactions").await;
-        let one = list["transactions"]
+        let entry = list["transactions"]
             .as_array()
             .unwrap()
             .iter()
@@ -342,7 +345,7 @@ async fn reverts_apply_nothing_and_only_a_clean_end_is_one() {
             .unwrap()
             .clone();
         assert_eq!(
-            (&one["state"], &one["session"]),
+            (&entry["state"], &entry["session"]),
             (&json!(state), &Value::Null)
         );
     }
@@ -350,7 +353,7 @@ async fn reverts_apply_nothing_and_only_a_clean_end_is_one() {
 
 // rule: X-8
 #[tokio::test]
-async fn a_transaction_expires_unless_it_is_renewed() {
+async fn transaction_expires_unless_it_is_renewed() {
     let node = Node::start(&["--frozen-time", "--transaction-idle", "10m"])
         .await
         .with_relay()
@@ -363,7 +366,7 @@ async fn a_transaction_expires_unless_it_is_renewed() {
     let mut other = Session::begun(&node.address(0)).await;
     attached(&mut other, &id).await;
     node.post("clock", json!({"advance": "9m"})).await;
-    // Looking at it renews nothing.
+    // An inspection does not renew it.
     assert!(matches!(
         inspect(&mut other, None, None).await,
         InspectionDisposition::TransactionInspected(_)
@@ -375,13 +378,13 @@ async fn a_transaction_expires_unless_it_is_renewed() {
     assert!(failed(&outcome));
     assert_eq!(status(&outcome).state, TransactionState::TransactionExpired);
     assert!(!exists(&node, "SCHEMA t").await);
-    // It is over, and said to be; the next command is one of no transaction.
+    // Once the expiry is reported, the next command runs outside a transaction.
     assert!(completed(&other.command(command(Some("d"), SCHEMA)).await));
 }
 
 // rule
 #[tokio::test]
-async fn a_transaction_survives_its_session_and_outcomes_are_recovered() {
+async fn transaction_survives_session_loss() {
     let (node, mut session) = started().await;
     let started = command(Some("d"), "BEGIN;");
     let id = status(&session.command(started.clone()).await).transaction_id;
@@ -390,7 +393,7 @@ async fn a_transaction_survives_its_session_and_outcomes_are_recovered() {
     drop(session);
     node.wait(json!({"sessions": 0})).await;
 
-    // Whoever recovers the BEGIN learns that the transaction is there, and has to attach it.
+    // Recovering BEGIN does not attach the transaction.
     let mut session = Session::begun(&node.address(0)).await;
     let recovered = session.command(started).await;
     assert_eq!(recovered.origin, OutcomeOrigin::Recovered);
@@ -412,7 +415,7 @@ async fn a_transaction_survives_its_session_and_outcomes_are_recovered() {
         },
         executed
     );
-    // Its position is part of what a reference stands for.
+    // The position is part of the reference's content.
     let moved = CommandRequest {
         expected_transaction_position: Some(1),
         ..first
@@ -430,7 +433,7 @@ async fn a_transaction_survives_its_session_and_outcomes_are_recovered() {
 
 // rule: X-6
 #[tokio::test]
-async fn who_loses_a_transaction_to_another_session_is_told_once() {
+async fn takeover_is_reported_once() {
     let (node, mut session) = started().await;
     let id = begin(&mut session).await;
     let mut other = Session::begun(&node.address(0)).await;
@@ -457,7 +460,7 @@ async fn who_loses_a_transaction_to_another_session_is_told_once() {
 
 // rule: X-6
 #[tokio::test]
-async fn what_cannot_be_attached_is_told_apart() {
+async fn attach_refusal_reasons() {
     let node = Node::start(&[
         "--user",
         "ann",
@@ -482,12 +485,13 @@ async fn what_cannot_be_attached_is_told_apart() {
     let id = begin(&mut ann).await;
     for (session, id) in [(&mut bob, id.as_str()), (&mut ann, "nothing")] {
         let outcome = attach(session, id).await;
-        // Whoever holds one attaches no other, and nobody what is not there or not theirs.
+        // A session cannot attach a second transaction, an unknown one, or another user's.
         assert_eq!(outcome.disposition, AttachDisposition::RequestFailed);
     }
     assert!(matches!(
         inspect(&mut bob, Some(&id), None).await,
-        InspectionDisposition::InspectionRejected(it) if it.rejection == InspectionRejection::NotOwner
+        InspectionDisposition::InspectionRejected(it)
+            if it.rejection == InspectionRejection::NotOwner
     ));
     assert!(completed(&ann.command(at(0, "COMMIT;")).await));
     let AttachDisposition::TransactionAlreadyFinished(finished) =
@@ -499,13 +503,13 @@ async fn what_cannot_be_attached_is_told_apart() {
         finished.transaction.state,
         TransactionState::TransactionCommitted
     );
-    // A command that was never admitted fails for good.
+    // A command that was never admitted fails permanently.
     assert!(failed(&ann.command(at(0, SCHEMA)).await));
 }
 
 // rule: X-6, D-1
 #[tokio::test]
-async fn a_new_leader_knows_the_transaction_and_not_its_session() {
+async fn leader_change_detaches_transaction() {
     let node = Node::start(&["--nodes", "3"]).await.with_relay().await;
     let mut first = Session::begun(&node.address(0)).await;
     let id = begin(&mut first).await;
@@ -530,7 +534,7 @@ async fn a_new_leader_knows_the_transaction_and_not_its_session() {
     attached(&mut second, &id).await;
     append(&mut second, 1, RELAY).await;
     node.post("leader", json!({"leader": "node-1"})).await;
-    // The first session is there still, and has it no more.
+    // The first session is still open but has lost the transaction.
     let outcome = first.command(at(2, "COMMIT;")).await;
     assert!(matches!(
         outcome.disposition,
@@ -544,7 +548,7 @@ async fn a_new_leader_knows_the_transaction_and_not_its_session() {
 
 // rule: X-6
 #[tokio::test]
-async fn a_detached_session_is_told_until_it_attaches() {
+async fn detached_is_reported_until_attach() {
     let (node, mut session) = started().await;
     let id = begin(&mut session).await;
     node.post("transaction", json!({"action": "detach"})).await;
@@ -568,7 +572,7 @@ async fn a_detached_session_is_told_until_it_attaches() {
 
 // rule: L-3, P-1, EC-1
 #[tokio::test]
-async fn what_goes_with_no_transaction_is_refused_and_counted() {
+async fn refuses_and_counts_forbidden_requests() {
     let node = Node::start(&[])
         .await
         .with_endpoints("PARALLEL MAX 4")
@@ -643,7 +647,8 @@ async fn what_goes_with_no_transaction_is_refused_and_counted() {
     };
     assert!(matches!(
         outcome.disposition,
-        OpenIngestorDisposition::ProducerRefused(refused) if refused.refusal == ProducerRefusal::InTransaction
+        OpenIngestorDisposition::ProducerRefused(refused)
+            if refused.refusal == ProducerRefusal::InTransaction
     ));
     assert_eq!(
         node.counts().await["forbidden_in_transaction"],
@@ -661,7 +666,7 @@ async fn what_goes_with_no_transaction_is_refused_and_counted() {
 
 // rule: X-4
 #[tokio::test]
-async fn an_inspection_says_what_the_transaction_holds() {
+async fn inspection_lists_operations() {
     let (_node, mut session) = started().await;
     assert!(matches!(
         inspect(&mut session, None, None).await,
@@ -682,7 +687,7 @@ async fn an_inspection_says_what_the_transaction_holds() {
         (inspected.report.position, inspected.operation),
         (2, Some(2))
     );
-    // Newer servers differ in the operations of a report, and nobody reads them there.
+    // Newer servers encode operations differently, and they are not decoded.
     if let Some(operations) = &inspected.report.operations.0 {
         assert!(matches!(
             operations[1].operation,
@@ -694,7 +699,7 @@ async fn an_inspection_says_what_the_transaction_holds() {
             ConfigurationTransition::ConfigurationCreated(it) if it.node.name == "t"
         ));
     }
-    for (id, operation, why) in [
+    for (id, operation, reason) in [
         (
             Some("nothing"),
             None,
@@ -704,7 +709,7 @@ async fn an_inspection_says_what_the_transaction_holds() {
     ] {
         assert!(matches!(
             inspect(&mut session, id, operation).await,
-            InspectionDisposition::InspectionRejected(it) if it.rejection == why
+            InspectionDisposition::InspectionRejected(it) if it.rejection == reason
         ));
     }
     let described = session
@@ -727,7 +732,7 @@ async fn an_inspection_says_what_the_transaction_holds() {
 
 // rule: X-5, E-6
 #[tokio::test]
-async fn a_commit_that_is_unknown_for_a_while_is_recovered() {
+async fn recovers_unknown_commit() {
     let (node, mut session) = started().await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;

@@ -20,8 +20,8 @@ use super::options::Format;
 use super::time::{DAY_NS, SECOND_NS};
 use super::value::{Value, UNSUPPORTED};
 use super::{DataError, Options};
-use crate::batch::alike;
-use crate::fields::{data_type, spelled, REDACTED};
+use crate::batch::same_type;
+use crate::fields::{data_type, type_name, REDACTED};
 use crate::Batch;
 
 const UTC_NAMES: [&str; 4] = ["+00:00", "UTC", "Etc/UTC", "Z"];
@@ -60,7 +60,7 @@ impl<'a> Conversion<'a> {
             }
             let found = column.data_type();
             if !options.cast && !same_values(found, &data_type(&field.field_type)?) {
-                let expected = spelled(&field.field_type);
+                let expected = type_name(&field.field_type);
                 let reason =
                     format!("expected {expected}: got {found}; convert it or pass cast=True");
                 return Err(DataError::in_column(&field.name, reason));
@@ -152,7 +152,7 @@ fn whole_column(
     let wanted = data_type(&field.field_type).ok()?;
     let first = child(chunks.first()?, position)?;
     let scale = match (first.data_type(), &wanted) {
-        (given, _) if alike(given, &wanted) => None,
+        (given, _) if same_type(given, &wanted) => None,
         (DataType::Timestamp(unit, zone), DataType::Timestamp(..))
             if zone.is_some() || options.timezone.is_none() =>
         {

@@ -7,7 +7,7 @@ use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 use super::number::{self, Float, ROUNDED};
 use super::value::{decode_hex, parse_bool, Value};
 use super::{json, time, Converted, DataError, Options, OUT_OF_RANGE};
-use crate::fields::{data_type, element, spelled, width};
+use crate::fields::{data_type, element, type_name, width};
 
 const TOO_LONG: &str = "the column is too large for one batch; submit it in parts";
 
@@ -76,7 +76,7 @@ impl<'a> ColumnBuilder<'a> {
 
     #[cold]
     fn error(&self, reason: &str) -> DataError {
-        let expected = spelled(&self.field.field_type);
+        let expected = type_name(&self.field.field_type);
         DataError::in_column(&self.field.name, format!("expected {expected}: {reason}"))
     }
 

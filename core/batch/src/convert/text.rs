@@ -62,7 +62,7 @@ pub fn read_text(
         .map(|column| column.finish().map(make_array));
     let columns = columns.collect::<Result<_, _>>()?;
     let rows = if options.skip { 0 } else { consumed.rows };
-    Ok((Batch::of(Arc::clone(schema), rows, columns), consumed))
+    Ok((Batch::new(Arc::clone(schema), rows, columns), consumed))
 }
 
 /// Finds the types that hold every value of the complete rows at the start of `block`.

@@ -1,77 +1,83 @@
-//! What a builder refuses, and what readers refuse.
+//! Argument validation in the builder and the accessors.
 
 use std::sync::Arc;
 
 use nervix_batch::{Batch, Builder};
 use nervix_wire::types::{RowField, ScalarType};
 
-use super::{field, fixed, is_argument, is_type, list, nullable, scalar, schema};
+use super::{
+    expect_argument_error, expect_type_error, field, fixed, list, nullable, scalar, schema,
+};
 
 fn builder(fields: Vec<RowField>, rows: usize) -> Builder {
     Builder::new(schema(fields), rows).unwrap()
 }
 
-fn one(field_type: nervix_wire::types::FieldType, rows: usize) -> Builder {
+fn single_column(field_type: nervix_wire::types::FieldType, rows: usize) -> Builder {
     builder(vec![nullable(field("a", field_type))], rows)
 }
 
 // rule: B-13
 #[test]
-fn columns_have_exactly_their_length() {
-    let mut numbers = one(scalar(ScalarType::U32), 3);
+fn column_length_must_match() {
+    let mut numbers = single_column(scalar(ScalarType::U32), 3);
     for length in [0, 3, 11, 13, 16] {
-        is_argument(numbers.fixed(0, 0, &vec![0; length]));
+        expect_argument_error(numbers.fixed(0, 0, &vec![0; length]));
     }
-    is_argument(numbers.finish());
+    expect_argument_error(numbers.finish());
     numbers.fixed(0, 0, &[0; 12]).unwrap();
     for length in [0, 2, 4] {
-        is_argument(numbers.states(0, &vec![1; length]));
+        expect_argument_error(numbers.states(0, &vec![1; length]));
     }
-    let mut text = one(scalar(ScalarType::String), 2);
-    is_argument(text.varlen(0, 0, [].into_iter(), b""));
-    is_argument(text.varlen(0, 0, [0, 1].into_iter(), b"a"));
-    is_argument(text.varlen(0, 0, [0, 1, 2, 3].into_iter(), b"abc"));
+    let mut text = single_column(scalar(ScalarType::String), 2);
+    expect_argument_error(text.varlen(0, 0, [].into_iter(), b""));
+    expect_argument_error(text.varlen(0, 0, [0, 1].into_iter(), b"a"));
+    expect_argument_error(text.varlen(0, 0, [0, 1, 2, 3].into_iter(), b"abc"));
     text.varlen(0, 0, [0, 0, 0].into_iter(), b"").unwrap();
-    let mut lists = one(list(scalar(ScalarType::U8)), 2);
-    is_argument(lists.offsets(0, 0, [0, 1].into_iter()));
+    let mut lists = single_column(list(scalar(ScalarType::U8)), 2);
+    expect_argument_error(lists.offsets(0, 0, [0, 1].into_iter()));
     lists.offsets(0, 0, [0, 1, 3].into_iter()).unwrap();
-    is_argument(lists.finish());
-    // How many elements there are is known at the end.
+    expect_argument_error(lists.finish());
+    // The element count can only be checked in `finish`.
     lists.fixed(0, 1, &[1, 2]).unwrap();
-    is_argument(lists.finish());
+    expect_argument_error(lists.finish());
     lists.fixed(0, 1, &[1, 2, 3]).unwrap();
     assert_eq!(lists.finish().unwrap().cells(0, 1).unwrap(), 3);
-    let mut arrays = one(fixed(fixed(scalar(ScalarType::U8), 2), 2), 2);
-    is_argument(arrays.fixed(0, 2, &[0; 7]));
+    let mut arrays = single_column(fixed(fixed(scalar(ScalarType::U8), 2), 2), 2);
+    expect_argument_error(arrays.fixed(0, 2, &[0; 7]));
     arrays.fixed(0, 2, &[0; 8]).unwrap();
 }
 
 // rule: B-13
 #[test]
-fn offsets_begin_at_zero_never_decrease_and_end_with_the_data() {
-    let mut text = one(scalar(ScalarType::Bytes), 2);
+fn invalid_offsets_are_rejected() {
+    let mut text = single_column(scalar(ScalarType::Bytes), 2);
     for offsets in [[1, 2, 3], [0, 2, 1], [0, 1, 2], [0, 3, 4], [0, 1, u64::MAX]] {
-        is_argument(text.varlen(0, 0, offsets.into_iter(), b"abc"));
+        expect_argument_error(text.varlen(0, 0, offsets.into_iter(), b"abc"));
     }
     text.varlen(0, 0, [0, 1, 3].into_iter(), b"abc").unwrap();
-    let mut lists = one(list(scalar(ScalarType::U8)), 2);
+    let mut lists = single_column(list(scalar(ScalarType::U8)), 2);
     for offsets in [[1, 2, 3], [0, 2, 1], [0, 1, 1 << 31]] {
-        is_argument(lists.offsets(0, 0, offsets.into_iter()));
+        expect_argument_error(lists.offsets(0, 0, offsets.into_iter()));
     }
 }
 
 // rule: B-13, R-3
 #[test]
 fn nothing_is_converted() {
-    let mut bools = one(scalar(ScalarType::Bool), 2);
-    assert!(is_argument(bools.fixed(0, 0, &[1, 2])).contains("cell 1"));
-    let mut text = one(scalar(ScalarType::String), 2);
-    assert!(is_argument(text.varlen(0, 0, [0, 1, 2].into_iter(), b"a\xff")).contains("cell 1"));
-    // Whole text that is cut inside a character is no text either.
+    let mut bools = single_column(scalar(ScalarType::Bool), 2);
+    assert!(expect_argument_error(bools.fixed(0, 0, &[1, 2])).contains("cell 1"));
+    let mut text = single_column(scalar(ScalarType::String), 2);
     assert!(
-        is_argument(text.varlen(0, 0, [0, 1, 2].into_iter(), "é".as_bytes())).contains("cell 0")
+        expect_argument_error(text.varlen(0, 0, [0, 1, 2].into_iter(), b"a\xff"))
+            .contains("cell 1")
     );
-    let mut bytes = one(scalar(ScalarType::Bytes), 2);
+    // An offset must not split a character.
+    assert!(
+        expect_argument_error(text.varlen(0, 0, [0, 1, 2].into_iter(), "é".as_bytes()))
+            .contains("cell 0")
+    );
+    let mut bytes = single_column(scalar(ScalarType::Bytes), 2);
     bytes.varlen(0, 0, [0, 1, 2].into_iter(), b"a\xff").unwrap();
 }
 
@@ -85,19 +91,19 @@ fn only_nullable_fields_have_null_rows() {
         ],
         3,
     );
-    let message = is_argument(both.states(0, &[1, 1, 2]));
+    let message = expect_argument_error(both.states(0, &[1, 1, 2]));
     assert!(
         message.contains("required") && message.contains("row 2"),
         "{message}"
     );
     both.states(0, &[1, 1, 1]).unwrap();
     for state in [0, 3, 4, 255] {
-        is_argument(both.states(1, &[1, state, 1]));
+        expect_argument_error(both.states(1, &[1, state, 1]));
     }
     both.states(1, &[2, 1, 2]).unwrap();
     both.fixed(0, 0, &[1, 2, 3]).unwrap();
-    // Without values for the second column nothing comes of it, and what was set stays.
-    assert!(is_argument(both.finish()).contains("optional"));
+    // A failed `finish` keeps the buffers that were set.
+    assert!(expect_argument_error(both.finish()).contains("optional"));
     both.fixed(1, 0, &[4, 5, 6]).unwrap();
     let batch = both.finish().unwrap();
     assert_eq!(
@@ -108,22 +114,22 @@ fn only_nullable_fields_have_null_rows() {
 
 // rule: B-13
 #[test]
-fn each_level_takes_what_its_type_has() {
-    let mut lists = one(list(fixed(scalar(ScalarType::U8), 2)), 1);
-    is_type(lists.fixed(0, 0, &[0]));
-    is_type(lists.fixed(0, 1, &[0]));
-    is_type(lists.varlen(0, 0, [0, 0].into_iter(), b""));
-    is_type(lists.varlen(0, 2, [0, 0].into_iter(), b""));
-    is_type(lists.offsets(0, 1, [0, 0].into_iter()));
-    is_type(lists.offsets(0, 2, [0, 0].into_iter()));
-    is_argument(lists.fixed(0, 3, &[0]));
-    is_argument(lists.offsets(0, 3, [0].into_iter()));
-    is_argument(lists.fixed(1, 0, &[0]));
-    is_argument(lists.varlen(1, 0, [0].into_iter(), b""));
-    is_argument(lists.offsets(1, 0, [0].into_iter()));
-    is_argument(lists.states(1, &[1]));
-    let mut text = one(scalar(ScalarType::String), 1);
-    is_type(text.fixed(0, 0, b"a"));
+fn setter_must_match_level_type() {
+    let mut lists = single_column(list(fixed(scalar(ScalarType::U8), 2)), 1);
+    expect_type_error(lists.fixed(0, 0, &[0]));
+    expect_type_error(lists.fixed(0, 1, &[0]));
+    expect_type_error(lists.varlen(0, 0, [0, 0].into_iter(), b""));
+    expect_type_error(lists.varlen(0, 2, [0, 0].into_iter(), b""));
+    expect_type_error(lists.offsets(0, 1, [0, 0].into_iter()));
+    expect_type_error(lists.offsets(0, 2, [0, 0].into_iter()));
+    expect_argument_error(lists.fixed(0, 3, &[0]));
+    expect_argument_error(lists.offsets(0, 3, [0].into_iter()));
+    expect_argument_error(lists.fixed(1, 0, &[0]));
+    expect_argument_error(lists.varlen(1, 0, [0].into_iter(), b""));
+    expect_argument_error(lists.offsets(1, 0, [0].into_iter()));
+    expect_argument_error(lists.states(1, &[1]));
+    let mut text = single_column(scalar(ScalarType::String), 1);
+    expect_type_error(text.fixed(0, 0, b"a"));
 }
 
 fn sample() -> Batch {
@@ -172,39 +178,39 @@ fn a_batch_reads_level_by_level() {
 
 // rule: B-13
 #[test]
-fn a_batch_refuses_what_is_not_there() {
+fn invalid_access_is_rejected() {
     let batch = sample();
-    is_argument(batch.cells(2, 0));
-    is_argument(batch.cells(0, 3));
-    is_argument(batch.cells(usize::MAX, usize::MAX));
-    is_argument(batch.states(2).map(|_| ()));
-    is_argument(batch.offsets(2, 0));
-    is_argument(batch.offsets(0, 3));
-    is_type(batch.offsets(0, 1));
-    is_type(batch.offsets(0, 2));
-    is_type(batch.fixed_len(0, 0));
-    is_type(batch.fixed_len(1, 1));
-    is_argument(batch.fixed_len(0, 3));
-    is_argument(batch.write_fixed(0, 2, &mut [0; 11]));
-    is_type(batch.varlen(0, 2));
-    is_type(batch.varlen(1, 0));
-    is_argument(batch.varlen(1, 2));
+    expect_argument_error(batch.cells(2, 0));
+    expect_argument_error(batch.cells(0, 3));
+    expect_argument_error(batch.cells(usize::MAX, usize::MAX));
+    expect_argument_error(batch.states(2).map(|_| ()));
+    expect_argument_error(batch.offsets(2, 0));
+    expect_argument_error(batch.offsets(0, 3));
+    expect_type_error(batch.offsets(0, 1));
+    expect_type_error(batch.offsets(0, 2));
+    expect_type_error(batch.fixed_len(0, 0));
+    expect_type_error(batch.fixed_len(1, 1));
+    expect_argument_error(batch.fixed_len(0, 3));
+    expect_argument_error(batch.write_fixed(0, 2, &mut [0; 11]));
+    expect_type_error(batch.varlen(0, 2));
+    expect_type_error(batch.varlen(1, 0));
+    expect_argument_error(batch.varlen(1, 2));
 }
 
 #[test]
-fn no_batch_has_more_rows_than_a_stream_says() {
+fn row_count_is_limited() {
     let schema = schema(vec![field(
         "a",
         fixed(scalar(ScalarType::U64), u32::MAX >> 1),
     )]);
-    is_argument(Builder::new(Arc::clone(&schema), usize::MAX));
+    expect_argument_error(Builder::new(Arc::clone(&schema), usize::MAX));
     let mut most = Builder::new(schema, u32::MAX as usize).unwrap();
-    is_argument(most.fixed(0, 1, &[0; 8]));
-    is_argument(most.finish());
+    expect_argument_error(most.fixed(0, 1, &[0; 8]));
+    expect_argument_error(most.finish());
 }
 
 #[test]
-fn a_fixed_list_longer_than_arrow_says_has_no_builder() {
+fn oversized_fixed_list_is_rejected() {
     let schema = schema(vec![field("a", fixed(scalar(ScalarType::U8), u32::MAX))]);
-    is_argument(Builder::new(schema, 0));
+    expect_argument_error(Builder::new(schema, 0));
 }

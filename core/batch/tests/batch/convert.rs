@@ -1,4 +1,4 @@
-//! Properties of conversions. tests/integration/files checks the table itself against other libraries.
+//! Conversion properties. tests/integration/files compares the results with other libraries.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use arrow_array::Array;
 use nervix_batch::{infer_text, read_text, write_text, Batch, Conversion, Options};
 use proptest::prelude::*;
 
-use super::everything;
 use super::random::any_batch;
+use super::snapshot;
 
 fn to_json(batch: &Batch, options: &Options) -> String {
     let (rows, mut text) = (batch.to_arrow().unwrap(), String::new());
@@ -25,7 +25,7 @@ proptest! {
         let chunks = [(0, cut), (cut, 0), (cut, rows.len() - cut)];
         let chunks = chunks.map(|(start, length)| rows.slice(start, length).to_data());
         let conversion = Conversion::new(batch.schema(), rows.fields(), &options).unwrap();
-        prop_assert_eq!(everything(&conversion.batch(&chunks).unwrap()), everything(&batch));
+        prop_assert_eq!(snapshot(&conversion.batch(&chunks).unwrap()), snapshot(&batch));
         prop_assert_eq!(conversion.batch(&[]).unwrap().rows(), 0);
     }
 

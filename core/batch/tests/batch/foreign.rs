@@ -1,4 +1,4 @@
-//! Streams and columns that others made: what is the same is taken, what is not is refused.
+//! Streams and columns produced by arrow-rs.
 
 use std::sync::Arc;
 
@@ -16,7 +16,10 @@ use bytes::Bytes;
 use nervix_batch::Batch;
 use nervix_wire::types::{FieldType, RowField, ScalarType};
 
-use super::{everything, field, fixed, is_argument, is_stream, list, nullable, scalar, schema};
+use super::{
+    expect_argument_error, expect_stream_error, field, fixed, list, nullable, scalar, schema,
+    snapshot,
+};
 
 fn written(schema: Schema, batches: &[Vec<ArrayRef>]) -> Bytes {
     let schema = Arc::new(schema);
@@ -106,7 +109,7 @@ fn pairs(nulls: Option<NullBuffer>, inner: Option<NullBuffer>) -> ArrayRef {
 
 // rule: P-3, EC-3, R-3
 #[test]
-fn a_column_is_of_exactly_its_type() {
+fn column_type_must_match() {
     for (wanted, (field_type, _)) in samples().into_iter().enumerate() {
         for (found, (_, array)) in samples().into_iter().enumerate() {
             let fields = vec![field("a", field_type.clone())];
@@ -124,7 +127,7 @@ fn a_column_is_of_exactly_its_type() {
 
 // rule: P-3
 #[test]
-fn respellings_are_other_types() {
+fn alternative_layouts_are_rejected() {
     let instant = || field("a", scalar(ScalarType::Datetime));
     let others: Vec<(RowField, ArrayRef)> = vec![
         (instant(), Arc::new(TimestampNanosecondArray::from(vec![1]))),
@@ -154,23 +157,23 @@ fn respellings_are_other_types() {
         ),
     ];
     for (field, array) in others {
-        is_stream(read(
+        expect_stream_error(read(
             vec![field.clone()],
             single("a", Arc::clone(&array), false),
         ));
-        is_argument(Batch::copy_from(schema(vec![field]), 1, &[array.to_data()]));
+        expect_argument_error(Batch::copy_from(schema(vec![field]), 1, &[array.to_data()]));
     }
 }
 
 // rule: P-3, EC-3
 #[test]
-fn a_schema_is_exactly_the_agreed_one() {
+fn schema_must_match() {
     let array = || -> ArrayRef { Arc::new(Int32Array::from(vec![1])) };
     let wanted = || vec![field("a", scalar(ScalarType::I32))];
     assert!(read(wanted(), single("a", array(), false)).is_ok());
-    is_stream(read(wanted(), single("b", array(), false)));
-    is_stream(read(wanted(), single("a", array(), true)));
-    is_stream(read(
+    expect_stream_error(read(wanted(), single("b", array(), false)));
+    expect_stream_error(read(wanted(), single("a", array(), true)));
+    expect_stream_error(read(
         vec![nullable(wanted().remove(0))],
         single("a", array(), false),
     ));
@@ -178,26 +181,26 @@ fn a_schema_is_exactly_the_agreed_one() {
         Field::new("a", DataType::Int32, false),
         Field::new("b", DataType::Int32, false),
     ]);
-    is_stream(read(wanted(), written(two, &[vec![array(), array()]])));
-    is_stream(read(
+    expect_stream_error(read(wanted(), written(two, &[vec![array(), array()]])));
+    expect_stream_error(read(
         vec![wanted().remove(0), field("b", scalar(ScalarType::I32))],
         single("a", array(), false),
     ));
     let plain = Field::new("a", DataType::Int32, false);
     let noted = plain.clone().with_metadata([("k", "v")]);
-    is_stream(read(
+    expect_stream_error(read(
         wanted(),
         written(Schema::new(vec![noted]), &[vec![array()]]),
     ));
     let noted = Schema::new(vec![plain]).with_metadata([("k".to_owned(), "v".to_owned())]);
-    is_stream(read(wanted(), written(noted, &[vec![array()]])));
+    expect_stream_error(read(wanted(), written(noted, &[vec![array()]])));
     let wanted = || vec![field("a", list(scalar(ScalarType::I32)))];
     assert!(read(wanted(), single("a", lists("item", false, None), false)).is_ok());
-    is_stream(read(
+    expect_stream_error(read(
         wanted(),
         single("a", lists("element", false, None), false),
     ));
-    is_stream(read(
+    expect_stream_error(read(
         wanted(),
         single("a", lists("item", true, None), false),
     ));
@@ -209,14 +212,14 @@ fn a_stream_holds_one_batch() {
     let array = || -> ArrayRef { Arc::new(Int32Array::from(vec![1])) };
     let schema = || Schema::new(vec![Field::new("a", DataType::Int32, false)]);
     let wanted = || vec![field("a", scalar(ScalarType::I32))];
-    is_stream(read(wanted(), written(schema(), &[])));
-    is_stream(read(
+    expect_stream_error(read(wanted(), written(schema(), &[])));
+    expect_stream_error(read(
         wanted(),
         written(schema(), &[vec![array()], vec![array()]]),
     ));
     let mut longer = written(schema(), &[vec![array()]]).to_vec();
     longer.push(0);
-    is_stream(read(wanted(), Bytes::from(longer)));
+    expect_stream_error(read(wanted(), Bytes::from(longer)));
 }
 
 // rule: P-3, R-4
@@ -224,29 +227,30 @@ fn a_stream_holds_one_batch() {
 fn a_required_column_has_no_null() {
     let array: ArrayRef = Arc::new(Int32Array::from(vec![Some(1), Some(2), None, None]));
     let wanted = schema(vec![field("a", scalar(ScalarType::I32))]);
-    let message = is_argument(Batch::copy_from(Arc::clone(&wanted), 4, &[array.to_data()]));
+    let message =
+        expect_argument_error(Batch::copy_from(Arc::clone(&wanted), 4, &[array.to_data()]));
     assert!(
         message.contains("\"a\"") && message.contains("row 2"),
         "{message}"
     );
-    // A slice without nulls is whole.
+    // A slice that excludes the null is accepted.
     let slice = array.slice(0, 2).to_data();
     assert_eq!(Batch::copy_from(wanted, 2, &[slice]).unwrap().rows(), 2);
 }
 
 #[test]
-fn what_arrow_calls_elements_and_nullable_does_not_matter_for_columns() {
+fn copy_ignores_item_name_and_nullability() {
     let wanted = schema(vec![nullable(field("a", list(scalar(ScalarType::I32))))]);
     let nulls = || Some(NullBuffer::from(vec![true, false, true]));
     let plain = lists("item", false, nulls()).to_data();
     let other = lists("l", true, nulls()).to_data();
     let one = Batch::copy_from(Arc::clone(&wanted), 3, &[plain]).unwrap();
     let two = Batch::copy_from(wanted, 3, &[other]).unwrap();
-    assert_eq!(everything(&one), everything(&two));
+    assert_eq!(snapshot(&one), snapshot(&two));
 }
 
 #[test]
-fn slices_are_columns_of_their_own() {
+fn sliced_columns_round_trip() {
     let fields = vec![
         nullable(field("text", scalar(ScalarType::String))),
         nullable(field("bools", scalar(ScalarType::Bool))),
@@ -270,14 +274,14 @@ fn slices_are_columns_of_their_own() {
         pairs(Some(nulls()), None),
     ];
     let whole: Vec<_> = columns.iter().map(|column| column.to_data()).collect();
-    let whole = everything(&Batch::copy_from(schema(fields.clone()), rows, &whole).unwrap());
+    let whole = snapshot(&Batch::copy_from(schema(fields.clone()), rows, &whole).unwrap());
     for (begin, count) in [(0, 40), (0, 0), (40, 0), (1, 38), (7, 9), (8, 16), (13, 1)] {
         let slices: Vec<_> = columns
             .iter()
             .map(|column| column.slice(begin, count).to_data())
             .collect();
         let copied = Batch::copy_from(schema(fields.clone()), count, &slices).unwrap();
-        // Arrow writes the slices too, and is read.
+        // Slices written by arrow-rs decode too.
         let arrow = Schema::new(
             fields
                 .iter()
@@ -293,7 +297,7 @@ fn slices_are_columns_of_their_own() {
                 .collect()],
         );
         let read = read(fields.clone(), stream).unwrap();
-        let (copied, read) = (everything(&copied), everything(&read));
+        let (copied, read) = (snapshot(&copied), snapshot(&read));
         assert_eq!(copied, read);
         for (part, all) in copied.iter().zip(&whole) {
             assert_eq!(part.rows, all.rows[begin..begin + count]);
@@ -303,7 +307,7 @@ fn slices_are_columns_of_their_own() {
 
 // rule: R-4
 #[test]
-fn elements_are_null_only_where_no_list_is() {
+fn null_elements_require_null_parent() {
     let wanted = || vec![nullable(field("a", fixed(scalar(ScalarType::I32), 2)))];
     let hidden = pairs(
         Some(NullBuffer::from(vec![true, false])),
@@ -317,19 +321,20 @@ fn elements_are_null_only_where_no_list_is() {
     let values = Arc::new(Int32Array::from(vec![Some(1), None, Some(3), Some(4)]));
     let open = FixedSizeListArray::try_new(element, 2, values, None).unwrap();
     assert!(
-        is_argument(Batch::copy_from(schema(wanted()), 2, &[open.to_data()])).contains("element")
+        expect_argument_error(Batch::copy_from(schema(wanted()), 2, &[open.to_data()]))
+            .contains("element")
     );
 }
 
 #[test]
-fn columns_of_other_lengths_or_numbers_are_no_batch() {
+fn mismatched_columns_are_rejected() {
     let array = Int32Array::from(vec![1, 2]).to_data();
     let wanted = schema(vec![field("a", scalar(ScalarType::I32))]);
-    is_argument(Batch::copy_from(
+    expect_argument_error(Batch::copy_from(
         Arc::clone(&wanted),
         3,
         std::slice::from_ref(&array),
     ));
-    is_argument(Batch::copy_from(Arc::clone(&wanted), 2, &[]));
-    is_argument(Batch::copy_from(wanted, 2, &[array.clone(), array]));
+    expect_argument_error(Batch::copy_from(Arc::clone(&wanted), 2, &[]));
+    expect_argument_error(Batch::copy_from(wanted, 2, &[array.clone(), array]));
 }

@@ -1,4 +1,4 @@
-//! Damaged streams: nothing panics, and what is accepted is what Arrow's own reader sees.
+//! Corrupt streams never cause a panic, and accepted ones decode as in arrow-rs.
 
 use std::panic::catch_unwind;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use proptest::prelude::*;
 
 use super::random::{any_batch, Random};
 use super::round_trip::arrow;
-use super::{everything, field, is_stream, list, nullable, scalar, schema};
+use super::{expect_stream_error, field, list, nullable, scalar, schema, snapshot};
 
-/// Reads everything of a stream that is accepted.
-fn survey(schema: &Arc<RowSchema>, stream: Vec<u8>) -> Option<Batch> {
+/// Decodes a stream and, if it is accepted, reads every value.
+fn decode_and_read(schema: &Arc<RowSchema>, stream: Vec<u8>) -> Option<Batch> {
     let batch = Batch::read(Arc::clone(schema), Bytes::from(stream)).ok()?;
-    everything(&batch);
+    snapshot(&batch);
     for (column, field) in schema.fields.iter().enumerate() {
         let innermost = nervix_batch::levels(&field.field_type).count() - 1;
         let last = nervix_batch::levels(&field.field_type).last().unwrap();
@@ -23,7 +23,7 @@ fn survey(schema: &Arc<RowSchema>, stream: Vec<u8>) -> Option<Batch> {
         {
             continue;
         }
-        // What is given out as text is text, null or not.
+        // String data must be UTF-8 even under nulls.
         let text = batch.varlen(column, innermost).unwrap();
         let offsets: Vec<u64> = text.offsets().collect();
         for pair in offsets.windows(2) {
@@ -33,7 +33,7 @@ fn survey(schema: &Arc<RowSchema>, stream: Vec<u8>) -> Option<Batch> {
     Some(batch)
 }
 
-/// What Arrow's reader makes of it, unless it panics.
+/// Compares the batch with the result of arrow-rs, unless that panics.
 fn agrees(batch: &Batch, stream: &[u8]) -> bool {
     let theirs = catch_unwind(|| arrow(stream));
     match theirs {
@@ -43,14 +43,14 @@ fn agrees(batch: &Batch, stream: &[u8]) -> bool {
 }
 
 fn quietly<T>(run: impl FnOnce() -> T) -> T {
-    // Arrow's reader panics on some of what ours refuses; nobody has to read of it.
+    // Silence the panics of arrow-rs on invalid input.
     static QUIET: std::sync::Once = std::sync::Once::new();
     QUIET.call_once(|| {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             let ours = panic
                 .location()
-                .is_none_or(|place| !place.file().contains("arrow"));
+                .is_none_or(|location| !location.file().contains("arrow"));
             if ours {
                 usual(panic);
             }
@@ -64,24 +64,24 @@ proptest! {
 
     // rule: EC-3
     #[test]
-    fn flipped_bits_never_panic_and_never_lie(seed: u64, flips in prop::collection::vec(any::<u64>(), 1..4)) {
+    fn bit_flips(seed: u64, flips in prop::collection::vec(any::<u64>(), 1..4)) {
         let built = any_batch(seed);
         let mut stream = built.stream().unwrap().to_vec();
         for flip in flips {
             let at = (flip >> 8) as usize % stream.len();
             stream[at] ^= 1 << (flip % 8);
         }
-        if let Some(batch) = survey(built.schema(), stream.clone()) {
+        if let Some(batch) = decode_and_read(built.schema(), stream.clone()) {
             prop_assert!(quietly(|| agrees(&batch, &stream)));
         }
     }
 
     // rule: EC-3
     #[test]
-    fn overwritten_words_never_panic(seed: u64, writes in prop::collection::vec((any::<u64>(), any::<u64>()), 1..4)) {
+    fn overwritten_words(seed: u64, writes in prop::collection::vec((any::<u64>(), any::<u64>()), 1..4)) {
         let built = any_batch(seed);
         let mut stream = built.stream().unwrap().to_vec();
-        for (place, value) in writes {
+        for (location, value) in writes {
             let value = match value % 5 {
                 0 => u32::MAX,
                 1 => 1 << 31,
@@ -89,36 +89,36 @@ proptest! {
                 3 => i32::MAX as u32,
                 _ => (value >> 8) as u32 % 64,
             };
-            let at = (place as usize % (stream.len() - 3)) & !3;
+            let at = (location as usize % (stream.len() - 3)) & !3;
             stream[at..at + 4].copy_from_slice(&value.to_le_bytes());
         }
-        survey(built.schema(), stream);
+        decode_and_read(built.schema(), stream);
     }
 
     #[test]
-    fn random_bytes_are_no_stream(seed: u64, bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn random_bytes_are_rejected(seed: u64, bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let built = any_batch(seed);
-        prop_assert!(survey(built.schema(), bytes.clone()).is_none());
-        // Behind a schema that is right, too.
+        prop_assert!(decode_and_read(built.schema(), bytes.clone()).is_none());
+        // Also after a valid schema.
         let stream = built.stream().unwrap();
         let metadata = u32::from_le_bytes(stream[4..8].try_into().unwrap()) as usize;
         let mut stream = stream[..8 + metadata].to_vec();
         stream.extend(bytes);
-        prop_assert!(survey(built.schema(), stream).is_none());
+        prop_assert!(decode_and_read(built.schema(), stream).is_none());
     }
 
     // rule: EC-3
     #[test]
-    fn a_stream_that_ends_early_is_none(seed: u64) {
+    fn truncated_stream_is_rejected(seed: u64) {
         let built = any_batch(seed);
         let stream = built.stream().unwrap();
         for end in 0..stream.len() {
-            prop_assert!(survey(built.schema(), stream[..end].to_vec()).is_none());
+            prop_assert!(decode_and_read(built.schema(), stream[..end].to_vec()).is_none());
         }
     }
 
     #[test]
-    fn a_stream_of_another_schema_is_refused_or_the_same(seed: u64) {
+    fn different_schema_is_rejected(seed: u64) {
         let built = any_batch(seed);
         let other = super::random::any_schema(&mut Random::new(seed.wrapping_add(1)));
         let read = Batch::read(Arc::clone(&other), built.stream().unwrap().clone());
@@ -128,7 +128,7 @@ proptest! {
     }
 }
 
-/// The stream with the one place where `from` stands overwritten.
+/// Replaces the only occurrence of `from`.
 fn patched(stream: &[u8], from: &[u8], to: &[u8]) -> Bytes {
     let found: Vec<usize> = (0..stream.len() - from.len())
         .filter(|at| stream[*at..].starts_with(from))
@@ -141,7 +141,7 @@ fn patched(stream: &[u8], from: &[u8], to: &[u8]) -> Bytes {
 
 // rule: EC-3, R-3
 #[test]
-fn text_is_text_where_there_is_a_value_and_nothing_elsewhere() {
+fn utf8_is_required_only_for_values() {
     let schema = schema(vec![nullable(field("a", list(scalar(ScalarType::String))))]);
     let mut builder = Builder::new(Arc::clone(&schema), 2).unwrap();
     builder.states(0, &[1, 2]).unwrap();
@@ -152,10 +152,10 @@ fn text_is_text_where_there_is_a_value_and_nothing_elsewhere() {
     let batch = builder.finish().unwrap();
     let stream = batch.stream().unwrap();
     let broken = patched(stream, b"value", &[0xff; 5]);
-    assert!(is_stream(Batch::read(Arc::clone(&schema), broken)).contains("UTF-8"));
+    assert!(expect_stream_error(Batch::read(Arc::clone(&schema), broken)).contains("UTF-8"));
     let ghost = patched(stream, b"ghost", &[0xff; 5]);
     let read = Batch::read(schema, ghost).unwrap();
-    assert_eq!(everything(&read), everything(&batch));
+    assert_eq!(snapshot(&read), snapshot(&batch));
     assert_eq!(read.varlen(0, 1).unwrap().data(), b"value\0\0\0\0\0");
 }
 
@@ -188,9 +188,9 @@ fn offsets_that_decrease_or_lead_outside_are_refused() {
             &words([0, 17, 18, 19]),
             &words(offsets),
         );
-        is_stream(Batch::read(Arc::clone(&schema), stream));
+        expect_stream_error(Batch::read(Arc::clone(&schema), stream));
     }
-    // They may begin later.
+    // The first offset may be nonzero.
     let stream = patched(
         batch.stream().unwrap(),
         &words([0, 17, 18, 19]),

@@ -1,4 +1,4 @@
-//! Batches against streams: what is written is read, by us and by Arrow's own reader, and nothing else is.
+//! Batch encoding and decoding, cross-checked against arrow-rs.
 
 #![allow(
     clippy::unwrap_used,
@@ -63,7 +63,7 @@ pub fn schema(fields: Vec<RowField>) -> Arc<RowSchema> {
     })
 }
 
-pub fn is_argument<T>(result: Result<T, Refusal>) -> String {
+pub fn expect_argument_error<T>(result: Result<T, Refusal>) -> String {
     match result {
         Err(Refusal::Argument(message)) => message,
         Err(other) => panic!("{other:?}"),
@@ -71,11 +71,11 @@ pub fn is_argument<T>(result: Result<T, Refusal>) -> String {
     }
 }
 
-pub fn is_type<T>(result: Result<T, Refusal>) {
+pub fn expect_type_error<T>(result: Result<T, Refusal>) {
     assert!(matches!(result, Err(Refusal::Type(_))));
 }
 
-pub fn is_stream<T>(result: Result<T, Refusal>) -> String {
+pub fn expect_stream_error<T>(result: Result<T, Refusal>) -> String {
     match result {
         Err(Refusal::Stream(message)) => message,
         Err(other) => panic!("{other:?}"),
@@ -83,11 +83,11 @@ pub fn is_stream<T>(result: Result<T, Refusal>) -> String {
     }
 }
 
-/// Everything that a host can read of a column, without what lies under null rows.
+/// A column's observable content, excluding data under nulls.
 #[derive(Debug, PartialEq)]
 pub struct Column {
     states: Vec<bool>,
-    /// One text a row.
+    /// One string per row.
     rows: Vec<Option<String>>,
 }
 
@@ -95,7 +95,7 @@ fn joined(list: &[String]) -> String {
     format!("[{}]", list.join(";"))
 }
 
-/// The values of each cell of a level, as text that keeps every bit.
+/// Formats each cell of a level losslessly.
 fn cells(batch: &Batch, column: usize, level: usize) -> Vec<String> {
     let field_type = &batch.schema().fields[column].field_type;
     let here = levels(field_type).nth(level).unwrap();
@@ -110,7 +110,7 @@ fn cells(batch: &Batch, column: usize, level: usize) -> Vec<String> {
             offsets.windows(2).map(range).collect()
         }
         FieldTypeShape::FixedListFieldType(list) => {
-            is_type(batch.offsets(column, level));
+            expect_type_error(batch.offsets(column, level));
             let elements = cells(batch, column, level + 1);
             assert_eq!(elements.len(), count * list.length as usize);
             elements.chunks(list.length as usize).map(joined).collect()
@@ -139,7 +139,7 @@ fn cells(batch: &Batch, column: usize, level: usize) -> Vec<String> {
     }
 }
 
-pub fn everything(batch: &Batch) -> Vec<Column> {
+pub fn snapshot(batch: &Batch) -> Vec<Column> {
     let column = |index| {
         let states: Vec<bool> = batch.states(index).unwrap().collect();
         let cells = cells(batch, index, 0);

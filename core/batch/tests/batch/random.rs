@@ -1,4 +1,4 @@
-//! Random schemas and batches, each from a number.
+//! Seeded random schemas and batches.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ pub fn any_schema(random: &mut Random) -> Arc<RowSchema> {
 
 fn offsets(random: &mut Random, cells: usize) -> Vec<u64> {
     let mut offsets = vec![0];
-    // Many lists are short, or deep ones would never end.
+    // Keep lists short, so that nested ones stay small.
     let most = if cells > 40 { 2 } else { 4 };
     for _ in 0..cells {
         offsets.push(offsets.last().unwrap() + random.below(most));

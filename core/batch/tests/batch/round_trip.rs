@@ -1,4 +1,4 @@
-//! What is written is what is read.
+//! IPC round trips.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use nervix_wire::types::ScalarType;
 use proptest::prelude::*;
 
 use super::random::{any_batch, fill, Random, SCALARS};
-use super::{everything, field, fixed, list, nullable, scalar, schema};
+use super::{field, fixed, list, nullable, scalar, schema, snapshot};
 
-/// What Arrow's own reader makes of a stream.
+/// Decodes a stream with arrow-rs.
 pub fn arrow(stream: &[u8]) -> Option<StructArray> {
     let mut reader = StreamReader::try_new(stream, None).ok()?;
     let batch: RecordBatch = reader.next()?.ok()?;
     reader.next().is_none().then(|| StructArray::from(batch))
 }
 
-/// Where the buffers of an array lie.
+/// Collects the address and length of each buffer.
 fn addresses(array: &arrow_data::ArrayData, found: &mut Vec<(usize, usize)>) {
     for buffer in array.buffers() {
         found.push((buffer.as_ptr() as usize, buffer.len()));
@@ -39,12 +39,12 @@ fn aligned(stream: &[u8]) -> Bytes {
 proptest! {
     // rule: P-3, EC-3, B-13, R-3, R-5
     #[test]
-    fn what_is_built_is_written_and_read(seed: u64) {
+    fn built_batch_round_trips(seed: u64) {
         let built = any_batch(seed);
         let stream = built.stream().unwrap().clone();
         let read = Batch::read(Arc::clone(built.schema()), stream.clone()).unwrap();
         prop_assert_eq!(read.rows(), built.rows());
-        prop_assert_eq!(everything(&read), everything(&built));
+        prop_assert_eq!(snapshot(&read), snapshot(&built));
         prop_assert_eq!(read.stream().unwrap(), &stream);
         // Arrow's own reader sees the same, in the same types.
         let theirs = arrow(&stream).unwrap();
@@ -58,7 +58,7 @@ proptest! {
     }
 
     #[test]
-    fn a_batch_lies_in_its_stream(seed: u64) {
+    fn decoding_is_zero_copy(seed: u64) {
         let built = any_batch(seed);
         let stream = aligned(built.stream().unwrap());
         let read = Batch::read(Arc::clone(built.schema()), stream.clone()).unwrap();
@@ -67,39 +67,39 @@ proptest! {
         let begin = stream.as_ptr() as usize;
         for (address, length) in places {
             let within = address >= begin && address + length <= begin + stream.len();
-            // The one offset of no rows has no place of its own.
+            // An empty array's single offset is allocated separately.
             prop_assert!(within || built.rows() == 0 || length <= 4, "{address} {length}");
         }
     }
 
     #[test]
-    fn a_stream_may_lie_anywhere(seed: u64, shift in 1_usize..8) {
+    fn misaligned_stream_is_accepted(seed: u64, shift in 1_usize..8) {
         let built = any_batch(seed);
         let mut bytes = vec![0; shift];
         bytes.extend_from_slice(built.stream().unwrap());
         let stream = aligned(&bytes).slice(shift..);
         let read = Batch::read(Arc::clone(built.schema()), stream).unwrap();
-        prop_assert_eq!(everything(&read), everything(&built));
+        prop_assert_eq!(snapshot(&read), snapshot(&built));
     }
 
     #[test]
-    fn a_builder_builds_again(seed: u64) {
+    fn builder_is_reusable(seed: u64) {
         let fields = vec![nullable(field("a", scalar(ScalarType::U16))), field("b", list(scalar(ScalarType::String)))];
         let schema = schema(fields);
         let mut builder = Builder::new(Arc::clone(&schema), 3).unwrap();
         prop_assert!(builder.finish().is_err());
         fill(&mut Random::new(seed), &mut builder, &schema, 3);
         let first = builder.finish().unwrap();
-        // Nothing is left of the first.
+        // `finish` resets the builder.
         prop_assert!(builder.finish().is_err());
         fill(&mut Random::new(seed), &mut builder, &schema, 3);
-        prop_assert_eq!(everything(&builder.finish().unwrap()), everything(&first));
+        prop_assert_eq!(snapshot(&builder.finish().unwrap()), snapshot(&first));
     }
 }
 
 // rule: P-3
 #[test]
-fn a_stream_is_the_schema_one_batch_and_the_end() {
+fn stream_layout_is_canonical() {
     let mut builder = Builder::new(schema(vec![field("a", scalar(ScalarType::I64))]), 2).unwrap();
     builder.fixed(0, 0, &[7; 16]).unwrap();
     let batch = builder.finish().unwrap();
@@ -122,7 +122,7 @@ fn a_stream_is_the_schema_one_batch_and_the_end() {
 
 // rule: F-6
 #[test]
-fn every_type_goes_through_at_every_depth() {
+fn nested_types_round_trip() {
     for kind in SCALARS {
         for depth in [0, 1, 2, 28, 32] {
             for lists in [true, false] {
@@ -137,7 +137,7 @@ fn every_type_goes_through_at_every_depth() {
                     let built = builder.finish().unwrap();
                     let stream = built.stream().unwrap().clone();
                     let read = Batch::read(Arc::clone(&schema), stream).unwrap();
-                    assert_eq!(everything(&read), everything(&built));
+                    assert_eq!(snapshot(&read), snapshot(&built));
                 }
             }
         }

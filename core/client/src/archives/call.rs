@@ -1,6 +1,4 @@
-//! The calls that carry archives: UploadResource, RestoreBackup and DownloadBackup (T-1, U-1, A-2, RP-1).
-//!
-//! Owns the order of their frames. A call is over at its end, its first broken rule, or its first long silence.
+//! The UploadResource, RestoreBackup and DownloadBackup calls (T-1, U-1, A-2, RP-1).
 
 use std::collections::VecDeque;
 use std::future::{poll_fn, Future};
@@ -20,31 +18,29 @@ use nervix_wire::types::{
 use nervix_wire::{Dialect, EncodeError, Frame, Limits, ProtocolVersion, Violation};
 use tokio::time::timeout;
 
-use super::{reserve, Kept, Patience, Source, Work};
+use super::{reserve, ArchiveTimeouts, LocalFile, Source, Transfer};
 use crate::framing::Message;
 use crate::keepalive::Connection;
-use crate::stream::{self, Access, Answer};
+use crate::stream::{self, ConnectConfig, ResponseReader};
 
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 const RESTORE: &str = "/nervix.session.Session/RestoreBackup";
 const DOWNLOAD: &str = "/nervix.session.Session/DownloadBackup";
 
-const UPLOAD_CHUNK: usize = 64 << 10;
-const RESTORE_CHUNK: usize = 256 << 10;
+const UPLOAD_CHUNK_BYTES: usize = 64 << 10;
+const RESTORE_CHUNK_BYTES: usize = 256 << 10;
 
-/// How often a server may change its limits while one archive is sent.
-const CHANGES: u32 = 4;
+/// The most attempts at one transfer while the server keeps changing its limits.
+const MAX_ATTEMPTS: u32 = 4;
 
-/// What a connection may take until it is open.
-const CONNECTION: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a call brought no answer.
 enum Failed {
     Lost(Cause),
-    /// The server took nothing, because it has these limits now.
+    /// The server refused the call without effect and announced new limits.
     Limits(Limits),
-    /// This machine could not do its part.
-    Here(String),
+    /// A local I/O or encoding error.
+    Local(String),
 }
 
 impl From<Cause> for Failed {
@@ -61,63 +57,63 @@ impl From<Violation> for Failed {
 
 impl From<EncodeError> for Failed {
     fn from(error: EncodeError) -> Self {
-        Self::Here(format!("the statement cannot be sent: {error}"))
+        Self::Local(format!("the statement cannot be sent: {error}"))
     }
 }
 
-/// Makes the call of a step.
+/// Runs a transfer step, restarting it if the server's limits change.
 pub(super) async fn run(
-    work: &Work,
-    kept: &mut Kept,
+    transfer: &Transfer,
+    local_file: &mut LocalFile,
     (step, mut dialect): (&ArchiveStep, Dialect),
-    access: Access,
-    patience: Patience,
+    config: ConnectConfig,
+    timeouts: ArchiveTimeouts,
 ) -> ArchiveEnd {
-    for _ in 0..CHANGES {
-        // All of the archive may have reached the server.
+    for _ in 0..MAX_ATTEMPTS {
+        // Whether the server may have received the entire archive.
         let mut whole = false;
-        let made = make(
-            work,
-            kept,
+        let result = attempt(
+            transfer,
+            local_file,
             (step, dialect),
-            access.clone(),
-            patience,
+            config.clone(),
+            timeouts,
             &mut whole,
         )
         .await;
-        return match made {
+        return match result {
             Ok(end) => end,
-            Err(Failed::Here(why)) => ArchiveEnd::Failed(why),
-            // The server took nothing of the call, and has other limits now (F-10).
+            Err(Failed::Local(reason)) => ArchiveEnd::Failed(reason),
+            // The call had no effect, so it is safe to retry (F-10).
             Err(Failed::Limits(limits)) => {
                 dialect.limits = limits;
                 continue;
             }
             Err(Failed::Lost(cause)) => ArchiveEnd::Lost {
                 cause,
-                moved: work.moved(),
+                moved: transfer.moved(),
                 whole,
             },
         };
     }
     ArchiveEnd::Lost {
-        cause: Cause::Lost("the server changes its limits again and again".to_owned()),
-        moved: work.moved(),
+        cause: Cause::Lost("the server keeps changing its limits".to_owned()),
+        moved: transfer.moved(),
         whole: false,
     }
 }
 
-async fn make(
-    work: &Work,
-    kept: &mut Kept,
+async fn attempt(
+    transfer: &Transfer,
+    local_file: &mut LocalFile,
     (step, dialect): (&ArchiveStep, Dialect),
-    access: Access,
-    patience: Patience,
+    config: ConnectConfig,
+    timeouts: ArchiveTimeouts,
     whole: &mut bool,
 ) -> Result<ArchiveEnd, Failed> {
     let offered = (dialect.protocol != ProtocolVersion::Nxsm).then_some(dialect.limits);
-    let chunk_of = |usual: usize| usual.min(dialect.limits.frame / 2);
-    match (step, &mut *kept) {
+    let chunk_size = |preferred: usize| preferred.min(dialect.limits.frame / 2);
+    match (step, &mut *local_file) {
         (
             ArchiveStep::Upload {
                 origin,
@@ -125,7 +121,7 @@ async fn make(
                 resource,
                 identity,
             },
-            Kept::Source(source),
+            LocalFile::Source(source),
         ) => {
             let start = UploadStart {
                 request_id: ARCHIVE_REQUEST,
@@ -137,11 +133,12 @@ async fn make(
             let frame = |part| nervix_wire::encode_upload_in(&UploadMessage { part }, &dialect);
             let start = frame(UploadPart::UploadStart(start))?;
             let chunk = |bytes| frame(UploadPart::UploadChunk(UploadChunk { bytes }));
-            let mut call = Call::open(origin, access, UPLOAD, offered, patience).await?;
+            let mut call = Call::open(origin, config, UPLOAD, offered, timeouts).await?;
             call.send(start, false).await?;
-            let size = chunk_of(UPLOAD_CHUNK);
-            call.send_archive(work, source, size, chunk, whole).await?;
-            let reply = call.reply(patience.reply).await?;
+            let size = chunk_size(UPLOAD_CHUNK_BYTES);
+            call.send_archive(transfer, source, size, chunk, whole)
+                .await?;
+            let reply = call.reply(timeouts.reply).await?;
             Ok(ArchiveEnd::Uploaded(nervix_wire::decode_upload_reply(
                 &reply,
             )?))
@@ -152,7 +149,7 @@ async fn make(
                 reference,
                 statement,
             },
-            Kept::Source(source),
+            LocalFile::Source(source),
         ) => {
             let start = RestoreStart {
                 request_id: ARCHIVE_REQUEST,
@@ -166,11 +163,12 @@ async fn make(
             let frame = |part| nervix_wire::encode_restore_in(&RestoreMessage { part }, &dialect);
             let start = frame(RestorePart::RestoreStart(start))?;
             let chunk = |bytes| frame(RestorePart::RestoreChunk(RestoreChunk { bytes }));
-            let mut call = Call::open(origin, access, RESTORE, offered, patience).await?;
+            let mut call = Call::open(origin, config, RESTORE, offered, timeouts).await?;
             call.send(start, false).await?;
-            let size = chunk_of(RESTORE_CHUNK);
-            call.send_archive(work, source, size, chunk, whole).await?;
-            let reply = call.reply(patience.reply).await?;
+            let size = chunk_size(RESTORE_CHUNK_BYTES);
+            call.send_archive(transfer, source, size, chunk, whole)
+                .await?;
+            let reply = call.reply(timeouts.reply).await?;
             let reply = nervix_wire::decode_restore_reply(&reply)?;
             Ok(ArchiveEnd::Restored(Box::new(reply)))
         }
@@ -180,123 +178,121 @@ async fn make(
                 reference,
                 summary,
             },
-            Kept::Target { file, .. },
+            LocalFile::Target { file, .. },
         ) => {
-            // First, since a server may give an archive only once.
+            // Reserve space first, because the server may serve the archive only once.
             reserve(file.as_file_mut(), summary.total_bytes).map_err(unwritable)?;
             let request = nervix_wire::encode_backup_request(&BackupDownloadRequest {
                 execution_reference: reference.to_string(),
             })?;
-            let mut call = Call::open(origin, access, DOWNLOAD, None, patience).await?;
+            let mut call = Call::open(origin, config, DOWNLOAD, None, timeouts).await?;
             call.send(request, true).await?;
-            call.receive_archive(work, kept, summary).await
+            call.receive_archive(transfer, local_file, summary).await
         }
-        (ArchiveStep::Download { .. }, Kept::Placed) => Ok(ArchiveEnd::CallResult),
-        _ => Err(Failed::Here(
-            "the archive was not prepared, which is a defect of the client".to_owned(),
+        (ArchiveStep::Download { .. }, LocalFile::Persisted) => Ok(ArchiveEnd::Done),
+        _ => Err(Failed::Local(
+            "internal client error: the archive was not prepared".to_owned(),
         )),
     }
 }
 
-/// One call on a connection of its own.
+/// A gRPC call on a dedicated connection.
 struct Call {
     connection: Connection,
     sending: SendStream<Message>,
-    answer: Answer,
+    reader: ResponseReader,
     _requests: SendRequest<Message>,
-    arrived: VecDeque<Frame>,
-    /// How it ended.
-    over: Option<Cause>,
-    /// What one frame may take.
-    patience: Duration,
+    received: VecDeque<Frame>,
+    end_cause: Option<Cause>,
+    frame_timeout: Duration,
 }
 
 impl Call {
     async fn open(
         origin: &Origin,
-        access: Access,
+        config: ConnectConfig,
         path: &str,
         offered: Option<Limits>,
-        patience: Patience,
+        timeouts: ArchiveTimeouts,
     ) -> Result<Self, Cause> {
-        let opening = stream::open(origin, access, path, offered.as_ref());
-        let opened = timeout(CONNECTION, opening).await;
-        let late = |_| Cause::Unreachable(format!("{origin} did not answer in time"));
-        let opened = opened.map_err(late)?.map_err(Cause::Unreachable)?;
+        let opening = stream::open(origin, config, path, offered.as_ref());
+        let opened = timeout(CONNECT_TIMEOUT, opening).await;
+        let timed_out = |_| Cause::Unreachable(format!("{origin} did not answer in time"));
+        let opened = opened.map_err(timed_out)?.map_err(Cause::Unreachable)?;
         Ok(Self {
             connection: opened.connection,
             sending: opened.sending,
-            answer: Answer::new(opened.response, offered),
+            reader: ResponseReader::new(opened.response, offered),
             _requests: opened.requests,
-            arrived: VecDeque::new(),
-            over: None,
-            patience: patience.frame,
+            received: VecDeque::new(),
+            end_cause: None,
+            frame_timeout: timeouts.frame,
         })
     }
 
-    /// Moves bytes both ways as far as they go. No more is read than one frame that nobody took, so that a slow disk holds back the
-    /// server and not the memory.
+    /// Polls the connection. Reading pauses while a frame is unconsumed, so that a slow disk
+    /// applies backpressure to the server.
     fn drive(&mut self, cx: &mut Context<'_>) {
-        while self.over.is_none() && self.arrived.is_empty() {
+        while self.end_cause.is_none() && self.received.is_empty() {
             let broken = match Pin::new(&mut self.connection).poll(cx) {
                 Poll::Ready(reason) => Some(reason),
                 Poll::Pending => None,
             };
-            match self.answer.poll(cx, |frame| self.arrived.push_back(frame)) {
+            match self.reader.poll(cx, |frame| self.received.push_back(frame)) {
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(cause)) => self.over = Some(cause),
+                Poll::Ready(Err(cause)) => self.end_cause = Some(cause),
                 Poll::Pending => match broken {
-                    Some(why) => self.over = Some(Cause::Lost(why)),
+                    Some(reason) => self.end_cause = Some(Cause::Lost(reason)),
                     None => return,
                 },
             }
         }
     }
 
-    /// Sends a frame once there is room for it. False when the server answered or ended the call before.
+    /// Waits for capacity and sends a frame. Returns false if the server replied or closed first.
     async fn send(&mut self, frame: Vec<u8>, last: bool) -> Result<bool, Cause> {
-        let patience = self.patience;
+        let frame_timeout = self.frame_timeout;
         self.sending.reserve_capacity(1);
-        let room = poll_fn(|cx| {
+        let has_capacity = poll_fn(|cx| {
             self.drive(cx);
-            if self.over.is_some() || !self.arrived.is_empty() {
+            if self.end_cause.is_some() || !self.received.is_empty() {
                 return Poll::Ready(false);
             }
             while self.sending.capacity() == 0 {
                 match self.sending.poll_capacity(cx) {
                     Poll::Ready(Some(Ok(_))) => {}
-                    // Its end is read where everything from the server is.
+                    // `drive` reports a closed stream.
                     Poll::Ready(_) | Poll::Pending => return Poll::Pending,
                 }
             }
             Poll::Ready(true)
         });
-        let room = timeout(patience, room)
+        let has_capacity = timeout(frame_timeout, has_capacity)
             .await
-            .map_err(|_| Cause::Lost("the server stopped taking the archive".to_owned()))?;
-        if let (true, Some(message)) = (room, Message::new(frame)) {
+            .map_err(|_| Cause::Lost("the server stopped reading the archive".to_owned()))?;
+        if let (true, Some(message)) = (has_capacity, Message::new(frame)) {
             let _ = self.sending.send_data(message, last);
         }
-        Ok(room)
+        Ok(has_capacity)
     }
 
-    /// The reply to an archive that was sent.
-    async fn reply(&mut self, patience: Duration) -> Result<Frame, Failed> {
-        self.next(patience)
+    /// Waits for the reply to an upload or a restore.
+    async fn reply(&mut self, frame_timeout: Duration) -> Result<Frame, Failed> {
+        self.next(frame_timeout)
             .await
-            .map_err(|cause| match self.answer.changed_limits() {
+            .map_err(|cause| match self.reader.changed_limits() {
                 Some(limits) => Failed::Limits(limits),
                 None => Failed::Lost(cause),
             })
     }
 
-    /// The next frame of the server.
-    async fn next(&mut self, patience: Duration) -> Result<Frame, Cause> {
+    /// Waits for the next frame.
+    async fn next(&mut self, frame_timeout: Duration) -> Result<Frame, Cause> {
         let next = poll_fn(|cx| {
             self.drive(cx);
-            match (self.arrived.pop_front(), self.over.take()) {
-                (Some(frame), over) => {
-                    self.over = over;
+            match (self.received.pop_front(), self.end_cause.take()) {
+                (Some(frame), end_cause) => {
+                    self.end_cause = end_cause;
                     Poll::Ready(Ok(frame))
                 }
                 (None, Some(Cause::Status { code: 0, .. })) => Poll::Ready(Err(Cause::Lost(
@@ -306,21 +302,21 @@ impl Call {
                 (None, None) => Poll::Pending,
             }
         });
-        let late = |_| Cause::Lost("the server sent nothing in time".to_owned());
-        timeout(patience, next).await.map_err(late)?
+        let timed_out = |_| Cause::Lost("timed out waiting for the server".to_owned());
+        timeout(frame_timeout, next).await.map_err(timed_out)?
     }
 
-    /// Sends an archive in chunks of `size` bytes, and ends the client's half with it.
+    /// Sends an archive in chunks of `size` bytes, then half-closes the stream.
     async fn send_archive(
         &mut self,
-        work: &Work,
+        transfer: &Transfer,
         source: &mut Source,
         size: usize,
         chunk: impl Fn(Bytes) -> Result<Vec<u8>, EncodeError>,
         whole: &mut bool,
     ) -> Result<(), Failed> {
-        let changed = || Failed::Here("the archive changed while it was sent".to_owned());
-        work.starts(source.size);
+        let changed = || Failed::Local("the archive changed while it was sent".to_owned());
+        transfer.reset_progress(source.size);
         source.file.rewind().map_err(|_| changed())?;
         let mut hasher = blake3::Hasher::new();
         let mut left = source.size;
@@ -330,7 +326,7 @@ impl Call {
             source.file.read_exact(&mut bytes).map_err(|_| changed())?;
             hasher.update(&bytes);
             left = left.saturating_sub(length as u64);
-            // The server can do nothing with an archive whose end never comes (RP-2).
+            // Without the last chunk, the server cannot apply a modified archive (RP-2).
             if left == 0 && *hasher.finalize().as_bytes() != source.digest {
                 return Err(changed());
             }
@@ -338,60 +334,62 @@ impl Call {
                 break;
             }
             *whole = left == 0;
-            work.moves(length);
+            transfer.add_progress(length);
         }
         Ok(())
     }
 
-    /// Receives an archive, and puts it in its place once it is the one that the summary describes.
+    /// Downloads an archive, verifies it against `summary` and saves it.
     async fn receive_archive(
         &mut self,
-        work: &Work,
-        kept: &mut Kept,
+        transfer: &Transfer,
+        local_file: &mut LocalFile,
         summary: &BackupArchiveSummary,
     ) -> Result<ArchiveEnd, Failed> {
-        let other = |what: &'static str| Failed::from(Violation::new("A-3", what));
+        let violation = |message: &'static str| Failed::from(Violation::new("A-3", message));
         let mut hasher: Option<blake3::Hasher> = None;
         loop {
-            let frame = self.next(self.patience).await?;
-            let Kept::Target { file, .. } = kept else {
-                return Err(other("an archive that nobody waits for"));
+            let frame = self.next(self.frame_timeout).await?;
+            let LocalFile::Target { file, .. } = local_file else {
+                return Err(violation("an unexpected archive"));
             };
             match (nervix_wire::decode_backup(&frame)?.part, &mut hasher) {
                 (BackupDownloadPart::BackupArchiveStart(start), None) => {
                     if start.total_bytes != summary.total_bytes || start.digest != summary.digest {
-                        return Err(other("another archive than that of the backup"));
+                        return Err(violation(
+                            "an archive that does not match the backup summary",
+                        ));
                     }
-                    work.starts(summary.total_bytes);
+                    transfer.reset_progress(summary.total_bytes);
                     hasher = Some(blake3::Hasher::new());
                 }
                 (BackupDownloadPart::BackupArchiveChunk(chunk), Some(hasher)) => {
                     hasher.update(&chunk.bytes);
                     if hasher.count() > summary.total_bytes {
-                        return Err(other("an archive that is longer than it should be"));
+                        return Err(violation("an archive that exceeds its announced size"));
                     }
                     file.write_all(&chunk.bytes).map_err(unwritable)?;
-                    work.moves(chunk.bytes.len());
+                    transfer.add_progress(chunk.bytes.len());
                 }
                 (BackupDownloadPart::BackupArchiveComplete, Some(hasher)) => {
                     let digest = *hasher.finalize().as_bytes();
                     if hasher.count() != summary.total_bytes || digest != summary.digest.bytes {
-                        return Err(other("an archive that is not the one that was made"));
+                        return Err(violation("an archive with the wrong size or digest"));
                     }
-                    kept.place().map_err(Failed::Here)?;
-                    return Ok(ArchiveEnd::CallResult);
+                    local_file.persist().map_err(Failed::Local)?;
+                    return Ok(ArchiveEnd::Done);
                 }
                 (BackupDownloadPart::BackupDownloadFailed(refusal), _) => {
                     return Ok(ArchiveEnd::Refused(refusal));
                 }
                 (BackupDownloadPart::BackupArchiveHolder(holder), None) => {
-                    return Ok(ArchiveEnd::Held(holder.holder));
+                    return Ok(ArchiveEnd::StoredElsewhere(holder.holder));
                 }
                 (BackupDownloadPart::LeaderRedirect(redirect), None) => {
                     return Ok(ArchiveEnd::Redirected(redirect));
                 }
                 _ => {
-                    let order = Violation::new("A-2", "frames of a download in another order");
+                    let order = Violation::new("A-2", "download frames out of order");
                     return Err(order.into());
                 }
             }
@@ -400,5 +398,5 @@ impl Call {
 }
 
 fn unwritable(error: io::Error) -> Failed {
-    Failed::Here(format!("the archive cannot be written: {error}"))
+    Failed::Local(format!("the archive cannot be written: {error}"))
 }

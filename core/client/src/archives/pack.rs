@@ -1,7 +1,7 @@
-//! Packing a directory for an upload: a tar that is the same on every machine.
+//! Packs a directory into a reproducible tar archive.
 //!
-//! Owns the archive's form: subdirectories and regular files, depth first, names in byte order, and nothing of the machine that
-//! they were on.
+//! Entries are directories and regular files, depth first and in byte order of their names, with
+//! fixed owners, modes and timestamps.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -9,27 +9,27 @@ use std::path::{Path, PathBuf};
 
 use tar::{Builder, EntryType, Header};
 
-use super::{GivenUp, Source};
+use super::{AbortSignal, Source};
 
-/// Packs what is below a directory into a file that goes with the process.
-pub(super) fn pack(directory: &Path, given_up: &GivenUp) -> Result<Source, String> {
-    let archive = tempfile::tempfile().map_err(no_room)?;
+/// Packs a directory's contents into an anonymous temporary file.
+pub(super) fn pack(directory: &Path, abort: &AbortSignal) -> Result<Source, String> {
+    let archive = tempfile::tempfile().map_err(write_error)?;
     let mut tar = Builder::new(BufWriter::with_capacity(1 << 20, archive));
-    add(&mut tar, directory, &PathBuf::new(), given_up)?;
-    let buffered = tar.into_inner().map_err(no_room)?;
+    add(&mut tar, directory, &PathBuf::new(), abort)?;
+    let buffered = tar.into_inner().map_err(write_error)?;
     let mut archive = buffered
         .into_inner()
-        .map_err(|error| no_room(error.into_error()))?;
-    archive.flush().map_err(no_room)?;
-    Source::of(&mut archive, given_up)
+        .map_err(|error| write_error(error.into_error()))?;
+    archive.flush().map_err(write_error)?;
+    Source::from_file(&mut archive, abort)
 }
 
-/// Adds what a directory holds, under the name that it has in the archive.
+/// Recursively adds a directory's contents under the archive path `name`.
 fn add(
     tar: &mut Builder<impl Write>,
     directory: &Path,
     name: &Path,
-    given_up: &GivenUp,
+    abort: &AbortSignal,
 ) -> Result<(), String> {
     let unreadable = |error| format!("{} cannot be read: {error}", directory.display());
     let mut names = fs::read_dir(directory)
@@ -39,9 +39,9 @@ fn add(
                 .collect::<io::Result<Vec<_>>>()
         })
         .map_err(unreadable)?;
-    names.sort_by(|one, other| one.as_encoded_bytes().cmp(other.as_encoded_bytes()));
+    names.sort_by(|a, b| a.as_encoded_bytes().cmp(b.as_encoded_bytes()));
     for entry in names {
-        given_up.check()?;
+        abort.check()?;
         let (path, name) = (directory.join(&entry), name.join(&entry));
         let unreadable = |error| format!("{} cannot be read: {error}", path.display());
         let kind = fs::symlink_metadata(&path).map_err(unreadable)?.file_type();
@@ -53,35 +53,35 @@ fn add(
             header.set_entry_type(EntryType::Directory);
             header.set_mode(0o755);
             header.set_size(0);
-            // The slash at its end says that it is one.
+            // Joining "" appends the trailing slash that marks a directory.
             tar.append_data(&mut header, name.join(""), io::empty())
-                .map_err(no_room)?;
-            add(tar, &path, &name, given_up)?;
+                .map_err(write_error)?;
+            add(tar, &path, &name, abort)?;
         } else if kind.is_file() {
             let file = File::open(&path).map_err(unreadable)?;
             let size = file.metadata().map_err(unreadable)?.len();
             header.set_entry_type(EntryType::Regular);
             header.set_mode(0o644);
             header.set_size(size);
-            let mut whole = Whole {
+            let mut reader = ExactReader {
                 file: BufReader::with_capacity(1 << 20, file),
                 left: size,
                 problem: None,
-                given_up,
+                abort,
             };
-            let added = tar.append_data(&mut header, &name, &mut whole);
-            if let Some(problem) = whole.problem {
+            let added = tar.append_data(&mut header, &name, &mut reader);
+            if let Some(problem) = reader.problem {
                 return Err(format!("{} {problem}", path.display()));
             }
-            added.map_err(no_room)?;
+            added.map_err(write_error)?;
         } else {
-            let what = if kind.is_symlink() {
+            let description = if kind.is_symlink() {
                 "a link"
             } else {
                 "a special file"
             };
             return Err(format!(
-                "{} is {what}: an upload has directories and regular files only",
+                "{} is {description}: only directories and regular files can be uploaded",
                 path.display()
             ));
         }
@@ -89,24 +89,24 @@ fn add(
     Ok(())
 }
 
-fn no_room(error: io::Error) -> String {
+fn write_error(error: io::Error) -> String {
     format!(
-        "the archive cannot be written to {}: {error}; TMPDIR names another directory",
+        "the archive cannot be written to {}: {error}; set TMPDIR to use another directory",
         std::env::temp_dir().display()
     )
 }
 
-/// A file of exactly the size that the archive says it has.
-struct Whole<'a> {
+/// Reads exactly the size recorded in the tar header, or fails.
+struct ExactReader<'a> {
     file: BufReader<File>,
     left: u64,
     problem: Option<String>,
-    given_up: &'a GivenUp,
+    abort: &'a AbortSignal,
 }
 
-impl Read for Whole<'_> {
+impl Read for ExactReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.given_up.check().and_then(|()| {
+        let read = self.abort.check().and_then(|()| {
             let read = (&mut self.file).take(self.left).read(buffer);
             read.map_err(|error| format!("cannot be read: {error}"))
         });
@@ -119,7 +119,7 @@ impl Read for Whole<'_> {
             Err(problem) => problem,
         };
         self.problem = Some(problem);
-        Err(io::Error::other("the file is not whole"))
+        Err(io::Error::other("incomplete file"))
     }
 }
 
@@ -155,8 +155,8 @@ mod tests {
 
     // rule: U-1, U-2
     #[test]
-    fn the_archive_of_a_tree_is_the_same_everywhere() {
-        let mut source = pack(tree().path(), &GivenUp::default()).unwrap();
+    fn archive_is_reproducible() {
+        let mut source = pack(tree().path(), &AbortSignal::default()).unwrap();
         assert_eq!(
             names(&mut source),
             [
@@ -178,25 +178,23 @@ mod tests {
 
     // rule: U-1
     #[test]
-    fn links_special_files_and_a_tree_that_is_gone_are_refused_by_name() {
+    fn rejects_links_special_files_and_missing_directories() {
         let tree = tree();
         std::os::unix::fs::symlink("b.txt", tree.path().join("linked")).unwrap();
-        let why = pack(tree.path(), &GivenUp::default()).err().unwrap();
-        assert!(why.contains("linked is a link"), "{why}");
+        let reason = pack(tree.path(), &AbortSignal::default()).err().unwrap();
+        assert!(reason.contains("linked is a link"), "{reason}");
         let _socket = std::os::unix::net::UnixListener::bind(tree.path().join("a.sock")).unwrap();
-        let why = pack(tree.path(), &GivenUp::default()).err().unwrap();
-        assert!(why.contains("a.sock is a special file"), "{why}");
-        let why = pack(&tree.path().join("nothing"), &GivenUp::default()).err();
-        assert!(why.unwrap().contains("nothing cannot be read"));
+        let reason = pack(tree.path(), &AbortSignal::default()).err().unwrap();
+        assert!(reason.contains("a.sock is a special file"), "{reason}");
+        let reason = pack(&tree.path().join("nothing"), &AbortSignal::default()).err();
+        assert!(reason.unwrap().contains("nothing cannot be read"));
     }
 
     // rule: U-1
     #[test]
-    fn packing_ends_when_it_is_given_up() {
-        let given_up = GivenUp::default();
-        given_up
-            .flag
-            .store(true, std::sync::atomic::Ordering::Relaxed);
-        assert!(pack(tree().path(), &given_up).is_err());
+    fn packing_can_be_aborted() {
+        let abort = AbortSignal::default();
+        abort.flag.store(true, std::sync::atomic::Ordering::Relaxed);
+        assert!(pack(tree().path(), &abort).is_err());
     }
 }

@@ -1,6 +1,6 @@
-//! A server for tests that writes each byte of HTTP/2 itself, so that it can break any rule of it.
+//! A test server that writes raw HTTP/2, so that it can violate the protocol.
 //!
-//! Each connection runs a script in a thread of its own. A script behaves well for as long as it wants to, and then does not.
+//! Each connection runs a script on its own thread.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -18,8 +18,8 @@ use nervix_wire::{decode_client, encode_server, Frame};
 
 use crate::server::{completed, endpoints, leads, message};
 
-/// What no wait of a test takes.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// An upper bound for any wait.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const DATA: u8 = 0;
@@ -41,7 +41,7 @@ pub const PADDED: u8 = 8;
 /// The only stream that a client opens.
 pub const STREAM: u32 = 1;
 
-/// One frame of HTTP/2.
+/// Encodes an HTTP/2 frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     let mut bytes = length[1..].to_vec();
@@ -51,7 +51,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The block of a header section, in literals alone.
+/// Encodes a header block using only HPACK literals.
 pub fn fields(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in fields {
@@ -86,37 +86,36 @@ pub fn window_update(stream: u32, by: u32) -> Vec<u8> {
     frame(WINDOW_UPDATE, 0, stream, &by.to_be_bytes())
 }
 
-/// The headers of an answer that goes on.
+/// Encodes response headers that leave the stream open.
 pub fn answer_headers() -> Vec<u8> {
     let block = fields(&[(":status", "200"), ("content-type", "application/grpc")]);
     frame(HEADERS, END_HEADERS, STREAM, &block)
 }
 
-/// The end of an answer.
 pub fn trailers(status: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, END_HEADERS | END_STREAM, STREAM, &fields(status))
 }
 
-/// One connection, as its script has it.
-pub struct Line {
-    /// The connections before this one.
+/// The server side of one connection.
+pub struct Conn {
+    /// The zero-based index of this connection.
     pub number: usize,
     socket: TcpStream,
-    held: Vec<u8>,
+    buffer: Vec<u8>,
     seen: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
 }
 
-impl Line {
-    /// Sends what may be refused: the client may be gone.
+impl Conn {
+    /// Sends bytes, ignoring a disconnected client.
     pub fn send(&mut self, bytes: &[u8]) {
         let _ = self.socket.write_all(bytes);
     }
 
-    /// Whether the client takes more.
+    /// Returns whether the write succeeded.
     pub fn try_send(&mut self, bytes: &[u8]) -> bool {
         self.socket
             .write_all(bytes)
-            .map_err(|error| gone(&error))
+            .map_err(|error| assert_disconnected(&error))
             .is_ok()
     }
 
@@ -136,17 +135,17 @@ impl Line {
     fn receive(&mut self, length: usize) -> Option<Vec<u8>> {
         let mut bytes = vec![0; length];
         let read = self.socket.read_exact(&mut bytes).map(|()| bytes);
-        read.map_err(|error| gone(&error)).ok()
+        read.map_err(|error| assert_disconnected(&error)).ok()
     }
 
-    /// The next frame: its kind, flags and payload. None once the client is gone.
+    /// Reads a frame's kind, flags and payload, or `None` on disconnect.
     fn frame(&mut self) -> Option<(u8, u8, Vec<u8>)> {
         let head = self.receive(9)?;
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
         Some((head[3], head[4], self.receive(length)?))
     }
 
-    /// Begins HTTP/2, with room for all that a client might send.
+    /// Performs the HTTP/2 handshake with large windows.
     pub fn greet(&mut self) -> bool {
         self.greet_with(&settings(&[(4, 1 << 24)]))
     }
@@ -172,13 +171,13 @@ impl Line {
         }
     }
 
-    /// Answers the request and says who leads.
+    /// Sends the response headers and announces the leader.
     pub fn lead(&mut self) {
         self.send(&answer_headers());
         self.data(&leads());
     }
 
-    /// All of it.
+    /// Runs `greet`, `request` and `lead`.
     pub fn open(&mut self) -> bool {
         let opened = self.greet() && self.request();
         if opened {
@@ -193,13 +192,13 @@ impl Line {
         }
     }
 
-    /// The next message of the client. None once its stream or its connection is over.
+    /// Reads the next message, or `None` once the stream or connection closes.
     pub fn next(&mut self) -> Option<ClientMessage> {
         loop {
-            if self.held.len() >= 5 {
-                let length = u32::from_be_bytes(self.held[1..5].try_into().unwrap()) as usize;
-                if self.held.len() >= 5 + length {
-                    let frame: Vec<u8> = self.held.drain(..5 + length).skip(5).collect();
+            if self.buffer.len() >= 5 {
+                let length = u32::from_be_bytes(self.buffer[1..5].try_into().unwrap()) as usize;
+                if self.buffer.len() >= 5 + length {
+                    let frame: Vec<u8> = self.buffer.drain(..5 + length).skip(5).collect();
                     let received = decode_client(&Frame::copy_from(&frame)).unwrap();
                     let mut seen = self.seen.lock().unwrap();
                     seen.push((self.number, received.clone()));
@@ -208,9 +207,9 @@ impl Line {
             }
             match self.frame()? {
                 (DATA, flags, payload) => {
-                    // Ending the stream would revert what its session holds.
+                    // Half-closing would revert the session's transaction.
                     assert_eq!(flags & END_STREAM, 0, "the client ended its stream");
-                    self.held.extend(payload);
+                    self.buffer.extend(payload);
                 }
                 (SETTINGS, 0, _) => self.send(&frame(SETTINGS, ACK, 0, &[])),
                 (PING, 0, payload) => self.send(&frame(PING, ACK, 0, &payload)),
@@ -226,7 +225,7 @@ impl Line {
         self.data(&message(&frame));
     }
 
-    /// Answers a request well, if there is an answer to it.
+    /// Sends the normal reply to a request, if it has one.
     pub fn answer(&mut self, received: &ClientMessage) {
         let body = match &received.request {
             ClientRequest::CommandRequest(command) => {
@@ -244,46 +243,46 @@ impl Line {
         }
     }
 
-    /// Behaves well until the client goes.
+    /// Serves requests until the client disconnects.
     pub fn serve(&mut self) {
         while let Some(received) = self.next() {
             self.answer(&received);
         }
     }
 
-    /// Takes whatever comes until the client goes, which it must.
+    /// Discards input until the client disconnects.
     pub fn drain(&mut self) {
         let mut bytes = vec![0; 65536];
         while self.socket.read(&mut bytes).unwrap_or_else(|error| {
-            gone(&error);
+            assert_disconnected(&error);
             0
         }) > 0
         {}
     }
 
-    /// Says nothing more, and waits for the client to go.
+    /// Closes the write side and waits for the client to disconnect.
     pub fn half_close(&mut self) {
         let _ = self.socket.shutdown(Shutdown::Write);
         self.drain();
     }
 
-    /// Waits, without reading, for as long as `until` does not hold.
-    pub fn stand_still(&mut self, until: &AtomicBool) {
+    /// Stops reading until the flag is set.
+    pub fn stall(&mut self, until: &AtomicBool) {
         let started = Instant::now();
         while !until.load(Ordering::SeqCst) {
-            assert!(started.elapsed() < PATIENCE, "nothing came of it");
+            assert!(started.elapsed() < TIMEOUT, "timed out while stalling");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 }
 
-/// Fails when a client neither spoke nor went for so long.
-fn gone(error: &std::io::Error) {
+/// Panics if the error is a timeout rather than a disconnect.
+fn assert_disconnected(error: &std::io::Error) {
     let late = matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
-    assert!(!late, "the client is still there");
+    assert!(!late, "the client did not disconnect");
 }
 
-/// A server whose nth connection runs a script.
+/// A server that runs a script for each connection.
 pub struct Peer {
     pub origin: Origin,
     seen: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
@@ -293,7 +292,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub fn start(script: impl Fn(&mut Line) + Send + Sync + 'static) -> Self {
+    pub fn start(script: impl Fn(&mut Conn) + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -319,13 +318,13 @@ impl Peer {
         }
     }
 
-    /// Runs a script on the first connection, and behaves well on all that follow.
-    pub fn once(script: impl Fn(&mut Line) + Send + Sync + 'static) -> Self {
-        Self::start(move |line| {
-            if line.number == 0 {
-                script(line);
-            } else if line.open() {
-                line.serve();
+    /// Runs a script on the first connection and serves later ones normally.
+    pub fn once(script: impl Fn(&mut Conn) + Send + Sync + 'static) -> Self {
+        Self::start(move |conn| {
+            if conn.number == 0 {
+                script(conn);
+            } else if conn.open() {
+                conn.serve();
             }
         })
     }
@@ -334,7 +333,7 @@ impl Peer {
         self.connections.load(Ordering::SeqCst)
     }
 
-    /// The references of the commands that it got, each with the number of its connection.
+    /// Returns the connection index and reference of each command received.
     pub fn commands(&self) -> Vec<(usize, String)> {
         let seen = self.seen.lock().unwrap();
         let commands = seen.iter().filter_map(|(number, message)| {
@@ -348,7 +347,7 @@ impl Peer {
 }
 
 impl Drop for Peer {
-    /// Waits until every script is over, and fails when one did. Sessions with it must be dropped before.
+    /// Joins the scripts and propagates their panics. Drop all sessions first.
     fn drop(&mut self) {
         self.over.store(true, Ordering::SeqCst);
         let address = SocketAddr::from(([127, 0, 0, 1], self.origin.port));
@@ -365,7 +364,7 @@ fn listen(
     seen: &Arc<Mutex<Vec<(usize, ClientMessage)>>>,
     connections: &AtomicUsize,
     over: &AtomicBool,
-    script: Arc<impl Fn(&mut Line) + Send + Sync + 'static>,
+    script: Arc<impl Fn(&mut Conn) + Send + Sync + 'static>,
 ) {
     let mut scripts = Vec::new();
     loop {
@@ -374,17 +373,17 @@ fn listen(
             break;
         }
         socket.set_nodelay(true).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        socket.set_write_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        socket.set_write_timeout(Some(TIMEOUT)).unwrap();
         let number = connections.fetch_add(1, Ordering::SeqCst);
-        let mut line = Line {
+        let mut conn = Conn {
             number,
             socket,
-            held: Vec::new(),
+            buffer: Vec::new(),
             seen: seen.clone(),
         };
         let script = script.clone();
-        scripts.push(std::thread::spawn(move || script(&mut line)));
+        scripts.push(std::thread::spawn(move || script(&mut conn)));
     }
     for script in scripts {
         script.join().expect("a script failed");

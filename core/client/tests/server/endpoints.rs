@@ -1,4 +1,4 @@
-//! The server's producers and consumers: what is submitted is delivered, as it is.
+//! Test endpoints that deliver submitted batches unchanged.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -6,14 +6,14 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use nervix_wire::types::*;
 
-/// Rows of every batch that tests submit.
+/// The row count of every test batch.
 pub const ROWS: u32 = 2;
 
 thread_local! {
-    static HELD: RefCell<VecDeque<Bytes>> = const { RefCell::new(VecDeque::new()) };
+    static QUEUE: RefCell<VecDeque<Bytes>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// The reply to a request about endpoints. A read waits for ever when nothing was submitted.
+/// Returns the reply to an endpoint request. A read gets none if the queue is empty.
 pub fn answer(request: &ClientRequest) -> Option<ReplyBody> {
     let message = String::new();
     Some(match request {
@@ -68,14 +68,14 @@ pub fn answer(request: &ClientRequest) -> Option<ReplyBody> {
             })
         }
         ClientRequest::SubmitBatchRequest(submitted) => {
-            HELD.with(|held| held.borrow_mut().push_back(submitted.batch.clone()));
+            QUEUE.with(|queue| queue.borrow_mut().push_back(submitted.batch.clone()));
             ReplyBody::SubmissionOutcome(SubmissionOutcome {
                 disposition: SubmissionDisposition::SubmissionCompleted,
                 message,
             })
         }
         ClientRequest::ReadEmitterBatchRequest(_) => {
-            let batch = HELD.with(|held| held.borrow_mut().pop_front())?;
+            let batch = QUEUE.with(|queue| queue.borrow_mut().pop_front())?;
             ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
                 disposition: ReadEmitterDisposition::EmitterBatchReceived(EmitterBatchReceived {
                     identity: [1; 16],

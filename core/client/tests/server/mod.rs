@@ -1,4 +1,4 @@
-//! A server for tests: one thread that speaks HTTP/2 and does to exchanges what a test asks for.
+//! A single-threaded HTTP/2 test server with configurable behaviour.
 
 pub mod endpoints;
 
@@ -23,46 +23,46 @@ use tokio::net::TcpListener;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::TlsAcceptor;
 
-/// What the server does to one exchange.
+/// How the server handles one exchange.
 #[derive(Clone)]
-pub enum Act {
-    /// Says that it leads, and answers commands. Some queries ask for something else, see `answer`.
+pub enum Behaviour {
+    /// Acts as the leader and replies to commands. See `answer` for special queries.
     Lead,
-    /// Answers with a status alone.
+    /// Responds with only a gRPC status.
     Refuse(&'static str, &'static str),
-    /// Answers with an HTTP status alone.
+    /// Responds with only an HTTP status.
     Http(u16),
-    /// Answers with these bytes as the stream's data.
+    /// Responds with these bytes as the body.
     Raw(Vec<u8>),
     /// Never answers.
     Silent,
 }
 
-/// What the server saw.
+/// An event observed by the server.
 #[derive(Debug)]
-pub enum Seen {
+pub enum ServerEvent {
     Opened(Request<()>),
     Message(ClientMessage),
     Reset(Reason),
-    /// The client ended its half of the stream, which it must never do.
+    /// The client half-closed the stream, which it must never do.
     HalfClosed,
-    /// The connection went away without a word.
+    /// The connection closed without a reset.
     Lost,
 }
 
 pub struct Server {
     pub origin: Origin,
-    seen: Receiver<Seen>,
+    seen: Receiver<ServerEvent>,
 }
 
 impl Server {
-    /// Serves until the test's process ends; `acts` says what the nth exchange gets, and its last act is for all that follow.
-    pub fn start(acts: Vec<Act>) -> Self {
-        Self::start_with(acts, None)
+    /// Serves until the process exits, with one behaviour per exchange. The last one repeats.
+    pub fn start(behaviours: Vec<Behaviour>) -> Self {
+        Self::start_with(behaviours, None)
     }
 
-    /// As `start`, over TLS when there is a configuration for it.
-    pub fn start_with(acts: Vec<Act>, tls: Option<Arc<ServerConfig>>) -> Self {
+    /// Like `start`, with optional TLS.
+    pub fn start_with(behaviours: Vec<Behaviour>, tls: Option<Arc<ServerConfig>>) -> Self {
         let secure = tls.is_some();
         let (sender, seen) = channel();
         let (port, bound) = channel();
@@ -76,21 +76,21 @@ impl Server {
                     .await
                     .unwrap();
                 port.send(listener.local_addr().unwrap().port()).unwrap();
-                let acts = Arc::new(acts);
+                let behaviours = Arc::new(behaviours);
                 let mut count = 0_usize;
                 loop {
                     let (socket, _) = listener.accept().await.unwrap();
                     socket.set_nodelay(true).unwrap();
-                    let act = acts.get(count).or(acts.last()).unwrap().clone();
+                    let behaviour = behaviours.get(count).or(behaviours.last()).unwrap().clone();
                     count += 1;
                     let seen = sender.clone();
                     let tls = tls.clone().map(TlsAcceptor::from);
                     tokio::spawn(async move {
                         match tls {
-                            None => serve(socket, act, seen).await,
+                            None => serve(socket, behaviour, seen).await,
                             Some(tls) => {
                                 if let Ok(socket) = tls.accept(socket).await {
-                                    serve(socket, act, seen).await;
+                                    serve(socket, behaviour, seen).await;
                                 }
                             }
                         }
@@ -109,23 +109,23 @@ impl Server {
         }
     }
 
-    /// The next thing it sees.
-    pub fn next(&self) -> Seen {
+    /// Waits for the next event.
+    pub fn next(&self) -> ServerEvent {
         self.seen
             .recv_timeout(Duration::from_secs(20))
-            .expect("the server saw nothing more")
+            .expect("timed out waiting for a server event")
     }
 
     pub fn opened(&self) -> Request<()> {
         match self.next() {
-            Seen::Opened(request) => request,
+            ServerEvent::Opened(request) => request,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn command(&self) -> nervix_wire::types::CommandRequest {
         match self.next() {
-            Seen::Message(ClientMessage {
+            ServerEvent::Message(ClientMessage {
                 request: ClientRequest::CommandRequest(command),
                 ..
             }) => command,
@@ -133,8 +133,8 @@ impl Server {
         }
     }
 
-    /// What it saw and nobody has read yet.
-    pub fn rest(&self) -> Vec<Seen> {
+    /// Drains the unread events.
+    pub fn rest(&self) -> Vec<ServerEvent> {
         self.seen.try_iter().collect()
     }
 }
@@ -160,86 +160,94 @@ fn trailers(code: &str, message: &str) -> HeaderMap {
     trailers
 }
 
-async fn serve(socket: impl AsyncRead + AsyncWrite + Unpin, act: Act, seen: Sender<Seen>) {
+async fn serve(
+    socket: impl AsyncRead + AsyncWrite + Unpin,
+    behaviour: Behaviour,
+    seen: Sender<ServerEvent>,
+) {
     let Ok(mut connection) = h2::server::handshake(socket).await else {
         return;
     };
     while let Some(Ok((request, respond))) = connection.accept().await {
-        tokio::spawn(exchange(act.clone(), request, respond, seen.clone()));
+        tokio::spawn(exchange(behaviour.clone(), request, respond, seen.clone()));
     }
 }
 
 async fn exchange(
-    act: Act,
+    behaviour: Behaviour,
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
-    seen: Sender<Seen>,
+    seen: Sender<ServerEvent>,
 ) {
     let (parts, body) = request.into_parts();
-    let _ = seen.send(Seen::Opened(Request::from_parts(parts, ())));
+    let _ = seen.send(ServerEvent::Opened(Request::from_parts(parts, ())));
     let mut sending = None;
-    match &act {
-        Act::Lead => {
+    match &behaviour {
+        Behaviour::Lead => {
             let mut stream = respond.send_response(grpc(), false).unwrap();
             stream.send_data(leads(), false).unwrap();
             sending = Some(stream);
         }
-        Act::Refuse(code, text) => {
+        Behaviour::Refuse(code, text) => {
             let mut response = grpc();
             response.headers_mut().extend(trailers(code, text));
             respond.send_response(response, true).unwrap();
         }
-        Act::Http(status) => {
+        Behaviour::Http(status) => {
             respond
                 .send_response(Response::builder().status(*status).body(()).unwrap(), true)
                 .unwrap();
         }
-        Act::Raw(bytes) => {
+        Behaviour::Raw(bytes) => {
             let mut stream = respond.send_response(grpc(), false).unwrap();
             stream.send_data(Bytes::from(bytes.clone()), false).unwrap();
             sending = Some(stream);
         }
-        Act::Silent => {}
+        Behaviour::Silent => {}
     }
     read(body, sending, seen).await;
     drop(respond);
 }
 
-async fn read(mut body: RecvStream, mut sending: Option<SendStream<Bytes>>, seen: Sender<Seen>) {
-    let mut held = Vec::new();
+async fn read(
+    mut body: RecvStream,
+    mut sending: Option<SendStream<Bytes>>,
+    seen: Sender<ServerEvent>,
+) {
+    let mut buffer = Vec::new();
     loop {
         match body.data().await {
             Some(Ok(bytes)) => {
                 let _ = body.flow_control().release_capacity(bytes.len());
-                held.extend_from_slice(&bytes);
+                buffer.extend_from_slice(&bytes);
             }
             Some(Err(error)) => {
                 let _ = seen.send(match error.reason() {
-                    Some(reason) if error.is_reset() => Seen::Reset(reason),
-                    _ => Seen::Lost,
+                    Some(reason) if error.is_reset() => ServerEvent::Reset(reason),
+                    _ => ServerEvent::Lost,
                 });
                 return;
             }
             None => {
-                let _ = seen.send(Seen::HalfClosed);
+                let _ = seen.send(ServerEvent::HalfClosed);
                 return;
             }
         }
-        while held.len() >= 5 {
-            assert_eq!(held[0], 0);
-            let len = u32::from_be_bytes(held[1..5].try_into().unwrap()) as usize;
-            if held.len() < 5 + len {
+        while buffer.len() >= 5 {
+            assert_eq!(buffer[0], 0);
+            let len = u32::from_be_bytes(buffer[1..5].try_into().unwrap()) as usize;
+            if buffer.len() < 5 + len {
                 break;
             }
-            let frame: Vec<u8> = held.drain(..5 + len).skip(5).collect();
+            let frame: Vec<u8> = buffer.drain(..5 + len).skip(5).collect();
             let received = decode_client(&Frame::copy_from(&frame)).unwrap();
-            let _ = seen.send(Seen::Message(received.clone()));
+            let _ = seen.send(ServerEvent::Message(received.clone()));
             if let (Some(stream), Some(body)) = (&mut sending, endpoints::answer(&received.request))
             {
                 let request_id = received.request_id;
                 let body = ServerBody::Reply(Reply { request_id, body });
                 let frame = encode_server(&ServerMessage { body }).unwrap();
-                // The client may have gone meanwhile.
+                // The client may have disconnected.
                 let _ = stream.send_data(message(&frame), false);
             }
             if let ClientRequest::CommandRequest(command) = received.request {
@@ -271,7 +279,7 @@ fn answer(request_id: u64, query: &str, reference: &str, sending: &mut Option<Se
                 request_id,
                 body: completed(reference, "x".repeat(query.len())),
             });
-            // In pieces of every size, so that frames end anywhere in what arrives together.
+            // Vary the chunk size to exercise reassembly.
             let mut bytes = message(&encode_server(&ServerMessage { body }).unwrap());
             let mut size = 1;
             while !bytes.is_empty() {
@@ -284,7 +292,7 @@ fn answer(request_id: u64, query: &str, reference: &str, sending: &mut Option<Se
     }
 }
 
-/// The reply to a command that was carried out.
+/// Builds a successful command reply.
 pub fn completed(reference: &str, message: String) -> ReplyBody {
     ReplyBody::CommandOutcome(CommandOutcome::plain(
         reference,
@@ -295,7 +303,7 @@ pub fn completed(reference: &str, message: String) -> ReplyBody {
     ))
 }
 
-/// What a server says first: that it leads.
+/// Encodes the initial leadership announcement.
 pub fn leads() -> Bytes {
     let leadership = Leadership::LeaderIsServingNode(LeaderIsServingNode {
         node: "one".to_owned(),

@@ -1,6 +1,5 @@
-//! Archives of uploads, backups and restores (U-1 to U-5, A-1 to A-8, RP-1 to RP-5).
-//!
-//! Owns which step of an archive's way comes next, and what its end means for the command. Files and bytes are the runner's.
+//! Archive transfers for uploads, backups and restores (U-1 to U-5, A-1 to A-8, RP-1 to RP-5). This
+//! module sequences the steps; the runner performs the I/O.
 
 use std::sync::Arc;
 
@@ -13,26 +12,26 @@ use nervix_wire::Violation;
 
 use super::{describe, Engine, INTERNAL, OUT_OF_RANGE, UNAUTHENTICATED};
 use crate::api::{
-    brief, ArchiveEnd, ArchiveStep, Cause, ConnId, Disposition, Error, ErrorKind, ExecutionId,
-    Local, Now, Outcome, Output,
+    truncate_message, ArchiveEnd, ArchiveStep, Cause, ConnId, Disposition, Error, ErrorKind,
+    ExecutionId, Local, Now, Outcome, Output,
 };
 use crate::execution::outcome;
 use crate::origin::Origin;
 use crate::statement::{backup_file, Route, TransactionEffect};
 
-/// The identity of the only request on the call of an upload or a restore.
+/// The request id of an upload or restore, whose RPC carries a single request.
 pub const ARCHIVE_REQUEST: u64 = 1;
 
 impl Engine {
-    /// What this machine has to do before anything of the command is sent.
-    pub(super) fn to_prepare(
+    /// Returns the local work required before the command can be sent.
+    pub(super) fn local_preparation(
         &self,
         execution: ExecutionId,
         route: &Route,
         query: &str,
     ) -> Option<Local> {
-        let held = self.executions.get(&execution)?;
-        if held
+        let entry = self.executions.get(&execution)?;
+        if entry
             .archive
             .as_ref()
             .is_some_and(|archive| archive.prepared)
@@ -40,7 +39,7 @@ impl Engine {
             return None;
         }
         match route {
-            Route::Upload { directory, .. } if held.domain.is_some() => {
+            Route::Upload { directory, .. } if entry.domain.is_some() => {
                 Some(Local::Directory(directory.clone()))
             }
             Route::Restore { file, .. } => Some(Local::Archive(file.clone())),
@@ -56,8 +55,8 @@ impl Engine {
         let dialect = exchange
             .map(|exchange| exchange.dialect)
             .unwrap_or_default();
-        if let Some(held) = self.executions.get_mut(&execution) {
-            held.archive.get_or_insert_default().step = Some(conn);
+        if let Some(entry) = self.executions.get_mut(&execution) {
+            entry.archive.get_or_insert_default().step = Some(conn);
             self.outputs.push_back(Output::Archive {
                 conn,
                 execution,
@@ -67,7 +66,7 @@ impl Engine {
         }
     }
 
-    /// Begins a step that calls the server of the session, once there is one.
+    /// Starts a transfer with the current server. Does nothing while connecting.
     pub(super) fn begin_call(
         &mut self,
         execution: ExecutionId,
@@ -80,35 +79,40 @@ impl Engine {
         }
     }
 
-    /// Whether a step on the way of the command's archive is under way.
-    pub(super) fn moves_archive(&self, execution: ExecutionId) -> bool {
-        let held = self.executions.get(&execution);
-        held.and_then(|held| held.archive.as_ref())
+    pub(super) fn has_archive_step(&self, execution: ExecutionId) -> bool {
+        let entry = self.executions.get(&execution);
+        entry
+            .and_then(|entry| entry.archive.as_ref())
             .is_some_and(|archive| archive.step.is_some())
     }
 
-    /// The outcome of a backup whose archive is not here yet.
-    pub(super) fn backup_of(&self, execution: ExecutionId) -> Option<&Outcome> {
-        let held = self.executions.get(&execution)?;
-        held.archive.as_ref()?.backup.as_ref()
+    /// Returns the outcome of a completed backup whose archive has yet to be downloaded.
+    pub(super) fn pending_backup(&self, execution: ExecutionId) -> Option<&Outcome> {
+        let entry = self.executions.get(&execution)?;
+        entry.archive.as_ref()?.backup.as_ref()
     }
 
     pub(super) fn is_backup(&self, execution: ExecutionId) -> bool {
-        let held = self.executions.get(&execution);
-        held.is_some_and(|held| held.route == Some(Route::Command(TransactionEffect::Backup)))
+        let entry = self.executions.get(&execution);
+        entry.is_some_and(|entry| entry.route == Some(Route::Command(TransactionEffect::Backup)))
     }
 
-    /// The command of a backup completed: its archive is next (A-1).
-    pub(super) fn backed_up(&mut self, now: Now, execution: ExecutionId, outcome: Outcome) {
-        if let Some(held) = self.executions.get_mut(&execution) {
-            held.archive.get_or_insert_default().backup = Some(outcome);
+    /// Holds back a completed backup's outcome until its archive is downloaded (A-1).
+    pub(super) fn on_backup_completed(
+        &mut self,
+        now: Now,
+        execution: ExecutionId,
+        outcome: Outcome,
+    ) {
+        if let Some(entry) = self.executions.get_mut(&execution) {
+            entry.archive.get_or_insert_default().backup = Some(outcome);
         }
-        self.allow(now, execution, self.config.retry_timeout);
+        self.extend_deadline(now, execution, self.config.retry_timeout);
     }
 
     /// Fetches the archive of a backup that completed; false for any other command.
     pub(super) fn download(&mut self, execution: ExecutionId) -> bool {
-        if self.backup_of(execution).is_none() {
+        if self.pending_backup(execution).is_none() {
             return false;
         }
         if let Some(step) = self.download_from(execution) {
@@ -118,7 +122,7 @@ impl Engine {
     }
 
     fn download_from(&self, execution: ExecutionId) -> Option<impl FnOnce(Origin) -> ArchiveStep> {
-        let summary = self.backup_of(execution)?.backup.clone()?;
+        let summary = self.pending_backup(execution)?.backup.clone()?;
         let reference = Arc::clone(&self.executions.get(&execution)?.reference);
         Some(|origin| ArchiveStep::Download {
             origin,
@@ -127,38 +131,40 @@ impl Engine {
         })
     }
 
-    /// Another server keeps the archive of a backup. It is asked itself, and the session stays where it is (A-5).
-    fn archive_held(&mut self, now: Now, execution: ExecutionId, holder: &LeaderEndpoints) {
+    /// Downloads from the server that holds the archive, without moving the session (A-5).
+    fn download_from_holder(&mut self, now: Now, execution: ExecutionId, holder: &LeaderEndpoints) {
         let origin = holder.grpc_uri.as_deref();
-        let origin = origin.and_then(|uri| self.reach.follow(uri).ok());
+        let origin = origin.and_then(|uri| self.servers.follow(uri).ok());
         match (origin, self.download_from(execution)) {
             (Some(origin), Some(step)) => self.begin_step(execution, step(origin)),
             _ => {
-                if let Some(held) = self.executions.get_mut(&execution) {
+                if let Some(entry) = self.executions.get_mut(&execution) {
                     let text = "the server that keeps the archive has no address".to_owned();
-                    held.cause = Some((ErrorKind::Transport, text));
+                    entry.cause = Some((ErrorKind::Transport, text));
                 }
                 self.back_off(now, execution);
             }
         }
     }
 
-    pub(super) fn archived(&mut self, now: Now, conn: ConnId, end: ArchiveEnd) {
-        let found = self.executions.iter_mut().find_map(|(id, held)| {
-            let archive = held.archive.as_mut()?;
+    pub(super) fn on_archive_end(&mut self, now: Now, conn: ConnId, end: ArchiveEnd) {
+        let owner = self.executions.iter_mut().find_map(|(id, entry)| {
+            let archive = entry.archive.as_mut()?;
             archive.step.take_if(|step| *step == conn).map(|_| *id)
         });
-        let Some(execution) = found else { return };
+        let Some(execution) = owner else { return };
         match end {
-            ArchiveEnd::CallResult => match self.backup_of(execution).cloned() {
+            ArchiveEnd::Done => match self.pending_backup(execution).cloned() {
                 Some(outcome) => self.settle(execution, outcome),
-                None => self.prepared(now, execution),
+                None => self.on_archive_prepared(now, execution),
             },
-            ArchiveEnd::Failed(why) => self.failed_here(execution, &why),
-            ArchiveEnd::Uploaded(reply) => self.uploaded(now, execution, reply),
-            ArchiveEnd::Restored(reply) => self.restored(now, execution, *reply),
+            ArchiveEnd::Failed(reason) => self.on_local_failure(execution, &reason),
+            ArchiveEnd::Uploaded(reply) => self.on_uploaded(now, execution, reply),
+            ArchiveEnd::Restored(reply) => self.on_restored(now, execution, *reply),
             ArchiveEnd::Refused(refusal) => self.download_refused(now, execution, &refusal),
-            ArchiveEnd::Held(holder) => self.archive_held(now, execution, &holder),
+            ArchiveEnd::StoredElsewhere(holder) => {
+                self.download_from_holder(now, execution, &holder)
+            }
             ArchiveEnd::Redirected(redirect) => self.archive_redirected(now, execution, &redirect),
             ArchiveEnd::Lost {
                 cause,
@@ -168,18 +174,18 @@ impl Engine {
         }
     }
 
-    fn prepared(&mut self, now: Now, execution: ExecutionId) {
-        let Some(held) = self.executions.get_mut(&execution) else {
+    fn on_archive_prepared(&mut self, now: Now, execution: ExecutionId) {
+        let Some(entry) = self.executions.get_mut(&execution) else {
             return;
         };
-        held.archive.get_or_insert_default().prepared = true;
-        // What this machine took is not the server's time.
-        self.allow(now, execution, self.config.archive_timeout);
+        entry.archive.get_or_insert_default().prepared = true;
+        // Local preparation does not count against the timeout.
+        self.extend_deadline(now, execution, self.config.archive_timeout);
     }
 
-    /// Gives the calls of a command this time from now on, if they have less.
-    fn allow(&mut self, now: Now, execution: ExecutionId, time: u64) {
-        let until = now.mono.saturating_add(time);
+    /// Extends the deadlines of the command's calls to at least `timeout` from now.
+    fn extend_deadline(&mut self, now: Now, execution: ExecutionId, timeout: u64) {
+        let until = now.mono.saturating_add(timeout);
         for run in self
             .runs
             .iter_mut()
@@ -189,48 +195,60 @@ impl Engine {
         }
     }
 
-    /// This machine could not do its part.
-    fn failed_here(&mut self, execution: ExecutionId, why: &str) {
-        let Some(held) = self.executions.get(&execution) else {
+    fn on_local_failure(&mut self, execution: ExecutionId, reason: &str) {
+        let Some(entry) = self.executions.get(&execution) else {
             return;
         };
-        let error = if held.doubtful {
-            self.unknown_error(execution, ErrorKind::Uncertain, why)
+        let error = if entry.in_doubt {
+            self.unknown_error(execution, ErrorKind::Uncertain, reason)
         } else {
-            let message = match self.backup_of(execution) {
+            let message = match self.pending_backup(execution) {
                 Some(_) => {
-                    format!("the backup completed, but its archive cannot be kept: {why}; {FETCH}")
+                    format!(
+                        "the backup completed, but its archive cannot be saved: {reason}; \
+                         {FETCH_HINT}"
+                    )
                 }
-                None => format!("{why}; nothing of the command took effect"),
+                None => format!("{reason}; the command had no effect"),
             };
-            Error::new(ErrorKind::InvalidArgument, message).of_command(&held.reference)
+            Error::new(ErrorKind::InvalidArgument, message).with_reference(&entry.reference)
         };
-        self.fail_runs_of(execution, &error);
+        self.fail_runs(execution, &error);
     }
 
     /// Acts on the reply to an upload (U-3, U-4).
-    fn uploaded(&mut self, now: Now, execution: ExecutionId, reply: UploadReply) {
-        let Some(held) = self.executions.get(&execution) else {
+    fn on_uploaded(&mut self, now: Now, execution: ExecutionId, reply: UploadReply) {
+        let Some(entry) = self.executions.get(&execution) else {
             return;
         };
-        let (asked, doubtful) = (reply.request_id, held.doubtful);
-        let made = |disposition, uploaded, origin| Outcome {
-            reference: Some(held.reference.to_string()),
+        let (request_id, in_doubt) = (reply.request_id, entry.in_doubt);
+        let build_outcome = |disposition, uploaded, origin| Outcome {
+            reference: Some(entry.reference.to_string()),
             diagnostics: reply.diagnostics.clone(),
             origin,
             uploaded,
             ..outcome(disposition, reply.message.clone())
         };
         match reply.disposition {
-            ref other if !answers(asked, matches!(other, UploadDisposition::UploadFailed(_))) => {
-                self.broke_protocol(now, execution, "U-3", "the reply to another upload");
+            ref other
+                if !matches_request(
+                    request_id,
+                    matches!(other, UploadDisposition::UploadFailed(_)),
+                ) =>
+            {
+                self.on_archive_violation(now, execution, "U-3", "the reply to another upload");
             }
             UploadDisposition::ResourceInstalled(installed) => {
-                if *installed.upload_identity != *held.reference {
-                    self.broke_protocol(now, execution, "U-3", "the outcome of another upload");
+                if *installed.upload_identity != *entry.reference {
+                    self.on_archive_violation(
+                        now,
+                        execution,
+                        "U-3",
+                        "the outcome of another upload",
+                    );
                     return;
                 }
-                let outcome = made(
+                let outcome = build_outcome(
                     Disposition::Completed,
                     Some(installed.version),
                     Some(installed.origin),
@@ -238,26 +256,26 @@ impl Engine {
                 self.settle(execution, outcome);
             }
             UploadDisposition::UploadFailed(failed) => {
-                // Such a refusal says nothing about an attempt before it.
-                if doubtful && failed.failure != UploadFailure::InstallationFailed {
-                    let why = format!("the server refused another attempt: {}", reply.message);
-                    let error = self.unknown_error(execution, ErrorKind::Uncertain, &why);
-                    self.fail_runs_of(execution, &error);
+                // An earlier attempt may still have succeeded.
+                if in_doubt && failed.failure != UploadFailure::InstallationFailed {
+                    let reason = format!("the server refused another attempt: {}", reply.message);
+                    let error = self.unknown_error(execution, ErrorKind::Uncertain, &reason);
+                    self.fail_runs(execution, &error);
                     return;
                 }
                 let outcome = Outcome {
                     upload_failure: Some(failed.failure),
-                    ..made(Disposition::Failed, None, None)
+                    ..build_outcome(Disposition::Failed, None, None)
                 };
                 if failed.failure != UploadFailure::InstallationFailed {
                     self.settle(execution, outcome);
                     return;
                 }
-                // It may be that its completion could not be confirmed. The same upload may be asked about again.
-                if let Some(held) = self.executions.get_mut(&execution) {
-                    held.doubtful = true;
+                // The installation may have completed without confirmation, so allow a retry.
+                if let Some(entry) = self.executions.get_mut(&execution) {
+                    entry.in_doubt = true;
                 }
-                self.tell(execution, outcome);
+                self.report_provisional(execution, outcome);
             }
             UploadDisposition::LeaderRedirect(redirect) => {
                 self.archive_redirected(now, execution, &redirect);
@@ -266,44 +284,49 @@ impl Engine {
     }
 
     /// Acts on the reply to a restore (RP-3, RP-4).
-    fn restored(&mut self, now: Now, execution: ExecutionId, reply: RestoreReply) {
-        let Some(held) = self.executions.get(&execution) else {
+    fn on_restored(&mut self, now: Now, execution: ExecutionId, reply: RestoreReply) {
+        let Some(entry) = self.executions.get(&execution) else {
             return;
         };
         let refused = matches!(
             reply.disposition,
             RestoreDisposition::RestoreUploadFailed(_)
         );
-        if !answers(reply.request_id, refused) {
-            self.broke_protocol(now, execution, "RP-3", "the reply to another restore");
+        if !matches_request(reply.request_id, refused) {
+            self.on_archive_violation(now, execution, "RP-3", "the reply to another restore");
             return;
         }
         match reply.disposition {
             RestoreDisposition::CommandOutcome(reply) => {
-                if *reply.execution_reference != *held.reference {
-                    self.broke_protocol(now, execution, "RP-3", "the outcome of another restore");
+                if *reply.execution_reference != *entry.reference {
+                    self.on_archive_violation(
+                        now,
+                        execution,
+                        "RP-3",
+                        "the outcome of another restore",
+                    );
                     return;
                 }
                 let conn = self.current.unwrap_or(ConnId(0));
-                self.disposed(now, conn, execution, reply);
+                self.on_disposition(now, conn, execution, reply);
             }
             RestoreDisposition::RestoreUploadFailed(failed) => {
-                let later = match failed.failure {
+                let hint = match failed.failure {
                     RestoreUploadFailure::QuotaExceeded | RestoreUploadFailure::StagingFailed => {
                         "; nothing changed, and the same statement may succeed later"
                     }
                     _ => "; nothing changed",
                 };
-                let why = format!("{}{later}", brief(failed.message));
-                if held.doubtful {
-                    let why = format!("the server refused another attempt: {why}");
-                    let error = self.unknown_error(execution, ErrorKind::Uncertain, &why);
-                    self.fail_runs_of(execution, &error);
+                let reason = format!("{}{hint}", truncate_message(failed.message));
+                if entry.in_doubt {
+                    let reason = format!("the server refused another attempt: {reason}");
+                    let error = self.unknown_error(execution, ErrorKind::Uncertain, &reason);
+                    self.fail_runs(execution, &error);
                     return;
                 }
                 let outcome = Outcome {
-                    reference: Some(held.reference.to_string()),
-                    ..outcome(Disposition::Failed, why)
+                    reference: Some(entry.reference.to_string()),
+                    ..outcome(Disposition::Failed, reason)
                 };
                 self.settle(execution, outcome);
             }
@@ -317,55 +340,56 @@ impl Engine {
         execution: ExecutionId,
         refusal: &BackupDownloadFailed,
     ) {
-        let why = match refusal.failure {
+        let reason = match refusal.failure {
             BackupDownloadFailure::InvalidRequest => "the request was not valid",
-            BackupDownloadFailure::NotRetained => "the server does not have it any more",
-            BackupDownloadFailure::Expired => "the server's time for keeping it is over",
-            BackupDownloadFailure::NotOwner => "another user made it",
+            BackupDownloadFailure::NotRetained => "the server no longer has it",
+            BackupDownloadFailure::Expired => "its retention period has expired",
+            BackupDownloadFailure::NotOwner => "it belongs to another user",
             BackupDownloadFailure::ReadFailed => "the server could not read it",
         };
-        let why = format!("{why} ({})", brief(refusal.message.clone()));
-        let Some(held) = self.executions.get_mut(&execution) else {
+        let reason = format!("{reason} ({})", truncate_message(refusal.message.clone()));
+        let Some(entry) = self.executions.get_mut(&execution) else {
             return;
         };
         if refusal.failure == BackupDownloadFailure::ReadFailed {
-            held.cause = Some((ErrorKind::Transport, why));
+            entry.cause = Some((ErrorKind::Transport, reason));
             self.back_off(now, execution);
             return;
         }
         let message = format!(
-            "the backup completed, but its archive cannot be fetched: {why}; make another backup"
+            "the backup completed, but its archive cannot be fetched: {reason}; make another backup"
         );
-        let error = Error::new(ErrorKind::Rejected, message).of_command(&held.reference);
-        self.fail_runs_of(execution, &error);
+        let error = Error::new(ErrorKind::Rejected, message).with_reference(&entry.reference);
+        self.fail_runs(execution, &error);
     }
 
     fn archive_redirected(&mut self, now: Now, execution: ExecutionId, redirect: &LeaderRedirect) {
         let target = redirect.leader.as_ref().map(|leader| self.learn(leader));
-        if let Some(held) = self.executions.get_mut(&execution) {
-            let text = "no leader took the archive".to_owned();
-            held.cause = Some((ErrorKind::Transport, text));
+        if let Some(entry) = self.executions.get_mut(&execution) {
+            let text = "no leader accepted the archive".to_owned();
+            entry.cause = Some((ErrorKind::Transport, text));
         }
         match self.current {
             Some(conn) => {
-                self.redirected(now, conn, execution, target.and_then(Result::ok));
+                self.on_redirected(now, conn, execution, target.and_then(Result::ok));
             }
             None => self.back_off(now, execution),
         }
     }
 
-    fn broke_protocol(
+    fn on_archive_violation(
         &mut self,
         now: Now,
         execution: ExecutionId,
         rule: &'static str,
-        what: &'static str,
+        detail: &'static str,
     ) {
-        let cause = Cause::Violation(Violation::new(rule, what).to_string());
+        let cause = Cause::Violation(Violation::new(rule, detail).to_string());
         self.archive_lost(now, execution, cause, 0, true);
     }
 
-    /// A call ended without an answer: it is made again from the first byte (U-5, A-6, RP-5).
+    /// Handles a transfer that ended without a reply. Retries start from the first byte (U-5, A-6,
+    /// RP-5).
     fn archive_lost(
         &mut self,
         now: Now,
@@ -375,16 +399,16 @@ impl Engine {
         whole: bool,
     ) {
         let text = describe(&cause);
-        let fetching = self.backup_of(execution).is_some();
-        let Some(held) = self.executions.get_mut(&execution) else {
+        let fetching = self.pending_backup(execution).is_some();
+        let Some(entry) = self.executions.get_mut(&execution) else {
             return;
         };
-        held.written |= !matches!(cause, Cause::Unreachable(_));
-        held.doubtful |= whole && !fetching;
-        held.cause = Some((ErrorKind::Transport, text.clone()));
-        let archive = held.archive.get_or_insert_default();
-        // An attempt that came further than those before it earns the command more time.
-        let further = moved > archive.moved;
+        entry.written |= !matches!(cause, Cause::Unreachable(_));
+        entry.in_doubt |= whole && !fetching;
+        entry.cause = Some((ErrorKind::Transport, text.clone()));
+        let archive = entry.archive.get_or_insert_default();
+        // Extend the deadline if this attempt transferred more than any earlier one.
+        let progressed = moved > archive.moved;
         archive.moved = archive.moved.max(moved);
         match cause {
             Cause::Status {
@@ -392,57 +416,56 @@ impl Engine {
                 ..
             } => {
                 let error = self.unknown_error(execution, ErrorKind::Transport, &text);
-                self.fail_runs_of(execution, &error);
+                self.fail_runs(execution, &error);
             }
             Cause::Status {
                 code: UNAUTHENTICATED,
                 ..
             } => self.refused_credentials(&text),
             _ => {
-                if further {
-                    self.allow(now, execution, self.config.retry_timeout);
+                if progressed {
+                    self.extend_deadline(now, execution, self.config.retry_timeout);
                 }
                 self.back_off(now, execution);
             }
         }
     }
 
-    /// The host stopped waiting for a command: unless another call waits for it, its archive stays where it is.
-    pub(super) fn give_up_archive(&mut self, execution: ExecutionId) {
+    /// Aborts the transfer unless another call is waiting for the command.
+    pub(super) fn abort_transfer(&mut self, execution: ExecutionId) {
         if self.runs.iter().any(|run| run.execution == execution) {
             return;
         }
-        let Some(held) = self.executions.get_mut(&execution) else {
+        let Some(entry) = self.executions.get_mut(&execution) else {
             return;
         };
-        let Some(archive) = &mut held.archive else {
+        let Some(archive) = &mut entry.archive else {
             return;
         };
         if let Some(conn) = archive.step.take() {
             if archive.prepared && archive.backup.is_none() {
-                held.written = true;
-                held.doubtful = true;
+                entry.written = true;
+                entry.in_doubt = true;
             }
-            self.outputs.push_back(Output::GiveUp { conn });
+            self.outputs.push_back(Output::AbortArchive { conn });
         }
     }
 
-    /// Nothing is done for the archive of a command any more.
+    /// Aborts any transfer and releases the runner's state for the archive.
     pub(super) fn forget_archive(&mut self, execution: ExecutionId) {
-        let held = self.executions.get_mut(&execution);
-        if let Some(archive) = held.and_then(|held| held.archive.take()) {
+        let entry = self.executions.get_mut(&execution);
+        if let Some(archive) = entry.and_then(|entry| entry.archive.take()) {
             if let Some(conn) = archive.step {
-                self.outputs.push_back(Output::GiveUp { conn });
+                self.outputs.push_back(Output::AbortArchive { conn });
             }
             self.outputs.push_back(Output::Forget { execution });
         }
     }
 }
 
-/// What to do about an archive that is not here yet.
-pub(super) const FETCH: &str = "execute the same execution again to fetch it";
+pub(super) const FETCH_HINT: &str = "execute the same execution again to fetch it";
 
-/// Whether a reply is one to the call's only request; a refusal may be of a stream that was not read so far.
-fn answers(request: Option<u64>, refused: bool) -> bool {
+/// Checks a reply's request id. A refusal may omit it if the server has not read the request yet.
+fn matches_request(request: Option<u64>, refused: bool) -> bool {
     request.map_or(refused, |id| id == ARCHIVE_REQUEST)
 }

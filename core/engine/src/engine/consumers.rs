@@ -1,7 +1,5 @@
-//! Consumers: one parked read each, and settling what it brought (EC-2 to EC-6, B-15, B-16).
-//!
-//! Owns the deliveries of a consumer from its read to their settlement. Where the consumer is attached, and how it comes back, is
-//! decided with every other endpoint; a batch is bytes here.
+//! Consumer reads and settlements (EC-2 to EC-6, B-15, B-16). Each consumer has at most one read in
+//! flight.
 
 use std::sync::Arc;
 
@@ -11,7 +9,9 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::endpoint::{reopen_error, Consumer, Endpoint, Place, Settling, Side, Wire};
+use super::endpoint::{
+    reopen_error, AttachState, AttachmentId, Consumer, Endpoint, Settling, Side,
+};
 use super::{describe_rejection, is_busy, is_too_large, Engine};
 use crate::api::{
     CallId, CallResult, ConnId, Decision, Delivery, EndpointId, Error, ErrorKind, Now, Settlement,
@@ -23,22 +23,26 @@ impl Engine {
     pub(super) fn next_delivery(&mut self, now: Now, call: CallId, id: EndpointId) {
         let error = match self.endpoints.all.get_mut(&id) {
             None => Error::new(ErrorKind::Closed, "the consumer was closed"),
-            Some(endpoint) => match (&mut endpoint.side, endpoint.place) {
-                (_, Place::Closed | Place::Closing { .. }) => {
+            Some(endpoint) => match (&mut endpoint.side, endpoint.attach_state) {
+                (_, AttachState::Closed | AttachState::Closing { .. }) => {
                     Error::new(ErrorKind::Closed, "the consumer was closed")
                 }
                 (Side::Producer(_), _) => {
-                    Error::new(ErrorKind::InvalidArgument, "this is no consumer")
+                    Error::new(ErrorKind::InvalidArgument, "the endpoint is not a consumer")
                 }
-                (Side::Consumer(consumer), place) => match (consumer.interrupted.take(), place) {
-                    (Some(why), _) => Error::new(ErrorKind::Interrupted, why),
-                    (None, Place::Over(reason, refusal)) => reopen_error(reason, refusal),
-                    (None, _) => {
-                        consumer.waiting.push_back(call);
-                        self.hurry(now);
-                        return;
+                (Side::Consumer(consumer), attach_state) => {
+                    match (consumer.interrupted.take(), attach_state) {
+                        (Some(why), _) => Error::new(ErrorKind::Interrupted, why),
+                        (None, AttachState::ReopenRequired(reason, refusal)) => {
+                            reopen_error(reason, refusal)
+                        }
+                        (None, _) => {
+                            consumer.waiting.push_back(call);
+                            self.expedite_reconnect(now);
+                            return;
+                        }
                     }
-                },
+                }
             },
         };
         self.finish(call, Err(error));
@@ -67,7 +71,7 @@ impl Engine {
         delivery: &Delivery,
         decision: Decision,
     ) {
-        let wire = Wire {
+        let wire = AttachmentId {
             conn: delivery.conn,
             id: delivery.wire,
         };
@@ -95,7 +99,7 @@ impl Engine {
             return Ok(());
         };
         let wire = endpoint.wire().filter(|wire| wire.conn == conn);
-        let attached = matches!(endpoint.place, Place::Attached(_));
+        let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
         let Side::Consumer(consumer) = &mut endpoint.side else {
             return Ok(());
         };
@@ -125,7 +129,7 @@ impl Engine {
                 // Closing revokes it.
                 ReadEmitterDisposition::EmitterBatchReceived(_) => {}
                 ReadEmitterDisposition::EmitterConsumerEnded if attached => {
-                    self.detached(now, id, "the server ended the consumer's attachment", false);
+                    self.on_detached(now, id, "the server ended the consumer's attachment", false);
                 }
                 ReadEmitterDisposition::EmitterConsumerEnded => {}
             },
@@ -136,7 +140,8 @@ impl Engine {
             ReplyBody::RequestRejected(rejected) => {
                 let error = Error::new(ErrorKind::Rejected, describe_rejection(&rejected));
                 if consumer.waiting.is_empty() {
-                    // It was read ahead. Whoever waits next is told, if it is refused again.
+                    // A prefetch has no caller to notify. Retry later; a waiting call then gets the
+                    // error.
                     let wait = consumer.backoff.next(RETRY, &mut self.jitter);
                     consumer.due = now.mono.saturating_add(wait);
                 }
@@ -197,10 +202,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Hands out what was read, or parks one read (EC-2).
+    /// Delivers a buffered batch, or sends a read if one is needed (EC-2).
     pub(super) fn read(&mut self, now: Now, id: EndpointId) {
         let Some(Endpoint {
-            place: Place::Attached(wire),
+            attach_state: AttachState::Attached(wire),
             side: Side::Consumer(consumer),
             ..
         }) = self.endpoints.all.get_mut(&id)
@@ -216,7 +221,7 @@ impl Engine {
                 return self.read(now, id);
             }
         }
-        if !consumer.wants() || consumer.reading || consumer.due > now.mono {
+        if !consumer.needs_delivery() || consumer.reading || consumer.due > now.mono {
             return;
         }
         let request =
@@ -225,21 +230,24 @@ impl Engine {
             .send(now, wire.conn, PendingRequest::Read(id), request)
             .is_ok()
         {
-            if let Some(Side::Consumer(consumer)) =
-                self.endpoints.all.get_mut(&id).map(|one| &mut one.side)
+            if let Some(Side::Consumer(consumer)) = self
+                .endpoints
+                .all
+                .get_mut(&id)
+                .map(|endpoint| &mut endpoint.side)
             {
                 consumer.reading = true;
             }
         }
     }
 
-    /// Settles through the attachment that delivered, and through no other (EC-6).
+    /// Sends due settlements, each only on the attachment that delivered its batch (EC-6).
     pub(super) fn send_settlements(&mut self, now: Now) {
         let ready: Vec<CallId> = self
             .endpoints
             .settles
             .iter()
-            .filter(|(_, one)| !one.flight && one.due <= now.mono)
+            .filter(|(_, settling)| !settling.flight && settling.due <= now.mono)
             .map(|(call, _)| *call)
             .collect();
         for call in ready {
@@ -251,10 +259,11 @@ impl Engine {
                 .endpoints
                 .all
                 .get(&settling.endpoint)
-                .is_some_and(|endpoint| endpoint.place == Place::Attached(wire));
+                .is_some_and(|endpoint| endpoint.attach_state == AttachState::Attached(wire));
             if !attached {
                 self.endpoints.settles.remove(&call);
-                let message = "the attachment that delivered it has ended, so nothing was sent: it comes again under its identity, unless it was settled before";
+                let message = "the attachment that delivered it has ended, so nothing was sent: \
+                               the batch is redelivered unless it was settled before";
                 self.finish(call, Err(Error::new(ErrorKind::Rejected, message)));
                 continue;
             }
@@ -287,11 +296,11 @@ impl Engine {
         }
     }
 
-    /// The host stops waiting for a settlement; true when there was one.
+    /// Stops waiting for a settlement. Returns whether `call` was one.
     pub(super) fn stop_settlement(&mut self, call: CallId, kind: ErrorKind, reason: &str) -> bool {
         if let Some(settling) = self.endpoints.settles.remove(&call) {
             let effect = if settling.flight {
-                "the delivery may have been settled; settling it again tells"
+                "the delivery may have been settled; settle it again to find out"
             } else {
                 "this settlement was not sent"
             };
@@ -301,16 +310,15 @@ impl Engine {
         false
     }
 
-    /// Settlements that waited too long.
     pub(super) fn expire_settlements(&mut self, now: Now) {
-        let late: Vec<CallId> = self
+        let expired: Vec<CallId> = self
             .endpoints
             .settles
             .iter()
-            .filter(|(_, one)| one.deadline <= now.mono)
+            .filter(|(_, settling)| settling.deadline <= now.mono)
             .map(|(call, _)| *call)
             .collect();
-        for call in late {
+        for call in expired {
             if let Some(settling) = self.endpoints.settles.remove(&call) {
                 let error = if settling.flight {
                     Error::new(
@@ -328,15 +336,15 @@ impl Engine {
         }
     }
 
-    /// The session is over, and with it every settlement that was not answered.
+    /// Fails all pending settlements when the session closes.
     pub(super) fn fail_settlements(&mut self, error: &Error) {
         for (call, settling) in std::mem::take(&mut self.endpoints.settles) {
-            let (kind, what) = if settling.flight {
+            let (kind, effect) = if settling.flight {
                 (ErrorKind::Uncertain, "the delivery may be settled")
             } else {
                 (ErrorKind::Rejected, "nothing was sent")
             };
-            let message = format!("{what}: {}", error.message);
+            let message = format!("{effect}: {}", error.message);
             self.finish(call, Err(Error::new(kind, message)));
         }
     }

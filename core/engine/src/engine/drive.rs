@@ -1,6 +1,5 @@
-//! Letting everything go on that can, in the order that the manual requires (D-5), and ending what waited too long (D-4, T-8).
-//!
-//! Owns the order of work after each event. Each step decides for itself whether it can go on.
+//! Runs pending work after each event in the order the manual requires (D-5), and enforces timeouts
+//! (D-4, T-8).
 
 use std::sync::Arc;
 
@@ -13,15 +12,15 @@ use super::Engine;
 use crate::api::{CallId, CallResult, Cause, ConnId, Error, ErrorKind, ExecutionId, Now};
 use crate::exchange::{PendingRequest, Unsent};
 use crate::restoration::RestorationCause;
-use crate::subscriptions::Place;
+use crate::subscriptions::SubscriptionState;
 
 impl Engine {
-    /// Lets everything go on that can.
+    /// Runs all work that is ready.
     pub(super) fn drive(&mut self, now: Now) {
-        self.driven = now;
+        self.driven_at = now;
         self.log.unix_millis = now.unix_millis;
-        if self.over.is_some() {
-            self.fail_what_waits();
+        if self.closed.is_some() {
+            self.fail_pending_calls();
             return;
         }
         self.expire(now);
@@ -34,13 +33,13 @@ impl Engine {
             self.end_abandoned(now);
             self.undo_abandoned_opens(now);
         }
-        self.send_suggests(now);
+        self.send_lookups(now);
         self.drive_endpoints(now);
         self.probe(now);
         self.replace_spent(now);
         self.deliver();
         self.close_retired();
-        self.reach_out(now);
+        self.connect_if_needed(now);
     }
 
     pub(super) fn expire(&mut self, now: Now) {
@@ -51,7 +50,7 @@ impl Engine {
         {
             let seconds = self.connection_timeout() / 1_000_000_000;
             let cause = Cause::Unreachable(format!(
-                "the server did not say who leads within {seconds} s"
+                "the server did not report a leader within {seconds} s"
             ));
             self.attempt_failed(now, cause, true);
         }
@@ -79,33 +78,33 @@ impl Engine {
             self.unanswered_restorations(now, conn);
             let cause =
                 Cause::Lost("the server did not answer within the request timeout".to_owned());
-            self.lose(now, conn, cause, true);
+            self.on_exchange_lost(now, conn, cause, true);
         }
-        let late: Vec<(ExecutionId, CallId)> = self
+        let expired: Vec<(ExecutionId, CallId)> = self
             .runs
             .iter()
-            .filter(|run| run.deadline <= now.mono && !self.moves_archive(run.execution))
+            .filter(|run| run.deadline <= now.mono && !self.has_archive_step(run.execution))
             .map(|run| (run.execution, run.call))
             .collect();
-        for (execution, call) in late {
-            let held = self.executions.get(&execution);
-            // What came in time, or together with the end of the time, is the answer.
-            if let Some(outcome) = held.and_then(|held| held.outcome.clone()) {
+        for (execution, call) in expired {
+            let entry = self.executions.get(&execution);
+            // An available outcome takes precedence over the deadline.
+            if let Some(outcome) = entry.and_then(|entry| entry.outcome.clone()) {
                 self.runs.retain(|run| run.call != call);
                 self.finish(call, Ok(CallResult::Outcome(outcome)));
                 self.forget_if_released(execution);
                 continue;
             }
-            let cause = held.and_then(|held| held.cause.clone());
-            let (kind, text) = if held.is_some_and(|held| held.flight.is_some()) {
+            let cause = entry.and_then(|entry| entry.cause.clone());
+            let (kind, text) = if entry.is_some_and(|entry| entry.flight.is_some()) {
                 (
                     ErrorKind::Connect,
-                    "no answer came within the retry timeout",
+                    "no reply arrived within the retry timeout",
                 )
             } else if self.current.is_some() {
                 (
                     ErrorKind::Transport,
-                    "its turn behind earlier requests of the session did not come within the retry timeout",
+                    "it was still queued behind earlier requests when the retry timeout expired",
                 )
             } else {
                 (
@@ -114,7 +113,7 @@ impl Engine {
                 )
             };
             let (kind, text) = cause.unwrap_or((kind, text.to_owned()));
-            // Its last cause may be one that an execute never ends with by itself.
+            // Map the last cause to an error kind that a timed-out execute may return.
             let kind = match kind {
                 ErrorKind::Connect | ErrorKind::Protocol => kind,
                 _ => ErrorKind::Transport,
@@ -124,24 +123,24 @@ impl Engine {
             self.finish(call, Err(error));
             self.forget_if_released(execution);
         }
-        let late: Vec<CallId> = self
-            .suggests
+        let expired: Vec<CallId> = self
+            .lookups
             .iter()
-            .filter(|(_, suggest)| suggest.deadline <= now.mono)
+            .filter(|(_, lookup)| lookup.deadline <= now.mono)
             .map(|(call, _)| *call)
             .collect();
-        for call in late {
-            if let Some(suggest) = self.suggests.remove(&call) {
-                let cause = suggest.cause;
+        for call in expired {
+            if let Some(lookup) = self.lookups.remove(&call) {
+                let cause = lookup.cause;
                 let (kind, text) = cause.unwrap_or((
                     ErrorKind::Connect,
-                    "no answer came within the retry timeout".to_owned(),
+                    "no reply arrived within the retry timeout".to_owned(),
                 ));
                 self.finish(
                     call,
                     Err(Error::new(kind, format!("no reply arrived: {text}"))),
                 );
-                if let Some(conn) = suggest.flight {
+                if let Some(conn) = lookup.flight {
                     self.cancel_request(now, conn, PendingRequest::Suggest(call));
                 }
             }
@@ -149,17 +148,17 @@ impl Engine {
         self.expire_endpoint_calls(now);
     }
 
-    /// What was to be kept open and got no answer counts as refused, and is asked for again after growing waits (S-7, K-5).
+    /// Treats unanswered restorations as refused, so they are retried with backoff (S-7, K-5).
     pub(super) fn unanswered_restorations(&mut self, now: Now, conn: ConnId) {
         let Some(exchange) = self.exchanges.get(&conn) else {
             return;
         };
-        for asked in exchange.in_flight().collect::<Vec<_>>() {
+        for pending in exchange.in_flight().collect::<Vec<_>>() {
             let (cause, message) = (
                 RestorationCause::Failed,
                 "the server left the request unanswered".to_owned(),
             );
-            match asked {
+            match pending {
                 PendingRequest::Reopen(sub) => {
                     self.subs
                         .reopening_refused(sub, now.mono, &mut self.jitter, cause, message);
@@ -178,7 +177,8 @@ impl Engine {
         }
     }
 
-    /// Opens kept subscriptions again, and deletes those whose reader was too slow, ahead of any command (D-5).
+    /// Restores clocks and subscriptions, and drops overflowed subscriptions, ahead of any command
+    /// (D-5). Returns false if a request could not be sent.
     pub(super) fn restore(&mut self, now: Now) -> bool {
         let Some(conn) = self.current else {
             return false;
@@ -205,18 +205,18 @@ impl Engine {
             self.clocks.attaching(&domain, conn);
         }
         for sub in self.subs.due(now.mono) {
-            let Some(held) = self
+            let Some(entry) = self
                 .subs
                 .get(sub)
-                .filter(|held| !self.is_opening(&held.name))
+                .filter(|entry| !self.is_opening(&entry.name))
             else {
                 continue;
             };
             let request = ClientRequest::SubscribeRequest(SubscribeRequest {
-                domain: held.domain.clone(),
-                statement: held.statement.to_string(),
+                domain: entry.domain.clone(),
+                statement: entry.statement.to_string(),
                 subscription_type: SubscriptionType::Row,
-                expected_schema: Some((*held.schema).clone()),
+                expected_schema: Some((*entry.schema).clone()),
             });
             if self
                 .send(now, conn, PendingRequest::Reopen(sub), request)
@@ -224,19 +224,19 @@ impl Engine {
             {
                 return false;
             }
-            self.subs.move_to(sub, Place::Reopening);
+            self.subs.move_to(sub, SubscriptionState::Reopening);
         }
         for sub in self.subs.to_drop(now.mono) {
-            // Behind the opening of a new one it would delete that.
-            let Some(held) = self
+            // If sent after a subscribe for the same name, this would delete the new subscription.
+            let Some(entry) = self
                 .subs
                 .get(sub)
-                .filter(|held| !self.is_opening(&held.name) && !self.is_deleting(sub))
+                .filter(|entry| !self.is_opening(&entry.name) && !self.is_deleting(sub))
             else {
                 continue;
             };
             let request = ClientRequest::UnsubscribeRequest(UnsubscribeRequest {
-                subscription: held.name.to_string(),
+                subscription: entry.name.to_string(),
             });
             if self
                 .send(now, conn, PendingRequest::Drop(sub), request)
@@ -244,33 +244,33 @@ impl Engine {
             {
                 return false;
             }
-            self.subs.move_to(sub, Place::Dropping);
+            self.subs.move_to(sub, SubscriptionState::Dropping);
         }
         true
     }
 
-    pub(super) fn send_suggests(&mut self, now: Now) {
+    pub(super) fn send_lookups(&mut self, now: Now) {
         let Some(conn) = self.current else { return };
         let ready: Vec<CallId> = self
-            .suggests
+            .lookups
             .iter()
-            .filter(|(_, suggest)| suggest.flight.is_none() && suggest.due <= now.mono)
+            .filter(|(_, lookup)| lookup.flight.is_none() && lookup.due <= now.mono)
             .map(|(call, _)| *call)
             .collect();
         for call in ready {
-            let Some(suggest) = self.suggests.get(&call) else {
+            let Some(lookup) = self.lookups.get(&call) else {
                 continue;
             };
-            let request = suggest.request.clone();
+            let request = lookup.request.clone();
             match self.send(now, conn, PendingRequest::Suggest(call), request) {
                 Ok(()) => {
-                    if let Some(suggest) = self.suggests.get_mut(&call) {
-                        suggest.flight = Some(conn);
+                    if let Some(lookup) = self.lookups.get_mut(&call) {
+                        lookup.flight = Some(conn);
                     }
                 }
                 Err(Unsent::Full) => return,
                 Err(Unsent::Refused(refusal)) => {
-                    self.suggests.remove(&call);
+                    self.lookups.remove(&call);
                     let message = format!("the text cannot be sent: {refusal}");
                     self.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
                 }
@@ -278,21 +278,23 @@ impl Engine {
         }
     }
 
-    /// Whether something waits for what a server sends unasked.
+    /// Returns whether the session expects unsolicited frames.
     pub(super) fn awaits_unsolicited(&self) -> bool {
-        !self.readers.is_empty() || self.subs.any_kept() || self.clocks.any()
+        !self.readers.is_empty() || self.subs.any_restorable() || self.clocks.any()
     }
 
-    /// Whether something is open or waits on this exchange that no request timeout bounds. An endpoint counts while it is attached:
-    /// what is asked of one on a connection that is gone is lost, or not known, where an interrupted one would be restored first.
-    pub(super) fn waits_on(&self, conn: ConnId) -> bool {
+    /// Returns whether the exchange has work that no request timeout covers, and so needs probing.
+    ///
+    /// Idle endpoints count too: a request on a dead connection has an unknown outcome, whereas an
+    /// endpoint known to be interrupted is restored first.
+    pub(super) fn needs_probing(&self, conn: ConnId) -> bool {
         (self.current == Some(conn) && self.awaits_unsolicited())
             || self.endpoints.any_on(conn)
             || self.exchanges.get(&conn).is_some_and(|exchange| {
                 // A batch outlives the attachment that it was sent on.
-                exchange.in_flight().any(|asked| {
+                exchange.in_flight().any(|pending| {
                     matches!(
-                        asked,
+                        pending,
                         PendingRequest::Submit(..) | PendingRequest::Backup(_)
                     )
                 })
@@ -306,15 +308,19 @@ impl Engine {
             .exchanges
             .values()
             .filter(|exchange| {
-                exchange.heard.saturating_add(self.config.request_timeout) <= now.mono
+                exchange
+                    .last_received
+                    .saturating_add(self.config.request_timeout)
+                    <= now.mono
             })
             .filter(|exchange| {
-                self.waits_on(exchange.conn) && exchange.asks(&PendingRequest::Probe).is_none()
+                self.needs_probing(exchange.conn)
+                    && exchange.find_request(&PendingRequest::Probe).is_none()
             })
             .map(|exchange| exchange.conn)
             .collect();
         for conn in silent {
-            // Without room, what is in flight and bounded tells as well.
+            // If the exchange is full, the timeouts of its requests serve as the probe.
             let _ = self.send(
                 now,
                 conn,
@@ -324,24 +330,24 @@ impl Engine {
         }
     }
 
-    /// Ends the exchanges whose identities are used up, so that what waits goes on with another one (C-1).
+    /// Closes exchanges that ran out of request ids, forcing a reconnect (C-1).
     fn replace_spent(&mut self, now: Now) {
         let spent: Vec<ConnId> = self
             .exchanges
             .values()
-            .filter(|exchange| exchange.is_spent())
+            .filter(|exchange| exchange.is_exhausted())
             .map(|exchange| exchange.conn)
             .collect();
         for conn in spent {
-            let cause = Cause::Lost("every request identity of the session was used".to_owned());
-            self.lose(now, conn, cause, true);
+            let cause = Cause::Lost("the session ran out of request identities".to_owned());
+            self.on_exchange_lost(now, conn, cause, true);
         }
     }
 
-    /// Whether a call of the host waits for what only a session can bring.
+    /// Returns whether any pending call needs a connection.
     pub(super) fn any_call_waits(&self) -> bool {
         !self.runs.is_empty()
-            || !self.suggests.is_empty()
+            || !self.lookups.is_empty()
             || !self.readers.is_empty()
             || self.endpoints.any_call_waits()
     }
@@ -353,15 +359,15 @@ impl Engine {
             || self.endpoints.any_interrupted()
     }
 
-    pub(super) fn reach_out(&mut self, now: Now) {
-        if self.current.is_some() || self.attempt.is_some() || self.over.is_some() {
+    pub(super) fn connect_if_needed(&mut self, now: Now) {
+        if self.current.is_some() || self.attempt.is_some() || self.closed.is_some() {
             return;
         }
         if !self.wants_session() || self.reconnect_at > now.mono {
             return;
         }
         if self.candidates.is_empty() {
-            self.candidates = self.reach.candidates();
+            self.candidates = self.servers.candidates();
         }
         if let Some(origin) = self.candidates.pop_front() {
             self.begin_attempt(now, origin);

@@ -1,7 +1,4 @@
-//! Producers and consumers as values: where each is attached, and what it holds.
-//!
-//! Owns no decision about requests. Those are made for every endpoint alike in `endpoints`, and for each side in `producers` and
-//! `consumers`.
+//! Producer and consumer state. Requests are handled in `endpoints`, `producers` and `consumers`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,43 +13,43 @@ use crate::api::{
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::servers::Backoff;
 
-/// Where an endpoint is attached: its exchange, and the identity of its open on it (P-2).
+/// Identifies an attachment by its exchange and the request id of its open (P-2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Wire {
+pub(super) struct AttachmentId {
     pub(super) conn: ConnId,
     pub(super) id: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    Attached(Wire),
-    /// The close was sent, or is about to be, not before this time.
+pub(super) enum AttachState {
+    Attached(AttachmentId),
+    /// The close request was sent, or will be at `due`.
     Closing {
-        wire: Wire,
-        asked: bool,
+        wire: AttachmentId,
+        sent: bool,
         due: u64,
     },
-    /// No exchange holds it; it is opened again on the one that is open or comes next, not before this time.
+    /// Detached; reopened at `due`, or as soon afterwards as there is a connection.
     Interrupted {
         due: u64,
     },
     Restoring(ConnId),
-    Over(ReopenReason, Option<OpenRefusal>),
+    ReopenRequired(ReopenReason, Option<OpenRefusal>),
     Closed,
 }
 
 /// One producer or consumer of the host, across all its attachments.
 #[derive(Debug)]
 pub(super) struct Endpoint {
-    pub(super) asked: OpenRequest,
+    pub(super) request: OpenRequest,
     pub(super) contract: Arc<Contract>,
-    pub(super) place: Place,
-    /// When it was attached last.
+    pub(super) attach_state: AttachState,
+    /// The time of the latest attach.
     pub(super) since: u64,
     pub(super) backoff: Backoff,
-    /// Calls that wait until it is released.
+    /// Pending close calls.
     pub(super) closes: Vec<CallId>,
-    /// The host let go of it.
+    /// The host freed its handle.
     pub(super) freed: bool,
     pub(super) side: Side,
 }
@@ -63,7 +60,7 @@ pub(super) enum Side {
     Consumer(Consumer),
 }
 
-/// An open that its caller waits for.
+/// A pending open call.
 #[derive(Debug)]
 pub(super) struct Opening {
     pub(super) role: Role,
@@ -74,47 +71,46 @@ pub(super) struct Opening {
     pub(super) flight: Option<ConnId>,
 }
 
-/// The endpoints of a session and what is asked of them.
+/// A session's endpoints and their pending calls.
 #[derive(Debug, Default)]
 pub(super) struct Endpoints {
     pub(super) next: u64,
     pub(super) all: BTreeMap<EndpointId, Endpoint>,
     pub(super) opens: BTreeMap<CallId, Opening>,
     pub(super) settles: BTreeMap<CallId, Settling>,
-    /// What was opened for nobody, and is to be let go of, with the time before which it is not asked.
-    pub(super) releases: Vec<(Wire, Role, u64)>,
-    /// How long to wait after a server had no room for that.
+    /// Orphaned attachments to close, each with its earliest send time.
+    pub(super) releases: Vec<(AttachmentId, Role, u64)>,
+    /// Backoff for releases that the server rejected as busy.
     pub(super) release_backoff: Backoff,
 }
 
 impl Endpoints {
-    /// Whether any of them is attached to this exchange.
+    /// Returns whether any endpoint is attached to this exchange.
     pub(super) fn any_on(&self, conn: ConnId) -> bool {
         self.all
             .values()
             .any(|endpoint| endpoint.wire().is_some_and(|wire| wire.conn == conn))
     }
 
-    /// Whether a call waits for an endpoint to be opened, or opened again.
+    /// Returns whether a call is waiting for an endpoint to be opened or restored.
     pub(super) fn any_call_waits(&self) -> bool {
         !self.opens.is_empty() || self.all.values().any(Endpoint::is_waited_for)
     }
 
-    /// Whether an endpoint is to be opened again, for a call or for none.
     pub(super) fn any_interrupted(&self) -> bool {
         self.all
             .values()
-            .any(|endpoint| matches!(endpoint.place, Place::Interrupted { .. }))
+            .any(|endpoint| matches!(endpoint.attach_state, AttachState::Interrupted { .. }))
     }
 
-    pub(super) fn find(&self, wire: Wire) -> Option<EndpointId> {
+    pub(super) fn find(&self, wire: AttachmentId) -> Option<EndpointId> {
         self.all
             .iter()
             .find(|(_, endpoint)| endpoint.wire() == Some(wire))
             .map(|(id, _)| *id)
     }
 
-    /// The next time at which something here is to be done on an exchange that is open.
+    /// Returns the earliest retry time. Restorations count only if an exchange is `open`.
     pub(super) fn next_due(&self, open: bool) -> Option<u64> {
         let mut due: Vec<u64> = Vec::new();
         due.extend(
@@ -126,23 +122,23 @@ impl Endpoints {
         due.extend(
             self.settles
                 .values()
-                .filter(|one| !one.flight && one.due > 0)
-                .map(|one| one.due),
+                .filter(|entry| !entry.flight && entry.due > 0)
+                .map(|entry| entry.due),
         );
         due.extend(self.releases.iter().map(|(_, _, at)| *at));
         for endpoint in self.all.values() {
-            if let (Place::Interrupted { due: at }, true) = (endpoint.place, open) {
+            if let (AttachState::Interrupted { due: at }, true) = (endpoint.attach_state, open) {
                 due.push(at);
             }
-            if let Place::Closing {
-                asked: false,
+            if let AttachState::Closing {
+                sent: false,
                 due: at,
                 ..
-            } = endpoint.place
+            } = endpoint.attach_state
             {
                 due.push(at);
             }
-            if let Place::Attached(_) = endpoint.place {
+            if let AttachState::Attached(_) = endpoint.attach_state {
                 due.extend(match &endpoint.side {
                     Side::Producer(producer) => producer.next_due(),
                     Side::Consumer(consumer) => consumer.next_due(),
@@ -155,11 +151,11 @@ impl Endpoints {
     /// The earliest deadline of a call that has one.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         let opens = self.opens.values().map(|open| open.deadline);
-        let settles = self.settles.values().map(|one| one.deadline);
+        let settles = self.settles.values().map(|entry| entry.deadline);
         let submits = self
             .all
             .values()
-            .filter(|endpoint| !matches!(endpoint.place, Place::Attached(_)))
+            .filter(|endpoint| !matches!(endpoint.attach_state, AttachState::Attached(_)))
             .filter_map(|endpoint| match &endpoint.side {
                 Side::Producer(producer) => producer.next_deadline(),
                 Side::Consumer(_) => None,
@@ -171,9 +167,9 @@ impl Endpoints {
 impl Endpoint {
     pub(super) fn new(
         role: Role,
-        asked: OpenRequest,
+        request: OpenRequest,
         contract: Contract,
-        wire: Wire,
+        wire: AttachmentId,
         admission: ProducerAdmission,
         since: u64,
     ) -> Self {
@@ -182,9 +178,9 @@ impl Endpoint {
             Role::Consumer => Side::Consumer(Consumer::default()),
         };
         Self {
-            asked,
+            request,
             contract: Arc::new(contract),
-            place: Place::Attached(wire),
+            attach_state: AttachState::Attached(wire),
             since,
             backoff: Backoff::default(),
             closes: Vec::new(),
@@ -193,9 +189,9 @@ impl Endpoint {
         }
     }
 
-    pub(super) fn wire(&self) -> Option<Wire> {
-        match self.place {
-            Place::Attached(wire) | Place::Closing { wire, .. } => Some(wire),
+    pub(super) fn wire(&self) -> Option<AttachmentId> {
+        match self.attach_state {
+            AttachState::Attached(wire) | AttachState::Closing { wire, .. } => Some(wire),
             _ => None,
         }
     }
@@ -213,36 +209,36 @@ impl Endpoint {
             Side::Producer(producer) => !producer.submits.is_empty(),
             Side::Consumer(consumer) => !consumer.waiting.is_empty(),
         };
-        waiting && matches!(self.place, Place::Interrupted { .. })
+        waiting && matches!(self.attach_state, AttachState::Interrupted { .. })
     }
 
     pub(super) fn state(&self) -> EndpointState {
-        match self.place {
-            Place::Attached(_) => EndpointState::Active,
-            Place::Interrupted { .. } => EndpointState::Interrupted,
-            Place::Restoring(_) => EndpointState::Restoring,
-            Place::Over(..) => EndpointState::ReopenRequired,
-            Place::Closing { .. } | Place::Closed => EndpointState::Closed,
+        match self.attach_state {
+            AttachState::Attached(_) => EndpointState::Active,
+            AttachState::Interrupted { .. } => EndpointState::Interrupted,
+            AttachState::Restoring(_) => EndpointState::Restoring,
+            AttachState::ReopenRequired(..) => EndpointState::ReopenRequired,
+            AttachState::Closing { .. } | AttachState::Closed => EndpointState::Closed,
         }
     }
 }
 
 pub(super) fn reopen_error(reason: ReopenReason, refusal: Option<OpenRefusal>) -> Error {
-    let why = match reason {
+    let problem = match reason {
         ReopenReason::DomainStopped => "the domain was stopped",
         ReopenReason::EndpointRemoved => "the endpoint was removed",
         ReopenReason::SchemaChanged => "the endpoint's fields changed",
         ReopenReason::ContractChanged => "the endpoint's contract or grant changed",
-        ReopenReason::GenerationChanged => "the domain was started again",
-        ReopenReason::ProtocolViolated => "the server says that the protocol was violated",
-        ReopenReason::Refused => "the server refuses to open it again",
+        ReopenReason::GenerationChanged => "the domain was restarted",
+        ReopenReason::ProtocolViolated => "the server reported a protocol violation",
+        ReopenReason::Refused => "the server refused to reopen the endpoint",
     };
     let refusal = refusal.map_or_else(String::new, |refusal| format!(" ({})", refusal.text()));
     let fix = match reason {
         ReopenReason::DomainStopped => "start it, then reopen the producer or consumer",
         _ => "check the endpoint's definition, then reopen the producer or consumer",
     };
-    let message = format!("{why}{refusal}; {fix}");
+    let message = format!("{problem}{refusal}; {fix}");
     Error::new(ErrorKind::ReopenRequired, message)
 }
 
@@ -255,7 +251,7 @@ pub(super) struct Producer {
     /// Batches that wait for credit or for an attachment.
     pub(super) submits: VecDeque<Submit>,
     pub(super) rejoins: Vec<(CallId, u64)>,
-    /// How batches ended that were not counted yet.
+    /// Results not yet added to the session's statistics.
     pub(super) ended: Vec<SubmissionResult>,
 }
 
@@ -271,20 +267,20 @@ pub(super) struct Submit {
 pub(super) struct Submission {
     pub(super) batch: Bytes,
     pub(super) bytes: u64,
-    pub(super) state: Sent,
-    /// The wait after the next refusal that is sent again (P-5).
+    pub(super) state: SendState,
+    /// The delay after the next retryable refusal (P-5).
     pub(super) wait: u64,
     pub(super) released: bool,
 }
 
 #[derive(Debug)]
-pub(super) enum Sent {
-    /// To be sent once admission is open, not before this time.
-    Not {
+pub(super) enum SendState {
+    /// Waiting for open admission and for `due`.
+    Queued {
         due: u64,
     },
-    /// Its answer is due from the exchange of this attachment, ended or not.
-    Flying(Wire),
+    /// Awaiting a reply, which can arrive even after the attachment ends.
+    InFlight(AttachmentId),
     Resolved(SubmissionOutcome),
 }
 
@@ -301,15 +297,18 @@ impl Producer {
         }
     }
 
-    /// When the next batch is to be sent again.
+    /// Returns the earliest retry time of a batch.
     pub(super) fn next_due(&self) -> Option<u64> {
         if self.admission != ProducerAdmission::Open {
             return None;
         }
-        let dues = self.submissions.values().filter_map(|one| match one.state {
-            Sent::Not { due } if due > 0 => Some(due),
-            _ => None,
-        });
+        let dues = self
+            .submissions
+            .values()
+            .filter_map(|entry| match entry.state {
+                SendState::Queued { due } if due > 0 => Some(due),
+                _ => None,
+            });
         dues.min()
     }
 
@@ -317,26 +316,27 @@ impl Producer {
         self.submits.iter().map(|submit| submit.deadline).min()
     }
 
-    /// The host stops waiting. What to tell it, when it waited here.
+    /// Removes a waiting call and returns its error message.
     pub(super) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
-        if let Some(at) = self.submits.iter().position(|submit| submit.call == call) {
-            self.submits.remove(at);
+        if let Some(index) = self.submits.iter().position(|submit| submit.call == call) {
+            self.submits.remove(index);
             return Some(format!("{reason}: nothing was submitted"));
         }
-        let at = self.rejoins.iter().position(|(other, _)| *other == call)?;
-        self.rejoins.swap_remove(at);
+        let index = self.rejoins.iter().position(|(other, _)| *other == call)?;
+        self.rejoins.swap_remove(index);
         Some(format!(
-            "{reason}: the batch stays with the producer, and its outcome can be asked for again"
+            "{reason}: the batch stays with the producer, and its outcome can be retrieved later"
         ))
     }
 
-    /// Takes out the calls that waited too long for the producer to be restored.
+    /// Removes the calls that timed out waiting for the producer to be restored.
     pub(super) fn expire(&mut self, now: u64) -> Vec<CallId> {
-        let (late, rest): (VecDeque<Submit>, VecDeque<Submit>) = std::mem::take(&mut self.submits)
-            .into_iter()
-            .partition(|submit| submit.deadline <= now);
+        let (expired, rest): (VecDeque<Submit>, VecDeque<Submit>) =
+            std::mem::take(&mut self.submits)
+                .into_iter()
+                .partition(|submit| submit.deadline <= now);
         self.submits = rest;
-        late.into_iter().map(|submit| submit.call).collect()
+        expired.into_iter().map(|submit| submit.call).collect()
     }
 
     pub(super) fn drain_submits(&mut self) -> Vec<CallId> {
@@ -346,7 +346,7 @@ impl Producer {
             .collect()
     }
 
-    /// Every call that waits here.
+    /// Removes all waiting calls.
     pub(super) fn drain(&mut self) -> Vec<CallId> {
         let mut calls = self.drain_submits();
         calls.extend(
@@ -357,38 +357,41 @@ impl Producer {
         calls
     }
 
-    /// What was not sent goes through no other attachment.
+    /// Resolves unsent batches as not admitted. They never move to another attachment.
     pub(super) fn refuse_unsent(&mut self, message: &str) -> Vec<(CallId, SubmissionOutcome)> {
-        self.resolve_where(|held| match held.state {
-            Sent::Not { .. } => Some(not_admitted(SubmissionRefusal::ProducerEnded, message)),
+        self.resolve_where(|entry| match entry.state {
+            SendState::Queued { .. } => {
+                Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
+            }
             _ => None,
         })
     }
 
-    /// Gives each submission the outcome that it is found to have, for every call that waits for it.
+    /// Resolves each submission for which `outcome` returns a value.
     pub(super) fn resolve_where(
         &mut self,
         outcome: impl Fn(&Submission) -> Option<SubmissionOutcome>,
     ) -> Vec<(CallId, SubmissionOutcome)> {
-        let mut taken = Vec::new();
+        let mut resolved = Vec::new();
         for submission in self.submissions.keys().copied().collect::<Vec<_>>() {
             if let Some(outcome) = self.submissions.get(&submission).and_then(&outcome) {
-                taken.extend(self.resolve(submission, outcome));
+                resolved.extend(self.resolve(submission, outcome));
             }
         }
-        taken
+        resolved
     }
 
-    /// Gives a submission its outcome, for every call that waits for it; without one it is kept until it is taken.
+    /// Resolves a submission and returns the calls to complete. If none is waiting, the outcome is
+    /// stored until it is taken.
     pub(super) fn resolve(
         &mut self,
         submission: u64,
         outcome: SubmissionOutcome,
     ) -> Vec<(CallId, SubmissionOutcome)> {
-        let Some(held) = self.submissions.get_mut(&submission) else {
+        let Some(entry) = self.submissions.get_mut(&submission) else {
             return Vec::new();
         };
-        if matches!(held.state, Sent::Resolved(_)) {
+        if matches!(entry.state, SendState::Resolved(_)) {
             return Vec::new();
         }
         self.ended.push(outcome.result);
@@ -396,12 +399,12 @@ impl Producer {
             .into_iter()
             .partition(|(_, wanted)| *wanted == submission);
         self.rejoins = others;
-        // A call that waits is told even of a submission that another one let go.
-        if held.released || !waiting.is_empty() {
+        // Waiting calls get the outcome even if another caller released the submission.
+        if entry.released || !waiting.is_empty() {
             self.forget(submission);
         } else {
-            held.state = Sent::Resolved(outcome.clone());
-            held.batch = Bytes::new();
+            entry.state = SendState::Resolved(outcome.clone());
+            entry.batch = Bytes::new();
         }
         waiting
             .into_iter()
@@ -410,8 +413,8 @@ impl Producer {
     }
 
     pub(super) fn forget(&mut self, submission: u64) {
-        if let Some(held) = self.submissions.remove(&submission) {
-            self.held_bytes = self.held_bytes.saturating_sub(held.bytes);
+        if let Some(entry) = self.submissions.remove(&submission) {
+            self.held_bytes = self.held_bytes.saturating_sub(entry.bytes);
         }
     }
 }
@@ -420,22 +423,22 @@ impl Producer {
 pub(super) struct Consumer {
     /// A read is parked on the attachment.
     pub(super) reading: bool,
-    /// A read that was not admitted is sent again, but not before this time.
+    /// The earliest time to retry a rejected read.
     pub(super) due: u64,
     pub(super) backoff: Backoff,
     pub(super) ready: Option<Delivery>,
     /// One delivery is fetched before a call asks for it.
     pub(super) prefetch: bool,
     pub(super) waiting: VecDeque<CallId>,
-    /// An attachment ended and no call was told.
+    /// An interruption that has yet to be reported to a caller.
     pub(super) interrupted: Option<String>,
 }
 
-/// A settlement that its caller waits for.
+/// A pending settle call.
 #[derive(Debug)]
 pub(super) struct Settling {
     pub(super) endpoint: EndpointId,
-    pub(super) wire: Wire,
+    pub(super) wire: AttachmentId,
     pub(super) reference: [u8; 16],
     pub(super) decision: Decision,
     pub(super) deadline: u64,
@@ -446,21 +449,21 @@ pub(super) struct Settling {
 
 impl Consumer {
     pub(super) fn next_due(&self) -> Option<u64> {
-        (self.wants() && !self.reading && self.due > 0).then_some(self.due)
+        (self.needs_delivery() && !self.reading && self.due > 0).then_some(self.due)
     }
 
-    pub(super) fn wants(&self) -> bool {
+    pub(super) fn needs_delivery(&self) -> bool {
         !self.waiting.is_empty() || (self.prefetch && self.ready.is_none())
     }
 
-    /// The host stops waiting; the read stays (EC-2). What to tell it, when it waited here.
+    /// Removes a waiting call and returns its error message. The read stays in flight (EC-2).
     pub(super) fn stop(&mut self, call: CallId, reason: &str) -> Option<String> {
-        let at = self.waiting.iter().position(|other| *other == call)?;
-        self.waiting.remove(at);
+        let index = self.waiting.iter().position(|other| *other == call)?;
+        self.waiting.remove(index);
         Some(format!("{reason}: no delivery was taken"))
     }
 
-    /// Nothing is read any more; the calls that waited for it.
+    /// Drops the buffered delivery and removes all waiting calls.
     pub(super) fn refuse(&mut self) -> Vec<CallId> {
         self.ready = None;
         std::mem::take(&mut self.waiting).into()

@@ -1,6 +1,4 @@
-//! Producers and consumers: opening, closing, and following an endpoint across sessions (P-1 to P-3, P-8, EC-1, EC-5, EC-6).
-//!
-//! Owns the endpoints of a session and where each is attached. What goes through an attachment is its side's own.
+//! Opening, closing and restoring producers and consumers (P-1 to P-3, P-8, EC-1, EC-5, EC-6).
 
 use std::sync::Arc;
 
@@ -11,11 +9,11 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::endpoint::{reopen_error, unknown, Endpoint, Opening, Place, Side, Wire};
+use super::endpoint::{reopen_error, unknown, AttachState, AttachmentId, Endpoint, Opening, Side};
 use super::{describe_rejection, is_busy, is_too_large, Engine, MIN_STABLE_NS};
 use crate::api::{
-    brief, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind, Now, Role,
-    Uncertainty,
+    truncate_message, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind, Now,
+    Role, Uncertainty,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
 use crate::exchange::{PendingRequest, Unsent};
@@ -31,10 +29,11 @@ impl Engine {
         role: Role,
         request: OpenRequest,
     ) {
-        // An abandoned one is over soon.
+        // An abandoned transaction is about to end, so the open can wait for it.
         if self.holds_transaction() && self.transaction_domain().is_some() {
             let refusal = OpenRefusal::InTransaction;
-            let message = "nothing is opened while the session holds a transaction: COMMIT or REVERT it first";
+            let message = "cannot open an endpoint while the session holds a transaction: \
+                           COMMIT or REVERT it first";
             let error = Error {
                 refusal: Some(refusal),
                 ..Error::new(ErrorKind::Rejected, message)
@@ -55,7 +54,7 @@ impl Engine {
                 flight: None,
             },
         );
-        self.hurry(now);
+        self.expedite_reconnect(now);
     }
 
     /// Stops an endpoint's traffic and, when it is attached, asks the server to release it.
@@ -67,34 +66,34 @@ impl Engine {
             return;
         };
         endpoint.freed |= call.is_none();
-        let what = match endpoint.role() {
+        let message = match endpoint.role() {
             Role::Producer => "the producer was closed",
             Role::Consumer => "the consumer was closed",
         };
-        match endpoint.place {
-            Place::Attached(wire) => {
-                endpoint.place = Place::Closing {
+        match endpoint.attach_state {
+            AttachState::Attached(wire) => {
+                endpoint.attach_state = AttachState::Closing {
                     wire,
-                    asked: false,
+                    sent: false,
                     due: 0,
                 };
                 endpoint.backoff.reset();
                 endpoint.closes.extend(call);
             }
-            Place::Closing { .. } => endpoint.closes.extend(call),
-            // A restoration in flight is fenced: what it opens is released again.
+            AttachState::Closing { .. } => endpoint.closes.extend(call),
+            // If a restoration is in flight, its attachment is released when the reply arrives.
             _ => {
-                endpoint.place = Place::Closed;
+                endpoint.attach_state = AttachState::Closed;
                 if let Some(call) = call {
                     self.finish(call, Ok(CallResult::Closed));
                 }
             }
         }
-        self.refuse_waiting(id, &Error::new(ErrorKind::Closed, what), what);
+        self.refuse_waiting(id, &Error::new(ErrorKind::Closed, message), message);
         self.forget_endpoint(id);
     }
 
-    /// The host stops waiting for a call of an endpoint; true when there was one.
+    /// Stops a pending endpoint call. Returns whether it was found.
     pub(super) fn stop_endpoint_call(
         &mut self,
         now: Now,
@@ -116,9 +115,10 @@ impl Engine {
             return true;
         }
         for endpoint in self.endpoints.all.values_mut() {
-            if let Some(at) = endpoint.closes.iter().position(|other| *other == call) {
-                endpoint.closes.swap_remove(at);
-                let message = format!("{reason}: the endpoint is being closed and will be");
+            if let Some(index) = endpoint.closes.iter().position(|other| *other == call) {
+                endpoint.closes.swap_remove(index);
+                let message =
+                    format!("{reason}: the endpoint will finish closing in the background");
                 self.finish(call, Err(Error::new(kind, message)));
                 return true;
             }
@@ -134,9 +134,9 @@ impl Engine {
         false
     }
 
-    // ---- what hosts read without waiting
+    // ---- accessors
 
-    /// What an endpoint's open established; None when it is not known to this engine.
+    /// Returns the contract established at open, or `None` for an unknown endpoint.
     pub fn endpoint_contract(&self, id: EndpointId) -> Option<Arc<Contract>> {
         self.endpoints
             .all
@@ -151,30 +151,30 @@ impl Engine {
             .map_or(EndpointState::Closed, Endpoint::state)
     }
 
-    /// Why a handle is over, and the refusal when that is why.
+    /// Returns why the endpoint must be reopened, and the server's refusal if there was one.
     pub fn reopen_reason(&self, id: EndpointId) -> Option<(ReopenReason, Option<OpenRefusal>)> {
-        match self.endpoints.all.get(&id)?.place {
-            Place::Over(reason, refusal) => Some((reason, refusal)),
+        match self.endpoints.all.get(&id)?.attach_state {
+            AttachState::ReopenRequired(reason, refusal) => Some((reason, refusal)),
             _ => None,
         }
     }
 
-    /// The host lets go of an endpoint: it is closed, and nobody waits for that.
+    /// Frees an endpoint, closing it in the background.
     pub fn free_endpoint(&mut self, now: Now, id: EndpointId) {
         self.close_endpoint(None, id);
         self.drive(now);
     }
 
-    // ---- what arrives
+    // ---- replies
 
     pub(super) fn endpoint_reply(
         &mut self,
         now: Now,
-        wire: Wire,
-        asked: PendingRequest,
+        wire: AttachmentId,
+        pending: PendingRequest,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        match (asked, body) {
+        match (pending, body) {
             (PendingRequest::Open(call, role), body) => {
                 self.open_reply(now, wire, call, role, body)?
             }
@@ -186,16 +186,16 @@ impl Engine {
             }
             (PendingRequest::Read(id), body) => self.read_reply(now, wire.conn, id, body)?,
             (PendingRequest::Settle(call), body) => self.settle_reply(now, call, body)?,
-            // The server had no room, and releases nothing before it is asked again (C-6).
+            // A busy server has not released the attachment, so retry (C-6).
             (PendingRequest::Close(id, _), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
             {
                 if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-                    if let Place::Closing { wire, .. } = endpoint.place {
+                    if let AttachState::Closing { wire, .. } = endpoint.attach_state {
                         let wait = endpoint.backoff.next(RETRY, &mut self.jitter);
-                        endpoint.place = Place::Closing {
+                        endpoint.attach_state = AttachState::Closing {
                             wire,
-                            asked: false,
+                            sent: false,
                             due: now.mono.saturating_add(wait),
                         };
                     }
@@ -205,7 +205,7 @@ impl Engine {
                 if is_busy(&rejected) =>
             {
                 let wait = self.endpoints.release_backoff.next(RETRY, &mut self.jitter);
-                let attachment = Wire {
+                let attachment = AttachmentId {
                     conn: wire.conn,
                     id,
                 };
@@ -219,7 +219,7 @@ impl Engine {
                 | ReplyBody::CloseEmitterOutcome(CloseEmitterOutcome { .. })
                 | ReplyBody::RequestRejected(_)
                 | ReplyBody::RequestCancelled(_),
-            ) => self.closed(id),
+            ) => self.on_closed(id),
             (
                 PendingRequest::Release(..),
                 ReplyBody::CloseIngestorOutcome(_)
@@ -237,29 +237,28 @@ impl Engine {
         Ok(())
     }
 
-    /// Reads the answer to an open of either side.
-    fn opened_or_refused(role: Role, body: ReplyBody) -> Result<Opened, Violation> {
+    fn parse_open_reply(role: Role, body: ReplyBody) -> Result<OpenReply, Violation> {
         Ok(match (role, body) {
             (Role::Producer, ReplyBody::OpenIngestorOutcome(outcome)) => {
                 match outcome.disposition {
                     OpenIngestorDisposition::ProducerOpened(opened) => {
-                        Opened::Yes(Contract::of_producer(&opened), opened.admission)
+                        OpenReply::Accepted(Contract::from_producer(&opened), opened.admission)
                     }
                     OpenIngestorDisposition::ProducerRefused(refused) => {
-                        Opened::No(refused.refusal.into(), outcome.message)
+                        OpenReply::Refused(refused.refusal.into(), outcome.message)
                     }
                 }
             }
             (Role::Consumer, ReplyBody::OpenEmitterOutcome(outcome)) => match outcome.disposition {
                 OpenEmitterDisposition::EmitterOpened(opened) => {
-                    Opened::Yes(Contract::of_consumer(&opened), ProducerAdmission::Open)
+                    OpenReply::Accepted(Contract::from_consumer(&opened), ProducerAdmission::Open)
                 }
                 OpenEmitterDisposition::EmitterRefused(refused) => {
-                    Opened::No(refused.refusal.into(), outcome.message)
+                    OpenReply::Refused(refused.refusal.into(), outcome.message)
                 }
             },
-            (_, ReplyBody::RequestRejected(rejected)) => Opened::Rejected(rejected),
-            (_, ReplyBody::RequestCancelled(cancelled)) => Opened::Cancelled(cancelled.stage),
+            (_, ReplyBody::RequestRejected(rejected)) => OpenReply::Rejected(rejected),
+            (_, ReplyBody::RequestCancelled(cancelled)) => OpenReply::Cancelled(cancelled.stage),
             _ => {
                 return Err(Violation::new(
                     "C-4",
@@ -272,40 +271,42 @@ impl Engine {
     fn open_reply(
         &mut self,
         now: Now,
-        wire: Wire,
+        wire: AttachmentId,
         call: CallId,
         role: Role,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let opened = Self::opened_or_refused(role, body)?;
-        if let (Opened::Yes(contract, _), Some(open)) = (&opened, self.endpoints.opens.get(&call)) {
-            contract.answers(&open.request)?;
+        let opened = Self::parse_open_reply(role, body)?;
+        if let (OpenReply::Accepted(contract, _), Some(open)) =
+            (&opened, self.endpoints.opens.get(&call))
+        {
+            contract.validate(&open.request)?;
         }
-        // What it opened for nobody is released: its caller stopped waiting, or will not know of it (C-9).
+        // Release an attachment that no caller will receive (C-9).
         let waiting = self.endpoints.opens.remove(&call);
-        let for_nobody = waiting.is_none() && matches!(opened, Opened::Yes(..));
-        if for_nobody || opened.unseen() {
-            self.release_wire(now, wire, role);
+        let orphaned = waiting.is_none() && matches!(opened, OpenReply::Accepted(..));
+        if orphaned || opened.may_have_opened() {
+            self.release_orphan(now, wire, role);
         }
         let Some(mut open) = waiting else {
             return Ok(());
         };
         match opened {
-            Opened::Yes(contract, admission) => {
+            OpenReply::Accepted(contract, admission) => {
                 let id = EndpointId(self.endpoints.next);
                 self.endpoints.next = self.endpoints.next.saturating_add(1);
                 let endpoint =
                     Endpoint::new(role, open.request, contract, wire, admission, now.mono);
                 let contract = Arc::clone(&endpoint.contract);
-                // It is followed before its caller is told, so that what the server says next finds it (P-2).
+                // Register it first, so that the server's next frame finds it (P-2).
                 self.endpoints.all.insert(id, endpoint);
                 self.finish(call, Ok(CallResult::Endpoint(id, contract)));
             }
-            Opened::No(refusal, message) => {
+            OpenReply::Refused(refusal, message) => {
                 let message = format!(
                     "the server refused to open it: {}: {}",
                     refusal.text(),
-                    brief(message)
+                    truncate_message(message)
                 );
                 let error = Error {
                     refusal: Some(refusal),
@@ -313,14 +314,14 @@ impl Engine {
                 };
                 self.finish(call, Err(error));
             }
-            Opened::Rejected(rejected) if is_busy(&rejected) => {
+            OpenReply::Rejected(rejected) if is_busy(&rejected) => {
                 open.due = now
                     .mono
                     .saturating_add(open.backoff.next(RETRY, &mut self.jitter));
                 open.flight = None;
                 self.endpoints.opens.insert(call, open);
             }
-            Opened::Rejected(rejected) => {
+            OpenReply::Rejected(rejected) => {
                 self.finish(
                     call,
                     Err(Error::new(
@@ -329,7 +330,7 @@ impl Engine {
                     )),
                 );
             }
-            Opened::Cancelled(_) => {
+            OpenReply::Cancelled(_) => {
                 self.finish(
                     call,
                     Err(Error::new(
@@ -345,81 +346,81 @@ impl Engine {
     fn restore_reply(
         &mut self,
         now: Now,
-        wire: Wire,
+        wire: AttachmentId,
         id: EndpointId,
         role: Role,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let opened = Self::opened_or_refused(role, body)?;
+        let opened = Self::parse_open_reply(role, body)?;
         let wanted = self
             .endpoints
             .all
             .get_mut(&id)
-            .filter(|endpoint| endpoint.place == Place::Restoring(wire.conn));
+            .filter(|endpoint| endpoint.attach_state == AttachState::Restoring(wire.conn));
         let Some(endpoint) = wanted else {
-            // Closing it won (P-8, EC-6).
-            if opened.unseen() || matches!(opened, Opened::Yes(..)) {
-                self.release_wire(now, wire, role);
+            // The endpoint was closed during the restoration (P-8, EC-6).
+            if opened.may_have_opened() || matches!(opened, OpenReply::Accepted(..)) {
+                self.release_orphan(now, wire, role);
             }
             return Ok(());
         };
-        let unseen = opened.unseen();
+        let may_have_opened = opened.may_have_opened();
         match opened {
-            Opened::Yes(contract, admission) => match endpoint.contract.drift(&contract) {
+            OpenReply::Accepted(contract, admission) => match endpoint.contract.drift(&contract) {
                 None => {
-                    endpoint.place = Place::Attached(wire);
+                    endpoint.attach_state = AttachState::Attached(wire);
                     endpoint.since = now.mono;
                     if let Side::Producer(producer) = &mut endpoint.side {
                         producer.admission = admission;
                     }
-                    let asked = &endpoint.asked;
-                    let name = format!("{}.{}", asked.domain, asked.endpoint);
-                    self.log.info(format!("opened {name} again"));
+                    let request = &endpoint.request;
+                    let name = format!("{}.{}", request.domain, request.endpoint);
+                    self.log.info(format!("reopened {name}"));
                 }
                 Some(reason) => {
-                    self.over(id, reason, None);
-                    self.release_wire(now, wire, role);
+                    self.require_reopen(id, reason, None);
+                    self.release_orphan(now, wire, role);
                 }
             },
-            Opened::No(refusal, _) if !refusal.is_temporary() => {
-                let (reason, refusal) = refusal.ends_with();
-                self.over(id, reason, refusal);
+            OpenReply::Refused(refusal, _) if !refusal.is_temporary() => {
+                let (reason, refusal) = refusal.reopen_reason();
+                self.require_reopen(id, reason, refusal);
             }
-            // The server calls the request itself defective, so it is not sent again unchanged (C-8).
-            Opened::Rejected(rejected) if !is_busy(&rejected) && !is_too_large(&rejected) => {
-                self.over(id, ReopenReason::ProtocolViolated, None);
+            // An invalid request must not be resent unchanged (C-8).
+            OpenReply::Rejected(rejected) if !is_busy(&rejected) && !is_too_large(&rejected) => {
+                self.require_reopen(id, ReopenReason::ProtocolViolated, None);
             }
-            Opened::No(..) | Opened::Rejected(_) | Opened::Cancelled(_) => {
+            OpenReply::Refused(..) | OpenReply::Rejected(_) | OpenReply::Cancelled(_) => {
                 self.restoration_refused(now, id);
             }
         }
-        if unseen {
-            self.release_wire(now, wire, role);
+        if may_have_opened {
+            self.release_orphan(now, wire, role);
         }
         Ok(())
     }
 
-    /// It is asked for again after growing waits.
+    /// Schedules another restoration attempt with backoff.
     pub(super) fn restoration_refused(&mut self, now: Now, id: EndpointId) {
         if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-            if matches!(endpoint.place, Place::Restoring(_)) {
+            if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
                 let wait = endpoint.backoff.next(BACKGROUND, &mut self.jitter);
-                endpoint.place = Place::Interrupted {
+                endpoint.attach_state = AttachState::Interrupted {
                     due: now.mono.saturating_add(wait),
                 };
             }
         }
     }
 
-    /// Requests of endpoints that an ended exchange leaves unanswered.
+    /// Handles an endpoint request whose exchange was lost before the reply.
     pub(super) fn endpoint_unanswered(
         &mut self,
         now: Now,
-        asked: PendingRequest,
+        pending: PendingRequest,
         kind: ErrorKind,
         text: &str,
     ) {
-        let told = match asked {
+        let failed = match pending {
             // The endpoint died with the connection, so opening it again is safe.
             PendingRequest::Open(call, _) if kind == ErrorKind::Transport => {
                 if let Some(open) = self.endpoints.opens.get_mut(&call) {
@@ -433,33 +434,33 @@ impl Engine {
             }
             PendingRequest::Settle(call) => {
                 let message = format!(
-                    "the answer to the settlement was lost, and the delivery may have been settled: {text}; if it was \
-                     not, it comes again under its identity"
+                    "the reply was lost, and the delivery may have been settled: {text}; \
+                     otherwise it is redelivered with the same identity"
                 );
                 let error = Error::new(ErrorKind::Uncertain, message);
                 self.endpoints.settles.remove(&call).map(|_| (call, error))
             }
             PendingRequest::Restore(id, _) => {
                 if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-                    if matches!(endpoint.place, Place::Restoring(_)) {
-                        endpoint.place = Place::Interrupted { due: now.mono };
+                    if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
+                        endpoint.attach_state = AttachState::Interrupted { due: now.mono };
                     }
                 }
                 None
             }
             PendingRequest::Submit(id, submission) => {
                 let outcome = unknown(Uncertainty::SessionLost, text);
-                self.resolve_flying(id, submission, outcome);
+                self.resolve_in_flight(id, submission, outcome);
                 None
             }
             _ => None,
         };
-        if let Some((call, error)) = told {
+        if let Some((call, error)) = failed {
             self.finish(call, Err(error));
         }
     }
 
-    /// The exchange is over, and with it every attachment on it (P-8, EC-5).
+    /// Ends every attachment on a lost exchange (P-8, EC-5).
     pub(super) fn endpoints_lost(&mut self, now: Now, conn: ConnId, text: &str) {
         let lost: Vec<EndpointId> = self
             .endpoints
@@ -474,31 +475,37 @@ impl Engine {
                 .endpoints
                 .all
                 .get(&id)
-                .is_some_and(|one| matches!(one.place, Place::Closing { .. }));
+                .is_some_and(|one| matches!(one.attach_state, AttachState::Closing { .. }));
             if closing {
-                self.released(id);
+                self.on_released(id);
             } else {
-                self.detached(now, id, text, true);
+                self.on_detached(now, id, text, true);
             }
         }
     }
 
-    /// An attachment ended; the endpoint may come back. On a session that goes on, one that lasted is followed by the next at once;
-    /// otherwise a server that ends each at once would be asked without end.
-    pub(super) fn detached(&mut self, now: Now, id: EndpointId, why: &str, session_lost: bool) {
+    /// Schedules the restoration of an endpoint whose attachment ended. Short-lived attachments
+    /// back off, to avoid a tight loop with a server that ends each one immediately.
+    pub(super) fn on_detached(
+        &mut self,
+        now: Now,
+        id: EndpointId,
+        reason: &str,
+        session_lost: bool,
+    ) {
         let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
             return;
         };
-        let brief = now.mono.saturating_sub(endpoint.since) < MIN_STABLE_NS;
-        if !brief {
+        let short_lived = now.mono.saturating_sub(endpoint.since) < MIN_STABLE_NS;
+        if !short_lived {
             endpoint.backoff.reset();
         }
-        let wait = if brief && !session_lost {
+        let wait = if short_lived && !session_lost {
             endpoint.backoff.next(RETRY, &mut self.jitter)
         } else {
             0
         };
-        endpoint.place = Place::Interrupted {
+        endpoint.attach_state = AttachState::Interrupted {
             due: now.mono.saturating_add(wait),
         };
         if let Side::Producer(producer) = &mut endpoint.side {
@@ -511,9 +518,11 @@ impl Engine {
             consumer.reading = false;
             consumer.ready = None;
             let message = format!(
-                "the consumer's attachment ended ({why}): deliveries read before cannot be settled and come again; read on"
+                "the consumer's attachment ended ({reason}): earlier deliveries cannot be \
+                 settled and will be redelivered; continue reading"
             );
-            // Told once: to the longest waiting, or to the next call. The others wait on, for the restored one.
+            // Report this once, to the oldest waiting call or else the next one. Other calls wait
+            // for the restoration.
             match consumer.waiting.pop_front() {
                 None => consumer.interrupted = Some(message),
                 Some(call) => self.finish(call, Err(Error::new(ErrorKind::Interrupted, message))),
@@ -521,31 +530,31 @@ impl Engine {
         }
     }
 
-    /// The handle can never be attached again.
-    pub(super) fn over(
+    /// Marks the endpoint as impossible to restore.
+    pub(super) fn require_reopen(
         &mut self,
         id: EndpointId,
         reason: ReopenReason,
         refusal: Option<OpenRefusal>,
     ) {
         if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-            endpoint.place = Place::Over(reason, refusal);
+            endpoint.attach_state = AttachState::ReopenRequired(reason, refusal);
         }
         let error = reopen_error(reason, refusal);
         self.refuse_waiting(id, &error, &error.message);
         self.forget_endpoint(id);
     }
 
-    /// The server released it, every outcome in.
-    pub(super) fn closed(&mut self, id: EndpointId) {
+    /// Completes a close. No further outcomes will arrive.
+    pub(super) fn on_closed(&mut self, id: EndpointId) {
         self.resolve_all(id, Uncertainty::Interrupted, "the producer was closed");
-        self.released(id);
+        self.on_released(id);
     }
 
-    /// No server holds it any more.
-    pub(super) fn released(&mut self, id: EndpointId) {
+    /// Marks the endpoint closed and completes its close calls.
+    pub(super) fn on_released(&mut self, id: EndpointId) {
         if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-            endpoint.place = Place::Closed;
+            endpoint.attach_state = AttachState::Closed;
             for call in std::mem::take(&mut endpoint.closes) {
                 self.finish(call, Ok(CallResult::Closed));
             }
@@ -553,10 +562,10 @@ impl Engine {
         self.forget_endpoint(id);
     }
 
-    /// Ends the calls that wait for what an endpoint will not do any more, and the batches it did not send.
+    /// Fails an endpoint's waiting calls and unsent batches.
     pub(super) fn refuse_waiting(&mut self, id: EndpointId, error: &Error, message: &str) {
         let mut calls = Vec::new();
-        let mut taken = Vec::new();
+        let mut resolved = Vec::new();
         match self
             .endpoints
             .all
@@ -565,7 +574,7 @@ impl Engine {
         {
             Some(Side::Producer(producer)) => {
                 calls = producer.drain_submits();
-                taken = producer.refuse_unsent(message);
+                resolved = producer.refuse_unsent(message);
             }
             Some(Side::Consumer(consumer)) => {
                 calls = consumer.refuse();
@@ -575,14 +584,18 @@ impl Engine {
         for call in calls {
             self.finish(call, Err(error.clone()));
         }
-        self.tell_outcomes(taken);
+        self.report_outcomes(resolved);
     }
 
     pub(super) fn forget_endpoint(&mut self, id: EndpointId) {
-        let over = |endpoint: &Endpoint| {
-            endpoint.freed && matches!(endpoint.place, Place::Closed | Place::Over(..))
+        let is_finished = |endpoint: &Endpoint| {
+            endpoint.freed
+                && matches!(
+                    endpoint.attach_state,
+                    AttachState::Closed | AttachState::ReopenRequired(..)
+                )
         };
-        if self.endpoints.all.get(&id).is_some_and(over) {
+        if self.endpoints.all.get(&id).is_some_and(is_finished) {
             if let Some(Endpoint {
                 side: Side::Producer(producer),
                 ..
@@ -598,8 +611,8 @@ impl Engine {
         }
     }
 
-    /// Has the server let go of what was opened for nobody, as soon as there is room to ask.
-    fn release_wire(&mut self, now: Now, wire: Wire, role: Role) {
+    /// Queues a close request for an orphaned attachment.
+    fn release_orphan(&mut self, now: Now, wire: AttachmentId, role: Role) {
         self.endpoints.releases.push((wire, role, 0));
         self.send_releases(now);
     }
@@ -608,10 +621,13 @@ impl Engine {
         for (wire, role, due) in std::mem::take(&mut self.endpoints.releases) {
             let waits = due > now.mono || {
                 let request = close_request(role, wire.id);
-                let asked = PendingRequest::Release(wire.id, role);
-                matches!(self.send(now, wire.conn, asked, request), Err(Unsent::Full))
+                let pending = PendingRequest::Release(wire.id, role);
+                matches!(
+                    self.send(now, wire.conn, pending, request),
+                    Err(Unsent::Full)
+                )
             };
-            // With its exchange, everything on it ends.
+            // Attachments on a lost exchange need no release.
             if waits && self.exchanges.contains_key(&wire.conn) {
                 self.endpoints.releases.push((wire, role, due));
             }
@@ -620,34 +636,33 @@ impl Engine {
 
     // ---- progress
 
-    /// Calls that waited too long.
     pub(super) fn expire_endpoint_calls(&mut self, now: Now) {
-        let late: Vec<CallId> = self
+        let expired: Vec<CallId> = self
             .endpoints
             .opens
             .iter()
             .filter(|(_, open)| open.deadline <= now.mono)
             .map(|(call, _)| *call)
             .collect();
-        for call in late {
+        for call in expired {
             if let Some(open) = self.endpoints.opens.remove(&call) {
                 if let Some(conn) = open.flight {
                     self.cancel_request(now, conn, PendingRequest::Open(call, open.role));
                 }
-                let why = self.with_obstacle("no answer came within the retry timeout");
-                let message = format!("nothing was opened: {why}");
+                let reason = self.with_connect_error("no reply arrived within the retry timeout");
+                let message = format!("nothing was opened: {reason}");
                 self.finish(call, Err(Error::new(ErrorKind::Transport, message)));
             }
         }
         self.expire_settlements(now);
-        let mut late = Vec::new();
+        let mut expired = Vec::new();
         for endpoint in self.endpoints.all.values_mut() {
-            match (&mut endpoint.side, endpoint.place) {
-                (_, Place::Attached(_)) | (Side::Consumer(_), _) => {}
-                (Side::Producer(producer), _) => late.extend(producer.expire(now.mono)),
+            match (&mut endpoint.side, endpoint.attach_state) {
+                (_, AttachState::Attached(_)) | (Side::Consumer(_), _) => {}
+                (Side::Producer(producer), _) => expired.extend(producer.expire(now.mono)),
             }
         }
-        for call in late {
+        for call in expired {
             let message = "nothing was submitted: the producer could not be restored within the \
                            retry timeout";
             self.finish(call, Err(Error::new(ErrorKind::Transport, message)));
@@ -667,7 +682,7 @@ impl Engine {
             .all
             .iter()
             .filter(|(_, endpoint)| {
-                matches!(endpoint.place, Place::Interrupted { due } if due <= now.mono)
+                matches!(endpoint.attach_state, AttachState::Interrupted { due } if due <= now.mono)
             })
             .map(|(id, _)| *id)
             .collect();
@@ -676,7 +691,7 @@ impl Engine {
                 continue;
             };
             let role = endpoint.role();
-            let request = open_request(role, &endpoint.asked);
+            let request = open_request(role, &endpoint.request);
             if self
                 .send(now, conn, PendingRequest::Restore(id, role), request)
                 .is_err()
@@ -684,7 +699,7 @@ impl Engine {
                 return false;
             }
             if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-                endpoint.place = Place::Restoring(conn);
+                endpoint.attach_state = AttachState::Restoring(conn);
             }
         }
         let ready: Vec<CallId> = self
@@ -717,7 +732,6 @@ impl Engine {
         true
     }
 
-    /// Lets every endpoint send, read, settle and close what it can.
     pub(super) fn drive_endpoints(&mut self, now: Now) {
         self.send_releases(now);
         for id in self.endpoints.all.keys().copied().collect::<Vec<_>>() {
@@ -733,11 +747,11 @@ impl Engine {
         let Some(endpoint) = self.endpoints.all.get(&id) else {
             return;
         };
-        let Place::Closing {
+        let AttachState::Closing {
             wire,
-            asked: false,
+            sent: false,
             due,
-        } = endpoint.place
+        } = endpoint.attach_state
         else {
             return;
         };
@@ -746,27 +760,26 @@ impl Engine {
         }
         let role = endpoint.role();
         let request = close_request(role, wire.id);
-        let asked = PendingRequest::Close(id, role);
-        if self.send(now, wire.conn, asked, request).is_ok() {
+        let pending = PendingRequest::Close(id, role);
+        if self.send(now, wire.conn, pending, request).is_ok() {
             if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-                endpoint.place = Place::Closing {
+                endpoint.attach_state = AttachState::Closing {
                     wire,
-                    asked: true,
+                    sent: true,
                     due,
                 };
             }
         }
     }
 
-    /// The session is over for good, and every endpoint with it.
-    pub(super) fn close_every_endpoint(&mut self, why: &str) {
+    pub(super) fn close_every_endpoint(&mut self, reason: &str) {
         for id in self.endpoints.all.keys().copied().collect::<Vec<_>>() {
-            self.resolve_all(id, Uncertainty::SessionLost, why);
-            self.closed(id);
+            self.resolve_all(id, Uncertainty::SessionLost, reason);
+            self.on_closed(id);
         }
     }
 
-    /// The session is over: nothing that waits here will be answered.
+    /// Fails all pending endpoint calls when the session closes.
     pub(super) fn fail_endpoint_calls(&mut self, error: &Error) {
         let mut calls: Vec<CallId> = Vec::new();
         calls.extend(std::mem::take(&mut self.endpoints.opens).into_keys());
@@ -783,40 +796,39 @@ impl Engine {
     }
 }
 
-/// What an open was answered.
-enum Opened {
-    Yes(Contract, ProducerAdmission),
-    No(OpenRefusal, String),
+enum OpenReply {
+    Accepted(Contract, ProducerAdmission),
+    Refused(OpenRefusal, String),
     Rejected(RequestRejected),
     Cancelled(CancellationStage),
 }
 
-impl Opened {
-    /// Whether it may have been opened although its answer does not say what (C-8, C-9).
-    fn unseen(&self) -> bool {
+impl OpenReply {
+    /// Returns whether the open may have succeeded although the reply has no contract (C-8, C-9).
+    fn may_have_opened(&self) -> bool {
         match self {
             Self::Rejected(rejected) => is_too_large(rejected),
             Self::Cancelled(stage) => *stage == CancellationStage::AfterAdmission,
-            Self::Yes(..) | Self::No(..) => false,
+            Self::Accepted(..) | Self::Refused(..) => false,
         }
     }
 }
 
-fn open_request(role: Role, asked: &OpenRequest) -> ClientRequest {
+fn open_request(role: Role, request: &OpenRequest) -> ClientRequest {
     match role {
         Role::Producer => ClientRequest::OpenIngestorRequest(OpenIngestorRequest {
-            domain: asked.domain.clone(),
-            ingestor: asked.endpoint.clone(),
-            expected_fields: asked.fields.clone(),
-            max_outstanding_batches: asked.batches,
-            max_outstanding_bytes: asked.bytes,
+            domain: request.domain.clone(),
+            ingestor: request.endpoint.clone(),
+            expected_fields: request.fields.clone(),
+            max_outstanding_batches: request.batches,
+            max_outstanding_bytes: request.bytes,
         }),
         Role::Consumer => ClientRequest::OpenEmitterRequest(OpenEmitterRequest {
-            domain: asked.domain.clone(),
-            emitter: asked.endpoint.clone(),
-            expected_fields: asked.fields.clone(),
-            max_outstanding_batches: asked.batches,
-            max_outstanding_bytes: asked.bytes,
+            domain: request.domain.clone(),
+            emitter: request.endpoint.clone(),
+            expected_fields: request.fields.clone(),
+            max_outstanding_batches: request.batches,
+            max_outstanding_bytes: request.bytes,
         }),
     }
 }

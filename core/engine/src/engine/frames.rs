@@ -1,6 +1,4 @@
-//! What arrives unasked (S-2 to S-5, K-2, K-3, P-2, P-6).
-//!
-//! Owns which frames are read, and which are ignored. Replies go by their identity alone.
+//! Dispatches incoming frames and handles unsolicited ones (S-2 to S-5, K-2, K-3, P-2, P-6).
 
 use std::sync::Arc;
 
@@ -9,16 +7,16 @@ use nervix_wire::types::{
 };
 use nervix_wire::{Dialect, Violation};
 
-use super::endpoint::Wire;
+use super::endpoint::AttachmentId;
 use super::Engine;
-use crate::api::{brief, Cause, ConnId, EventKind, Now};
+use crate::api::{truncate_message, Cause, ConnId, EventKind, Now};
 use crate::origin::Origin;
 
-/// Redirects of one command after which a server that says that it leads is not believed at once.
-const BELIEVED: u32 = 4;
+/// After this many redirects, a server's leadership claim no longer skips a command's backoff.
+const MAX_FAST_REDIRECTS: u32 = 4;
 
 impl Engine {
-    pub(super) fn arrived(
+    pub(super) fn on_frame(
         &mut self,
         now: Now,
         conn: ConnId,
@@ -30,16 +28,16 @@ impl Engine {
             .as_ref()
             .is_some_and(|attempt| attempt.conn == conn);
         if let Some(exchange) = self.exchanges.get_mut(&conn) {
-            exchange.heard = now.mono;
+            exchange.last_received = now.mono;
         } else if !attempt {
             return;
         }
         let result = message.and_then(|message| {
             if attempt {
-                self.greeted(now, dialect, message);
+                self.on_handshake_message(now, dialect, message);
                 Ok(())
             } else {
-                self.message(now, conn, message)
+                self.on_message(now, conn, message)
             }
         });
         if let Err(violation) = result {
@@ -47,27 +45,32 @@ impl Engine {
             if attempt {
                 self.attempt_failed(now, cause, true);
             } else {
-                self.lose(now, conn, cause, true);
+                self.on_exchange_lost(now, conn, cause, true);
             }
         }
     }
 
-    /// What a server says before it said who leads.
-    pub(super) fn greeted(&mut self, now: Now, dialect: Dialect, message: ServerMessage) {
+    /// Handles a message received before the connection attempt has completed.
+    pub(super) fn on_handshake_message(
+        &mut self,
+        now: Now,
+        dialect: Dialect,
+        message: ServerMessage,
+    ) {
         match message.body {
             ServerBody::LeadershipObserved(observed) => {
-                self.opened(now, dialect);
-                self.leadership(now, &observed.leadership);
+                self.on_opened(now, dialect);
+                self.on_leadership(now, &observed.leadership);
             }
             ServerBody::SessionEnding(ending) => {
-                let cause = self.ending(&ending.reason);
+                let cause = self.on_ending(&ending.reason);
                 self.attempt_failed(now, cause, true);
             }
             _ => {}
         }
     }
 
-    pub(super) fn message(
+    pub(super) fn on_message(
         &mut self,
         now: Now,
         conn: ConnId,
@@ -75,24 +78,24 @@ impl Engine {
     ) -> Result<(), Violation> {
         let current = self.current == Some(conn);
         match message.body {
-            ServerBody::Reply(reply) => return self.reply(now, conn, reply),
+            ServerBody::Reply(reply) => return self.on_reply(now, conn, reply),
             ServerBody::SessionEnding(ending) => {
-                let cause = self.ending(&ending.reason);
-                self.lose(now, conn, cause, true);
+                let cause = self.on_ending(&ending.reason);
+                self.on_exchange_lost(now, conn, cause, true);
             }
-            // Clocks and endpoints may be held by an exchange that was left.
+            // Clocks and endpoints may still be attached to a retired exchange.
             ServerBody::DomainClockObserved(observed) => {
                 self.clocks.observed(&observed.domain, conn, observed.clock)
             }
             ServerBody::DomainClockTicked(ticked) => self.clocks.ticked(conn, &ticked),
             ServerBody::DomainClockAttachmentEnded(ended) => {
-                if self.clocks.is_held_by(&ended.domain, conn) {
+                if self.clocks.is_attached_on(&ended.domain, conn) {
                     self.clocks.ended(&ended.domain, ended.reason);
                 }
             }
             ServerBody::ProducerAdmissionChanged(changed) => {
                 self.admission_changed(
-                    Wire {
+                    AttachmentId {
                         conn,
                         id: changed.producer,
                     },
@@ -102,7 +105,7 @@ impl Engine {
             ServerBody::ProducerEnded(ended) => {
                 self.producer_ended(
                     now,
-                    Wire {
+                    AttachmentId {
                         conn,
                         id: ended.producer,
                     },
@@ -110,9 +113,11 @@ impl Engine {
                     &ended.message,
                 );
             }
-            // What it says about subscriptions and leaders is old news.
+            // A retired exchange's subscription and leadership messages are stale.
             _ if !current => {}
-            ServerBody::LeadershipObserved(observed) => self.leadership(now, &observed.leadership),
+            ServerBody::LeadershipObserved(observed) => {
+                self.on_leadership(now, &observed.leadership)
+            }
             ServerBody::SubscriptionRows(rows) => {
                 let Some(id) = self.subs.by_handle(&rows.subscription) else {
                     return Ok(());
@@ -120,7 +125,7 @@ impl Engine {
                 let Some(sub) = self.subs.get(id) else {
                     return Ok(());
                 };
-                if !sub.listens() {
+                if !sub.accepts_events() {
                     let rows = u64::try_from(rows.row_count()).unwrap_or(u64::MAX);
                     self.subs.missed(id, rows);
                     return Ok(());
@@ -169,20 +174,22 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn leadership(&mut self, now: Now, leadership: &Leadership) {
-        let here = match leadership {
+    pub(super) fn on_leadership(&mut self, now: Now, leadership: &Leadership) {
+        let is_leader = match leadership {
             Leadership::LeaderIsRemote(remote) => {
-                // One that cannot be followed is told by the commands that it redirects.
+                // An unusable address is reported when a command is redirected to it.
                 let _ = self.learn(&remote.leader);
                 false
             }
             Leadership::LeaderIsServingNode(_) => true,
             Leadership::LeaderUnknown => return,
         };
-        // Somebody leads again, so a command that waits for it need not wait longer. Servers that all say that they lead, and
-        // redirect all the same, are believed a few times only.
+        // There is a leader again, so skip the backoff. The limit guards against servers that claim
+        // leadership but keep redirecting.
         if let Some(run) = self.runs.front_mut() {
-            if std::mem::take(&mut run.leaderless) || (here && run.redirects <= BELIEVED) {
+            if std::mem::take(&mut run.leaderless)
+                || (is_leader && run.redirects <= MAX_FAST_REDIRECTS)
+            {
                 run.due = run.due.min(now.mono);
             }
         }
@@ -194,28 +201,28 @@ impl Engine {
             .grpc_uri
             .as_deref()
             .ok_or_else(|| "the leader has no address".to_owned())
-            .and_then(|uri| self.reach.follow(uri))
-            .map_err(|why| {
-                let why = brief(why);
-                format!("the leader that the server named cannot be followed: {why}")
+            .and_then(|uri| self.servers.follow(uri))
+            .map_err(|reason| {
+                let reason = truncate_message(reason);
+                format!("the leader that the server named cannot be followed: {reason}")
             })?;
-        self.reach.learn(&origin);
+        self.servers.learn(&origin);
         Ok(origin)
     }
 
-    pub(super) fn ending(&mut self, reason: &SessionEndReason) -> Cause {
+    pub(super) fn on_ending(&mut self, reason: &SessionEndReason) -> Cause {
         Cause::Lost(match reason {
             SessionEndReason::ServerShuttingDown => "the server is shutting down".to_owned(),
             SessionEndReason::LeaderRedirect(redirect) => {
                 if let Some(leader) = &redirect.leader {
                     let _ = self.learn(leader);
                 }
-                "the server ended the session because another one leads".to_owned()
+                "the server ended the session because it is not the leader".to_owned()
             }
             SessionEndReason::ProtocolViolated(violated) => {
                 format!(
-                    "the server says that the protocol was violated: {}",
-                    brief(violated.message.clone())
+                    "the server reported a protocol violation: {}",
+                    truncate_message(violated.message.clone())
                 )
             }
         })

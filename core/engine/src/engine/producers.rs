@@ -1,7 +1,4 @@
-//! Producers: credit, sending, and what became of each batch (P-4 to P-8, B-14).
-//!
-//! Owns the batches of a producer from their submission until their outcome is taken. Where the producer is attached, and how it
-//! comes back, is decided with every other endpoint; a batch is bytes here.
+//! Producer credit, batch submission and outcomes (P-4 to P-8, B-14).
 
 use std::sync::Arc;
 
@@ -13,12 +10,12 @@ use nervix_wire::types::{
 use nervix_wire::Violation;
 
 use super::endpoint::{
-    not_admitted, reopen_error, unknown, Endpoint, Place, Producer, Sent, Side, Submission, Submit,
-    Wire,
+    not_admitted, reopen_error, unknown, AttachState, AttachmentId, Endpoint, Producer, SendState,
+    Side, Submission, Submit,
 };
 use super::{describe_rejection, is_busy, is_too_large, Engine};
 use crate::api::{
-    brief, CallId, CallResult, EndpointId, Error, ErrorKind, Now, SubmissionOutcome,
+    truncate_message, CallId, CallResult, EndpointId, Error, ErrorKind, Now, SubmissionOutcome,
     SubmissionResult, Uncertainty,
 };
 use crate::contract::ReopenReason;
@@ -30,33 +27,32 @@ impl Engine {
         let bytes = u64::try_from(batch.len()).unwrap_or(u64::MAX);
         let error = match self.endpoints.all.get_mut(&id) {
             None => Error::new(ErrorKind::Closed, "the producer was closed"),
-            Some(endpoint) => {
-                match (&mut endpoint.side, endpoint.place) {
-                    (_, Place::Over(reason, refusal)) => reopen_error(reason, refusal),
-                    (_, Place::Closed | Place::Closing { .. }) => {
-                        Error::new(ErrorKind::Closed, "the producer was closed")
-                    }
-                    (Side::Consumer(_), _) => {
-                        Error::new(ErrorKind::InvalidArgument, "this is no producer")
-                    }
-                    (Side::Producer(_), _)
-                        if bytes == 0 || bytes > endpoint.contract.max_batch_bytes =>
-                    {
-                        let limit = endpoint.contract.max_batch_bytes;
-                        let message = format!("a batch must be 1 to {limit} bytes of Arrow IPC, and this one has {bytes}");
-                        Error::new(ErrorKind::InvalidArgument, message)
-                    }
-                    (Side::Producer(producer), _) => {
-                        producer.submits.push_back(Submit {
-                            call,
-                            batch,
-                            deadline,
-                        });
-                        self.hurry(now);
-                        return;
-                    }
+            Some(endpoint) => match (&mut endpoint.side, endpoint.attach_state) {
+                (_, AttachState::ReopenRequired(reason, refusal)) => reopen_error(reason, refusal),
+                (_, AttachState::Closed | AttachState::Closing { .. }) => {
+                    Error::new(ErrorKind::Closed, "the producer was closed")
                 }
-            }
+                (Side::Consumer(_), _) => {
+                    Error::new(ErrorKind::InvalidArgument, "the endpoint is not a producer")
+                }
+                (Side::Producer(_), _)
+                    if bytes == 0 || bytes > endpoint.contract.max_batch_bytes =>
+                {
+                    let limit = endpoint.contract.max_batch_bytes;
+                    let message =
+                        format!("a batch must be 1 to {limit} bytes of Arrow IPC, got {bytes}");
+                    Error::new(ErrorKind::InvalidArgument, message)
+                }
+                (Side::Producer(producer), _) => {
+                    producer.submits.push_back(Submit {
+                        call,
+                        batch,
+                        deadline,
+                    });
+                    self.expedite_reconnect(now);
+                    return;
+                }
+            },
         };
         self.finish(call, Err(error));
     }
@@ -70,7 +66,7 @@ impl Engine {
         {
             match producer.submissions.get(&submission) {
                 Some(Submission {
-                    state: Sent::Resolved(outcome),
+                    state: SendState::Resolved(outcome),
                     ..
                 }) => {
                     let outcome = outcome.clone();
@@ -78,22 +74,25 @@ impl Engine {
                     self.finish(call, Ok(CallResult::Submission(outcome)));
                     return;
                 }
-                Some(held) if !held.released => {
+                Some(entry) if !entry.released => {
                     producer.rejoins.push((call, submission));
                     return;
                 }
                 _ => {}
             }
         }
-        let message = format!("the producer holds no submission {submission}: its outcome was taken, or it was never submitted");
+        let message = format!(
+            "the producer holds no submission {submission}: its outcome was taken, or it was \
+             never submitted"
+        );
         self.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
     }
 
-    /// Whether new batches are admitted now; never without an attachment.
+    /// Returns the admission state. A detached producer is suspended.
     pub fn admission(&self, id: EndpointId) -> ProducerAdmission {
         match self.endpoints.all.get(&id) {
             Some(Endpoint {
-                place: Place::Attached(_),
+                attach_state: AttachState::Attached(_),
                 side: Side::Producer(producer),
                 ..
             }) => producer.admission,
@@ -101,20 +100,21 @@ impl Engine {
         }
     }
 
-    /// The submissions whose outcome was not taken, in order, and whether each has one.
+    /// Returns `(id, is_resolved)` for each submission whose outcome has not been taken, in order.
     pub fn pending(&self, id: EndpointId) -> Vec<(u64, bool)> {
         match self.endpoints.all.get(&id).map(|endpoint| &endpoint.side) {
             Some(Side::Producer(producer)) => producer
                 .submissions
                 .iter()
-                .filter(|(_, held)| !held.released)
-                .map(|(id, held)| (*id, matches!(held.state, Sent::Resolved(_))))
+                .filter(|(_, entry)| !entry.released)
+                .map(|(id, entry)| (*id, matches!(entry.state, SendState::Resolved(_))))
                 .collect(),
             _ => Vec::new(),
         }
     }
 
-    /// Lets a submission go: hands out its outcome when it has one, or drops it when it comes. None for one not held.
+    /// Releases a submission and returns its outcome, if any. A later outcome is discarded. Returns
+    /// `None` for an unknown submission.
     pub fn release_submission(
         &mut self,
         now: Now,
@@ -128,14 +128,14 @@ impl Engine {
             .map(|endpoint| &mut endpoint.side)
         {
             Some(Side::Producer(producer)) => match producer.submissions.get_mut(&submission) {
-                Some(held) if !held.released => match &held.state {
-                    Sent::Resolved(outcome) => {
+                Some(entry) if !entry.released => match &entry.state {
+                    SendState::Resolved(outcome) => {
                         let outcome = outcome.clone();
                         producer.forget(submission);
                         Some(Some(outcome))
                     }
                     _ => {
-                        held.released = true;
+                        entry.released = true;
                         Some(None)
                     }
                 },
@@ -157,17 +157,18 @@ impl Engine {
         let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
             return Ok(());
         };
-        let (place, contract) = (endpoint.place, Arc::clone(&endpoint.contract));
+        let (attach_state, contract) = (endpoint.attach_state, Arc::clone(&endpoint.contract));
         let Side::Producer(producer) = &mut endpoint.side else {
             return Ok(());
         };
-        let Some(held) = producer.submissions.get_mut(&submission) else {
+        let Some(entry) = producer.submissions.get_mut(&submission) else {
             return Ok(());
         };
-        let open = matches!(held.state, Sent::Flying(wire) if place == Place::Attached(wire));
-        let (result, message, again) = match body {
+        let open = matches!(entry.state, SendState::InFlight(wire)
+            if attach_state == AttachState::Attached(wire));
+        let (result, message, retryable) = match body {
             ReplyBody::SubmissionOutcome(outcome) => {
-                let (result, again) = match outcome.disposition {
+                let (result, retryable) = match outcome.disposition {
                     SubmissionDisposition::SubmissionCompleted => {
                         (SubmissionResult::Completed, false)
                     }
@@ -189,9 +190,9 @@ impl Engine {
                         (SubmissionResult::OutcomeUnknown(cause), false)
                     }
                 };
-                (result, outcome.message, again)
+                (result, outcome.message, retryable)
             }
-            // There is an outcome, and it could not be carried.
+            // The batch has an outcome, but the reply was too large to send.
             ReplyBody::RequestRejected(rejected) if is_too_large(&rejected) => (
                 SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted),
                 describe_rejection(&rejected),
@@ -217,34 +218,34 @@ impl Engine {
                 ))
             }
         };
-        if again && open {
-            held.state = Sent::Not {
-                due: now.mono.saturating_add(held.wait),
+        if retryable && open {
+            entry.state = SendState::Queued {
+                due: now.mono.saturating_add(entry.wait),
             };
-            held.wait = held
+            entry.wait = entry
                 .wait
                 .saturating_mul(2)
                 .min(contract.retry_max_backoff_nanos);
             return Ok(());
         }
-        // The attachment it was sent on is over, and what was not admitted goes through no other.
-        let result = if again {
+        // The attachment ended, and a refused batch is never retried on another one.
+        let result = if retryable {
             SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
         } else {
             result
         };
-        let message = brief(message);
+        let message = truncate_message(message);
         let message = if result == SubmissionResult::Completed {
             String::new()
         } else {
             message
         };
-        let taken = producer.resolve(submission, SubmissionOutcome { result, message });
-        self.tell_outcomes(taken);
+        let resolved = producer.resolve(submission, SubmissionOutcome { result, message });
+        self.report_outcomes(resolved);
         Ok(())
     }
 
-    pub(super) fn admission_changed(&mut self, wire: Wire, admission: ProducerAdmission) {
+    pub(super) fn admission_changed(&mut self, wire: AttachmentId, admission: ProducerAdmission) {
         let Some(id) = self.endpoints.find(wire) else {
             return;
         };
@@ -261,43 +262,44 @@ impl Engine {
     pub(super) fn producer_ended(
         &mut self,
         now: Now,
-        wire: Wire,
+        wire: AttachmentId,
         reason: ProducerEndReason,
         message: &str,
     ) {
         let Some(id) = self.endpoints.find(wire) else {
             return;
         };
-        let closing = self
-            .endpoints
-            .all
-            .get(&id)
-            .is_some_and(|one| matches!(one.place, Place::Closing { .. }));
-        // What was sent before the end was known here is answered still.
+        let closing =
+            self.endpoints.all.get(&id).is_some_and(|endpoint| {
+                matches!(endpoint.attach_state, AttachState::Closing { .. })
+            });
+        // Batches already in flight still get replies.
         self.resolve_unsent(id, message);
         if closing {
-            self.released(id);
+            self.on_released(id);
             return;
         }
         match reason {
             ProducerEndReason::EndpointRemoved => {
-                self.over(id, ReopenReason::EndpointRemoved, None)
+                self.require_reopen(id, ReopenReason::EndpointRemoved, None)
             }
-            ProducerEndReason::DomainStopped => self.over(id, ReopenReason::DomainStopped, None),
+            ProducerEndReason::DomainStopped => {
+                self.require_reopen(id, ReopenReason::DomainStopped, None)
+            }
             ProducerEndReason::ProtocolViolated => {
-                self.over(id, ReopenReason::ProtocolViolated, None)
+                self.require_reopen(id, ReopenReason::ProtocolViolated, None)
             }
             ProducerEndReason::EndpointChanged => {
-                self.over(id, ReopenReason::ContractChanged, None)
+                self.require_reopen(id, ReopenReason::ContractChanged, None)
             }
-            // Whether it is the same endpoint still, a fresh open tells.
+            // Reopening checks whether the contract is unchanged.
             ProducerEndReason::Relocated
             | ProducerEndReason::ShuttingDown
-            | ProducerEndReason::OwnerLost => self.detached(now, id, message, false),
+            | ProducerEndReason::OwnerLost => self.on_detached(now, id, message, false),
         }
     }
 
-    pub(super) fn resolve_flying(
+    pub(super) fn resolve_in_flight(
         &mut self,
         id: EndpointId,
         submission: u64,
@@ -311,27 +313,29 @@ impl Engine {
         else {
             return;
         };
-        let taken = producer.resolve(submission, outcome);
-        self.tell_outcomes(taken);
+        let resolved = producer.resolve(submission, outcome);
+        self.report_outcomes(resolved);
     }
 
-    /// What was not sent when an attachment ends was not admitted, and goes through no other.
+    /// Resolves unsent batches as not admitted when their attachment ends.
     pub(super) fn resolve_unsent(&mut self, id: EndpointId, message: &str) {
         if let Some(producer) = self.producer(id) {
-            let taken = producer.refuse_unsent(message);
-            self.tell_outcomes(taken);
+            let resolved = producer.refuse_unsent(message);
+            self.report_outcomes(resolved);
         }
     }
 
-    /// Gives every submission that has none its outcome, at the end of a producer.
+    /// Resolves all outstanding submissions when a producer ends.
     pub(super) fn resolve_all(&mut self, id: EndpointId, cause: Uncertainty, message: &str) {
         if let Some(producer) = self.producer(id) {
-            let taken = producer.resolve_where(|held| match held.state {
-                Sent::Not { .. } => Some(not_admitted(SubmissionRefusal::ProducerEnded, message)),
-                Sent::Flying(_) => Some(unknown(cause, message)),
-                Sent::Resolved(_) => None,
+            let resolved = producer.resolve_where(|entry| match entry.state {
+                SendState::Queued { .. } => {
+                    Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
+                }
+                SendState::InFlight(_) => Some(unknown(cause, message)),
+                SendState::Resolved(_) => None,
             });
-            self.tell_outcomes(taken);
+            self.report_outcomes(resolved);
         }
     }
 
@@ -342,8 +346,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn tell_outcomes(&mut self, taken: Vec<(CallId, SubmissionOutcome)>) {
-        for (call, outcome) in taken {
+    pub(super) fn report_outcomes(&mut self, resolved: Vec<(CallId, SubmissionOutcome)>) {
+        for (call, outcome) in resolved {
             self.finish(call, Ok(CallResult::Submission(outcome)));
         }
     }
@@ -358,7 +362,7 @@ impl Engine {
         }
         let mut admitted = Vec::new();
         if let Some(Endpoint {
-            place: Place::Attached(_),
+            attach_state: AttachState::Attached(_),
             side: Side::Producer(producer),
             contract,
             ..
@@ -366,8 +370,8 @@ impl Engine {
         {
             while let Some(submit) = producer.submits.front() {
                 let bytes = u64::try_from(submit.batch.len()).unwrap_or(u64::MAX);
-                let held = u32::try_from(producer.submissions.len()).unwrap_or(u32::MAX);
-                if held >= contract.batches
+                let outstanding = u32::try_from(producer.submissions.len()).unwrap_or(u32::MAX);
+                if outstanding >= contract.batches
                     || producer.held_bytes.saturating_add(bytes) > contract.bytes
                 {
                     break;
@@ -378,14 +382,14 @@ impl Engine {
                 let submission = producer.next;
                 producer.next = producer.next.saturating_add(1);
                 producer.held_bytes = producer.held_bytes.saturating_add(bytes);
-                let held = Submission {
+                let entry = Submission {
                     batch: submit.batch,
                     bytes,
-                    state: Sent::Not { due: 0 },
+                    state: SendState::Queued { due: 0 },
                     wait: contract.retry_backoff_nanos,
                     released: false,
                 };
-                producer.submissions.insert(submission, held);
+                producer.submissions.insert(submission, entry);
                 admitted.push((submit.call, submission));
             }
         }
@@ -396,7 +400,7 @@ impl Engine {
 
     pub(super) fn send_batches(&mut self, now: Now, id: EndpointId) {
         let Some(Endpoint {
-            place: Place::Attached(wire),
+            attach_state: AttachState::Attached(wire),
             side: Side::Producer(producer),
             ..
         }) = self.endpoints.all.get(&id)
@@ -410,8 +414,10 @@ impl Engine {
         let ready: Vec<(u64, Bytes)> = producer
             .submissions
             .iter()
-            .filter(|(_, held)| matches!(held.state, Sent::Not { due } if due <= now.mono))
-            .map(|(submission, held)| (*submission, held.batch.clone()))
+            .filter(
+                |(_, entry)| matches!(entry.state, SendState::Queued { due } if due <= now.mono),
+            )
+            .map(|(submission, entry)| (*submission, entry.batch.clone()))
             .collect();
         for (submission, batch) in ready {
             let request = ClientRequest::SubmitBatchRequest(SubmitBatchRequest {
@@ -424,15 +430,18 @@ impl Engine {
                 PendingRequest::Submit(id, submission),
                 request,
             );
-            let Some(Side::Producer(producer)) =
-                self.endpoints.all.get_mut(&id).map(|one| &mut one.side)
+            let Some(Side::Producer(producer)) = self
+                .endpoints
+                .all
+                .get_mut(&id)
+                .map(|endpoint| &mut endpoint.side)
             else {
                 return;
             };
             match sent {
                 Ok(()) => {
-                    if let Some(held) = producer.submissions.get_mut(&submission) {
-                        held.state = Sent::Flying(wire);
+                    if let Some(entry) = producer.submissions.get_mut(&submission) {
+                        entry.state = SendState::InFlight(wire);
                     }
                 }
                 Err(Unsent::Full) => return,

@@ -1,27 +1,25 @@
-//! Who reads events, and who sleeps by a clock (B-7, B-9, B-11).
-//!
-//! Owns the calls that wait for what subscriptions and clocks report. A subscription or a clock with a reader of its own is read
-//! by nobody else.
+//! Calls that wait for events or for a domain time (B-7, B-9, B-11). Events of a subscription or
+//! clock with a dedicated reader bypass the session-wide readers.
 
 use super::Engine;
 use crate::api::{CallId, CallResult, ClockId, Error, ErrorKind, Event, Next, Now, SubscriptionId};
 use crate::projection::DomainClock;
 
-/// Nanoseconds after which a sleeper looks at the time again, for UTC may be set meanwhile.
-const LOOK_AGAIN: u64 = 1_000_000_000;
+/// Sleeps recheck the time at this interval, because the system clock can jump.
+const CLOCK_POLL_INTERVAL_NS: u64 = 1_000_000_000;
 
 /// A call that waits.
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) call: CallId,
-    wants: Wants,
+    target: WaitTarget,
 }
 
 #[derive(Debug)]
-pub(super) enum Wants {
-    /// The next event of one subscription, or of all that have no reader of their own.
+pub(super) enum WaitTarget {
+    /// The next event of one subscription, or of any without a dedicated reader.
     Event(Option<SubscriptionId>),
-    /// The next event of one clock, or of all that have no reader of their own.
+    /// The next event of one clock, or of any without a dedicated reader.
     ClockEvent(Option<ClockId>),
     Time(Sleep),
 }
@@ -31,9 +29,10 @@ pub(super) enum Wants {
 pub(super) struct Sleep {
     clock: DomainClock,
     center: i64,
-    /// The clock was known since the sleep began. Before that, a clock that was lost may come back.
+    /// The clock has been available during this sleep. Until then, wait for a lost clock to be
+    /// restored.
     begun: bool,
-    /// When to look at the time again.
+    /// When to recheck the time.
     due: Option<u64>,
 }
 
@@ -50,20 +49,20 @@ impl Sleep {
 
 impl Reader {
     pub(super) fn due(&self) -> Option<u64> {
-        match &self.wants {
-            Wants::Time(sleep) => sleep.due,
+        match &self.target {
+            WaitTarget::Time(sleep) => sleep.due,
             _ => None,
         }
     }
 }
 
 impl Engine {
-    /// The subscription that a command opened under this name and generation has one more reader of its own. None when it is over.
+    /// Adds a dedicated reader to a subscription. Returns `None` if it has ended.
     pub fn hold_subscription(&mut self, name: &str, generation: u64) -> Option<SubscriptionId> {
         self.subs.hold(name, generation)
     }
 
-    /// A subscription has one reader of its own less. It goes on.
+    /// Removes a dedicated reader. The subscription stays open.
     pub fn release_subscription(&mut self, now: Now, subscription: SubscriptionId) {
         self.subs.release(subscription);
         self.drive(now);
@@ -79,56 +78,58 @@ impl Engine {
         Some(event)
     }
 
-    /// Ends a subscription here at once, and on the server as soon as no transaction forbids it.
+    /// Closes a subscription locally now, and on the server once no transaction prevents it.
     pub fn close_subscription(&mut self, now: Now, subscription: SubscriptionId) {
         self.subs.close(subscription);
         self.drive(now);
     }
 
-    /// The clock that the session follows for a domain has one more reader of its own. None when it follows none.
+    /// Adds a dedicated reader to a domain's clock. Returns `None` if it is not attached.
     pub fn hold_clock(&mut self, domain: &str) -> Option<ClockId> {
         self.cancel_abandoned_detaches(domain);
         self.clocks.hold(domain)
     }
 
-    /// A clock has one reader of its own less. The session follows it on.
+    /// Removes a dedicated reader. The clock stays attached.
     pub fn release_clock(&mut self, now: Now, clock: ClockId) {
         self.clocks.release(clock);
         self.drive(now);
     }
 
-    pub(super) fn wait_for(&mut self, now: Now, call: CallId, wants: Wants) {
-        self.readers.push_back(Reader { call, wants });
-        self.hurry(now);
+    pub(super) fn wait_for(&mut self, now: Now, call: CallId, target: WaitTarget) {
+        self.readers.push_back(Reader { call, target });
+        self.expedite_reconnect(now);
     }
 
-    /// The call waits no longer; true if it did.
+    /// Stops a waiting reader. Returns whether it was found.
     pub(super) fn stop_reader(&mut self, call: CallId, kind: ErrorKind, reason: &str) -> bool {
-        let waits = |reader: &Reader| reader.call == call;
+        let is_call = |reader: &Reader| reader.call == call;
         let Some(reader) = self
             .readers
             .iter()
-            .position(waits)
-            .and_then(|at| self.readers.remove(at))
+            .position(is_call)
+            .and_then(|index| self.readers.remove(index))
         else {
             return false;
         };
-        let without = match reader.wants {
-            Wants::Event(_) => "no event arrived",
-            Wants::ClockEvent(_) => "no clock event arrived",
-            Wants::Time(_) => "the domain time did not come",
+        let problem = match reader.target {
+            WaitTarget::Event(_) => "no event arrived",
+            WaitTarget::ClockEvent(_) => "no clock event arrived",
+            WaitTarget::Time(_) => "the domain time was not reached",
         };
-        self.finish(call, Err(Error::new(kind, format!("{without}: {reason}"))));
+        self.finish(call, Err(Error::new(kind, format!("{problem}: {reason}"))));
         true
     }
 
-    /// Hands out what has arrived, in the order of the calls.
+    /// Completes the readers that are ready, in call order.
     pub(super) fn deliver(&mut self) {
         for mut reader in std::mem::take(&mut self.readers) {
-            let result = match &mut reader.wants {
-                Wants::Event(of) => found(self.subs.take(*of), CallResult::Event),
-                Wants::ClockEvent(of) => found(self.clocks.take(*of), CallResult::ClockEvent),
-                Wants::Time(sleep) => self.slept(sleep),
+            let result = match &mut reader.target {
+                WaitTarget::Event(id) => to_call_result(self.subs.take(*id), CallResult::Event),
+                WaitTarget::ClockEvent(id) => {
+                    to_call_result(self.clocks.take(*id), CallResult::ClockEvent)
+                }
+                WaitTarget::Time(sleep) => self.poll_sleep(sleep),
             };
             match result {
                 Some(result) => self.finish(reader.call, result),
@@ -137,25 +138,28 @@ impl Engine {
         }
     }
 
-    /// How a sleep ended, once it did.
-    fn slept(&self, sleep: &mut Sleep) -> Option<Result<CallResult, Error>> {
+    fn poll_sleep(&self, sleep: &mut Sleep) -> Option<Result<CallResult, Error>> {
         sleep.due = None;
-        let Some(known) = self.clocks.read(&sleep.clock.domain) else {
+        let Some(current) = self.clocks.read(&sleep.clock.domain) else {
             return Some(Ok(CallResult::Slept(false)));
         };
         if self.clocks.is_lost(&sleep.clock.domain) {
             return sleep.begun.then_some(Ok(CallResult::Slept(false)));
         }
         sleep.begun = true;
-        if known.clock != sleep.clock.clock {
+        if current.clock != sleep.clock.clock {
             return Some(Ok(CallResult::Slept(false)));
         }
-        let utc = i64::try_from(self.driven.unix_millis).unwrap_or(i64::MAX);
+        let utc = i64::try_from(self.driven_at.unix_millis).unwrap_or(i64::MAX);
         let utc = utc.saturating_mul(1_000_000);
         match sleep.clock.wall_duration_until(utc, sleep.center) {
             Ok(0) => Some(Ok(CallResult::Slept(true))),
             Ok(wait) => {
-                sleep.due = Some(self.driven.mono.saturating_add(wait.min(LOOK_AGAIN)));
+                sleep.due = Some(
+                    self.driven_at
+                        .mono
+                        .saturating_add(wait.min(CLOCK_POLL_INTERVAL_NS)),
+                );
                 None
             }
             Err(error) => Some(Err(error.into())),
@@ -163,10 +167,13 @@ impl Engine {
     }
 }
 
-fn found<E>(next: Next<E>, done: fn(E) -> CallResult) -> Option<Result<CallResult, Error>> {
+fn to_call_result<E>(
+    next: Next<E>,
+    wrap: fn(E) -> CallResult,
+) -> Option<Result<CallResult, Error>> {
     match next {
-        Next::Event(event) => Some(Ok(done(event))),
+        Next::Event(event) => Some(Ok(wrap(event))),
         Next::Nothing => None,
-        Next::Over => Some(Ok(CallResult::Over)),
+        Next::EndOfStream => Some(Ok(CallResult::EndOfStream)),
     }
 }

@@ -15,7 +15,7 @@ impl Engine {
         call: CallId,
         selection: DomainSelection,
     ) {
-        let Some(pending) = self.suggests.get_mut(&call) else {
+        let Some(pending) = self.lookups.get_mut(&call) else {
             return;
         };
         pending.flight = None;
@@ -23,25 +23,25 @@ impl Engine {
         let hint = "the server sent no snapshot; it omits one that is larger than a frame";
         pending.cause = Some((ErrorKind::Deadline, hint.to_owned()));
         if let DomainSelection::DomainNotFound(missing) = selection {
-            self.suggests.remove(&call);
+            self.lookups.remove(&call);
             let message = format!("domain '{}' does not exist", missing.domain);
             self.finish(call, Err(Error::new(ErrorKind::Rejected, message)));
         }
     }
 
     pub(super) fn on_snapshot(&mut self, snapshot: &DomainSnapshotObserved) {
-        let waiting = self.suggests.iter().filter(|(_, pending)| {
+        let waiting = self.lookups.iter().filter(|(_, pending)| {
             matches!(&pending.request, ClientRequest::SelectDomainRequest(request)
                 if request.domain == snapshot.domain)
         });
         for call in waiting.map(|(call, _)| *call).collect::<Vec<_>>() {
-            self.suggests.remove(&call);
+            self.lookups.remove(&call);
             self.finish(call, Ok(CallResult::Snapshot(snapshot.clone())));
         }
     }
 
     pub(super) fn awaits_snapshot(&self, call: CallId) -> bool {
-        let request = self.suggests.get(&call).map(|pending| &pending.request);
+        let request = self.lookups.get(&call).map(|pending| &pending.request);
         matches!(request, Some(ClientRequest::SelectDomainRequest(_)))
     }
 }

@@ -1,9 +1,9 @@
-//! Frames of a node, in as few words as a test wants to spend.
+//! Builders for server frames.
 
 use nervix_wire::types::*;
 use nervix_wire::{encode_rows, encode_server};
 
-/// What a server calls a request that must not be sent again unchanged (C-8).
+/// Rejections after which a request must not be resent unchanged (C-8).
 pub const DEFECTS: [RequestRejection; 4] = [
     RequestRejection::InvalidRequest,
     RequestRejection::UnsupportedRequest,
@@ -184,7 +184,7 @@ pub fn scalar(name: &str, scalar: ScalarType) -> RowField {
     }
 }
 
-/// Two numbers a row: whose it is and where it stands.
+/// A schema of two numbers: a stream id and a row offset.
 pub fn numbers() -> RowSchema {
     RowSchema {
         fields: vec![
@@ -243,9 +243,9 @@ pub fn number(value: u64) -> CellValue {
 }
 
 /// Rows of [`numbers`].
-pub fn rows(name: &str, generation: u64, stream: u64, places: std::ops::Range<u64>) -> Vec<u8> {
-    let rows: Vec<_> = places
-        .map(|place| vec![number(stream), number(place)])
+pub fn rows(name: &str, generation: u64, stream: u64, offsets: std::ops::Range<u64>) -> Vec<u8> {
+    let rows: Vec<_> = offsets
+        .map(|offset| vec![number(stream), number(offset)])
         .collect();
     encode_rows(
         &handle(name, generation),
@@ -286,7 +286,7 @@ pub fn ended(name: &str, generation: u64, reason: SubscriptionEndReason) -> Vec<
 
 // ---- clocks
 
-/// A paced clock: a tick a second of logical time, at the pace of the wall.
+/// A paced clock with a period of one second and a rate of 1.
 pub fn paced() -> DomainClockObservedState {
     DomainClockObservedState::PacedDomainClock(PacedDomainClock {
         period_nanos: 1_000_000_000,
@@ -400,7 +400,7 @@ pub fn clock_ended(domain: &str) -> Vec<u8> {
 
 // ---- producers
 
-/// What an ingestor of [`numbers`] grants: two batches and 1000 bytes, backing off from 100 ms to 400 ms.
+/// An ingestor of [`numbers`] that grants two batches and 1000 bytes, with a 100 to 400 ms backoff.
 pub fn ingestor(domain: &str, name: &str) -> ProducerOpened {
     ProducerOpened {
         domain: domain.into(),
@@ -500,7 +500,7 @@ pub fn producer_not_open() -> ReplyBody {
 
 // ---- consumers
 
-/// What an emitter of [`numbers`] grants.
+/// An emitter of [`numbers`].
 pub fn emitter(domain: &str, name: &str) -> EmitterOpened {
     EmitterOpened {
         domain: domain.into(),
@@ -533,7 +533,7 @@ pub fn consumer_refused(refusal: EmitterOpenRefusal) -> ReplyBody {
     })
 }
 
-/// An attempt: its identity and reference are told apart by a number each.
+/// A delivery whose identity and reference are derived from the given numbers.
 pub fn delivery(identity: u64, reference: u64) -> ReplyBody {
     ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
         disposition: ReadEmitterDisposition::EmitterBatchReceived(EmitterBatchReceived {
@@ -576,7 +576,7 @@ pub fn sixteen(number: u64) -> [u8; 16] {
     bytes
 }
 
-/// Bytes that an engine takes for a batch, told apart by a number.
+/// A distinct opaque batch for each number.
 pub fn content(number: u64) -> bytes::Bytes {
     format!("batch {number}").into_bytes().into()
 }
@@ -625,20 +625,25 @@ pub fn appended(reference: &str, id: &str, accepted: u64, basis: u8) -> ReplyBod
     body
 }
 
-/// What a DESCRIBE TRANSACTION is answered: a transaction, and what would be committed at a position of it.
-pub fn inspected(reference: &str, of: TransactionStatus, position: u64, basis: u8) -> ReplyBody {
+/// A reply to DESCRIBE TRANSACTION, with a preview at `position`.
+pub fn inspected(
+    reference: &str,
+    status: TransactionStatus,
+    position: u64,
+    basis: u8,
+) -> ReplyBody {
     let mut body = completed(reference);
     if let ReplyBody::CommandOutcome(outcome) = &mut body {
         outcome.inspection = Some(TransactionInspected {
             report: TransactionImpactReport {
-                domain: of.domain.clone(),
+                domain: status.domain.clone(),
                 position,
                 planning_basis: Fingerprint { bytes: [basis; 32] },
                 completeness: ImpactCompleteness::ImpactComplete,
                 operations: Vec::new().into(),
                 execution_steps: Vec::new().into(),
             },
-            transaction: of,
+            transaction: status,
             operation: None,
         });
     }

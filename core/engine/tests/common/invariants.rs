@@ -1,5 +1,4 @@
-//! Watches everything that goes into an engine and comes out of it, and refuses what no client may ever do, whatever the
-//! test around it is about.
+//! Checks protocol invariants on all engine input and output, in every test.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -9,30 +8,30 @@ use nervix_wire::{decode_client, decode_server, Frame, Reassembler};
 
 use super::SEC;
 
-/// The most connections an engine that knows a few servers may open in any one second, however they fail.
-const OPENS_A_SECOND: usize = 60;
+/// The connection rate limit for an engine with a few known servers.
+const MAX_OPENS_PER_SECOND: usize = 60;
 
 #[derive(Debug, Default)]
-pub struct Watched {
+pub struct ConnState {
     pub origin: String,
-    /// The server said something, and the engine heard it.
+    /// The engine received a frame on this connection.
     pub spoke: bool,
-    /// The engine reset it, or was told that it is over.
+    /// The connection was reset or lost.
     pub over: bool,
     pub reset: bool,
     used: BTreeSet<u64>,
-    /// The requests whose terminal reply the engine has not had.
+    /// Requests in flight.
     pub flights: BTreeMap<u64, ClientRequest>,
-    /// Subscriptions asked for on it.
+    /// Subscriptions requested on this connection.
     pub asked: BTreeSet<String>,
-    /// What had to be opened again before any command: what the host kept when the server first spoke.
+    /// Subscriptions that must be restored before any command.
     owed: BTreeSet<String>,
-    /// Clocks asked for on it, and those that had to be.
+    /// Clocks requested on this connection.
     asked_clocks: BTreeSet<String>,
     owed_clocks: BTreeSet<String>,
-    /// The transaction that it holds, as far as its client was told.
+    /// The bound transaction, as reported to the client.
     pub bound: Option<String>,
-    /// Requests that may leave it holding one, and are not answered.
+    /// In-flight requests that may bind a transaction.
     binding: BTreeSet<u64>,
     parts: BTreeMap<u64, Reassembler>,
     pub commands: usize,
@@ -40,40 +39,40 @@ pub struct Watched {
 
 /// Which parts of a command its host chose.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct GivenParts {
+pub struct ExplicitParts {
     pub position: bool,
     pub preview: bool,
 }
 
 #[derive(Debug, Default)]
-pub struct Watch {
-    pub conns: BTreeMap<ConnId, Watched>,
-    /// What a reference was first sent with (E-2).
+pub struct Invariants {
+    pub conns: BTreeMap<ConnId, ConnState>,
+    /// The first request sent for each reference (E-2).
     commands: HashMap<String, CommandRequest>,
-    /// Subscriptions a session that opens now owes its host.
+    /// Subscriptions that a new connection must restore.
     pub kept: BTreeSet<String>,
-    /// And clocks.
+    /// Clocks that a new connection must restore.
     pub kept_clocks: BTreeSet<String>,
-    /// Clocks that some session held already when they were attached, so that no state needs to follow.
+    /// Clocks reported as already attached, for which no state event is required.
     pub already_attached: BTreeSet<String>,
-    /// The accepted operations of each transaction, as the newest status that arrived says.
+    /// The latest reported position of each transaction.
     positions: HashMap<String, u64>,
-    /// The domain of each (L-3).
+    /// The domain of each transaction (L-3).
     domains: HashMap<String, String>,
-    /// What the newest admission of each would commit.
+    /// The latest preview of each transaction.
     previews: HashMap<String, TransactionPreviewIdentity>,
-    /// Those that the host was told are another's.
+    /// Transactions reported as taken over.
     taken: BTreeSet<String>,
-    /// What the host prepared a command with, and answers for itself.
-    pub given: HashMap<String, GivenParts>,
+    /// Host-supplied parameters, which are exempt from the checks.
+    pub given: HashMap<String, ExplicitParts>,
     /// The transaction that each command was first sent in.
-    pub meant: HashMap<String, Option<String>>,
+    pub original_transaction: HashMap<String, Option<String>>,
     opens: VecDeque<u64>,
     pub opened: usize,
-    /// Servers beyond a few, each of which may be tried a few times a second.
+    /// Additional servers, which raise the connection rate limit.
     pub many_servers: usize,
-    /// Whether a session that has no room may be asked whether its server is there.
-    pub asks_without_room: bool,
+    /// Whether a probe may exceed the in-flight limit.
+    pub probes_when_full: bool,
 }
 
 /// The name in `CREATE SUBSCRIPTION name …`.
@@ -94,8 +93,8 @@ pub fn verb(query: &str) -> String {
     word.to_uppercase()
 }
 
-impl Watched {
-    /// Whether what L-3, P-1 and EC-1 forbid beside a transaction may be sent.
+impl ConnState {
+    /// Asserts that no transaction forbids this request (L-3, P-1, EC-1).
     fn allows(&self, message: &ClientMessage) {
         assert!(
             self.bound.is_none() && self.binding.is_empty(),
@@ -104,7 +103,7 @@ impl Watched {
         );
     }
 
-    /// Everything that had to go ahead on this session was sent (D-5).
+    /// Asserts that all restorations were sent first (D-5).
     fn is_restored(&self, message: &ClientMessage) {
         let late: Vec<_> = self
             .owed
@@ -118,14 +117,14 @@ impl Watched {
     }
 }
 
-impl Watch {
-    /// Takes note of an output; the message, when it is one.
+impl Invariants {
+    /// Records an output and returns its decoded message, if any.
     pub fn output(&mut self, now: u64, output: &Output) -> Option<ClientMessage> {
         match output {
             Output::Open { conn, origin } => {
-                let watched = Watched {
+                let watched = ConnState {
                     origin: origin.to_string(),
-                    ..Watched::default()
+                    ..ConnState::default()
                 };
                 assert!(
                     self.conns.insert(*conn, watched).is_none(),
@@ -137,7 +136,7 @@ impl Watch {
                     self.opens.pop_front();
                 }
                 assert!(
-                    self.opens.len() <= OPENS_A_SECOND + 5 * self.many_servers,
+                    self.opens.len() <= MAX_OPENS_PER_SECOND + 5 * self.many_servers,
                     "a storm: {} connections within a second (D-2)",
                     self.opens.len()
                 );
@@ -158,7 +157,7 @@ impl Watch {
             }
             Output::Done { .. }
             | Output::Archive { .. }
-            | Output::GiveUp { .. }
+            | Output::AbortArchive { .. }
             | Output::Forget { .. } => None,
         }
     }
@@ -186,32 +185,32 @@ impl Watch {
                     watched.binding.insert(id);
                 }
                 if !self.commands.contains_key(reference) {
-                    let held = watched.bound.clone();
+                    let active = watched.bound.clone();
                     let given = self.given.get(reference).copied().unwrap_or_default();
                     if let Some(position) = command
                         .expected_transaction_position
                         .filter(|_| !given.position)
                     {
-                        let held = held.as_ref().expect("a position outside a transaction");
+                        let active = active.as_ref().expect("a position outside a transaction");
                         assert_eq!(
                             Some(&position),
-                            self.positions.get(held),
+                            self.positions.get(active),
                             "not the newest position (X-2)"
                         );
                         assert_eq!(
                             command.domain.as_ref(),
-                            self.domains.get(held),
+                            self.domains.get(active),
                             "another domain than the transaction's (L-3)"
                         );
                     }
                     let preview = command.expected_preview.as_ref();
                     if let Some(preview) = preview.filter(|_| !given.preview) {
                         assert_eq!(verb(&command.query), "COMMIT");
-                        let held = held.as_ref().expect("a preview outside a transaction");
-                        assert_eq!(Some(preview), self.previews.get(held), "(X-4)");
-                        assert_eq!(Some(&preview.position), self.positions.get(held));
+                        let active = active.as_ref().expect("a preview outside a transaction");
+                        assert_eq!(Some(preview), self.previews.get(active), "(X-4)");
+                        assert_eq!(Some(&preview.position), self.positions.get(active));
                     }
-                    self.meant.insert(reference.clone(), held);
+                    self.original_transaction.insert(reference.clone(), active);
                 }
                 let first = self
                     .commands
@@ -268,7 +267,7 @@ impl Watch {
             ClientRequest::ChoiceLookupRequest(_)
             | ClientRequest::InspectTransactionRequest(_)
             | ClientRequest::SelectDomainRequest(_) => {
-                panic!("{message:?}, whose reply nobody handles (CF-1, Q-1)")
+                panic!("{message:?} has no reply handler (CF-1, Q-1)")
             }
             ClientRequest::SuggestRequest(_)
             | ClientRequest::ListDomainsRequest
@@ -284,11 +283,11 @@ impl Watch {
             .values()
             .filter(|flight| !matches!(flight, ClientRequest::SubmitBatchRequest(_)))
             .count()
-            .saturating_sub(usize::from(self.asks_without_room));
+            .saturating_sub(usize::from(self.probes_when_full));
         assert!(counted <= 64, "more than 64 requests in flight (C-6)");
     }
 
-    /// Takes note of what the engine is about to be told.
+    /// Records an input before the engine receives it.
     pub fn input(&mut self, input: &Input) {
         match input {
             Input::Frame { conn, frame } => {
@@ -338,7 +337,7 @@ impl Watch {
         }
     }
 
-    /// What an answer says about transactions.
+    /// Updates the transaction state from a reply.
     fn answered(&mut self, conn: ConnId, request: Option<ClientRequest>, body: ReplyBody) {
         let watched = self.conns.get_mut(&conn).unwrap();
         let open = |status: &TransactionStatus| {
@@ -357,7 +356,7 @@ impl Watch {
             ) => {
                 let status = attached.transaction;
                 watched.bound = Some(status.transaction_id.clone());
-                self.told(status, false);
+                self.record_status(status, false);
             }
             (
                 Some(ClientRequest::AttachTransactionRequest(_)),
@@ -397,10 +396,10 @@ impl Watch {
                     CommandDisposition::TransactionTakenOver(_)
                         | CommandDisposition::TransactionDetached(_)
                 ) || outcome.origin == OutcomeOrigin::Recovered;
-                // What the session holds is told with every outcome that is not a record.
-                let held = outcome.transaction.as_ref().filter(|status| open(status));
-                if let (Some(held), None, false) = (held, &watched.bound, unbound) {
-                    watched.bound = Some(held.transaction_id.clone());
+                // Every outcome that is not recovered reports the current binding.
+                let active = outcome.transaction.as_ref().filter(|status| open(status));
+                if let (Some(active), None, false) = (active, &watched.bound, unbound) {
+                    watched.bound = Some(active.transaction_id.clone());
                 }
                 if let CommandDisposition::TransactionTakenOver(taken) = outcome.disposition {
                     self.taken.insert(taken.transaction_id);
@@ -410,7 +409,7 @@ impl Watch {
                         watched.bound = None;
                     }
                     let recovered = outcome.origin == OutcomeOrigin::Recovered;
-                    self.told(status, recovered);
+                    self.record_status(status, recovered);
                 }
                 let bound = self
                     .conns
@@ -430,7 +429,7 @@ impl Watch {
                     }
                 }
                 if let Some(admission) = outcome.transaction_admission {
-                    // A session that is not bound reports no status; the admission says how many there are, too.
+                    // An unbound session reports no status, but the admission has the position.
                     let id = admission.preview.transaction_id.clone();
                     let position = self.positions.entry(id.clone()).or_default();
                     *position = admission.preview.position.max(*position);
@@ -443,8 +442,8 @@ impl Watch {
         }
     }
 
-    /// A status of a transaction arrived. A recovered one is that of its time.
-    fn told(&mut self, status: TransactionStatus, recovered: bool) {
+    /// Records a transaction status. A recovered one may be stale.
+    fn record_status(&mut self, status: TransactionStatus, recovered: bool) {
         let id = status.transaction_id;
         self.domains.insert(id.clone(), status.domain);
         let known = self.positions.entry(id).or_default();
@@ -469,17 +468,18 @@ impl Watch {
         }
     }
 
-    /// Whether a detach of this clock is unanswered on a session that is not over.
+    /// Returns whether a detach of this clock is in flight on a live connection.
     pub fn is_detaching(&self, domain: &str) -> bool {
         self.conns.values().any(|watched| {
             !watched.over
                 && watched.flights.values().any(|flight| {
-                    matches!(flight, ClientRequest::DetachDomainClockRequest(detach) if detach.domain == domain)
+                    matches!(flight, ClientRequest::DetachDomainClockRequest(detach)
+                        if detach.domain == domain)
                 })
         })
     }
 
-    /// What a reference was sent with, if it was sent.
+    /// Returns the request sent for a reference, if any.
     pub fn sent_command(&self, reference: &str) -> Option<&CommandRequest> {
         self.commands.get(reference)
     }

@@ -1,7 +1,4 @@
-//! What the engine's tests share: frames of a node, and a watch over everything an engine puts out.
-//!
-//! Owns no decision of a test. Knows the engine only through its public interface and the protocol only through the wire
-//! crate and the manual.
+//! Shared test support. It uses only the engine's public API and the wire crate.
 
 #![allow(
     dead_code,
@@ -32,7 +29,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number from `low` up to and without `high`.
+    /// Returns a number in `low..high`.
     pub fn within(&mut self, low: u64, high: u64) -> u64 {
         low + self.word() % (high - low).max(1)
     }

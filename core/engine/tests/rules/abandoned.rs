@@ -37,7 +37,7 @@ fn late_clock_is_detached() {
 }
 
 #[test]
-fn postponed_detach_yields_to_a_new_reader() {
+fn postponed_detach_yields_to_new_reader() {
     for has_new_reader in [false, true] {
         let (mut harness, conn) = Harness::connected();
         let (call, attach, _) = harness.execute("ATTACH DOMAIN CLOCK;");

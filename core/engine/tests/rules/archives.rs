@@ -25,17 +25,17 @@ impl Harness {
         self.pass(0);
     }
 
-    /// A command whose archive this machine has prepared.
+    /// Starts a command and completes its local preparation.
     fn ready(&mut self, query: &str) -> (CallId, ExecutionId, String) {
         let (call, execution, reference) = self.execute(query);
-        let (step, what) = self.step();
-        assert!(matches!(what, ArchiveStep::Prepare(_)), "{what:?}");
-        self.ends(step, ArchiveEnd::CallResult);
+        let (step, action) = self.step();
+        assert!(matches!(action, ArchiveStep::Prepare(_)), "{action:?}");
+        self.ends(step, ArchiveEnd::Done);
         (call, execution, reference)
     }
 
-    /// The step that the same command takes next, after whatever wait.
-    fn again(&mut self) -> (ConnId, ArchiveStep) {
+    /// Advances time to the command's next step.
+    fn next_step(&mut self) -> (ConnId, ArchiveStep) {
         for _ in 0..40 {
             if !self.steps.is_empty() {
                 break;
@@ -50,8 +50,8 @@ impl Harness {
         let (call, execution, reference) = self.ready(BACKUP);
         let (id, command) = self.command(conn);
         assert_eq!(command.query, BACKUP);
-        self.reply(conn, id, made(&reference));
-        assert!(self.is_waiting(call), "its archive is not here (A-1)");
+        self.reply(conn, id, backup_completed(&reference));
+        assert!(self.is_waiting(call), "the download is pending (A-1)");
         (call, execution, reference)
     }
 }
@@ -68,7 +68,7 @@ fn upload_reply(id: Option<u64>, disposition: UploadDisposition) -> ArchiveEnd {
     ArchiveEnd::Uploaded(UploadReply {
         request_id: id,
         disposition,
-        message: "as told".into(),
+        message: "server message".into(),
         diagnostics: Vec::new(),
     })
 }
@@ -107,7 +107,7 @@ fn summary() -> BackupArchiveSummary {
     }
 }
 
-fn made(reference: &str) -> ReplyBody {
+fn backup_completed(reference: &str) -> ReplyBody {
     match completed(reference) {
         ReplyBody::CommandOutcome(outcome) => ReplyBody::CommandOutcome(CommandOutcome {
             backup: Some(summary()),
@@ -132,30 +132,33 @@ fn restore_failed(failure: RestoreUploadFailure) -> ArchiveEnd {
         request_id: None,
         disposition: RestoreDisposition::RestoreUploadFailed(RestoreUploadFailed {
             failure,
-            message: "as told".into(),
+            message: "server message".into(),
         }),
     }))
 }
 
 // rule: U-1, U-2, U-4
 #[test]
-fn an_upload_is_packed_first_and_sent_under_its_reference() {
+fn upload_packs_then_sends() {
     let (mut harness, _) = Harness::connected();
     let (call, execution, reference) = harness.execute(UPLOAD);
-    let (step, what) = harness.step();
-    assert_eq!(what, ArchiveStep::Prepare(Local::Directory("/data".into())));
-    // Packing takes as long as it takes.
+    let (step, action) = harness.step();
+    assert_eq!(
+        action,
+        ArchiveStep::Prepare(Local::Directory("/data".into()))
+    );
+    // Packing has no time limit.
     harness.pass(2 * RETRY_TIMEOUT);
-    harness.ends(step, ArchiveEnd::CallResult);
-    let (step, what) = harness.step();
+    harness.ends(step, ArchiveEnd::Done);
+    let (step, action) = harness.step();
     let ArchiveStep::Upload {
         origin,
         domain,
         resource,
         identity,
-    } = what
+    } = action
     else {
-        panic!("{what:?}")
+        panic!("{action:?}")
     };
     assert_eq!(origin.to_string(), "http://a:1");
     assert_eq!((domain.as_str(), resource.as_str()), ("d", "r"));
@@ -171,7 +174,7 @@ fn an_upload_is_packed_first_and_sent_under_its_reference() {
 
 // rule: U-1, A-3, RP-2
 #[test]
-fn what_this_machine_cannot_do_fails_with_nothing_sent() {
+fn local_failure_sends_nothing() {
     for query in [UPLOAD, BACKUP, RESTORE] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, _) = harness.execute(query);
@@ -179,7 +182,7 @@ fn what_this_machine_cannot_do_fails_with_nothing_sent() {
         harness.ends(step, ArchiveEnd::Failed("the disk is full".into()));
         let error = harness.fails(call, ErrorKind::InvalidArgument);
         assert!(error.message.contains("the disk is full"), "{error}");
-        // Run again, it is prepared anew; stopped, nothing is left of it.
+        // A retry prepares again, and stopping it leaves no state.
         let call = harness.call(Call::Execute(execution));
         let (step, _) = harness.step();
         harness.stop(call, Stop::Cancelled);
@@ -195,14 +198,14 @@ fn what_this_machine_cannot_do_fails_with_nothing_sent() {
 
 // rule: U-2, U-5
 #[test]
-fn a_lost_upload_is_sent_again_as_it_was_until_its_outcome_is_known() {
+fn lost_upload_is_retried() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(UPLOAD);
     let (step, first) = harness.step();
     harness.ends(step, lost(true, 9));
-    let (step, second) = harness.again();
+    let (step, second) = harness.next_step();
     assert_eq!(first, second);
-    // That nothing was admitted now says nothing about the first attempt.
+    // This refusal does not resolve the first attempt.
     harness.ends(
         step,
         upload_reply(None, upload_failed(UploadFailure::QuotaExceeded)),
@@ -213,7 +216,7 @@ fn a_lost_upload_is_sent_again_as_it_was_until_its_outcome_is_known() {
 
 // rule: U-3
 #[test]
-fn the_reply_to_another_upload_is_no_answer() {
+fn mismatched_upload_reply_is_rejected() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(UPLOAD);
     for reply in [
@@ -221,11 +224,11 @@ fn the_reply_to_another_upload_is_no_answer() {
         upload_reply(None, installed(&reference)),
         upload_reply(Some(ARCHIVE_REQUEST), installed("another")),
     ] {
-        let (step, _) = harness.again();
+        let (step, _) = harness.next_step();
         harness.ends(step, reply);
         assert!(harness.is_waiting(call));
     }
-    let (step, _) = harness.again();
+    let (step, _) = harness.next_step();
     let reply = upload_reply(Some(ARCHIVE_REQUEST), installed(&reference));
     harness.ends(step, reply);
     assert_eq!(harness.outcome(call).uploaded, Some(3));
@@ -233,7 +236,7 @@ fn the_reply_to_another_upload_is_no_answer() {
 
 // rule: U-4
 #[test]
-fn a_refused_upload_failed_and_is_not_sent_again() {
+fn refused_upload_is_not_retried() {
     for failure in UploadFailure::ALL {
         let (mut harness, _) = Harness::connected();
         let (call, execution, reference) = harness.ready(UPLOAD);
@@ -243,7 +246,7 @@ fn a_refused_upload_failed_and_is_not_sent_again() {
         assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
         let call = harness.call(Call::Execute(execution));
         if *failure == UploadFailure::InstallationFailed {
-            // Perhaps its completion could not be confirmed, and the server knows more by now.
+            // The installation may have completed without confirmation.
             let (step, _) = harness.step();
             let known = installed(&reference);
             harness.ends(step, upload_reply(Some(ARCHIVE_REQUEST), known));
@@ -257,7 +260,7 @@ fn a_refused_upload_failed_and_is_not_sent_again() {
 
 // rule: RP-1, RP-5
 #[test]
-fn a_restore_that_was_sent_is_not_called_failed_by_a_transaction() {
+fn transaction_leaves_sent_restore_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.ready(RESTORE);
     let (step, _) = harness.step();
@@ -266,14 +269,14 @@ fn a_restore_that_was_sent_is_not_called_failed_by_a_transaction() {
     harness.fails(call, ErrorKind::Cancelled);
     harness.begin(conn, "t");
     for _ in 0..2 {
-        let again = harness.call(Call::Execute(execution));
-        harness.fails(again, ErrorKind::Uncertain);
+        let next_step = harness.call(Call::Execute(execution));
+        harness.fails(next_step, ErrorKind::Uncertain);
     }
 }
 
 // rule: U-4, A-5, RP-4
 #[test]
-fn archives_follow_the_leader() {
+fn archives_follow_leader() {
     for query in [UPLOAD, BACKUP, RESTORE] {
         let (mut harness, conn) = Harness::connected();
         let reference = if query == BACKUP {
@@ -297,12 +300,12 @@ fn archives_follow_the_leader() {
         let (leader, origin) = harness.opened();
         assert_eq!(origin, "http://b:2");
         harness.greet(leader);
-        let (_, what) = harness.again();
+        let (_, action) = harness.next_step();
         let (ArchiveStep::Upload { origin, .. }
         | ArchiveStep::Restore { origin, .. }
-        | ArchiveStep::Download { origin, .. }) = what
+        | ArchiveStep::Download { origin, .. }) = action
         else {
-            panic!("{what:?}")
+            panic!("{action:?}")
         };
         assert_eq!(origin.to_string(), "http://b:2");
     }
@@ -310,31 +313,31 @@ fn archives_follow_the_leader() {
 
 // rule: A-1, A-7
 #[test]
-fn a_backup_completes_once_its_archive_is_in_place() {
+fn backup_completes_after_download() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.ready(BACKUP);
     let (id, _) = harness.command(conn);
-    // Capturing takes longer than any other command may, while the server answers other things.
+    // A backup may exceed the command timeout while the server answers probes.
     for _ in 0..20 {
         harness.pass(REQUEST_TIMEOUT / 2);
         harness.frame(conn, notice("capturing"));
     }
     assert!(harness.is_waiting(call) && !harness.is_reset(conn));
-    harness.reply(conn, id, made(&reference));
-    let (step, what) = harness.step();
+    harness.reply(conn, id, backup_completed(&reference));
+    let (step, action) = harness.step();
     let ArchiveStep::Download {
         reference: fetched,
         summary: expected,
         ..
-    } = what
+    } = action
     else {
-        panic!("{what:?}")
+        panic!("{action:?}")
     };
     assert_eq!((&*fetched, expected), (&*reference, summary()));
     assert!(harness.is_waiting(call));
-    harness.ends(step, ArchiveEnd::CallResult);
+    harness.ends(step, ArchiveEnd::Done);
     assert_eq!(harness.outcome(call).backup, Some(summary()));
-    // It is in place, and not fetched a second time.
+    // The archive is not downloaded twice.
     let call = harness.call(Call::Execute(execution));
     assert_eq!(harness.outcome(call).backup, Some(summary()));
     assert!(harness.steps.is_empty());
@@ -342,7 +345,7 @@ fn a_backup_completes_once_its_archive_is_in_place() {
 
 // rule: A-1
 #[test]
-fn a_completed_backup_without_a_summary_breaks_the_protocol() {
+fn backup_without_summary_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let (_, _, reference) = harness.ready(BACKUP);
     let (id, _) = harness.command(conn);
@@ -352,7 +355,7 @@ fn a_completed_backup_without_a_summary_breaks_the_protocol() {
 
 // rule: A-5, A-6
 #[test]
-fn a_download_begins_again_after_a_loss_and_after_a_failed_reading() {
+fn download_retries_after_loss_or_read_failure() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.backed_up(conn);
     let unread = ArchiveEnd::Refused(BackupDownloadFailed {
@@ -361,24 +364,24 @@ fn a_download_begins_again_after_a_loss_and_after_a_failed_reading() {
     });
     let (step, first) = harness.step();
     harness.ends(step, lost(false, 4));
-    let (step, second) = harness.again();
+    let (step, second) = harness.next_step();
     assert_eq!(first, second);
     harness.ends(step, unread);
-    let (step, _) = harness.again();
-    harness.ends(step, ArchiveEnd::CallResult);
+    let (step, _) = harness.next_step();
+    harness.ends(step, ArchiveEnd::Done);
     assert!(harness.outcome(call).backup.is_some());
     harness.sends_nothing(conn);
 }
 
 // rule: A-5
 #[test]
-fn an_archive_that_the_server_does_not_give_is_no_failed_backup() {
+fn refused_download_reports_completed_backup() {
     use BackupDownloadFailure::{Expired, InvalidRequest, NotOwner, NotRetained};
     for failure in [InvalidRequest, NotRetained, Expired, NotOwner] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.backed_up(conn);
         let (step, _) = harness.step();
-        let message = "as told".into();
+        let message = "server message".into();
         harness.ends(
             step,
             ArchiveEnd::Refused(BackupDownloadFailed { failure, message }),
@@ -391,7 +394,7 @@ fn an_archive_that_the_server_does_not_give_is_no_failed_backup() {
 
 // rule: A-6, A-8
 #[test]
-fn a_backup_whose_archive_did_not_come_downloads_it_when_it_is_executed_again() {
+fn rerun_backup_only_downloads() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.backed_up(conn);
     let (step, _) = harness.step();
@@ -405,7 +408,7 @@ fn a_backup_whose_archive_did_not_come_downloads_it_when_it_is_executed_again() 
     harness.fails(call, ErrorKind::InvalidArgument);
     let call = harness.call(Call::Execute(execution));
     let (step, _) = harness.step();
-    harness.ends(step, ArchiveEnd::CallResult);
+    harness.ends(step, ArchiveEnd::Done);
     assert!(harness.outcome(call).backup.is_some());
     // The command itself went out once.
     harness.sends_nothing(conn);
@@ -413,7 +416,7 @@ fn a_backup_whose_archive_did_not_come_downloads_it_when_it_is_executed_again() 
 
 // rule: RP-3, RP-4
 #[test]
-fn a_restore_is_decided_by_the_disposition_of_its_outcome() {
+fn restore_follows_disposition() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(RESTORE);
     let (step, first) = harness.step();
@@ -422,25 +425,25 @@ fn a_restore_is_decided_by_the_disposition_of_its_outcome() {
         restored(Some(2), completed(&reference)),
         restored(Some(ARCHIVE_REQUEST), completed("another")),
     ] {
-        let (step, again) = harness.again();
-        assert_eq!(first, again);
+        let (step, next_step) = harness.next_step();
+        assert_eq!(first, next_step);
         harness.ends(step, other);
     }
-    let (step, _) = harness.again();
+    let (step, _) = harness.next_step();
     harness.ends(step, restored(Some(ARCHIVE_REQUEST), completed(&reference)));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
 
 // rule: RP-4, RP-5
 #[test]
-fn a_refused_restore_failed_unless_an_earlier_attempt_may_have_been_whole() {
+fn refused_restore_is_uncertain_after_full_attempt() {
     for failure in RestoreUploadFailure::ALL {
         for whole in [false, true] {
             let (mut harness, _) = Harness::connected();
             let (call, ..) = harness.ready(RESTORE);
             let (step, _) = harness.step();
             harness.ends(step, lost(whole, 4));
-            let (step, _) = harness.again();
+            let (step, _) = harness.next_step();
             harness.ends(step, restore_failed(*failure));
             if whole {
                 harness.fails(call, ErrorKind::Uncertain);
@@ -453,7 +456,7 @@ fn a_refused_restore_failed_unless_an_earlier_attempt_may_have_been_whole() {
 
 // rule: RP-2, RP-5
 #[test]
-fn a_file_that_changed_leaves_an_earlier_whole_attempt_uncertain() {
+fn changed_file_is_uncertain_after_full_attempt() {
     for (whole, kind) in [
         (false, ErrorKind::InvalidArgument),
         (true, ErrorKind::Uncertain),
@@ -462,7 +465,7 @@ fn a_file_that_changed_leaves_an_earlier_whole_attempt_uncertain() {
         let (call, ..) = harness.ready(RESTORE);
         let (step, _) = harness.step();
         harness.ends(step, lost(whole, 4));
-        let (step, _) = harness.again();
+        let (step, _) = harness.next_step();
         harness.ends(step, ArchiveEnd::Failed("the archive changed".into()));
         harness.fails(call, kind);
     }
@@ -470,18 +473,18 @@ fn a_file_that_changed_leaves_an_earlier_whole_attempt_uncertain() {
 
 // rule: A-6, RP-5, D-4, T-9
 #[test]
-fn attempts_that_come_further_go_on_and_others_end_with_the_retry_timeout() {
+fn progress_extends_retry_timeout() {
     let (mut harness, _) = Harness::connected();
     let (call, ..) = harness.ready(RESTORE);
     for moved in 1..9 {
-        let (step, _) = harness.again();
+        let (step, _) = harness.next_step();
         harness.pass(ARCHIVE_TIMEOUT);
         harness.ends(step, lost(false, moved));
-        assert!(harness.is_waiting(call), "it came further");
+        assert!(harness.is_waiting(call), "the transfer made progress");
     }
     let began = harness.now;
     while harness.is_waiting(call) {
-        let (step, _) = harness.again();
+        let (step, _) = harness.next_step();
         harness.ends(step, lost(false, 8));
         assert!(harness.now < began + RETRY_TIMEOUT + 2 * SEC);
         harness.pass(SEC);
@@ -491,7 +494,7 @@ fn attempts_that_come_further_go_on_and_others_end_with_the_retry_timeout() {
 
 // rule: T-6
 #[test]
-fn an_archive_that_the_server_found_malformed_is_not_sent_again() {
+fn malformed_archive_is_not_resent() {
     for query in [UPLOAD, RESTORE] {
         let (mut harness, _) = Harness::connected();
         let (call, ..) = harness.ready(query);

@@ -38,8 +38,8 @@ fn tick_read(harness: &Harness) -> Option<u64> {
     harness.engine.domain_clock("d").unwrap().tick.map(|t| t.id)
 }
 
-/// Loses the session, reads the gap, and gets the next session with a reader waiting.
-fn again(harness: &mut Harness, conn: ConnId) -> (ConnId, CallId) {
+/// Drops the connection, consumes the gap and reconnects with a reader waiting.
+fn reconnect(harness: &mut Harness, conn: ConnId) -> (ConnId, CallId) {
     harness.lose(conn);
     let event = harness.clock_event();
     assert_eq!(event.kind, ClockEventKind::Interrupted);
@@ -56,7 +56,7 @@ fn read(harness: &mut Harness, reader: CallId) -> ClockEvent {
     }
 }
 
-/// What a next session does not ask for.
+/// Asserts that the clock is not restored after a reconnect.
 fn is_forgotten(harness: &mut Harness, conn: ConnId) {
     harness.lose(conn);
     assert!(harness
@@ -76,7 +76,7 @@ fn is_forgotten(harness: &mut Harness, conn: ConnId) {
 
 // rule: K-1, B-11, L-2
 #[test]
-fn an_attach_names_its_domain_and_its_clock_is_there_before_any_event() {
+fn attach_provides_clock_before_events() {
     let (mut harness, conn) = Harness::connected();
     assert!(harness.engine.domain_clock("d").is_none());
     let (call, ..) = harness.execute("  attach  domain clock ");
@@ -88,14 +88,14 @@ fn an_attach_names_its_domain_and_its_clock_is_there_before_any_event() {
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
     assert_eq!((&*read.domain, read.tick), ("d", None));
     assert_eq!(read.clock, clock(7, paced()));
-    // The attach's own clock is no event.
+    // The clock in the attach reply produces no event.
     harness.no_clock_event();
     assert!(harness.engine.domain_clock("e").is_none());
 }
 
 // rule: K-1, K-5
 #[test]
-fn the_clock_of_another_domain_is_no_answer() {
+fn wrong_domain_in_attach_reply_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("ATTACH DOMAIN CLOCK;");
     let (id, _) = harness.clock_attach(conn);
@@ -107,8 +107,8 @@ fn the_clock_of_another_domain_is_no_answer() {
     assert_eq!(domain, "d");
     harness.reply(conn, id, clock_attached("d", clock(7, paced())));
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
-    // Nor is it one when a session asks for it by itself.
-    let (conn, _) = again(&mut harness, conn);
+    // The same applies to an automatic reattach.
+    let (conn, _) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_attached("e", clock(8, paced())));
     assert!(harness.is_reset(conn));
@@ -119,7 +119,7 @@ fn the_clock_of_another_domain_is_no_answer() {
 
 // rule: K-1
 #[test]
-fn a_clock_needs_a_domain() {
+fn attach_requires_domain() {
     let mut harness = Harness::with(&["http://a:1"], None);
     let conn = harness.connect();
     for query in [ATTACH, DETACH] {
@@ -131,7 +131,7 @@ fn a_clock_needs_a_domain() {
 
 // rule: K-1
 #[test]
-fn a_refused_attach_fails_and_follows_nothing() {
+fn refused_attach_fails() {
     for refusal in [clock_domain_not_found("d"), clock_attach_failed("not now")] {
         let (mut harness, conn) = Harness::connected();
         let (call, ..) = harness.execute(ATTACH);
@@ -150,7 +150,7 @@ fn a_refused_attach_fails_and_follows_nothing() {
 
 // rule: K-1, B-11
 #[test]
-fn a_domain_is_followed_at_most_once() {
+fn duplicate_attach_fails() {
     let (mut harness, conn) = following();
     let (call, ..) = harness.execute(ATTACH);
     if harness.is_waiting(call) {
@@ -165,7 +165,7 @@ fn a_domain_is_followed_at_most_once() {
 
 // rule: K-1, K-3
 #[test]
-fn a_detach_ends_everything_about_the_clock() {
+fn detach_discards_clock() {
     for answer in [clock_detached("d"), clock_not_attached("d")] {
         let (mut harness, conn) = following();
         harness.frame(conn, clock_ticked("d", 7, 1));
@@ -185,7 +185,7 @@ fn a_detach_ends_everything_about_the_clock() {
 
 // rule: K-1
 #[test]
-fn a_detach_that_failed_changes_nothing() {
+fn failed_detach_keeps_clock() {
     let (mut harness, conn) = following();
     let (call, ..) = harness.execute(DETACH);
     let (id, _) = harness.clock_detach(conn);
@@ -193,13 +193,13 @@ fn a_detach_that_failed_changes_nothing() {
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
     harness.frame(conn, clock_ticked("d", 7, 1));
     assert_eq!(tick_of(&harness.clock_event()), (7, 1));
-    let (conn, _) = again(&mut harness, conn);
+    let (conn, _) = reconnect(&mut harness, conn);
     assert_eq!(harness.clock_attach(conn).1, "d");
 }
 
 // rule: K-1, C-9
 #[test]
-fn a_cancelled_attach_attaches_nothing() {
+fn cancelled_attach_has_no_effect() {
     for stage in [
         CancellationStage::BeforeAdmission,
         CancellationStage::AfterAdmission,
@@ -218,7 +218,7 @@ fn a_cancelled_attach_attaches_nothing() {
 
 // rule: K-1, C-9
 #[test]
-fn a_detach_cancelled_after_admission_has_detached() {
+fn detach_cancelled_after_admission_succeeds() {
     for (stage, follows) in [
         (CancellationStage::BeforeAdmission, true),
         (CancellationStage::AfterAdmission, false),
@@ -240,7 +240,7 @@ fn a_detach_cancelled_after_admission_has_detached() {
 
 // rule: K-1, K-5
 #[test]
-fn no_attach_is_sent_again_around_an_unanswered_detach() {
+fn no_reattach_during_detach() {
     let (mut harness, conn) = following();
     let (call, ..) = harness.execute(DETACH);
     harness.clock_detach(conn);
@@ -252,7 +252,7 @@ fn no_attach_is_sent_again_around_an_unanswered_detach() {
         for message in harness.all_sent(conn) {
             match message.request {
                 ClientRequest::SuggestRequest(_) => {}
-                // The session that held it is over, so asking this one is needless and harmless.
+                // The old connection is gone, so this detach is redundant but harmless.
                 ClientRequest::DetachDomainClockRequest(_) => {
                     answered += 1;
                     harness.reply(conn, message.request_id, clock_not_attached("d"));
@@ -271,9 +271,9 @@ fn no_attach_is_sent_again_around_an_unanswered_detach() {
 
 // rule: K-1, K-5
 #[test]
-fn a_detach_stops_the_repetition_of_a_refused_attach() {
+fn detach_stops_reattach_retries() {
     let (mut harness, conn) = following();
-    let (conn, reader) = again(&mut harness, conn);
+    let (conn, reader) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_attach_failed("not now"));
     let event = read(&mut harness, reader);
@@ -300,9 +300,9 @@ fn a_detach_stops_the_repetition_of_a_refused_attach() {
 
 // rule: K-1, K-5
 #[test]
-fn a_detach_goes_behind_the_attach_that_was_sent_before_it() {
+fn detach_follows_pending_attach() {
     let (mut harness, conn) = following();
-    let (conn, _) = again(&mut harness, conn);
+    let (conn, _) = reconnect(&mut harness, conn);
     let (attach, _) = harness.clock_attach(conn);
     let (call, ..) = harness.execute(DETACH);
     let (detach, _) = harness.clock_detach(conn);
@@ -320,7 +320,7 @@ fn a_detach_goes_behind_the_attach_that_was_sent_before_it() {
 
 // rule: K-2
 #[test]
-fn frames_of_domains_nobody_follows_are_ignored() {
+fn unattached_domain_frames_are_ignored() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute(ATTACH);
     let (id, _) = harness.clock_attach(conn);
@@ -345,7 +345,7 @@ fn frames_of_domains_nobody_follows_are_ignored() {
 
 // rule: K-2, B-11
 #[test]
-fn a_tick_is_never_handed_out_before_its_generations_clock() {
+fn tick_waits_for_its_generation() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 8, 4));
     harness.no_clock_event();
@@ -363,7 +363,7 @@ fn a_tick_is_never_handed_out_before_its_generations_clock() {
 
 // rule: K-2, B-9
 #[test]
-fn the_end_is_the_last_about_an_attachment() {
+fn no_events_after_end() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 7, 1));
     harness.frame(conn, clock_ended("d"));
@@ -384,7 +384,7 @@ fn the_end_is_the_last_about_an_attachment() {
 
 // rule: K-2, K-5
 #[test]
-fn an_ended_attachment_is_not_restored() {
+fn ended_attachment_is_not_restored() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ended("d"));
     harness.clock_events();
@@ -393,7 +393,7 @@ fn an_ended_attachment_is_not_restored() {
 
 // rule: K-3, B-9
 #[test]
-fn states_and_ticks_are_coalesced_to_the_newest() {
+fn states_and_ticks_are_coalesced_to_newest() {
     let (mut harness, conn) = following();
     for id in 1..50 {
         harness.frame(conn, clock_ticked("d", 7, id));
@@ -411,7 +411,7 @@ fn states_and_ticks_are_coalesced_to_the_newest() {
 
 // rule: K-3
 #[test]
-fn a_tick_that_does_not_advance_is_ignored() {
+fn stale_tick_is_ignored() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 7, 10));
     assert_eq!(tick_of(&harness.clock_event()), (7, 10));
@@ -428,7 +428,7 @@ fn a_tick_that_does_not_advance_is_ignored() {
 
 // rule: K-3
 #[test]
-fn a_new_state_clears_what_is_older() {
+fn new_state_discards_older_events() {
     for state in [
         clock(8, paced()),
         clock(7, DomainClockObservedState::StoppedDomainClock),
@@ -439,7 +439,7 @@ fn a_new_state_clears_what_is_older() {
         harness.frame(conn, clock_ticked("d", 7, 10));
         harness.frame(conn, clock_observed("d", state.clone()));
         let read = harness.engine.domain_clock("d").unwrap();
-        // Never older than what was handed out; it may be newer.
+        // A read is at least as recent as the last event.
         if read.clock == state {
             assert_eq!(read.tick, None);
         }
@@ -452,7 +452,7 @@ fn a_new_state_clears_what_is_older() {
 
 // rule: K-3
 #[test]
-fn a_state_of_the_same_paced_generation_keeps_its_tick() {
+fn same_generation_state_keeps_tick() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
@@ -467,7 +467,7 @@ fn a_state_of_the_same_paced_generation_keeps_its_tick() {
 
 // rule: K-4
 #[test]
-fn ids_and_instants_keep_their_whole_range() {
+fn ids_and_timestamps_keep_full_range() {
     let (mut harness, conn) = Harness::connected();
     harness.follow(
         conn,
@@ -522,7 +522,7 @@ fn ids_and_instants_keep_their_whole_range() {
 
 // rule: K-4, F-4, F-8
 #[test]
-fn a_clock_without_a_pace_breaks_the_protocol() {
+fn invalid_pace_is_violation() {
     for (period_nanos, time_rate) in [
         (1, 0.0),
         (1, -1.0),
@@ -549,13 +549,13 @@ fn a_clock_without_a_pace_breaks_the_protocol() {
         assert!(harness.is_reset(conn), "{message:?}");
         assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
         let read = harness.engine.domain_clock("d").unwrap();
-        assert_eq!(read.clock.generation, 7, "the last clock that was one");
+        assert_eq!(read.clock.generation, 7, "the last valid clock");
     }
 }
 
 // rule: K-5, B-9, B-11, D-5
 #[test]
-fn a_lost_session_is_a_gap_and_the_restored_clock_a_state() {
+fn reconnect_reports_gap_then_state() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
@@ -566,7 +566,7 @@ fn a_lost_session_is_a_gap_and_the_restored_clock_a_state() {
         (read_between.clock, read_between.tick),
         (clock(7, paced()), None)
     );
-    // The unread tick is gone; the gap is told once.
+    // The unread tick is dropped and the gap is reported once.
     assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
     let reader = harness.call(Call::NextClockEvent);
     let conn = harness.reconnected();
@@ -579,7 +579,7 @@ fn a_lost_session_is_a_gap_and_the_restored_clock_a_state() {
     assert_eq!(
         *state_of(&event),
         clock(7, paced()),
-        "told even when it is the same"
+        "reported even if unchanged"
     );
     assert_eq!(tick_read(&harness), None);
     // The frontier starts anew.
@@ -631,11 +631,11 @@ fn clocks_are_attached_before_subscriptions_and_commands() {
 
 // rule: K-5, B-9
 #[test]
-fn a_session_that_holds_the_attachment_keeps_it() {
+fn already_attached_keeps_attachment() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
-    let (conn, reader) = again(&mut harness, conn);
+    let (conn, reader) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_already_attached("d"));
     let read_now = harness.engine.domain_clock("d").unwrap();
@@ -652,9 +652,9 @@ fn a_session_that_holds_the_attachment_keeps_it() {
 
 // rule: K-5
 #[test]
-fn a_domain_that_is_gone_ends_its_attachment() {
+fn missing_domain_ends_attachment() {
     let (mut harness, conn) = following();
-    let (conn, reader) = again(&mut harness, conn);
+    let (conn, reader) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_domain_not_found("d"));
     assert_eq!(
@@ -668,9 +668,9 @@ fn a_domain_that_is_gone_ends_its_attachment() {
 
 // rule: K-5, B-9
 #[test]
-fn a_refused_restoration_is_told_and_repeated_after_growing_waits() {
+fn refused_reattach_is_reported_and_retried() {
     let (mut harness, conn) = following();
-    let (conn, mut reader) = again(&mut harness, conn);
+    let (conn, mut reader) = reconnect(&mut harness, conn);
     let mut waits = Vec::new();
     for _ in 0..6 {
         let since = harness.now;
@@ -703,7 +703,7 @@ fn a_refused_restoration_is_told_and_repeated_after_growing_waits() {
 }
 
 impl Harness {
-    /// The attach comes again and is answered, and the clock is followed.
+    /// Waits for the reattach and accepts it.
     fn reopens_within(&mut self, conn: ConnId) {
         for _ in 0..6000 {
             if let Some(message) = self.all_sent(conn).pop() {
@@ -724,9 +724,9 @@ impl Harness {
 
 // rule: K-5, T-8
 #[test]
-fn an_unanswered_restoration_ends_its_session() {
+fn unanswered_restoration_ends_its_session() {
     let (mut harness, conn) = following();
-    let (conn, reader) = again(&mut harness, conn);
+    let (conn, reader) = reconnect(&mut harness, conn);
     harness.clock_attach(conn);
     harness.pass(REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
@@ -750,22 +750,22 @@ fn an_unanswered_restoration_ends_its_session() {
     panic!("no state");
 }
 
-/// A redirect moves the session to `http://b:2`; the new session, greeted, and the command that caused it.
+/// Redirects to `http://b:2`. Returns the new connection and the redirected command.
 fn moved(harness: &mut Harness, conn: ConnId) -> (ConnId, CallId, String) {
     harness.redirected(conn, "http://b:2")
 }
 
 // rule: K-2, K-5, D-1
 #[test]
-fn a_redirect_moves_a_clock_without_a_gap() {
+fn redirect_moves_clock_without_gap() {
     let (mut harness, conn) = following();
-    // Keeps the session that is left alive, so that its frames arrive to the end.
+    // A producer keeps the retired connection open.
     harness.producer(conn);
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
     let (next, ..) = moved(&mut harness, conn);
     let (id, _) = harness.clock_attach(next);
-    // The previous session still brings what happens.
+    // The retired connection still delivers events.
     harness.frame(conn, clock_ticked("d", 7, 11));
     assert_eq!(tick_of(&harness.clock_event()), (7, 11));
     harness.reply(next, id, clock_attached("d", clock(7, paced())));
@@ -777,7 +777,7 @@ fn a_redirect_moves_a_clock_without_a_gap() {
     }
     harness.frame(next, clock_ticked("d", 7, 12));
     assert_eq!(tick_of(&harness.clock_event()), (7, 12));
-    // The old session is not heard any more.
+    // The retired connection is now ignored.
     harness.frame(conn, clock_observed("d", clock(30, paced())));
     harness.frame(conn, clock_ticked("d", 30, 40));
     harness.frame(conn, clock_ticked("d", 7, 41));
@@ -794,7 +794,7 @@ fn a_redirect_moves_a_clock_without_a_gap() {
 
 // rule: K-5
 #[test]
-fn a_clock_that_changed_during_a_move_is_told() {
+fn change_during_redirect_is_reported() {
     for state in [
         clock(8, paced()),
         clock(7, DomainClockObservedState::StoppedDomainClock),
@@ -814,7 +814,7 @@ fn a_clock_that_changed_during_a_move_is_told() {
 
 // rule: K-3, K-5, B-11
 #[test]
-fn the_answer_to_a_move_takes_no_clock_back_that_was_told_meanwhile() {
+fn stale_reattach_reply_is_ignored() {
     for state in [
         clock(8, paced()),
         clock(7, DomainClockObservedState::StoppedDomainClock),
@@ -824,7 +824,7 @@ fn the_answer_to_a_move_takes_no_clock_back_that_was_told_meanwhile() {
         harness.clock_event();
         let (next, ..) = moved(&mut harness, conn);
         let (id, _) = harness.clock_attach(next);
-        // The answer was given before this, and arrives after it, since it comes another way.
+        // This state overtakes the older reply on the other connection.
         harness.frame(conn, clock_observed("d", state.clone()));
         assert_eq!(*state_of(&harness.clock_event()), state);
         harness.reply(next, id, clock_attached("d", clock(7, paced())));
@@ -836,7 +836,7 @@ fn the_answer_to_a_move_takes_no_clock_back_that_was_told_meanwhile() {
         for event in harness.clock_events() {
             assert_eq!(*state_of(&event), state);
         }
-        // The new session tells what comes next.
+        // Later events come from the new connection.
         harness.frame(next, clock_observed("d", clock(9, paced())));
         harness.frame(next, clock_ticked("d", 9, 1));
         assert_eq!(*state_of(&harness.clock_event()), clock(9, paced()));
@@ -846,7 +846,7 @@ fn the_answer_to_a_move_takes_no_clock_back_that_was_told_meanwhile() {
 
 // rule: K-5, K-1
 #[test]
-fn a_redirect_during_a_detach_attaches_nothing() {
+fn redirect_during_detach_attaches_nothing() {
     let (mut harness, conn) = following();
     let (detach, ..) = harness.execute(DETACH);
     let (id, _) = harness.clock_detach(conn);
@@ -877,7 +877,7 @@ fn a_redirect_during_a_detach_attaches_nothing() {
 
 // rule: K-5, B-11
 #[test]
-fn an_attach_whose_session_is_lost_is_sent_again() {
+fn attach_is_retried_after_loss() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute(ATTACH);
     harness.clock_attach(conn);
@@ -895,8 +895,8 @@ fn an_attach_whose_session_is_lost_is_sent_again() {
 
 // rule: B-11, B-1
 #[test]
-fn an_attach_nobody_waited_for_is_answered_to_the_next() {
-    for (why, kind) in [
+fn stopped_attach_is_recovered() {
+    for (reason, kind) in [
         (Stop::Cancelled, ErrorKind::Cancelled),
         (Stop::Deadline, ErrorKind::Deadline),
     ] {
@@ -904,9 +904,9 @@ fn an_attach_nobody_waited_for_is_answered_to_the_next() {
             let (mut harness, conn) = Harness::connected();
             let (call, execution, _) = harness.execute(ATTACH);
             let (id, _) = harness.clock_attach(conn);
-            harness.stop(call, why);
+            harness.stop(call, reason);
             harness.fails(call, kind);
-            let again = harness.call(Call::Execute(execution));
+            let reconnect = harness.call(Call::Execute(execution));
             let mut attached = false;
             for _ in 0..10 {
                 for message in harness.all_sent(conn) {
@@ -946,7 +946,7 @@ fn an_attach_nobody_waited_for_is_answered_to_the_next() {
                 // It never asked for a cancellation: the first attach is answered late.
                 harness.reply(conn, id, clock_attached("d", clock(7, paced())));
             }
-            let outcome = harness.outcome(again);
+            let outcome = harness.outcome(reconnect);
             assert!(matches!(
                 outcome.disposition,
                 Disposition::Completed | Disposition::Failed
@@ -991,7 +991,7 @@ fn clocks_of_two_domains_do_not_mix() {
 
 // rule: B-9
 #[test]
-fn a_reader_of_a_session_that_follows_nothing_waits() {
+fn reader_waits_without_attachments() {
     let (mut harness, conn) = Harness::connected();
     let reader = harness.call(Call::NextClockEvent);
     assert!(harness.is_waiting(reader));
@@ -1005,7 +1005,7 @@ fn a_reader_of_a_session_that_follows_nothing_waits() {
 
 // rule: B-9, K-5
 #[test]
-fn gaps_are_told_once_each_and_do_not_pile_up() {
+fn gaps_are_coalesced() {
     let (mut harness, conn) = following();
     let mut conn = conn;
     for round in 0..10 {
@@ -1026,7 +1026,7 @@ fn gaps_are_told_once_each_and_do_not_pile_up() {
 
 // rule: CL-1, S-5
 #[test]
-fn rows_without_domain_time_are_a_gap_like_any() {
+fn missing_domain_time_is_reported_as_gap() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let frame = server(ServerBody::SubscriptionRowsSkipped(
@@ -1050,7 +1050,7 @@ fn rows_without_domain_time_are_a_gap_like_any() {
 
 // ---- projections
 
-fn of(state: DomainClockObservedState) -> DomainClock {
+fn clock_in_state(state: DomainClockObservedState) -> DomainClock {
     DomainClock {
         domain: "d".into(),
         clock: clock(1, state),
@@ -1059,7 +1059,7 @@ fn of(state: DomainClockObservedState) -> DomainClock {
 }
 
 fn paced_as(period: u64, skew: u64, origin: i64, anchor: i64, rate: f64) -> DomainClock {
-    of(DomainClockObservedState::PacedDomainClock(
+    clock_in_state(DomainClockObservedState::PacedDomainClock(
         PacedDomainClock {
             period_nanos: period,
             skew_nanos: skew,
@@ -1072,19 +1072,19 @@ fn paced_as(period: u64, skew: u64, origin: i64, anchor: i64, rate: f64) -> Doma
 
 // rule: B-11
 #[test]
-fn a_clock_that_does_not_run_has_no_time() {
+fn stopped_clock_has_no_time() {
     for state in [
         DomainClockObservedState::StoppedDomainClock,
         DomainClockObservedState::UninstalledDomainClock,
     ] {
-        let clock = of(state);
+        let clock = clock_in_state(state);
         let none = ProjectionError::NoTime;
         assert_eq!(clock.logical_time_at(5), Err(none));
         assert_eq!(clock.wall_duration_until(5, 6), Err(none));
         assert_eq!(clock.admission_window(5), Err(none));
         assert_eq!(clock.admits(5, 6), Err(none));
     }
-    let clock = of(DomainClockObservedState::UnpacedDomainClock);
+    let clock = clock_in_state(DomainClockObservedState::UnpacedDomainClock);
     assert_eq!(clock.logical_time_at(-5), Ok(-5));
     assert_eq!(clock.wall_duration_until(i64::MIN, i64::MAX), Ok(u64::MAX));
     assert_eq!(clock.wall_duration_until(6, 5), Ok(0));
@@ -1094,7 +1094,7 @@ fn a_clock_that_does_not_run_has_no_time() {
 
 // rule: B-11, K-4
 #[test]
-fn the_mapping_rounds_as_it_must() {
+fn projection_rounding() {
     let second = 1_000_000_000;
     let fast = paced_as(second, 0, 0, 0, 4.0);
     assert_eq!(
@@ -1147,11 +1147,12 @@ fn fits(value: i128) -> Result<i64, ProjectionError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None,
+        ..ProptestConfig::default() })]
 
     // rule: B-11, K-4
     #[test]
-    fn the_mapping_is_the_one_of_the_contract(
+    fn projection_matches_contract(
         period in prop_oneof![1u64..50, 1u64..2_000_000_000, any::<u64>().prop_map(|p| p.max(1))],
         skew in prop_oneof![0u64..100, any::<u64>()],
         origin in prop_oneof![-1000i64..1000, any::<i64>()],
@@ -1193,9 +1194,8 @@ proptest! {
     }
 }
 
-// ---- the queue of events, against a model of it
+// ---- model-based test of the event queue
 
-/// What may happen to a followed clock.
 #[derive(Debug, Clone)]
 enum Step {
     Observed { newer: bool, paced: bool },
@@ -1223,7 +1223,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// A clock as its host must find it, and what it has not read.
+/// The expected clock state and unread events.
 struct Model {
     clock: DomainClockObservation,
     tick: Option<u64>,
@@ -1292,7 +1292,7 @@ impl Model {
     }
 }
 
-fn told(events: &[ClockEvent]) -> Vec<String> {
+fn summarize(events: &[ClockEvent]) -> Vec<String> {
     events
         .iter()
         .map(|event| match &event.kind {
@@ -1308,11 +1308,12 @@ fn told(events: &[ClockEvent]) -> Vec<String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None,
+        ..ProptestConfig::default() })]
 
     // rule: K-2, K-3, K-5, B-9, B-11
     #[test]
-    fn what_is_unread_of_a_clock_is_what_the_model_says(steps in steps()) {
+    fn event_queue_matches_model(steps in steps()) {
         let (mut harness, mut conn) = following();
         let mut model = Model {
             clock: clock(7, paced()),
@@ -1332,7 +1333,8 @@ proptest! {
                     model.install(observed);
                 }
                 Step::Ticked { ahead, generations } if model.attached => {
-                    let generation = model.clock.generation.saturating_add_signed(generations.into());
+                    let generation =
+                        model.clock.generation.saturating_add_signed(generations.into());
                     let id = (model.tick.unwrap_or(0) + ahead).max(1);
                     harness.frame(conn, clock_ticked("d", generation, id));
                     // Of a later generation it waits until that one is observed.
@@ -1346,17 +1348,18 @@ proptest! {
                     }
                 }
                 Step::Lost => {
-                    let held = model.attached;
+                    let was_attached = model.attached;
                     harness.lose(conn);
                     harness.suggest("S");
                     conn = harness.reconnected();
-                    if held {
+                    if was_attached {
                         (model.gap, model.refused, model.state) = (true, false, false);
                     }
                     (model.tick, model.unread, model.early) = (None, false, None);
                     model.attached = false;
                 }
-                Step::Restored { .. } | Step::AlreadyAttached | Step::Refused if !model.attached => {
+                Step::Restored { .. } | Step::AlreadyAttached | Step::Refused
+                    if !model.attached => {
                     let attach = loop {
                         let sent = harness.quiet(conn, 100 * MS);
                         let attach = sent.iter().find(|message| {
@@ -1390,7 +1393,7 @@ proptest! {
                 }
                 Step::Read => {
                     let events = harness.clock_events();
-                    prop_assert_eq!(told(&events), model.take());
+                    prop_assert_eq!(summarize(&events), model.take());
                 }
                 _ => {}
             }
@@ -1399,15 +1402,15 @@ proptest! {
             prop_assert_eq!(read.tick.map(|tick| tick.id), model.tick);
         }
         let events = harness.clock_events();
-        prop_assert_eq!(told(&events), model.take());
+        prop_assert_eq!(summarize(&events), model.take());
     }
 }
 
 // rule: D-5, K-5
 #[test]
-fn a_wait_after_a_refusal_ends_with_the_session_that_refused() {
+fn new_connection_skips_reattach_backoff() {
     let (mut harness, conn) = following();
-    let (conn, _) = again(&mut harness, conn);
+    let (conn, _) = reconnect(&mut harness, conn);
     let (id, _) = harness.clock_attach(conn);
     harness.reply(conn, id, clock_attach_failed("not now"));
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
@@ -1424,7 +1427,7 @@ fn a_wait_after_a_refusal_ends_with_the_session_that_refused() {
 
 // rule: K-5, B-9
 #[test]
-fn a_move_whose_attach_is_refused_is_a_gap() {
+fn refused_attach_after_redirect_is_gap() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.clock_event();
@@ -1446,7 +1449,7 @@ fn a_move_whose_attach_is_refused_is_a_gap() {
 
 // rule: K-1
 #[test]
-fn an_attach_waits_for_the_answer_to_an_abandoned_detach() {
+fn attach_waits_for_abandoned_detach() {
     let (mut harness, conn) = following();
     let (call, ..) = harness.execute(DETACH);
     let (detach, _) = harness.clock_detach(conn);
@@ -1465,13 +1468,13 @@ fn an_attach_waits_for_the_answer_to_an_abandoned_detach() {
 
 // rule: B-9, B-11
 #[test]
-fn the_clock_of_an_abandoned_attach_is_told() {
+fn abandoned_attach_reports_state() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute(ATTACH);
-    let (asked, _) = harness.clock_attach(conn);
+    let (attach_id, _) = harness.clock_attach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
-    harness.reply(conn, asked, clock_attached("d", clock(8, paced())));
+    harness.reply(conn, attach_id, clock_attached("d", clock(8, paced())));
     harness.frame(conn, clock_ticked("d", 8, 3));
     assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
     assert_eq!(tick_of(&harness.clock_event()), (8, 3));
@@ -1479,12 +1482,12 @@ fn the_clock_of_an_abandoned_attach_is_told() {
 
 // rule: B-9, B-11, K-5
 #[test]
-fn the_clock_that_an_abandoned_attach_restored_is_told() {
+fn abandoned_attach_reports_restored_state() {
     let (mut harness, conn) = following();
-    let (conn, reader) = again(&mut harness, conn);
+    let (conn, reader) = reconnect(&mut harness, conn);
     let (own, _) = harness.clock_attach(conn);
     let (call, ..) = harness.execute(ATTACH);
-    let (asked, _) = harness.clock_attach(conn);
+    let (attach_id, _) = harness.clock_attach(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, own, clock_attach_failed("not now"));
@@ -1492,7 +1495,7 @@ fn the_clock_that_an_abandoned_attach_restored_is_told() {
         read(&mut harness, reader).kind,
         ClockEventKind::RestorationFailed { .. }
     ));
-    harness.reply(conn, asked, clock_attached("d", clock(8, paced())));
+    harness.reply(conn, attach_id, clock_attached("d", clock(8, paced())));
     harness.frame(conn, clock_ticked("d", 8, 3));
     assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
     assert_eq!(tick_of(&harness.clock_event()), (8, 3));
@@ -1500,7 +1503,7 @@ fn the_clock_that_an_abandoned_attach_restored_is_told() {
 
 // rule: K-1, K-5, D-1
 #[test]
-fn an_attach_that_a_session_left_behind_answers_late_changes_nothing() {
+fn late_attach_reply_on_retired_exchange_is_ignored() {
     for late in [
         clock_attached("d", clock(9, paced())),
         clock_already_attached("d"),
@@ -1543,11 +1546,11 @@ fn an_attach_that_a_session_left_behind_answers_late_changes_nothing() {
 
 // rule: K-1, D-1
 #[test]
-fn a_detach_waits_for_the_attach_that_is_unanswered_on_the_session_left_behind() {
+fn detach_waits_for_attach_on_retired_exchange() {
     for attached in [true, false] {
         let (mut harness, conn) = Harness::connected();
         let (call, ..) = harness.execute(ATTACH);
-        let (asked, _) = harness.clock_attach(conn);
+        let (attach_id, _) = harness.clock_attach(conn);
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
         let (next, call, reference) = moved(&mut harness, conn);
@@ -1555,17 +1558,17 @@ fn a_detach_waits_for_the_attach_that_is_unanswered_on_the_session_left_behind()
         let (detach, ..) = harness.execute(DETACH);
         harness.pass(SEC);
         harness.sends_nothing(next);
-        assert!(harness.is_waiting(detach), "what it ends is not known yet");
+        assert!(harness.is_waiting(detach), "the attach is still in flight");
         if attached {
-            harness.reply(conn, asked, clock_attached("d", clock(7, paced())));
-            // What moves the clock goes ahead of what ends it.
+            harness.reply(conn, attach_id, clock_attached("d", clock(7, paced())));
+            // The reattach precedes the detach.
             let (moving, _) = harness.clock_attach(next);
             let (id, _) = harness.clock_detach(next);
             harness.reply(next, moving, clock_attached("d", clock(7, paced())));
             harness.reply(next, id, clock_detached("d"));
             assert_eq!(harness.outcome(detach).disposition, Disposition::Completed);
         } else {
-            harness.reply(conn, asked, clock_attach_failed("not now"));
+            harness.reply(conn, attach_id, clock_attach_failed("not now"));
             let (id, _) = harness.clock_detach(next);
             harness.reply(next, id, clock_not_attached("d"));
             assert_eq!(harness.outcome(detach).disposition, Disposition::Failed);
@@ -1583,8 +1586,8 @@ fn a_detach_waits_for_the_attach_that_is_unanswered_on_the_session_left_behind()
 
 // rule: K-1, D-1
 #[test]
-fn what_asks_for_a_clock_waits_for_the_detach_that_is_unanswered_on_the_session_left_behind() {
-    for again in [ATTACH, DETACH] {
+fn attach_waits_for_detach_on_retired_exchange() {
+    for reconnect in [ATTACH, DETACH] {
         let (mut harness, conn) = following();
         let (call, ..) = harness.execute(DETACH);
         let (detach, _) = harness.clock_detach(conn);
@@ -1592,12 +1595,12 @@ fn what_asks_for_a_clock_waits_for_the_detach_that_is_unanswered_on_the_session_
         harness.fails(call, ErrorKind::Cancelled);
         let (next, call, reference) = moved(&mut harness, conn);
         harness.complete(next, call, &reference);
-        let (call, ..) = harness.execute(again);
+        let (call, ..) = harness.execute(reconnect);
         harness.pass(SEC);
         harness.sends_nothing(next);
-        assert!(harness.is_waiting(call), "{again}");
+        assert!(harness.is_waiting(call), "{reconnect}");
         harness.reply(conn, detach, clock_detached("d"));
-        let follows = again == ATTACH;
+        let follows = reconnect == ATTACH;
         if follows {
             let (id, _) = harness.clock_attach(next);
             harness.reply(next, id, clock_attached("d", clock(8, paced())));
@@ -1613,14 +1616,14 @@ fn what_asks_for_a_clock_waits_for_the_detach_that_is_unanswered_on_the_session_
         assert_eq!(
             harness.clock_events().len(),
             usize::from(follows),
-            "{again}"
+            "{reconnect}"
         );
     }
 }
 
 // rule: K-1, D-1
 #[test]
-fn a_clock_command_of_another_domain_waits_for_none_on_the_session_left_behind() {
+fn other_domain_does_not_wait_for_retired_exchange() {
     let (mut harness, conn) = following();
     let (call, ..) = harness.execute(DETACH);
     harness.clock_detach(conn);
@@ -1635,10 +1638,10 @@ fn a_clock_command_of_another_domain_waits_for_none_on_the_session_left_behind()
     assert_eq!(tick_of(&harness.clock_event()), (1, 1));
 }
 
-// ---- readers of their own
+// ---- dedicated readers
 
-fn next(harness: &mut Harness, of: ClockId) -> Option<CallResult> {
-    let call = harness.call(Call::NextClockEventOf(of));
+fn next(harness: &mut Harness, clock_in_state: ClockId) -> Option<CallResult> {
+    let call = harness.call(Call::NextClockEventOf(clock_in_state));
     if harness.is_waiting(call) {
         harness.stop(call, Stop::Deadline);
         harness.fails(call, ErrorKind::Deadline);
@@ -1649,7 +1652,7 @@ fn next(harness: &mut Harness, of: ClockId) -> Option<CallResult> {
 
 // rule: K-3, B-9
 #[test]
-fn a_clock_with_a_reader_of_its_own_is_read_by_nobody_else() {
+fn dedicated_reader_is_exclusive() {
     let (mut harness, conn) = following();
     harness.execute("USE e;");
     harness.follow(conn, "e", clock(3, paced()));
@@ -1665,7 +1668,7 @@ fn a_clock_with_a_reader_of_its_own_is_read_by_nobody_else() {
     let newest = next(&mut harness, own);
     assert!(matches!(newest, Some(CallResult::ClockEvent(event)) if tick_of(&event) == (7, 3)));
     assert!(next(&mut harness, own).is_none());
-    // Without its reader, its events are for whoever reads those of the session.
+    // After the release, events go to session-wide readers.
     harness.frame(conn, clock_ticked("d", 7, 4));
     harness.engine.release_clock(harness.time(), own);
     assert_eq!(tick_of(&harness.clock_event()), (7, 4));
@@ -1673,7 +1676,7 @@ fn a_clock_with_a_reader_of_its_own_is_read_by_nobody_else() {
 
 // rule: K-2, K-3
 #[test]
-fn a_reader_of_a_clock_is_over_with_its_attachment() {
+fn reader_ends_with_attachment() {
     for detached in [false, true] {
         let (mut harness, conn) = following();
         let own = harness.engine.hold_clock("d").unwrap();
@@ -1687,38 +1690,45 @@ fn a_reader_of_a_clock_is_over_with_its_attachment() {
             harness.frame(conn, clock_ended("d"));
             let end = next(&mut harness, own);
             assert!(
-                matches!(&end, Some(CallResult::ClockEvent(event)) if matches!(event.kind, ClockEventKind::Ended(_))),
+                matches!(&end, Some(CallResult::ClockEvent(event))
+                    if matches!(event.kind, ClockEventKind::Ended(_))),
                 "{end:?}"
             );
         }
-        assert!(matches!(next(&mut harness, own), Some(CallResult::Over)));
-        // What is attached next is another one.
+        assert!(matches!(
+            next(&mut harness, own),
+            Some(CallResult::EndOfStream)
+        ));
+        // A new attachment has a new id.
         harness.follow(conn, "d", clock(8, paced()));
         harness.frame(conn, clock_ticked("d", 8, 1));
-        assert!(matches!(next(&mut harness, own), Some(CallResult::Over)));
+        assert!(matches!(
+            next(&mut harness, own),
+            Some(CallResult::EndOfStream)
+        ));
         assert_eq!(tick_of(&harness.clock_event()), (8, 1));
     }
 }
 
 // ---- sleeping
 
-/// A sleep of so many nanoseconds by the clock as it is known now.
+/// Starts a sleep of `time` nanoseconds on the current clock.
 fn sleep(harness: &mut Harness, time: u64) -> CallId {
     let planned = harness.engine.domain_clock("d").unwrap();
     let now = i64::try_from(harness.time().unix_millis).unwrap() * 1_000_000;
     harness.call(Call::SleepUntil(planned, now + time as i64))
 }
 
-fn came(harness: &mut Harness, sleeper: CallId) -> bool {
+fn time_reached(harness: &mut Harness, sleeper: CallId) -> bool {
     match harness.result(sleeper) {
-        Ok(CallResult::Slept(came)) => came,
+        Ok(CallResult::Slept(time_reached)) => time_reached,
         other => panic!("{other:?}"),
     }
 }
 
 // rule: B-11
 #[test]
-fn a_sleep_ends_with_its_time() {
+fn sleep_ends_at_target() {
     let (mut harness, conn) = following();
     let sleeper = sleep(&mut harness, 5 * SEC);
     harness.pass(5 * SEC - MS);
@@ -1727,9 +1737,9 @@ fn a_sleep_ends_with_its_time() {
     harness.frame(conn, clock_observed("d", clock(7, paced())));
     assert!(harness.is_waiting(sleeper));
     harness.pass(MS);
-    assert!(came(&mut harness, sleeper));
+    assert!(time_reached(&mut harness, sleeper));
     let past = sleep(&mut harness, 0);
-    assert!(came(&mut harness, past));
+    assert!(time_reached(&mut harness, past));
     assert_eq!(
         harness.clock_events().len(),
         2,
@@ -1739,7 +1749,7 @@ fn a_sleep_ends_with_its_time() {
 
 // rule: B-11
 #[test]
-fn a_sleep_ends_with_the_clock_that_it_is_by() {
+fn sleep_ends_when_clock_changes() {
     let frames = [
         clock_observed("d", clock(7, DomainClockObservedState::StoppedDomainClock)),
         clock_observed("d", clock(8, paced())),
@@ -1749,17 +1759,17 @@ fn a_sleep_ends_with_the_clock_that_it_is_by() {
         let (mut harness, conn) = following();
         let sleeper = sleep(&mut harness, 60 * SEC);
         harness.frame(conn, frame);
-        assert!(!came(&mut harness, sleeper));
+        assert!(!time_reached(&mut harness, sleeper));
     }
     let (mut harness, conn) = following();
     let sleeper = sleep(&mut harness, 60 * SEC);
     harness.lose(conn);
-    assert!(!came(&mut harness, sleeper));
+    assert!(!time_reached(&mut harness, sleeper));
 }
 
 // rule: B-11, K-5
 #[test]
-fn a_sleep_by_a_lost_clock_begins_once_it_is_known_again() {
+fn sleep_waits_for_lost_clock() {
     for generation in [7, 8] {
         let (mut harness, conn) = following();
         harness.lose(conn);
@@ -1768,13 +1778,13 @@ fn a_sleep_by_a_lost_clock_begins_once_it_is_known_again() {
         let conn = harness.reconnected();
         let (id, _) = harness.clock_attach(conn);
         harness.reply(conn, id, clock_attached("d", clock(generation, paced())));
-        assert_eq!(came(&mut harness, sleeper), generation == 7);
+        assert_eq!(time_reached(&mut harness, sleeper), generation == 7);
     }
 }
 
 // rule: B-11
 #[test]
-fn nobody_sleeps_by_a_clock_without_time() {
+fn sleep_fails_without_domain_time() {
     let (mut harness, conn) = Harness::connected();
     let stopped = DomainClockObservedState::StoppedDomainClock;
     harness.follow(conn, "d", clock(7, stopped));

@@ -12,7 +12,7 @@ const CREATE: &str = "CREATE SCHEMA a (b I64);";
 
 // rule: E-1
 #[test]
-fn a_reference_is_a_uuid_v7_of_the_time_it_was_prepared() {
+fn reference_is_uuid_v7_of_prepare_time() {
     let (mut harness, conn) = Harness::connected();
     let mut seen = Vec::new();
     for _ in 0..5 {
@@ -33,7 +33,7 @@ fn a_reference_is_a_uuid_v7_of_the_time_it_was_prepared() {
 
 // rule: E-2, E-3, D-6, B-1
 #[test]
-fn a_lost_command_is_repeated_unchanged_under_its_reference() {
+fn lost_command_is_retried_unchanged() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("  CREATE SCHEMA a (b I64) ; // as it is");
     let (_, first) = harness.command(conn);
@@ -59,7 +59,7 @@ fn a_lost_command_is_repeated_unchanged_under_its_reference() {
 
 // rule: E-3, B-1
 #[test]
-fn an_outcome_stays_what_it_was() {
+fn outcome_is_stable() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
@@ -78,7 +78,7 @@ fn an_outcome_stays_what_it_was() {
 
 // rule: E-5, F-8
 #[test]
-fn an_outcome_of_another_reference_breaks_the_protocol() {
+fn wrong_reference_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, command) = harness.command(conn);
@@ -96,7 +96,7 @@ fn an_outcome_of_another_reference_breaks_the_protocol() {
 
 // rule: E-6
 #[test]
-fn every_terminal_disposition_is_reported_and_none_is_repeated() {
+fn terminal_dispositions_are_not_retried() {
     let preview = || TransactionPreviewIdentity {
         transaction_id: "t".into(),
         position: 1,
@@ -164,7 +164,7 @@ fn every_terminal_disposition_is_reported_and_none_is_repeated() {
 
 // rule: E-6, E-8a
 #[test]
-fn an_unknown_outcome_is_asked_for_again_and_never_told() {
+fn unknown_outcome_is_retried() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     let (mut id, first) = harness.command(conn);
@@ -196,7 +196,7 @@ fn an_unknown_outcome_is_asked_for_again_and_never_told() {
 
 // rule: E-6, D-4, N-4
 #[test]
-fn an_outcome_unknown_to_the_end_is_uncertain() {
+fn unknown_outcome_times_out_as_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     let start = harness.now;
@@ -215,7 +215,7 @@ fn an_outcome_unknown_to_the_end_is_uncertain() {
 
 // rule: E-7
 #[test]
-fn each_statement_of_several_is_reported() {
+fn reports_each_statement() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
@@ -247,13 +247,13 @@ fn each_statement_of_several_is_reported() {
     harness.reply(conn, id, body);
     let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Failed);
-    let told: Vec<_> = outcome
+    let reported: Vec<_> = outcome
         .statements
         .iter()
         .map(|s| (s.disposition, s.already_existed, &*s.message))
         .collect();
     assert_eq!(
-        told,
+        reported,
         [
             (Disposition::Completed, true, "first"),
             (Disposition::Failed, false, "second")
@@ -264,8 +264,8 @@ fn each_statement_of_several_is_reported() {
 
 // rule: E-8
 #[test]
-fn a_recovered_outcome_is_the_outcome() {
-    let mut told = Vec::new();
+fn recovered_outcome_is_reported() {
+    let mut reported = Vec::new();
     for origin in [OutcomeOrigin::Executed, OutcomeOrigin::Recovered] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
@@ -282,14 +282,14 @@ fn a_recovered_outcome_is_the_outcome() {
         );
         let outcome = harness.outcome(call);
         assert_eq!(outcome.origin, Some(origin));
-        told.push((outcome.disposition, outcome.message.clone()));
+        reported.push((outcome.disposition, outcome.message.clone()));
     }
-    assert_eq!(told[0], told[1]);
+    assert_eq!(reported[0], reported[1]);
 }
 
 // rule: D-4, N-3, N-4
 #[test]
-fn a_deadline_after_sending_is_uncertain_and_names_the_reference() {
+fn deadline_after_send_is_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
@@ -315,7 +315,7 @@ fn a_deadline_after_sending_is_uncertain_and_names_the_reference() {
 
 // rule: D-4
 #[test]
-fn a_command_never_sent_fails_after_its_last_cause() {
+fn unsent_command_fails_with_last_cause() {
     let (mut harness, conn) = Harness::connected();
     harness.lose(conn);
     let (call, _, reference) = harness.execute(CREATE);
@@ -332,7 +332,7 @@ fn a_command_never_sent_fails_after_its_last_cause() {
 
 // rule: D-4
 #[test]
-fn a_call_that_is_given_up_says_that_no_server_is_reached() {
+fn stopped_call_reports_connect_error() {
     let (mut harness, conn) = Harness::connected();
     harness.lose(conn);
     let (call, ..) = harness.execute(CREATE);
@@ -345,7 +345,7 @@ fn a_call_that_is_given_up_says_that_no_server_is_reached() {
 
 // rule: D-4
 #[test]
-fn waiting_in_line_counts_against_the_deadline() {
+fn queue_time_counts_against_deadline() {
     let (mut harness, conn) = Harness::connected();
     let (first, _, reference) = harness.execute(CREATE);
     let (second, ..) = harness.execute("CREATE SCHEMA b (b I64);");
@@ -370,7 +370,7 @@ fn waiting_in_line_counts_against_the_deadline() {
 }
 
 #[test]
-fn commands_run_one_at_a_time_in_order() {
+fn commands_run_one_at_time_in_order() {
     let (mut harness, conn) = Harness::connected();
     let (first, _, one) = harness.execute(CREATE);
     let (second, _, two) = harness.execute("SHOW CLUSTER STATUS;");
@@ -387,27 +387,27 @@ fn commands_run_one_at_a_time_in_order() {
 
 // rule: N-3, C-10
 #[test]
-fn a_stopped_command_is_never_told_as_undone() {
-    for (why, kind) in [
+fn stopped_command_may_have_happened() {
+    for (reason, kind) in [
         (Stop::Cancelled, ErrorKind::Cancelled),
         (Stop::Deadline, ErrorKind::Deadline),
     ] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
         harness.command(conn);
-        harness.stop(call, why);
+        harness.stop(call, reason);
         let error = harness.fails(call, kind);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
         assert!(error.message.contains(&reference), "{error}");
-        // Stopping twice is nothing.
-        harness.stop(call, why);
+        // A second stop is a no-op.
+        harness.stop(call, reason);
         assert!(harness.is_waiting(call));
     }
 }
 
 // rule: L-1
 #[test]
-fn a_command_names_the_domain_selected_when_it_was_prepared() {
+fn domain_is_fixed_at_prepare() {
     let mut harness = Harness::with(&["http://a:1"], None);
     let conn = harness.connect();
     let run = |harness: &mut Harness, query: &str| {
@@ -442,7 +442,7 @@ fn a_command_names_the_domain_selected_when_it_was_prepared() {
 
 // rule: L-2
 #[test]
-fn statements_that_must_stand_alone_are_refused_in_company() {
+fn standalone_statements_cannot_be_combined() {
     let (mut harness, conn) = Harness::connected();
     for query in [
         "USE a; SHOW CLUSTER STATUS;",
@@ -470,7 +470,7 @@ fn statements_that_must_stand_alone_are_refused_in_company() {
 
 // rule: L-2
 #[test]
-fn statements_end_where_they_end() {
+fn statement_boundaries() {
     let (mut harness, conn) = Harness::connected();
     for query in [
         "CREATE SCHEMA a (b I64)",
@@ -497,7 +497,7 @@ fn statements_end_where_they_end() {
 
 // rule: L-2, RP-4a
 #[test]
-fn list_domains_is_a_request_of_its_own() {
+fn list_domains_uses_dedicated_request() {
     {
         let (mut harness, conn) = Harness::connected();
         let (call, ..) = harness.execute("LIST DOMAINS;");
@@ -520,7 +520,7 @@ fn list_domains_is_a_request_of_its_own() {
 
 // rule: B-1
 #[test]
-fn a_released_execution_may_still_be_running() {
+fn released_execution_may_still_be_running() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
@@ -531,13 +531,13 @@ fn a_released_execution_may_still_be_running() {
 
 // rule: E-3, D-4
 #[test]
-fn an_outcome_that_comes_with_the_end_of_its_time_is_told() {
+fn outcome_wins_over_deadline() {
     for behind in [false, true] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
         let (id, _) = harness.command(conn);
         let again = behind.then(|| harness.call(Call::Execute(execution)));
-        // The process stood still meanwhile.
+        // Simulate a suspended process.
         harness.now += RETRY_TIMEOUT;
         harness.reply(conn, id, completed(&reference));
         for call in [Some(call), again].into_iter().flatten() {
@@ -548,8 +548,8 @@ fn an_outcome_that_comes_with_the_end_of_its_time_is_told() {
 
 // rule: X-2, D-4
 #[test]
-fn a_command_that_waited_for_the_answer_to_an_earlier_one_says_so() {
-    let mut harness = Harness::that_gives_up_after(2 * SEC);
+fn queued_command_times_out_as_unsent() {
+    let mut harness = Harness::with_retry_timeout(2 * SEC);
     let conn = harness.connect();
     harness.begin(conn, "t");
     let (call, ..) = harness.execute("CREATE SCHEMA a (b I64);");

@@ -16,7 +16,7 @@ fn consuming() -> (Harness, ConnId, EndpointId, u64) {
     (harness, conn, consumer, wire)
 }
 
-/// Reads the interruption of a lost session and asks again; the next session, and the request that restores.
+/// Consumes the interruption and reads again. Returns the new connection and its restore request.
 fn restoring(
     harness: &mut Harness,
     conn: ConnId,
@@ -32,7 +32,7 @@ fn restoring(
     (conn, call, wire, open)
 }
 
-fn is_over(harness: &mut Harness, consumer: EndpointId, reason: ReopenReason) {
+fn assert_reopen_required(harness: &mut Harness, consumer: EndpointId, reason: ReopenReason) {
     assert_eq!(
         harness.engine.endpoint_state(consumer),
         EndpointState::ReopenRequired
@@ -46,14 +46,15 @@ fn closes(messages: &[ClientMessage], wire: u64) -> usize {
     messages
         .iter()
         .filter(|message| {
-            matches!(&message.request, ClientRequest::CloseEmitterRequest(close) if close.consumer == wire)
+            matches!(&message.request, ClientRequest::CloseEmitterRequest(close)
+                if close.consumer == wire)
         })
         .count()
 }
 
 // rule: EC-1, B-12
 #[test]
-fn an_open_says_exactly_what_it_expects() {
+fn open_request_fields() {
     let (mut harness, conn) = Harness::connected();
     let mut wanted = Harness::wanted("orders");
     wanted.fields[0].sensitive = true;
@@ -84,7 +85,7 @@ fn an_open_says_exactly_what_it_expects() {
 
 // rule: EC-1, B-12
 #[test]
-fn every_refusal_is_told() {
+fn refusals_are_reported() {
     let cases = [
         (
             EmitterOpenRefusal::DomainNotFound,
@@ -145,7 +146,7 @@ fn every_refusal_is_told() {
 
 // rule: EC-1
 #[test]
-fn an_open_nobody_waited_for_is_released() {
+fn abandoned_open_is_released() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Consumer, "e");
     let (wire, _) = harness.open_emitter(conn);
@@ -159,7 +160,7 @@ fn an_open_nobody_waited_for_is_released() {
 
 // rule: EC-2
 #[test]
-fn a_parked_read_holds_nothing_back() {
+fn parked_read_does_not_block_requests() {
     let (mut harness, conn, consumer, wire) = consuming();
     let (producer, _) = harness.producer(conn);
     harness.follow(conn, "d", clock(7, paced()));
@@ -188,7 +189,7 @@ fn a_parked_read_holds_nothing_back() {
 
 // rule: EC-2
 #[test]
-fn one_read_is_parked_and_an_abandoned_one_serves_the_next() {
+fn abandoned_read_is_reused() {
     let (mut harness, conn, consumer, _) = consuming();
     let first = harness.call(Call::NextDelivery(consumer));
     let (read, _) = harness.read(conn);
@@ -199,7 +200,7 @@ fn one_read_is_parked_and_an_abandoned_one_serves_the_next() {
     harness.sends_nothing(conn);
     harness.reply(conn, read, delivery(1, 1));
     assert_eq!(harness.delivery(second).reference, sixteen(1));
-    // And when the answer came while nobody waited.
+    // The reply may also arrive while no call is waiting.
     let third = harness.call(Call::NextDelivery(consumer));
     let (read, _) = harness.read(conn);
     harness.stop(third, Stop::Deadline);
@@ -228,7 +229,7 @@ fn several_waiters_are_served_in_turn() {
 
 // rule: EC-2, T-8
 #[test]
-fn a_parked_read_outlives_the_request_timeout() {
+fn parked_read_outlives_request_timeout() {
     let (mut harness, conn, consumer, _) = consuming();
     let call = harness.call(Call::NextDelivery(consumer));
     let (read, _) = harness.read(conn);
@@ -236,7 +237,7 @@ fn a_parked_read_outlives_the_request_timeout() {
     assert!(harness.is_waiting(call) && !harness.is_reset(conn));
     harness.reply(conn, read, delivery(1, 1));
     harness.delivery(call);
-    // A connection that swallows everything is noticed all the same.
+    // A black-holed connection is still detected.
     let call = harness.call(Call::NextDelivery(consumer));
     harness.pass(2 * REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
@@ -245,7 +246,7 @@ fn a_parked_read_outlives_the_request_timeout() {
 
 // rule: B-16, EC-3
 #[test]
-fn one_of_the_waiting_reads_is_told_of_an_interruption_and_the_others_read_on() {
+fn interruption_fails_only_one_reader() {
     let (mut harness, conn, consumer, _) = consuming();
     let [first, second, third] = [(); 3].map(|()| harness.call(Call::NextDelivery(consumer)));
     let (_, _) = harness.read(conn);
@@ -264,7 +265,7 @@ fn one_of_the_waiting_reads_is_told_of_an_interruption_and_the_others_read_on() 
 
 // rule: EC-2, C-6, C-8
 #[test]
-fn a_read_that_was_not_admitted_is_sent_again_after_growing_waits() {
+fn busy_read_is_retried_with_backoff() {
     for rejection in [
         RequestRejection::TooManyRequestsInFlight,
         RequestRejection::ServerBusy,
@@ -300,7 +301,7 @@ fn a_read_that_was_not_admitted_is_sent_again_after_growing_waits() {
 
 // rule: EC-3
 #[test]
-fn a_delivery_is_told_as_it_came() {
+fn delivery_fields() {
     let (mut harness, conn, consumer, _) = consuming();
     for fingerprint in [None, Some([9; 32])] {
         let call = harness.call(Call::NextDelivery(consumer));
@@ -329,7 +330,7 @@ fn a_delivery_is_told_as_it_came() {
 
 // rule: EC-3, EC-5, B-16
 #[test]
-fn an_attachment_that_ended_is_an_interruption_and_a_fresh_open() {
+fn ended_attachment_is_reopened() {
     let (mut harness, conn, consumer, wire) = consuming();
     let before = harness.deliver(conn, consumer, 1, 1);
     let call = harness.call(Call::NextDelivery(consumer));
@@ -360,7 +361,7 @@ fn an_attachment_that_ended_is_an_interruption_and_a_fresh_open() {
 
 // rule: EC-4, B-15, N-6
 #[test]
-fn a_settlement_says_what_the_host_decided() {
+fn settlement_carries_decision() {
     let decisions = [
         (Decision::Ack, EmitterBatchDecision::Ack, ""),
         (Decision::Retry, EmitterBatchDecision::Retry, ""),
@@ -400,7 +401,7 @@ fn a_settlement_says_what_the_host_decided() {
 
 // rule: EC-4, N-6
 #[test]
-fn nothing_settles_by_itself() {
+fn no_automatic_settlement() {
     let (mut harness, conn, consumer, _) = consuming();
     for number in 0..3 {
         drop(harness.deliver(conn, consumer, number, number));
@@ -410,7 +411,7 @@ fn nothing_settles_by_itself() {
 
 // rule: EC-4, B-15
 #[test]
-fn a_stopped_settlement_may_be_repeated() {
+fn stopped_settlement_may_be_repeated() {
     let (mut harness, conn, consumer, _) = consuming();
     let delivery = harness.deliver(conn, consumer, 1, 1);
     let call = harness.settle(&delivery, Decision::Ack);
@@ -432,7 +433,7 @@ fn a_stopped_settlement_may_be_repeated() {
 
 // rule: EC-5
 #[test]
-fn the_same_batch_may_come_again_under_a_new_reference() {
+fn redelivery_has_new_reference() {
     let (mut harness, conn, consumer, _) = consuming();
     let first = harness.deliver(conn, consumer, 1, 1);
     let second = harness.deliver(conn, consumer, 1, 2);
@@ -454,7 +455,7 @@ fn the_same_batch_may_come_again_under_a_new_reference() {
 
 // rule: EC-5, EC-6, B-16
 #[test]
-fn a_lost_session_is_told_once_before_anything_new() {
+fn loss_is_reported_before_new_deliveries() {
     for waiting in [false, true] {
         let (mut harness, conn, consumer, _) = consuming();
         let old = harness.deliver(conn, consumer, 1, 1);
@@ -481,13 +482,13 @@ fn a_lost_session_is_told_once_before_anything_new() {
         harness.reply(conn, read, delivery(1, 9));
         let new = harness.delivery(call);
         assert_eq!((new.identity, new.reference), (sixteen(1), sixteen(9)));
-        // The old one is settled through nothing else.
+        // The old delivery cannot be settled on the new attachment.
         let settle = harness.settle(&old, Decision::Ack);
         harness.fails(settle, ErrorKind::Rejected);
         harness.sends_nothing(conn);
         let settle = harness.settle(&new, Decision::Ack);
-        let (id, asked) = harness.settlement(conn);
-        assert_eq!((asked.consumer, asked.reference), (wire, sixteen(9)));
+        let (id, request) = harness.settlement(conn);
+        assert_eq!((request.consumer, request.reference), (wire, sixteen(9)));
         harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
         harness.settled(settle);
     }
@@ -495,7 +496,7 @@ fn a_lost_session_is_told_once_before_anything_new() {
 
 // rule: EC-2, EC-6, B-16
 #[test]
-fn a_delivery_read_for_nobody_dies_with_its_attachment() {
+fn buffered_delivery_is_dropped_on_loss() {
     let (mut harness, conn, consumer, _) = consuming();
     let call = harness.call(Call::NextDelivery(consumer));
     let (read, _) = harness.read(conn);
@@ -526,7 +527,7 @@ fn prefetch_holds_one_delivery() {
     harness.pass(0);
     let (read, _) = harness.read(conn);
     harness.reply(conn, read, delivery(2, 2));
-    // What was read before a gap is gone, and nothing comes before the gap is told.
+    // The prefetched delivery is dropped, and the gap is reported first.
     harness.lose(conn);
     let call = harness.call(Call::NextDelivery(consumer));
     harness.fails(call, ErrorKind::Interrupted);
@@ -534,14 +535,14 @@ fn prefetch_holds_one_delivery() {
 
 // rule: EC-5, B-16
 #[test]
-fn every_loss_is_told() {
+fn every_loss_is_reported() {
     let (mut harness, conn, consumer, _) = consuming();
     let mut conn = conn;
     for round in 0..4 {
         let (next, call, wire, _) = restoring(&mut harness, conn, consumer);
         conn = next;
         if round == 2 {
-            // Lost before it was restored: a gap like any.
+            // A loss during restoration is a gap too.
             harness.lose(conn);
             if !harness.is_waiting(call) {
                 harness.fails(call, ErrorKind::Interrupted);
@@ -571,7 +572,7 @@ fn every_loss_is_told() {
 
 // rule: EC-5, B-16
 #[test]
-fn an_endpoint_that_changed_needs_a_new_consumer() {
+fn changed_endpoint_requires_reopen() {
     type Change = fn(&mut EmitterOpened);
     let changes: [(Change, ReopenReason); 10] = [
         (|o| o.generation += 1, ReopenReason::GenerationChanged),
@@ -601,7 +602,7 @@ fn an_endpoint_that_changed_needs_a_new_consumer() {
         change(&mut opened);
         harness.reply(conn, wire, consumer_opened(opened));
         harness.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut harness, consumer, reason);
+        assert_reopen_required(&mut harness, consumer, reason);
         let sent = harness.quiet(conn, 0);
         assert_eq!((closes(&sent, wire), sent.len()), (1, 1), "{sent:?}");
     }
@@ -609,7 +610,7 @@ fn an_endpoint_that_changed_needs_a_new_consumer() {
 
 // rule: EC-5, B-16
 #[test]
-fn a_refused_restoration_is_final_or_tried_again() {
+fn refused_restoration_is_final_or_retried() {
     let last = [
         (
             EmitterOpenRefusal::DomainNotFound,
@@ -634,7 +635,7 @@ fn a_refused_restoration_is_final_or_tried_again() {
         let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
         harness.reply(conn, wire, consumer_refused(refusal));
         harness.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut harness, consumer, reason);
+        assert_reopen_required(&mut harness, consumer, reason);
         assert_eq!(harness.quiet(conn, 10 * SEC), []);
     }
     let (mut harness, conn, consumer, _) = consuming();
@@ -665,7 +666,7 @@ fn a_refused_restoration_is_final_or_tried_again() {
 
 // rule: EC-6
 #[test]
-fn a_close_waits_for_its_reply_and_ends_what_waits() {
+fn close_waits_for_reply_and_fails_readers() {
     for answer in [
         EmitterCloseDisposition::Closed,
         EmitterCloseDisposition::NotOpen,
@@ -698,7 +699,7 @@ fn a_close_waits_for_its_reply_and_ends_what_waits() {
 
 // rule: EC-6, C-6, C-8
 #[test]
-fn a_close_that_was_not_admitted_is_sent_again() {
+fn busy_close_is_retried() {
     let (mut harness, conn, consumer, wire) = consuming();
     let unsettled = harness.deliver(conn, consumer, 1, 1);
     let close = harness.call(Call::Close(consumer));
@@ -725,7 +726,7 @@ fn a_close_that_was_not_admitted_is_sent_again() {
 
 // rule: C-8, EC-6, N-6
 #[test]
-fn a_settlement_whose_answer_could_not_be_carried_is_uncertain() {
+fn oversized_settlement_reply_is_uncertain() {
     let (mut harness, conn, consumer, _) = consuming();
     let delivery = harness.deliver(conn, consumer, 1, 1);
     let call = harness.settle(&delivery, Decision::Ack);
@@ -736,7 +737,7 @@ fn a_settlement_whose_answer_could_not_be_carried_is_uncertain() {
 
 // rule: EC-6, T-8
 #[test]
-fn a_close_that_a_silent_session_does_not_answer_ends_with_it() {
+fn unanswered_close_ends_with_connection() {
     let (mut harness, conn, consumer, _) = consuming();
     let close = harness.call(Call::Close(consumer));
     harness.pass(2 * REQUEST_TIMEOUT + SEC);
@@ -746,7 +747,7 @@ fn a_close_that_a_silent_session_does_not_answer_ends_with_it() {
 
 // rule: EC-6
 #[test]
-fn a_freed_consumer_is_closed_without_waiting() {
+fn freed_consumer_is_closed_without_waiting() {
     let (mut harness, conn, consumer, wire) = consuming();
     let unsettled = harness.deliver(conn, consumer, 1, 1);
     let now = harness.time();
@@ -766,20 +767,20 @@ fn a_freed_consumer_is_closed_without_waiting() {
 
 // rule: EC-5, C-8
 #[test]
-fn a_restoration_that_the_server_calls_defective_is_not_sent_again() {
+fn invalid_restoration_is_not_retried() {
     for defect in DEFECTS {
         let (mut harness, conn, consumer, _) = consuming();
         let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
         harness.reply(conn, wire, rejected(defect));
         harness.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut harness, consumer, ReopenReason::ProtocolViolated);
+        assert_reopen_required(&mut harness, consumer, ReopenReason::ProtocolViolated);
         assert_eq!(harness.quiet(conn, 30 * SEC), []);
     }
 }
 
 // rule: EC-6
 #[test]
-fn a_close_wins_over_a_restoration_in_flight() {
+fn close_wins_over_restoration_in_flight() {
     let (mut harness, conn, consumer, _) = consuming();
     let (conn, call, wire, _) = restoring(&mut harness, conn, consumer);
     let close = harness.call(Call::Close(consumer));
@@ -803,7 +804,7 @@ fn a_close_wins_over_a_restoration_in_flight() {
 
 // rule: EC-6, B-15, N-6
 #[test]
-fn a_settlement_whose_answer_is_lost_is_uncertain() {
+fn lost_settlement_reply_is_uncertain() {
     for violation in [false, true] {
         let (mut harness, conn, consumer, _) = consuming();
         let delivery = harness.deliver(conn, consumer, 1, 1);
@@ -823,7 +824,7 @@ fn a_settlement_whose_answer_is_lost_is_uncertain() {
 
 // rule: EC-6, D-1
 #[test]
-fn a_consumer_stays_on_its_session_when_commands_move() {
+fn consumer_stays_on_retired_exchange() {
     let (mut harness, conn, consumer, wire) = consuming();
     let old = harness.deliver(conn, consumer, 1, 1);
     let next_call = harness.call(Call::NextDelivery(consumer));
@@ -840,14 +841,14 @@ fn a_consumer_stays_on_its_session_when_commands_move() {
     harness.quiet(conn, 5 * SEC);
     assert!(!harness.is_reset(conn));
     let settle = harness.settle(&old, Decision::Ack);
-    let (id, asked) = harness.settlement(conn);
-    assert_eq!(asked.consumer, wire);
+    let (id, request) = harness.settlement(conn);
+    assert_eq!(request.consumer, wire);
     harness.reply(conn, id, settled(EmitterSettlement::Confirmed));
     harness.settled(settle);
     harness.reply(conn, read, delivery(2, 2));
-    let held = harness.delivery(next_call);
+    let unsettled = harness.delivery(next_call);
     harness.sends_nothing(next);
-    // Its session lost, it restores on the newest, and what it held is void.
+    // After a loss it is restored on the newest connection, and its deliveries are void.
     harness.lose(conn);
     let call = harness.call(Call::NextDelivery(consumer));
     harness.fails(call, ErrorKind::Interrupted);
@@ -858,14 +859,14 @@ fn a_consumer_stays_on_its_session_when_commands_move() {
     let (read, _) = harness.read(next);
     harness.reply(next, read, delivery(2, 5));
     harness.delivery(call);
-    let settle = harness.settle(&held, Decision::Ack);
+    let settle = harness.settle(&unsettled, Decision::Ack);
     harness.fails(settle, ErrorKind::Rejected);
     harness.sends_nothing(next);
 }
 
 // rule: EC-6
 #[test]
-fn producers_and_consumers_share_a_session() {
+fn producers_and_consumers_share_session() {
     let (mut harness, conn, consumer, wire) = consuming();
     let (producer, other) = harness.producer(conn);
     assert_ne!(wire, other);
@@ -882,7 +883,7 @@ fn producers_and_consumers_share_a_session() {
 
 // rule: EC-6
 #[test]
-fn the_end_of_everything_answers_everyone() {
+fn shutdown_completes_all_calls() {
     let (mut harness, conn, consumer, _) = consuming();
     let delivery = harness.deliver(conn, consumer, 1, 1);
     let settle = harness.settle(&delivery, Decision::Ack);
@@ -915,7 +916,7 @@ impl Harness {
 
 // rule: EC-5
 #[test]
-fn a_server_that_ends_every_attachment_at_once_is_asked_at_a_bounded_rate() {
+fn short_lived_attachments_back_off() {
     let (mut harness, conn) = Harness::connected();
     let (consumer, _) = harness.consumer(conn);
     let mut opened = 0;
@@ -933,7 +934,7 @@ fn a_server_that_ends_every_attachment_at_once_is_asked_at_a_bounded_rate() {
             };
             harness.reply(conn, message.request_id, answer);
         }
-        // A host that reads on, as it is told to.
+        // The host keeps reading after each interruption.
         if !harness.is_waiting(read) {
             harness.fails(read, ErrorKind::Interrupted);
             read = harness.call(Call::NextDelivery(consumer));

@@ -38,10 +38,10 @@ fn parts_are_joined_among_other_frames() {
     };
     let (a, b) = (parts(one, "one"), parts(two, "two"));
     assert!(a.len() > 3 && a.len() == b.len());
-    for (place, (left, right)) in a.iter().zip(&b).enumerate() {
+    for (offset, (left, right)) in a.iter().zip(&b).enumerate() {
         assert!(harness.is_waiting(first) && harness.is_waiting(second));
         harness.frame(conn, left);
-        harness.frame(conn, rows("s", 1, 1, place as u64..place as u64 + 1));
+        harness.frame(conn, rows("s", 1, 1, offset as u64..offset as u64 + 1));
         harness.frame(conn, notice("between"));
         harness.frame(conn, right);
     }
@@ -56,7 +56,7 @@ fn parts_are_joined_among_other_frames() {
 
 // rule: F-7, S-2
 #[test]
-fn rows_follow_an_opening_reply_in_parts() {
+fn rows_follow_opening_reply_in_parts() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
     let (id, _) = harness.subscribe(conn);
@@ -75,7 +75,7 @@ fn rows_follow_an_opening_reply_in_parts() {
     assert!(matches!(harness.event().kind, EventKind::Rows(rows) if rows.row_count() == 2));
 }
 
-/// What a malformed frame may be, given the identity of a request in flight.
+/// Returns malformed frame sequences for the in-flight request `id`.
 fn hostile(id: u64) -> Vec<(&'static str, Vec<Vec<u8>>)> {
     let whole = reply(id, suggestions(&["x"]));
     let total = whole.len() as u64;
@@ -134,7 +134,7 @@ fn hostile(id: u64) -> Vec<(&'static str, Vec<Vec<u8>>)> {
 
 // rule: F-3, F-4, F-7, F-8, D-6
 #[test]
-fn a_violation_ends_the_session_and_tells_its_waiters() {
+fn violation_ends_connection_and_fails_calls() {
     for case in 0..hostile(1).len() {
         let (mut harness, conn) = Harness::connected();
         harness.subscription(conn, "s", 1);
@@ -177,7 +177,7 @@ fn a_violation_ends_the_session_and_tells_its_waiters() {
 
 // rule: F-7
 #[test]
-fn parts_for_nobody_keep_no_memory_and_no_session() {
+fn unmatched_parts_are_not_retained() {
     // Refused or discarded, but never joined to another request's reply.
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
@@ -193,7 +193,7 @@ fn parts_for_nobody_keep_no_memory_and_no_session() {
 
 // rule: F-7
 #[test]
-fn a_partial_reply_is_never_delivered() {
+fn partial_reply_is_never_delivered() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
     let id = harness.sent(conn).request_id;
@@ -224,7 +224,7 @@ fn a_partial_reply_is_never_delivered() {
 
 // rule: F-8, C-4
 #[test]
-fn what_arrives_late_on_a_finished_connection_is_ignored() {
+fn frames_after_close_are_ignored() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
     let (id, _) = harness.command(conn);
@@ -240,7 +240,7 @@ fn what_arrives_late_on_a_finished_connection_is_ignored() {
     let (id, _) = harness.command(next);
     harness.reply(next, id, completed(&reference));
     harness.outcome(call);
-    // One nobody opened.
+    // An unknown connection.
     harness.frame(nervix_engine::ConnId(9_999), notice("x"));
     harness.lose(nervix_engine::ConnId(9_999));
 }

@@ -1,11 +1,10 @@
-//! Commands that are prepared with more than their text, and what is told of a transaction that ended meanwhile: E-2, E-3,
-//!
+//! Prepare options, and outcomes after a transaction has ended: E-2, E-3, X-2, X-4, X-6.
 
 use nervix_engine::{Call, Cause, Disposition, ErrorKind, ExecutionId, PrepareOptions, Stop};
 use nervix_wire::types::*;
 
 use crate::common::frames::*;
-use crate::common::invariants::GivenParts;
+use crate::common::invariants::ExplicitParts;
 use crate::harness::Harness;
 
 const REFERENCE: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
@@ -14,17 +13,17 @@ const OTHER: &str = "01890a5d-ac96-774b-bcce-b302099a8058";
 fn prepare(
     harness: &mut Harness,
     query: &str,
-    given: PrepareOptions,
+    options: PrepareOptions,
 ) -> Result<ExecutionId, ErrorKind> {
     let now = harness.time();
-    let parts = GivenParts {
-        position: given.position.is_some(),
-        preview: given.preview.is_some(),
+    let parts = ExplicitParts {
+        position: options.position.is_some(),
+        preview: options.preview.is_some(),
     };
     let entropy = [harness.watch.given.len() as u8; 10];
     let (id, reference) = harness
         .engine
-        .prepare_with(now, query, entropy, given)
+        .prepare_with(now, query, entropy, options)
         .map_err(|error| error.kind)?;
     harness.watch.given.insert(reference.to_string(), parts);
     Ok(id)
@@ -32,14 +31,14 @@ fn prepare(
 
 // rule: E-2, E-3
 #[test]
-fn a_given_reference_and_position_are_sent_and_repeated_as_they_are() {
+fn reference_and_position_are_sent_unchanged() {
     let (mut harness, conn) = Harness::connected();
-    let given = PrepareOptions {
+    let options = PrepareOptions {
         reference: Some(REFERENCE.into()),
         position: Some(4),
         ..PrepareOptions::default()
     };
-    let execution = prepare(&mut harness, "STOP;", given).unwrap();
+    let execution = prepare(&mut harness, "STOP;", options).unwrap();
     let call = harness.call(Call::Execute(execution));
     let (_, first) = harness.command(conn);
     assert_eq!(first.execution_reference, REFERENCE);
@@ -54,17 +53,17 @@ fn a_given_reference_and_position_are_sent_and_repeated_as_they_are() {
 
 // rule
 #[test]
-fn a_given_preview_takes_the_place_of_the_newest_and_leaves_the_position() {
+fn explicit_preview_overrides_latest() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     harness.append(conn, "t", 1);
     harness.append(conn, "t", 2);
     let reviewed = preview("t", 1, 9);
-    let given = PrepareOptions {
+    let options = PrepareOptions {
         preview: Some(reviewed.clone()),
         ..PrepareOptions::default()
     };
-    let execution = prepare(&mut harness, "COMMIT;", given).unwrap();
+    let execution = prepare(&mut harness, "COMMIT;", options).unwrap();
     harness.call(Call::Execute(execution));
     let (_, commit) = harness.command(conn);
     assert_eq!(commit.expected_preview, Some(reviewed));
@@ -73,7 +72,7 @@ fn a_given_preview_takes_the_place_of_the_newest_and_leaves_the_position() {
 
 // rule: E-1, X-4
 #[test]
-fn what_cannot_be_given_is_refused() {
+fn invalid_options_are_refused() {
     let (mut harness, conn) = Harness::connected();
     for reference in [
         "",
@@ -82,22 +81,22 @@ fn what_cannot_be_given_is_refused() {
         "01890A5D-AC96-774B-BCCE-B302099A8057",
         "01890a5d-ac96-774b-ccce-b302099a8057",
     ] {
-        let given = PrepareOptions {
+        let options = PrepareOptions {
             reference: Some(reference.into()),
             ..PrepareOptions::default()
         };
         assert_eq!(
-            prepare(&mut harness, "STOP;", given),
+            prepare(&mut harness, "STOP;", options),
             Err(ErrorKind::InvalidArgument),
             "{reference}"
         );
     }
-    let given = PrepareOptions {
+    let options = PrepareOptions {
         preview: Some(preview("t", 1, 1)),
         ..PrepareOptions::default()
     };
     assert_eq!(
-        prepare(&mut harness, "REVERT;", given),
+        prepare(&mut harness, "REVERT;", options),
         Err(ErrorKind::InvalidArgument)
     );
     harness.sends_nothing(conn);
@@ -105,7 +104,7 @@ fn what_cannot_be_given_is_refused() {
 
 // rule
 #[test]
-fn outcomes_after_the_end_of_a_transaction_say_how_it_ended() {
+fn outcome_reports_final_transaction_status() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     harness.lose(conn);
@@ -114,7 +113,7 @@ fn outcomes_after_the_end_of_a_transaction_say_how_it_ended() {
     let (request, _) = harness.transaction_attach(conn);
     let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
     harness.reply(conn, request, transaction_finished(expired.clone()));
-    // What it was decided to be is not known before the attach was answered, and nothing of it was sent.
+    // The command waited for the attach reply, so it was never sent.
     let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Failed);
     assert!(outcome.decided_locally);
@@ -131,7 +130,7 @@ fn outcomes_after_the_end_of_a_transaction_say_how_it_ended() {
 
 // rule: X-6, E-6
 #[test]
-fn an_append_that_was_never_admitted_fails_with_the_end_of_its_transaction() {
+fn unadmitted_append_reports_final_status() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (call, _, reference) = harness.execute("STOP;");
@@ -155,18 +154,18 @@ fn an_append_that_was_never_admitted_fails_with_the_end_of_its_transaction() {
 
 // rule: L-1
 #[test]
-fn a_command_of_a_given_domain_leaves_the_selected_one() {
+fn domain_option_keeps_selection() {
     let (mut harness, conn) = Harness::connected();
-    let given = PrepareOptions {
+    let options = PrepareOptions {
         domain: Some("annex".into()),
         ..PrepareOptions::default()
     };
-    let there = prepare(&mut harness, "STOP;", given).unwrap();
-    let given = PrepareOptions {
+    let there = prepare(&mut harness, "STOP;", options).unwrap();
+    let options = PrepareOptions {
         reference: Some(REFERENCE.into()),
         ..PrepareOptions::default()
     };
-    let here = prepare(&mut harness, "STOP;", given).unwrap();
+    let here = prepare(&mut harness, "STOP;", options).unwrap();
     harness.call(Call::Execute(there));
     let (request, command) = harness.command(conn);
     assert_eq!(command.domain.as_deref(), Some("annex"));
@@ -177,20 +176,20 @@ fn a_command_of_a_given_domain_leaves_the_selected_one() {
 
 // rule: X-2, D-1
 #[test]
-fn what_was_prepared_for_a_transaction_is_never_sent_outside_of_it() {
+fn bound_command_never_runs_outside_transaction() {
     let (mut harness, mut conn) = Harness::connected();
     for (number, ends) in ["COMMIT;", "REVERT;"].into_iter().enumerate() {
         let id = format!("t{number}");
         harness.begin(conn, &id);
-        let given = || PrepareOptions {
+        let options = || PrepareOptions {
             transaction: Some(id.clone()),
             ..PrepareOptions::default()
         };
         let late: Vec<ExecutionId> = ["STOP;", "COMMIT;", "REVERT;"]
             .iter()
-            .map(|query| prepare(&mut harness, query, given()).unwrap())
+            .map(|query| prepare(&mut harness, query, options()).unwrap())
             .collect();
-        let appended_one = prepare(&mut harness, "STOP;", given()).unwrap();
+        let appended_one = prepare(&mut harness, "STOP;", options()).unwrap();
         let call = harness.call(Call::Execute(appended_one));
         let (request, command) = harness.command(conn);
         assert_eq!(command.expected_transaction_position, Some(0));
@@ -214,7 +213,7 @@ fn what_was_prepared_for_a_transaction_is_never_sent_outside_of_it() {
             assert!(outcome.message.contains(&id), "{}", outcome.message);
         }
         harness.sends_nothing(conn);
-        let reading = prepare(&mut harness, "SHOW SCHEMAS;", given()).unwrap();
+        let reading = prepare(&mut harness, "SHOW SCHEMAS;", options()).unwrap();
         harness.call(Call::Execute(reading));
         harness.command(conn);
         (harness, conn) = Harness::connected();
@@ -223,14 +222,14 @@ fn what_was_prepared_for_a_transaction_is_never_sent_outside_of_it() {
 
 // rule
 #[test]
-fn what_was_sent_into_a_transaction_is_recovered_when_that_is_over() {
+fn append_is_recovered_after_transaction_ends() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
-    let given = PrepareOptions {
+    let options = PrepareOptions {
         transaction: Some("t".into()),
         ..PrepareOptions::default()
     };
-    let execution = prepare(&mut harness, "STOP;", given).unwrap();
+    let execution = prepare(&mut harness, "STOP;", options).unwrap();
     let call = harness.call(Call::Execute(execution));
     let (_, first) = harness.command(conn);
     harness.lose(conn);
@@ -250,14 +249,14 @@ fn what_was_sent_into_a_transaction_is_recovered_when_that_is_over() {
 
 // rule: L-1, L-3, X-1
 #[test]
-fn the_domain_selected_before_a_transaction_is_selected_again_after_it() {
+fn selection_is_restored_after_transaction() {
     for ends in ["COMMIT;", "REVERT;", "attach"] {
         let (mut harness, mut conn) = Harness::connected();
-        let given = PrepareOptions {
+        let options = PrepareOptions {
             domain: Some("x".into()),
             ..PrepareOptions::default()
         };
-        let begin = prepare(&mut harness, "BEGIN;", given).unwrap();
+        let begin = prepare(&mut harness, "BEGIN;", options).unwrap();
         let call = harness.call(Call::Execute(begin));
         let (request, command) = harness.command(conn);
         let mut status = transaction("t", 0);
@@ -292,7 +291,7 @@ fn the_domain_selected_before_a_transaction_is_selected_again_after_it() {
 
 // rule: D-4, E-3
 #[test]
-fn an_error_says_whether_anything_of_its_command_was_ever_sent() {
+fn error_reports_whether_command_was_sent() {
     let (mut harness, conn) = Harness::connected();
     harness.lose(conn);
     let (execution, _) = harness.prepare("STOP;");
@@ -316,18 +315,18 @@ fn an_error_says_whether_anything_of_its_command_was_ever_sent() {
 
 // rule: E-2, X-2
 #[test]
-fn a_given_reference_is_sent_with_what_it_was_given_and_nothing_else() {
+fn recovery_sends_only_supplied_parameters() {
     let (mut harness, conn) = Harness::connected();
-    let given = |position| PrepareOptions {
+    let options = |position| PrepareOptions {
         reference: Some(REFERENCE.into()),
         position,
         ..PrepareOptions::default()
     };
     harness.begin(conn, "t");
     harness.append(conn, "t", 1);
-    // It was sent outside of any transaction: it is no part of this one, and what became of it is not known.
+    // It was first sent outside a transaction, so it cannot be recovered inside this one.
     for query in ["STOP;", "COMMIT;", "REVERT;", "BEGIN;"] {
-        let execution = prepare(&mut harness, query, given(None)).unwrap();
+        let execution = prepare(&mut harness, query, options(None)).unwrap();
         let call = harness.call(Call::Execute(execution));
         let error = harness.fails(call, ErrorKind::Uncertain);
         assert!(error.message.contains("may have happened"), "{error:?}");
@@ -339,18 +338,18 @@ fn a_given_reference_is_sent_with_what_it_was_given_and_nothing_else() {
         );
         harness.sends_nothing(conn);
     }
-    // Which transaction a position is in, nobody can say.
-    let execution = prepare(&mut harness, "STOP;", given(Some(1))).unwrap();
+    // A position alone does not identify a transaction.
+    let execution = prepare(&mut harness, "STOP;", options(Some(1))).unwrap();
     let call = harness.call(Call::Execute(execution));
     harness.fails(call, ErrorKind::Uncertain);
     harness.sends_nothing(conn);
-    // Of a commit the preview says it.
+    // A COMMIT's preview does.
     for (of, sent) in [("u", false), ("t", true)] {
-        let given = PrepareOptions {
+        let options = PrepareOptions {
             preview: Some(preview(of, 1, 1)),
-            ..given(Some(1))
+            ..options(Some(1))
         };
-        let commit = prepare(&mut harness, "COMMIT;", given).unwrap();
+        let commit = prepare(&mut harness, "COMMIT;", options).unwrap();
         let call = harness.call(Call::Execute(commit));
         if !sent {
             harness.fails(call, ErrorKind::Uncertain);
@@ -364,7 +363,7 @@ fn a_given_reference_is_sent_with_what_it_was_given_and_nothing_else() {
         harness.reply(conn, request, bound(completed(REFERENCE), status));
         harness.outcome(call);
     }
-    // Outside of one it goes as it did.
+    // Outside a transaction it is resent unchanged.
     let other = PrepareOptions {
         reference: Some(OTHER.into()),
         ..PrepareOptions::default()
@@ -377,14 +376,14 @@ fn a_given_reference_is_sent_with_what_it_was_given_and_nothing_else() {
 
 // rule: E-2, N-2
 #[test]
-fn a_given_command_that_was_not_sent_may_have_happened_all_the_same() {
+fn unsent_recovery_is_uncertain() {
     let (mut harness, conn) = Harness::connected();
     harness.lose(conn);
-    let given = PrepareOptions {
+    let options = PrepareOptions {
         reference: Some(REFERENCE.into()),
         ..PrepareOptions::default()
     };
-    let execution = prepare(&mut harness, "STOP;", given).unwrap();
+    let execution = prepare(&mut harness, "STOP;", options).unwrap();
     let call = harness.call(Call::Execute(execution));
     harness.stop(call, Stop::Deadline);
     let error = harness.fails(call, ErrorKind::Deadline);
@@ -393,33 +392,33 @@ fn a_given_command_that_was_not_sent_may_have_happened_all_the_same() {
 
 // rule: E-2
 #[test]
-fn it_is_told_what_a_command_was_first_sent_with() {
+fn sent_parameters_are_reported() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     harness.append(conn, "t", 1);
     let (execution, _) = harness.prepare("COMMIT;");
-    let told = harness.engine.sent(execution).unwrap();
-    assert_eq!(told.get(), None);
+    let sent_cell = harness.engine.sent(execution).unwrap();
+    assert_eq!(sent_cell.get(), None);
     harness.call(Call::Execute(execution));
     let (_, commit) = harness.command(conn);
-    let sent = told.get().unwrap();
+    let sent = sent_cell.get().unwrap();
     assert_eq!(sent.position, commit.expected_transaction_position);
     assert_eq!(sent.preview, commit.expected_preview);
     assert!(sent.preview.is_some());
-    // One that is given its reference was sent with what it is given.
-    let given = PrepareOptions {
+    // A recovered execution reports the supplied parameters.
+    let options = PrepareOptions {
         reference: Some(REFERENCE.into()),
         position: Some(4),
         ..PrepareOptions::default()
     };
-    let execution = prepare(&mut harness, "STOP;", given).unwrap();
-    let told = harness.engine.sent(execution).unwrap();
-    assert_eq!(told.get().map(|sent| sent.position), Some(Some(4)));
+    let execution = prepare(&mut harness, "STOP;", options).unwrap();
+    let sent_cell = harness.engine.sent(execution).unwrap();
+    assert_eq!(sent_cell.get().map(|sent| sent.position), Some(Some(4)));
 }
 
 // rule: X-4, E-7
 #[test]
-fn a_commit_behind_other_statements_expects_no_preview_that_is_older() {
+fn combined_commit_omits_preview() {
     for (query, expects) in [
         ("COMMIT;", true),
         ("COMMIT ; // done", true),
@@ -437,7 +436,7 @@ fn a_commit_behind_other_statements_expects_no_preview_that_is_older() {
 
 // rule: T-6
 #[test]
-fn a_command_whose_frame_was_found_malformed_waits_for_the_host() {
+fn malformed_command_is_not_retried() {
     for (code, malformed) in [(11, true), (13, true), (14, false)] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("STOP;");
@@ -446,7 +445,7 @@ fn a_command_whose_frame_was_found_malformed_waits_for_the_host() {
         harness.close(conn, Cause::Status { code, message });
         if malformed {
             harness.fails(call, ErrorKind::Uncertain);
-            assert_eq!(harness.reopens(), None, "nobody asks for it");
+            assert_eq!(harness.reopens(), None, "no call needs a connection");
             harness.call(Call::Execute(execution));
         }
         let conn = harness.reconnected();
@@ -457,15 +456,15 @@ fn a_command_whose_frame_was_found_malformed_waits_for_the_host() {
 
 // rule: E-2, L-2
 #[test]
-fn statements_that_went_together_in_a_transaction_are_repeated_together_outside_of_it() {
+fn combined_statements_recover_outside_transaction() {
     let (mut harness, conn) = Harness::connected();
     for (position, sent) in [(None, false), (Some(2), true)] {
-        let given = PrepareOptions {
+        let options = PrepareOptions {
             reference: Some(if sent { REFERENCE } else { OTHER }.into()),
             position,
             ..PrepareOptions::default()
         };
-        let execution = prepare(&mut harness, "STOP; COMMIT;", given).unwrap();
+        let execution = prepare(&mut harness, "STOP; COMMIT;", options).unwrap();
         let call = harness.call(Call::Execute(execution));
         if sent {
             let (_, command) = harness.command(conn);
@@ -480,19 +479,19 @@ fn statements_that_went_together_in_a_transaction_are_repeated_together_outside_
 
 // rule: X-6, E-2, X-2
 #[test]
-fn what_was_part_of_a_transaction_that_was_recovered_is_recovered_in_it() {
+fn append_recovers_in_recovered_transaction() {
     let (mut harness, conn) = Harness::connected();
-    let given = |reference: &str, position| PrepareOptions {
+    let options = |reference: &str, position| PrepareOptions {
         reference: Some(reference.into()),
         position,
         ..PrepareOptions::default()
     };
-    let begin = prepare(&mut harness, "BEGIN;", given(OTHER, None)).unwrap();
+    let begin = prepare(&mut harness, "BEGIN;", options(OTHER, None)).unwrap();
     let call = harness.call(Call::Execute(begin));
     let (request, _) = harness.command(conn);
     harness.reply(conn, request, bound(completed(OTHER), transaction("t", 0)));
     harness.outcome(call);
-    let append = prepare(&mut harness, "STOP;", given(REFERENCE, Some(0))).unwrap();
+    let append = prepare(&mut harness, "STOP;", options(REFERENCE, Some(0))).unwrap();
     harness.call(Call::Execute(append));
     let (_, command) = harness.command(conn);
     assert_eq!(command.execution_reference, REFERENCE);
@@ -501,19 +500,19 @@ fn what_was_part_of_a_transaction_that_was_recovered_is_recovered_in_it() {
 
 // rule: X-6, E-2
 #[test]
-fn what_this_session_sent_in_a_transaction_may_be_given_again() {
+fn own_append_can_be_recovered() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (first, _, reference) = harness.execute("STOP;");
     harness.command(conn);
     harness.stop(first, Stop::Deadline);
     harness.fails(first, ErrorKind::Deadline);
-    let given = PrepareOptions {
+    let options = PrepareOptions {
         reference: Some(reference.clone()),
         position: Some(0),
         ..PrepareOptions::default()
     };
-    let again = prepare(&mut harness, "STOP;", given).unwrap();
+    let again = prepare(&mut harness, "STOP;", options).unwrap();
     let call = harness.call(Call::Execute(again));
     harness.lose(conn);
     let conn = harness.reconnected();

@@ -1,4 +1,4 @@
-//! Drives one engine by hand: a test says what happens, and reads what the engine does about it.
+//! A harness that feeds events to one engine and inspects its output.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use nervix_wire::types::*;
 use nervix_wire::{encode_server, Frame};
 
 use crate::common::frames::*;
-use crate::common::invariants::Watch;
+use crate::common::invariants::Invariants;
 use crate::common::{Rng, EPOCH, MS, SEC};
 
 pub const REQUEST_TIMEOUT: u64 = 10 * SEC;
@@ -23,10 +23,10 @@ pub const ARCHIVE_TIMEOUT: u64 = 600 * SEC;
 pub struct Harness {
     pub engine: Engine,
     pub now: u64,
-    pub watch: Watch,
+    pub watch: Invariants,
     sent: BTreeMap<ConnId, VecDeque<ClientMessage>>,
     opens: VecDeque<(ConnId, String)>,
-    /// Steps of archives that began, were given up, and commands whose archive is forgotten.
+    /// Archive steps that were started.
     pub steps: VecDeque<(ConnId, ArchiveStep)>,
     pub given_up: Vec<ConnId>,
     pub forgotten: Vec<ExecutionId>,
@@ -41,21 +41,20 @@ impl Harness {
     }
 
     pub fn with(seeds: &[&str], domain: Option<&str>) -> Self {
-        Self::of(seeds, domain, RETRY_TIMEOUT, 1)
+        Self::build(seeds, domain, RETRY_TIMEOUT, 1)
     }
 
-    /// A host whose calls have so little time that the session outlives them.
-    pub fn that_gives_up_after(retry_timeout: u64) -> Self {
-        Self::of(&["http://a:1"], Some("d"), retry_timeout, 1)
+    pub fn with_retry_timeout(retry_timeout: u64) -> Self {
+        Self::build(&["http://a:1"], Some("d"), retry_timeout, 1)
     }
 
-    /// One of many hosts, whose engine draws lots of its own.
-    pub fn one_of_many(lots: u64) -> Self {
-        Self::of(&["http://a:1"], Some("d"), RETRY_TIMEOUT, lots)
+    /// Creates a harness with its own jitter seed.
+    pub fn with_seed(seed: u64) -> Self {
+        Self::build(&["http://a:1"], Some("d"), RETRY_TIMEOUT, seed)
     }
 
-    /// A host that has little memory for events, and a session on a server that leads.
-    pub fn with_room_for(bytes: usize) -> (Self, ConnId) {
+    /// Creates a connected harness with a small event buffer.
+    pub fn with_buffer_limit(bytes: usize) -> (Self, ConnId) {
         let config = Self::config(&["http://a:1"], Some("d"), RETRY_TIMEOUT, 1);
         let limits = Limits {
             subscription: bytes,
@@ -83,11 +82,11 @@ impl Harness {
         }
     }
 
-    fn of(seeds: &[&str], domain: Option<&str>, retry_timeout: u64, seed: u64) -> Self {
+    fn build(seeds: &[&str], domain: Option<&str>, retry_timeout: u64, seed: u64) -> Self {
         Self {
             engine: Engine::new(Self::config(seeds, domain, retry_timeout, seed)),
             now: 5 * SEC,
-            watch: Watch::default(),
+            watch: Invariants::default(),
             sent: BTreeMap::new(),
             opens: VecDeque::new(),
             steps: VecDeque::new(),
@@ -124,7 +123,7 @@ impl Harness {
     fn pump(&mut self) {
         while let Some(output) = self.engine.output() {
             let message = self.watch.output(self.now, &output);
-            self.tell(&output, message.as_ref());
+            self.trace(&output, message.as_ref());
             match output {
                 Output::Open { conn, origin } => self.opens.push_back((conn, origin.to_string())),
                 Output::Send { conn, .. } => {
@@ -135,7 +134,7 @@ impl Harness {
                 }
                 Output::Reset { .. } => {}
                 Output::Archive { conn, step, .. } => self.steps.push_back((conn, step)),
-                Output::GiveUp { conn } => self.given_up.push(conn),
+                Output::AbortArchive { conn } => self.given_up.push(conn),
                 Output::Forget { execution } => self.forgotten.push(execution),
                 Output::Done { call, result } => {
                     assert!(call.0 < self.next_call, "{call:?} was never made");
@@ -148,8 +147,8 @@ impl Harness {
         }
     }
 
-    /// What a failing test shows.
-    fn tell(&self, output: &Output, message: Option<&ClientMessage>) {
+    /// Prints an output, for debugging failed tests.
+    fn trace(&self, output: &Output, message: Option<&ClientMessage>) {
         let now = self.now as f64 / SEC as f64;
         match (output, message) {
             (Output::Send { conn, .. }, Some(message)) => {
@@ -161,10 +160,10 @@ impl Harness {
 
     // ---- the host
 
-    pub fn call(&mut self, what: Call) -> CallId {
+    pub fn call(&mut self, request: Call) -> CallId {
         let call = CallId(self.next_call);
         self.next_call += 1;
-        self.engine.call(self.time(), call, what);
+        self.engine.call(self.time(), call, request);
         self.pump();
         call
     }
@@ -176,12 +175,12 @@ impl Harness {
         (id, reference.to_string())
     }
 
-    pub fn prepare_with(&mut self, query: &str, given: PrepareOptions) -> (ExecutionId, String) {
+    pub fn prepare_with(&mut self, query: &str, options: PrepareOptions) -> (ExecutionId, String) {
         let entropy = self.rng.entropy();
         let now = self.time();
         let (id, reference) = self
             .engine
-            .prepare_with(now, query, entropy, given)
+            .prepare_with(now, query, entropy, options)
             .unwrap();
         (id, reference.to_string())
     }
@@ -200,8 +199,8 @@ impl Harness {
         })
     }
 
-    pub fn stop(&mut self, call: CallId, why: Stop) {
-        self.engine.stop(self.time(), call, why);
+    pub fn stop(&mut self, call: CallId, reason: Stop) {
+        self.engine.stop(self.time(), call, reason);
         self.pump();
     }
 
@@ -253,7 +252,7 @@ impl Harness {
         error
     }
 
-    /// The next event, which has to be there.
+    /// Returns the next event, which must be ready.
     pub fn event(&mut self) -> Event {
         let call = self.call(Call::NextEvent);
         match self.result(call) {
@@ -269,7 +268,7 @@ impl Harness {
         self.fails(call, ErrorKind::Cancelled);
     }
 
-    /// Every event that is there.
+    /// Drains the ready events.
     pub fn events(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         loop {
@@ -306,7 +305,7 @@ impl Harness {
         self.reopens().expect("no connection, and no wake-up")
     }
 
-    /// As [`Harness::reopened`], unless the engine waits for nothing any more.
+    /// Like [`Harness::reopened`], but returns `None` if the engine is idle.
     pub fn reopens(&mut self) -> Option<(ConnId, String)> {
         for _ in 0..1000 {
             if self.will_open() {
@@ -318,7 +317,7 @@ impl Harness {
         panic!("no connection within 1000 wake-ups");
     }
 
-    /// As [`Harness::reopened`], and the server says that it leads.
+    /// Like [`Harness::reopened`], followed by a greeting from the leader.
     pub fn reconnected(&mut self) -> ConnId {
         let (conn, _) = self.reopened();
         self.greet(conn);
@@ -450,8 +449,8 @@ impl Harness {
     /// Follows the clock of the selected domain.
     pub fn follow(&mut self, conn: ConnId, domain: &str, clock: DomainClockObservation) {
         let (call, ..) = self.execute("ATTACH DOMAIN CLOCK;");
-        let (id, asked) = self.clock_attach(conn);
-        assert_eq!(asked, domain);
+        let (id, requested) = self.clock_attach(conn);
+        assert_eq!(requested, domain);
         self.reply(conn, id, clock_attached(domain, clock));
         self.outcome(call);
     }
@@ -469,7 +468,7 @@ impl Harness {
         assert!(events.is_empty(), "{events:?}");
     }
 
-    /// Every clock event that is there.
+    /// Drains the ready clock events.
     pub fn clock_events(&mut self) -> Vec<ClockEvent> {
         let mut events = Vec::new();
         loop {
@@ -544,7 +543,7 @@ impl Harness {
         (self.endpoint(call), wire)
     }
 
-    /// Submits a batch, which has to be taken at once.
+    /// Submits a batch, which must get credit immediately.
     pub fn submit(&mut self, producer: EndpointId, number: u64) -> u64 {
         let call = self.call(Call::Submit(producer, content(number)));
         self.submitted(call)
@@ -568,7 +567,7 @@ impl Harness {
         }
     }
 
-    /// The outcome of a submission, which has to be there.
+    /// Returns a submission's outcome, which must be ready.
     pub fn rejoin(&mut self, producer: EndpointId, submission: u64) -> SubmissionOutcome {
         let call = self.call(Call::Rejoin(producer, submission));
         self.submission(call)
@@ -664,7 +663,8 @@ impl Harness {
 
     // ---- redirects
 
-    /// A command that is redirected; the session it moves to, whose server says that it leads, and the command.
+    /// Runs a command and redirects it to `uri`. Returns the new connection, the call and its
+    /// reference.
     pub fn redirected(&mut self, conn: ConnId, uri: &str) -> (ConnId, CallId, String) {
         let (call, _, reference) = self.execute("CREATE SCHEMA a (b I64);");
         let (id, _) = self.command(conn);
@@ -704,7 +704,7 @@ impl Harness {
         self.pump();
     }
 
-    /// Lets time pass on a session whose server answers when it is asked whether it is there, and says what else it was sent.
+    /// Advances time while answering probes. Returns all other requests sent.
     pub fn quiet(&mut self, conn: ConnId, time: u64) -> Vec<ClientMessage> {
         let end = self.now + time;
         let mut rest = Vec::new();
@@ -723,7 +723,7 @@ impl Harness {
         }
     }
 
-    /// Lets time pass, with every wake-up on time.
+    /// Advances time, firing each timer on schedule.
     pub fn pass(&mut self, time: u64) {
         self.pass_to(self.now + time);
     }

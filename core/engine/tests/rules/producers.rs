@@ -20,7 +20,7 @@ fn result(harness: &mut Harness, producer: EndpointId, submission: u64) -> Submi
     harness.rejoin(producer, submission).result
 }
 
-/// Loses the session and asks for the producer again; the next session, and the request that restores it.
+/// Drops the connection and calls the producer. Returns the new connection and its restore request.
 fn restoring(
     harness: &mut Harness,
     conn: ConnId,
@@ -34,7 +34,7 @@ fn restoring(
     (conn, call, wire, open)
 }
 
-fn is_over(harness: &mut Harness, producer: EndpointId, reason: ReopenReason) {
+fn assert_reopen_required(harness: &mut Harness, producer: EndpointId, reason: ReopenReason) {
     assert_eq!(
         harness.engine.endpoint_state(producer),
         EndpointState::ReopenRequired
@@ -50,7 +50,7 @@ fn is_over(harness: &mut Harness, producer: EndpointId, reason: ReopenReason) {
 
 // rule: P-1, EC-1, F-8
 #[test]
-fn what_is_opened_is_what_was_asked_for() {
+fn open_reply_must_match_request() {
     let changes: [fn(&mut ProducerOpened); 4] = [
         |o| o.granted_batches = 1025,
         |o| o.granted_bytes = u64::MAX,
@@ -71,7 +71,7 @@ fn what_is_opened_is_what_was_asked_for() {
 
 // rule: P-1, P-2, B-12
 #[test]
-fn an_open_says_exactly_what_it_expects() {
+fn open_request_fields() {
     let (mut harness, conn) = Harness::connected();
     let mut wanted = Harness::wanted("orders");
     wanted.fields[1].nullable = true;
@@ -107,7 +107,7 @@ fn an_open_says_exactly_what_it_expects() {
 
 // rule: P-1
 #[test]
-fn an_open_names_its_own_domain() {
+fn open_names_its_own_domain() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("USE other;");
     harness.outcome(call);
@@ -117,7 +117,7 @@ fn an_open_names_its_own_domain() {
 
 // rule: P-1, B-12
 #[test]
-fn every_refusal_is_told() {
+fn refusals_are_reported() {
     let cases = [
         (ProducerRefusal::DomainNotFound, OpenRefusal::DomainNotFound),
         (ProducerRefusal::DomainStopped, OpenRefusal::DomainStopped),
@@ -166,7 +166,7 @@ fn every_refusal_is_told() {
 
 // rule: P-1, C-7
 #[test]
-fn what_a_server_says_of_a_refused_open_is_cut() {
+fn long_refusal_is_truncated() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
     let (id, _) = harness.open_ingestor(conn);
@@ -182,11 +182,11 @@ fn what_a_server_says_of_a_refused_open_is_cut() {
 
 // rule: P-2
 #[test]
-fn frames_right_behind_the_opening_find_their_producer() {
+fn frames_right_after_open_are_handled() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
     let (wire, _) = harness.open_ingestor(conn);
-    // Nobody is followed yet.
+    // The producer is not registered yet.
     harness.frame(
         conn,
         producer_ended(wire + 5, ProducerEndReason::DomainStopped),
@@ -214,13 +214,13 @@ fn frames_right_behind_the_opening_find_their_producer() {
         EndpointState::Active
     );
     harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
-    is_over(&mut harness, producer, ReopenReason::DomainStopped);
+    assert_reopen_required(&mut harness, producer, ReopenReason::DomainStopped);
     assert!(!harness.is_reset(conn));
 }
 
 // rule: P-2, P-6
 #[test]
-fn a_producer_opened_while_suspended_sends_nothing_yet() {
+fn initially_suspended_producer_waits() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.admission = ProducerAdmission::Suspended;
@@ -234,7 +234,7 @@ fn a_producer_opened_while_suspended_sends_nothing_yet() {
 
 // rule: P-2, P-8
 #[test]
-fn an_open_nobody_waited_for_is_released() {
+fn abandoned_open_is_released() {
     for answer_first in [false, true] {
         let (mut harness, conn) = Harness::connected();
         let call = harness.open(Role::Producer, "i");
@@ -258,7 +258,8 @@ fn an_open_nobody_waited_for_is_released() {
         }
         let released = harness.quiet(conn, 0);
         assert!(
-            matches!(&released[..], [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
+            matches!(&released[..],
+                [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
                 if close.producer == wire),
             "{released:?}"
         );
@@ -269,7 +270,7 @@ fn an_open_nobody_waited_for_is_released() {
 
 // rule: P-3, P-4
 #[test]
-fn a_batch_that_can_never_fit_is_never_sent() {
+fn oversized_batch_is_not_sent() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.max_batch_bytes = 500;
@@ -287,7 +288,7 @@ fn a_batch_that_can_never_fit_is_never_sent() {
 
 // rule: P-4, B-14
 #[test]
-fn a_batch_holds_its_credit_until_its_outcome_is_taken() {
+fn credit_is_held_until_outcome_is_taken() {
     let (mut harness, conn, producer, wire) = producing();
     let first = harness.submit(producer, 1);
     let second = harness.submit(producer, 2);
@@ -303,7 +304,7 @@ fn a_batch_holds_its_credit_until_its_outcome_is_taken() {
         [(first, false), (second, false)]
     );
     harness.reply(conn, request, batch_completed());
-    // The outcome is there, and nobody took it.
+    // The outcome has arrived but has not been taken.
     assert!(harness.is_waiting(third));
     harness.sends_nothing(conn);
     assert_eq!(
@@ -328,7 +329,7 @@ fn a_batch_holds_its_credit_until_its_outcome_is_taken() {
 
 // rule: P-4, B-14
 #[test]
-fn submit_waits_for_credit_past_the_retry_timeout() {
+fn submit_waits_for_credit_past_retry_timeout() {
     let (mut harness, conn, producer, _) = producing();
     harness.submit(producer, 1);
     harness.submit(producer, 2);
@@ -346,7 +347,7 @@ fn submit_waits_for_credit_past_the_retry_timeout() {
 
 // rule: P-4
 #[test]
-fn bytes_are_credit_too() {
+fn byte_credit_is_enforced() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 100;
@@ -358,7 +359,7 @@ fn bytes_are_credit_too() {
     }
     let big = harness.call(Call::Submit(producer, vec![8; 201].into()));
     assert!(harness.is_waiting(big));
-    // Order is kept: what would fit does not overtake what waits.
+    // A smaller batch does not overtake a waiting one.
     let (request, ..) = harness.batch(conn);
     harness.batch(conn);
     harness.sends_nothing(conn);
@@ -370,7 +371,7 @@ fn bytes_are_credit_too() {
 
 // rule: P-4, B-14
 #[test]
-fn a_released_submission_gives_its_credit_back() {
+fn release_returns_credit() {
     let (mut harness, conn, producer, _) = producing();
     let first = harness.submit(producer, 1);
     let second = harness.submit(producer, 2);
@@ -404,7 +405,7 @@ fn a_released_submission_gives_its_credit_back() {
 
 // rule: P-4, B-14
 #[test]
-fn the_credit_of_a_released_submission_returns_with_its_outcome() {
+fn released_credit_returns_with_outcome() {
     let (mut harness, conn, producer, _) = producing();
     let first = harness.submit(producer, 1);
     harness.submit(producer, 2);
@@ -421,7 +422,7 @@ fn the_credit_of_a_released_submission_returns_with_its_outcome() {
 
 // rule: P-5, P-7, C-8, N-8, SM-5
 #[test]
-fn every_outcome_is_told_as_it_is_and_nothing_is_sent_again() {
+fn terminal_outcomes_are_not_retried() {
     let refused = SubmissionResult::NotAdmitted;
     let cases = [
         (batch_completed(), SubmissionResult::Completed),
@@ -441,7 +442,7 @@ fn every_outcome_is_told_as_it_is_and_nothing_is_sent_again() {
             batch_unknown(OutcomeUncertainty::OwnerLost),
             SubmissionResult::OutcomeUnknown(Uncertainty::OwnerLost),
         ),
-        // There was an outcome, and it could not be carried.
+        // The reply was too large to send.
         (
             rejected(RequestRejection::ReplyTooLarge),
             SubmissionResult::OutcomeUnknown(Uncertainty::Interrupted),
@@ -484,7 +485,7 @@ fn every_outcome_is_told_as_it_is_and_nothing_is_sent_again() {
 
 // rule: P-5, SM-5
 #[test]
-fn busy_and_suspended_are_sent_again_after_the_declared_backoff() {
+fn busy_and_suspended_retry_with_backoff() {
     for refusal in [SubmissionRefusal::Busy, SubmissionRefusal::Suspended] {
         let (mut harness, conn, producer, _) = producing();
         let submission = harness.submit(producer, 1);
@@ -519,7 +520,7 @@ fn busy_and_suspended_are_sent_again_after_the_declared_backoff() {
 
 // rule: P-5, P-6
 #[test]
-fn a_retry_waits_for_admission() {
+fn retry_waits_for_admission() {
     let (mut harness, conn, producer, wire) = producing();
     harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
@@ -534,7 +535,7 @@ fn a_retry_waits_for_admission() {
 
 // rule: P-5
 #[test]
-fn a_batch_sent_again_holds_its_credit_meanwhile() {
+fn retried_batch_keeps_credit() {
     let (mut harness, conn, producer, _) = producing();
     harness.submit(producer, 1);
     harness.submit(producer, 2);
@@ -565,7 +566,7 @@ fn nothing_new_is_sent_while_admission_is_suspended() {
     );
     let second = harness.submit(producer, 2);
     assert_eq!(harness.quiet(conn, 30 * SEC), []);
-    // Outcomes go on arriving.
+    // Outcomes still arrive.
     harness.reply(conn, request, batch_completed());
     assert_eq!(
         result(&mut harness, producer, first),
@@ -584,7 +585,7 @@ fn nothing_new_is_sent_while_admission_is_suspended() {
 
 // rule: P-6, SM-5
 #[test]
-fn an_end_is_final_or_a_restoration() {
+fn end_reason_decides_restoration() {
     let over = [
         (
             ProducerEndReason::EndpointChanged,
@@ -606,13 +607,13 @@ fn an_end_is_final_or_a_restoration() {
     for (reason, expected) in over {
         let (mut harness, conn, producer, wire) = producing();
         harness.frame(conn, producer_ended(wire, reason));
-        is_over(&mut harness, producer, expected);
+        assert_reopen_required(&mut harness, producer, expected);
         harness.pass(5 * SEC);
         harness.sends_nothing(conn);
-        assert!(!harness.is_reset(conn), "the session goes on");
+        assert!(!harness.is_reset(conn), "the connection stays open");
         // Nothing after the last frame.
         harness.frame(conn, admission(wire, ProducerAdmission::Open));
-        is_over(&mut harness, producer, expected);
+        assert_reopen_required(&mut harness, producer, expected);
     }
     for reason in [
         ProducerEndReason::Relocated,
@@ -625,7 +626,7 @@ fn an_end_is_final_or_a_restoration() {
             harness.engine.endpoint_state(producer),
             EndpointState::Interrupted | EndpointState::Restoring
         ));
-        // Nobody has to call it.
+        // Restoration needs no call.
         harness.pass(5 * SEC);
         let (again, open) = harness.open_ingestor(conn);
         assert_ne!(again, wire, "under a fresh identity");
@@ -647,22 +648,22 @@ fn an_end_is_final_or_a_restoration() {
 
 // rule: P-6, P-5
 #[test]
-fn what_was_never_sent_when_a_producer_ends_was_not_admitted() {
+fn unsent_batch_is_not_admitted_on_end() {
     let (mut harness, conn, producer, wire) = producing();
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    let kept = harness.submit(producer, 1);
+    let unsent = harness.submit(producer, 1);
     harness.frame(conn, producer_ended(wire, ProducerEndReason::DomainStopped));
     assert_eq!(
-        result(&mut harness, producer, kept),
+        result(&mut harness, producer, unsent),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
     );
-    is_over(&mut harness, producer, ReopenReason::DomainStopped);
+    assert_reopen_required(&mut harness, producer, ReopenReason::DomainStopped);
 }
 
 // rule: P-7, B-14
 #[test]
-fn waiting_may_end_and_the_outcome_stays() {
-    for (why, kind) in [
+fn outcome_survives_stopped_wait() {
+    for (reason, kind) in [
         (Stop::Cancelled, ErrorKind::Cancelled),
         (Stop::Deadline, ErrorKind::Deadline),
     ] {
@@ -670,11 +671,11 @@ fn waiting_may_end_and_the_outcome_stays() {
         let submission = harness.submit(producer, 1);
         let call = harness.call(Call::Rejoin(producer, submission));
         let (request, ..) = harness.batch(conn);
-        harness.stop(call, why);
+        harness.stop(call, reason);
         harness.fails(call, kind);
         harness.sends_nothing(conn);
         harness.reply(conn, request, batch_completed());
-        harness.stop(call, why);
+        harness.stop(call, reason);
         assert_eq!(harness.engine.pending(producer), [(submission, true)]);
         assert_eq!(
             result(&mut harness, producer, submission),
@@ -685,7 +686,7 @@ fn waiting_may_end_and_the_outcome_stays() {
 
 // rule: B-14
 #[test]
-fn a_stopped_submit_submitted_nothing() {
+fn stopped_submit_submitted_nothing() {
     let (mut harness, conn, producer, _) = producing();
     let first = harness.submit(producer, 1);
     harness.submit(producer, 2);
@@ -705,16 +706,16 @@ fn a_stopped_submit_submitted_nothing() {
 
 // rule: P-8, SM-5
 #[test]
-fn a_close_waits_for_every_outcome_and_its_reply() {
+fn close_waits_for_every_outcome_and_its_reply() {
     let (mut harness, conn, producer, wire) = producing();
     let first = harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
     let close = harness.call(Call::Close(producer));
     let message = harness.sent(conn);
-    let ClientRequest::CloseIngestorRequest(asked) = message.request else {
+    let ClientRequest::CloseIngestorRequest(outgoing) = message.request else {
         panic!("{message:?}")
     };
-    assert_eq!(asked.producer, wire);
+    assert_eq!(outgoing.producer, wire);
     assert!(harness.is_waiting(close));
     let late = harness.call(Call::Submit(producer, content(2)));
     harness.fails(late, ErrorKind::Closed);
@@ -750,7 +751,7 @@ fn later(harness: &mut Harness, conn: ConnId) -> ClientMessage {
 
 // rule: P-8, C-6, C-8
 #[test]
-fn a_close_that_was_not_admitted_is_sent_again() {
+fn busy_close_is_retried() {
     for rejection in [
         RequestRejection::TooManyRequestsInFlight,
         RequestRejection::ServerBusy,
@@ -759,17 +760,17 @@ fn a_close_that_was_not_admitted_is_sent_again() {
         let submission = harness.submit(producer, 1);
         let (request, ..) = harness.batch(conn);
         let close = harness.call(Call::Close(producer));
-        let mut asked = harness.sent(conn);
+        let mut outgoing = harness.sent(conn);
         for _ in 0..3 {
-            harness.reply(conn, asked.request_id, rejected(rejection));
+            harness.reply(conn, outgoing.request_id, rejected(rejection));
             assert!(harness.is_waiting(close), "the server has not released it");
             let again = later(&mut harness, conn);
-            assert_eq!(again.request, asked.request);
-            assert_ne!(again.request_id, asked.request_id);
-            asked = again;
+            assert_eq!(again.request, outgoing.request);
+            assert_ne!(again.request_id, outgoing.request_id);
+            outgoing = again;
         }
         harness.reply(conn, request, batch_completed());
-        harness.reply(conn, asked.request_id, producer_closed());
+        harness.reply(conn, outgoing.request_id, producer_closed());
         assert!(matches!(harness.result(close), Ok(CallResult::Closed)));
         assert_eq!(
             result(&mut harness, producer, submission),
@@ -781,33 +782,33 @@ fn a_close_that_was_not_admitted_is_sent_again() {
 
 // rule: P-8, C-6, C-8
 #[test]
-fn what_was_opened_for_nobody_is_released_although_the_server_was_busy() {
+fn busy_release_is_retried() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
     let (wire, _) = harness.open_ingestor(conn);
-    // It may have been opened: only the answer could not be carried.
+    // The open may have succeeded; only its reply was too large.
     harness.reply(conn, wire, rejected(RequestRejection::ReplyTooLarge));
     harness.fails(call, ErrorKind::Rejected);
-    let mut asked = harness.sent(conn);
+    let mut outgoing = harness.sent(conn);
     for _ in 0..3 {
         assert_eq!(
-            asked.request,
+            outgoing.request,
             ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer: wire })
         );
         harness.reply(
             conn,
-            asked.request_id,
+            outgoing.request_id,
             rejected(RequestRejection::TooManyRequestsInFlight),
         );
-        asked = later(&mut harness, conn);
+        outgoing = later(&mut harness, conn);
     }
-    harness.reply(conn, asked.request_id, producer_closed());
+    harness.reply(conn, outgoing.request_id, producer_closed());
     assert_eq!(harness.quiet(conn, 5 * SEC), []);
 }
 
 // rule: P-8
 #[test]
-fn a_close_of_what_the_server_does_not_hold_is_complete() {
+fn close_of_unknown_producer_succeeds() {
     let (mut harness, conn, producer, _) = producing();
     let close = harness.call(Call::Close(producer));
     let id = harness.sent(conn).request_id;
@@ -817,7 +818,7 @@ fn a_close_of_what_the_server_does_not_hold_is_complete() {
 
 // rule: P-8
 #[test]
-fn a_close_nobody_waits_for_goes_on() {
+fn stopped_close_continues() {
     let (mut harness, conn, producer, _) = producing();
     let close = harness.call(Call::Close(producer));
     harness.stop(close, Stop::Cancelled);
@@ -833,7 +834,7 @@ fn a_close_nobody_waits_for_goes_on() {
 
 // rule: P-8, T-8
 #[test]
-fn a_close_outlives_the_request_timeout_while_the_session_lives() {
+fn close_outlives_request_timeout() {
     let (mut harness, conn, producer, _) = producing();
     harness.submit(producer, 1);
     harness.batch(conn);
@@ -854,7 +855,7 @@ fn a_close_outlives_the_request_timeout_while_the_session_lives() {
 
 // rule: P-8
 #[test]
-fn a_freed_producer_is_closed_without_waiting() {
+fn freed_producer_is_closed_without_waiting() {
     let (mut harness, conn, producer, wire) = producing();
     let now = harness.time();
     harness.engine.free_endpoint(now, producer);
@@ -869,7 +870,7 @@ fn a_freed_producer_is_closed_without_waiting() {
 
 // rule: P-8, N-8, SM-5
 #[test]
-fn a_lost_session_leaves_what_was_sent_unknown_and_nothing_is_sent_again() {
+fn loss_leaves_sent_batches_unknown() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 10;
@@ -880,7 +881,7 @@ fn a_lost_session_leaves_what_was_sent_unknown_and_nothing_is_sent_again() {
     let (request, ..) = harness.batch(conn);
     harness.reply(conn, request, batch_refused(SubmissionRefusal::Busy));
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    let kept = harness.submit(producer, 3);
+    let unsent = harness.submit(producer, 3);
     let waiting = harness.call(Call::Rejoin(producer, sent));
     harness.lose(conn);
     assert_eq!(
@@ -888,7 +889,7 @@ fn a_lost_session_leaves_what_was_sent_unknown_and_nothing_is_sent_again() {
         SubmissionResult::OutcomeUnknown(Uncertainty::SessionLost)
     );
     assert_eq!(
-        result(&mut harness, producer, kept),
+        result(&mut harness, producer, unsent),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
     );
     // It was refused, and nothing of it is in the server.
@@ -919,7 +920,7 @@ fn a_lost_session_leaves_what_was_sent_unknown_and_nothing_is_sent_again() {
 
 // rule: P-8, P-4
 #[test]
-fn credit_is_whole_again_after_a_restoration() {
+fn restoration_resets_credit() {
     let (mut harness, conn, producer, _) = producing();
     let mut conn = conn;
     for round in 0..3 {
@@ -946,7 +947,7 @@ fn credit_is_whole_again_after_a_restoration() {
 
 // rule: P-8, SM-5
 #[test]
-fn an_endpoint_that_changed_needs_a_new_producer() {
+fn changed_endpoint_requires_reopen() {
     type Change = fn(&mut ProducerOpened);
     let changes: [(Change, ReopenReason); 9] = [
         (|o| o.generation += 1, ReopenReason::GenerationChanged),
@@ -975,12 +976,13 @@ fn an_endpoint_that_changed_needs_a_new_producer() {
         change(&mut opened);
         harness.reply(conn, wire, producer_opened(opened));
         harness.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut harness, producer, reason);
+        assert_reopen_required(&mut harness, producer, reason);
         assert_eq!(harness.engine.reopen_reason(producer), Some((reason, None)));
-        // What was opened in vain is released.
+        // The unusable attachment is released.
         let released = harness.quiet(conn, 0);
         assert!(
-            matches!(&released[..], [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
+            matches!(&released[..],
+                [ClientMessage { request: ClientRequest::CloseIngestorRequest(close), .. }]
                 if close.producer == wire),
             "{released:?}"
         );
@@ -991,7 +993,7 @@ fn an_endpoint_that_changed_needs_a_new_producer() {
 
 // rule: P-8
 #[test]
-fn a_refused_restoration_is_final_or_tried_again() {
+fn refused_restoration_is_final_or_retried() {
     let last = [
         (
             ProducerRefusal::DomainNotFound,
@@ -1052,20 +1054,20 @@ fn a_refused_restoration_is_final_or_tried_again() {
 
 // rule: P-8, C-8
 #[test]
-fn a_restoration_that_the_server_calls_defective_is_not_sent_again() {
+fn invalid_restoration_is_not_retried() {
     for defect in DEFECTS {
         let (mut harness, conn, producer, _) = producing();
         let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
         harness.reply(conn, wire, rejected(defect));
         harness.fails(call, ErrorKind::ReopenRequired);
-        is_over(&mut harness, producer, ReopenReason::ProtocolViolated);
+        assert_reopen_required(&mut harness, producer, ReopenReason::ProtocolViolated);
         assert_eq!(harness.quiet(conn, 30 * SEC), []);
     }
 }
 
 // rule: P-8
 #[test]
-fn a_close_wins_over_a_restoration_in_flight() {
+fn close_wins_over_restoration_in_flight() {
     for free in [false, true] {
         let (mut harness, conn, producer, _) = producing();
         let (conn, call, wire, _) = restoring(&mut harness, conn, producer);
@@ -1091,7 +1093,8 @@ fn a_close_wins_over_a_restoration_in_flight() {
         harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
         let after = harness.quiet(conn, 0);
         let closes = before.iter().chain(&after).filter(|message| {
-            matches!(&message.request, ClientRequest::CloseIngestorRequest(close) if close.producer == wire)
+            matches!(&message.request, ClientRequest::CloseIngestorRequest(close)
+                if close.producer == wire)
         });
         assert_eq!(closes.count(), 1, "{before:?} {after:?}");
         assert_eq!(harness.quiet(conn, 5 * SEC), []);
@@ -1100,7 +1103,7 @@ fn a_close_wins_over_a_restoration_in_flight() {
 
 // rule: P-8
 #[test]
-fn a_close_without_an_attachment_is_at_once() {
+fn detached_close_is_immediate() {
     let (mut harness, conn, producer, _) = producing();
     let sent = harness.submit(producer, 1);
     harness.all_sent(conn);
@@ -1120,7 +1123,7 @@ fn a_close_without_an_attachment_is_at_once() {
 
 // rule: P-8
 #[test]
-fn a_close_whose_session_is_lost_is_complete() {
+fn close_completes_on_loss() {
     let (mut harness, conn, producer, _) = producing();
     let sent = harness.submit(producer, 1);
     let close = harness.call(Call::Close(producer));
@@ -1134,7 +1137,7 @@ fn a_close_whose_session_is_lost_is_complete() {
 
 // rule: P-8, D-1, D-5
 #[test]
-fn a_producer_stays_on_its_session_when_commands_move() {
+fn producer_stays_on_retired_exchange() {
     let (mut harness, conn, producer, wire) = producing();
     let first = harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
@@ -1176,7 +1179,7 @@ fn a_producer_stays_on_its_session_when_commands_move() {
 
 // rule: D-1
 #[test]
-fn a_session_that_only_a_producer_keeps_ends_with_it() {
+fn retired_exchange_closes_with_last_producer() {
     let (mut harness, conn, producer, _) = producing();
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
     let (id, _) = harness.command(conn);
@@ -1198,7 +1201,7 @@ fn a_session_that_only_a_producer_keeps_ends_with_it() {
 
 // rule: D-5, P-8
 #[test]
-fn endpoints_are_restored_after_subscriptions_and_before_commands() {
+fn restoration_order() {
     let (mut harness, conn, producer, _) = producing();
     let (consumer, _) = harness.consumer(conn);
     harness.subscription(conn, "s", 1);
@@ -1215,7 +1218,7 @@ fn endpoints_are_restored_after_subscriptions_and_before_commands() {
     for _ in 0..20 {
         for message in harness.quiet(conn, 0) {
             let id = message.request_id;
-            let (what, body) = match message.request {
+            let (label, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
                     ("clock", clock_attached("d", clock(1, paced())))
                 }
@@ -1231,8 +1234,8 @@ fn endpoints_are_restored_after_subscriptions_and_before_commands() {
                 ClientRequest::SubmitBatchRequest(_) => ("", batch_completed()),
                 other => panic!("{other:?}"),
             };
-            if !what.is_empty() {
-                seen.push(what);
+            if !label.is_empty() {
+                seen.push(label);
             }
             harness.reply(conn, id, body);
         }
@@ -1249,7 +1252,7 @@ fn endpoints_are_restored_after_subscriptions_and_before_commands() {
 
 // rule: D-6, F-8
 #[test]
-fn an_open_in_flight_ends_with_its_session() {
+fn open_fails_on_violation_and_retries_after_loss() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.open(Role::Producer, "i");
     harness.open_ingestor(conn);
@@ -1257,15 +1260,16 @@ fn an_open_in_flight_ends_with_its_session() {
     assert!(harness.is_reset(conn));
     harness.fails(call, ErrorKind::Protocol);
     let (mut harness, conn) = Harness::connected();
-    let call = harness.open(Role::Producer, "i");
+    harness.open(Role::Producer, "i");
     harness.open_ingestor(conn);
     harness.lose(conn);
-    harness.fails(call, ErrorKind::Transport);
+    let conn = harness.reconnected();
+    harness.open_ingestor(conn);
 }
 
 // rule: F-8, P-8
 #[test]
-fn a_violation_leaves_batches_unknown() {
+fn violation_leaves_batches_unknown() {
     let (mut harness, conn, producer, _) = producing();
     let sent = harness.submit(producer, 1);
     harness.all_sent(conn);
@@ -1282,12 +1286,12 @@ fn a_violation_leaves_batches_unknown() {
 
 // rule: P-7, B-14
 #[test]
-fn every_call_that_waits_for_an_outcome_gets_it() {
+fn all_waiters_receive_outcome() {
     let (mut harness, conn, producer, _) = producing();
     let sent = harness.submit(producer, 1);
     let request = harness.batch(conn).0;
     let waiting = [(); 3].map(|()| harness.call(Call::Rejoin(producer, sent)));
-    // Letting it go meanwhile leaves nobody waiting for ever.
+    // Releasing the submission does not strand its waiters.
     let now = harness.time();
     assert_eq!(
         harness.engine.release_submission(now, producer, sent),
@@ -1302,7 +1306,7 @@ fn every_call_that_waits_for_an_outcome_gets_it() {
 
 // rule: P-8
 #[test]
-fn the_end_of_everything_answers_everyone() {
+fn shutdown_completes_all_calls() {
     let (mut harness, conn, producer, _) = producing();
     let sent = harness.submit(producer, 1);
     harness.submit(producer, 2);
@@ -1321,7 +1325,7 @@ fn the_end_of_everything_answers_everyone() {
 
 // rule: P-5, C-6
 #[test]
-fn batches_are_bound_by_credit_and_not_by_the_requests_in_flight() {
+fn batches_ignore_in_flight_limit() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 60;
@@ -1337,7 +1341,7 @@ fn batches_are_bound_by_credit_and_not_by_the_requests_in_flight() {
 
 // rule: P-1
 #[test]
-fn an_opened_producer_of_other_fields_or_limits_breaks_the_protocol() {
+fn mismatched_contract_is_violation() {
     type Change = fn(&mut ProducerOpened);
     let changes: [Change; 4] = [
         |o| o.max_batch_bytes = o.granted_bytes + 1,
@@ -1359,13 +1363,13 @@ fn an_opened_producer_of_other_fields_or_limits_breaks_the_protocol() {
 
 // rule: P-5, P-6, C-4
 #[test]
-fn a_batch_that_crosses_the_end_of_its_producer_has_the_outcome_it_is_answered() {
+fn in_flight_batch_gets_outcome_after_end() {
     for (answer, expected) in [
         (
             batch_refused(SubmissionRefusal::ProducerEnded),
             SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded),
         ),
-        // Through no other attachment is it sent again.
+        // It is not resent on another attachment.
         (
             batch_refused(SubmissionRefusal::Busy),
             SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded),
@@ -1399,7 +1403,7 @@ fn a_batch_that_crosses_the_end_of_its_producer_has_the_outcome_it_is_answered()
 
 // rule: P-8
 #[test]
-fn what_a_crossing_batch_is_not_answered_is_lost_with_its_own_session() {
+fn in_flight_batch_is_lost_with_its_exchange() {
     let (mut harness, conn, producer, wire) = producing();
     let submission = harness.submit(producer, 1);
     harness.batch(conn);
@@ -1413,21 +1417,21 @@ fn what_a_crossing_batch_is_not_answered_is_lost_with_its_own_session() {
 
 // rule: T-8
 #[test]
-fn a_silent_session_that_batches_wait_on_is_noticed() {
+fn silence_is_detected_with_pending_batches() {
     let (mut harness, conn, producer, wire) = producing();
     harness.frame(conn, admission(wire, ProducerAdmission::Suspended));
-    let kept = harness.submit(producer, 1);
+    let unsent = harness.submit(producer, 1);
     harness.pass(2 * REQUEST_TIMEOUT + SEC);
     assert!(harness.is_reset(conn));
     assert_eq!(
-        result(&mut harness, producer, kept),
+        result(&mut harness, producer, unsent),
         SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded)
     );
 }
 
 // rule: P-8, C-6
 #[test]
-fn what_was_opened_for_nobody_is_released_when_there_is_room() {
+fn orphan_release_waits_for_capacity() {
     let (mut harness, conn, producer, _) = producing();
     let (conn, _, wire, _) = restoring(&mut harness, conn, producer);
     for _ in 0..70 {
@@ -1457,14 +1461,14 @@ fn what_was_opened_for_nobody_is_released_when_there_is_room() {
 
 // rule: P-2, D-1
 #[test]
-fn an_identity_means_another_endpoint_on_each_session() {
+fn attachment_ids_are_per_exchange() {
     for (other, ends_here) in [
         (Role::Producer, true),
         (Role::Producer, false),
         (Role::Consumer, true),
     ] {
         let (mut harness, conn) = Harness::connected();
-        // So that the two identities are one.
+        // Align the request ids of both connections.
         let suggest = harness.suggest("S");
         let id = harness.sent(conn).request_id;
         harness.reply(conn, id, suggestions(&["x"]));
@@ -1495,7 +1499,7 @@ fn an_identity_means_another_endpoint_on_each_session() {
         assert_eq!(harness.engine.admission(here), ProducerAdmission::Open);
         harness.frame(conn, admission(wire, ProducerAdmission::Open));
         assert_eq!(admissions(&harness), (before, ProducerAdmission::Open));
-        let (ending, ended, goes_on) = if ends_here {
+        let (ending, ended, survivor) = if ends_here {
             (next, here, left)
         } else {
             (conn, left, here)
@@ -1504,13 +1508,13 @@ fn an_identity_means_another_endpoint_on_each_session() {
             ending,
             producer_ended(wire, ProducerEndReason::DomainStopped),
         );
-        is_over(&mut harness, ended, ReopenReason::DomainStopped);
+        assert_reopen_required(&mut harness, ended, ReopenReason::DomainStopped);
         assert_eq!(
-            harness.engine.endpoint_state(goes_on),
+            harness.engine.endpoint_state(survivor),
             EndpointState::Active
         );
         if other == Role::Producer {
-            harness.submit(goes_on, 1);
+            harness.submit(survivor, 1);
             let (_, of, _) = harness.batch(if ends_here { conn } else { next });
             assert_eq!(of, wire);
         }
@@ -1540,7 +1544,7 @@ const STAGES: [(CancellationStage, bool); 2] = [
 
 // rule: C-9, P-2, EC-6
 #[test]
-fn an_open_that_was_cancelled_is_released_where_it_may_have_happened() {
+fn cancelled_open_is_released_if_admitted() {
     for role in [Role::Producer, Role::Consumer] {
         for (stage, happened) in STAGES {
             for stopped in [false, true] {
@@ -1571,7 +1575,7 @@ fn an_open_that_was_cancelled_is_released_where_it_may_have_happened() {
 
 // rule: C-9, P-8, EC-5
 #[test]
-fn a_restoration_that_was_cancelled_is_released_where_it_may_have_happened_and_asked_for_again() {
+fn cancelled_restoration_is_released_and_retried() {
     for role in [Role::Producer, Role::Consumer] {
         for (stage, happened) in STAGES {
             for closed in [false, true] {
@@ -1584,8 +1588,8 @@ fn a_restoration_that_was_cancelled_is_released_where_it_may_have_happened_and_a
                 let call = match role {
                     Role::Producer => harness.call(Call::Submit(endpoint, content(1))),
                     Role::Consumer => {
-                        let told = harness.call(Call::NextDelivery(endpoint));
-                        harness.fails(told, ErrorKind::Interrupted);
+                        let read_call = harness.call(Call::NextDelivery(endpoint));
+                        harness.fails(read_call, ErrorKind::Interrupted);
                         harness.call(Call::NextDelivery(endpoint))
                     }
                 };
@@ -1604,14 +1608,14 @@ fn a_restoration_that_was_cancelled_is_released_where_it_may_have_happened_and_a
                 for message in sent {
                     harness.reply(conn, message.request_id, release_answer(role));
                 }
-                let asked = harness.quiet(conn, 5 * SEC);
+                let outgoing = harness.quiet(conn, 5 * SEC);
                 if closed {
-                    assert_eq!(asked, []);
+                    assert_eq!(outgoing, []);
                     continue;
                 }
                 assert!(harness.is_waiting(call));
-                assert_eq!(asked.len(), 1, "{asked:?}");
-                let again = asked[0].request_id;
+                assert_eq!(outgoing.len(), 1, "{outgoing:?}");
+                let again = outgoing[0].request_id;
                 assert_ne!(again, wire);
                 let body = match role {
                     Role::Producer => producer_opened(ingestor("d", "i")),
@@ -1629,7 +1633,7 @@ fn a_restoration_that_was_cancelled_is_released_where_it_may_have_happened_and_a
 
 // rule: C-9, P-8, EC-6
 #[test]
-fn a_freed_endpoint_whose_restoration_was_cancelled_is_released_as_what_it_was() {
+fn freed_endpoint_is_released_with_its_role() {
     for role in [Role::Producer, Role::Consumer] {
         let (mut harness, conn) = Harness::connected();
         let (endpoint, _) = match role {
@@ -1642,8 +1646,8 @@ fn a_freed_endpoint_whose_restoration_was_cancelled_is_released_as_what_it_was()
                 harness.call(Call::Submit(endpoint, content(1)));
             }
             Role::Consumer => {
-                let told = harness.call(Call::NextDelivery(endpoint));
-                harness.fails(told, ErrorKind::Interrupted);
+                let read_call = harness.call(Call::NextDelivery(endpoint));
+                harness.fails(read_call, ErrorKind::Interrupted);
                 harness.call(Call::NextDelivery(endpoint));
             }
         }

@@ -1,4 +1,4 @@
-//! Reaching servers, redirects, and what happens when a session is lost: D-1 to D-6, T-2, T-5, T-6, T-8.
+//! Connecting, redirects and connection loss: D-1 to D-6, T-2, T-5, T-6, T-8.
 
 use nervix_engine::{Call, CallResult, Cause, ClockEventKind, ErrorKind, EventKind, Role};
 use nervix_wire::types::*;
@@ -38,7 +38,7 @@ fn connecting_tries_each_seed_once_in_order() {
 
 // rule: SM-1
 #[test]
-fn connecting_succeeds_when_the_server_said_who_leads() {
+fn connect_completes_on_leadership_message() {
     let mut harness = Harness::new(&["http://a:1"]);
     let call = harness.call(Call::Connect);
     let (conn, _) = harness.opened();
@@ -55,7 +55,7 @@ fn connecting_succeeds_when_the_server_said_who_leads() {
 
 // rule: T-8, D-4
 #[test]
-fn a_server_that_accepts_and_says_nothing_is_given_up_after_ten_seconds() {
+fn silent_server_times_out() {
     let mut harness = Harness::new(&["http://a:1"]);
     let call = harness.call(Call::Connect);
     let (conn, _) = harness.opened();
@@ -68,7 +68,7 @@ fn a_server_that_accepts_and_says_nothing_is_given_up_after_ten_seconds() {
 
 // rule: T-8, D-4
 #[test]
-fn a_connect_that_runs_out_of_time_names_the_server_that_it_still_waits_for() {
+fn connect_timeout_names_pending_server() {
     let seeds: Vec<String> = (1..100).map(|port| format!("http://a:{port}")).collect();
     let seeds: Vec<&str> = seeds.iter().map(String::as_str).collect();
     let mut harness = Harness::new(&seeds);
@@ -83,14 +83,20 @@ fn a_connect_that_runs_out_of_time_names_the_server_that_it_still_waits_for() {
         }
         harness.pass(SEC);
     }
-    let told = harness.fails(call, ErrorKind::Connect).message;
-    assert!(told.contains("http://a:1: cannot be reached"), "{told}");
-    assert!(told.ends_with(&format!("{last}: no answer yet")), "{told}");
+    let reported = harness.fails(call, ErrorKind::Connect).message;
+    assert!(
+        reported.contains("http://a:1: cannot be reached"),
+        "{reported}"
+    );
+    assert!(
+        reported.ends_with(&format!("{last}: no answer yet")),
+        "{reported}"
+    );
 }
 
 // rule: F-8
 #[test]
-fn a_server_that_breaks_the_protocol_at_once_is_no_session() {
+fn violation_during_handshake_fails_connect() {
     for first in [
         b"GET / HTTP/1.1".to_vec(),
         notice("hello"),
@@ -113,7 +119,7 @@ fn a_server_that_breaks_the_protocol_at_once_is_no_session() {
 
 // rule: T-5
 #[test]
-fn refused_credentials_are_not_tried_again() {
+fn refused_credentials_are_not_retried() {
     let mut harness = Harness::new(&["http://a:1", "http://b:2"]);
     let call = harness.call(Call::Connect);
     let (conn, _) = harness.opened();
@@ -126,7 +132,7 @@ fn refused_credentials_are_not_tried_again() {
 
 // rule: T-5
 #[test]
-fn a_node_that_cannot_verify_now_is_asked_again_later() {
+fn unavailable_server_is_retried() {
     let mut harness = Harness::new(&["http://a:1"]);
     let call = harness.call(Call::Connect);
     let mut at = Vec::new();
@@ -162,7 +168,7 @@ fn a_node_that_cannot_verify_now_is_asked_again_later() {
 
 // rule: T-5
 #[test]
-fn credentials_refused_later_end_the_session_for_good() {
+fn refused_credentials_on_reconnect_close_session() {
     let (mut harness, conn) = Harness::connected();
     let (sent, _, reference) = harness.execute(CREATE);
     harness.command(conn);
@@ -186,7 +192,7 @@ fn credentials_refused_later_end_the_session_for_good() {
 
 // rule: T-6
 #[test]
-fn nothing_is_resent_that_a_server_found_malformed() {
+fn malformed_requests_are_not_resent() {
     for code in [11, 13] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute(CREATE);
@@ -198,7 +204,7 @@ fn nothing_is_resent_that_a_server_found_malformed() {
         let error = harness.fails(call, ErrorKind::Uncertain);
         assert_eq!(error.reference.as_deref(), Some(&*reference));
         harness.fails(suggest, ErrorKind::Transport);
-        // What was not in flight goes on.
+        // Queued commands continue.
         let conn = harness.reconnected();
         let (id, command_sent) = harness.command(conn);
         assert_eq!(command_sent.execution_reference, next);
@@ -220,7 +226,7 @@ fn nothing_is_resent_that_a_server_found_malformed() {
 
 // rule: T-6, S-7, K-5
 #[test]
-fn what_was_being_opened_again_when_a_server_found_it_malformed_is_told_so() {
+fn malformed_restoration_is_reported() {
     for code in [11, 13] {
         let (mut harness, conn) = Harness::connected();
         harness.subscription(conn, "s", 1);
@@ -231,19 +237,19 @@ fn what_was_being_opened_again_when_a_server_found_it_malformed_is_told_so() {
         assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
         let conn = harness.reconnected();
         harness.close(conn, status(code));
-        let told = harness.event().kind;
+        let reported = harness.event().kind;
         assert!(
-            matches!(told, EventKind::RestorationFailed { .. }),
-            "{told:?}"
+            matches!(reported, EventKind::RestorationFailed { .. }),
+            "{reported:?}"
         );
-        let told = harness.clock_event().kind;
-        assert!(matches!(told, ClockEventKind::RestorationFailed { .. }));
+        let reported = harness.clock_event().kind;
+        assert!(matches!(reported, ClockEventKind::RestorationFailed { .. }));
     }
 }
 
 // rule: T-6, K-1
 #[test]
-fn an_attach_that_a_server_found_malformed_is_not_sent_again() {
+fn malformed_attach_is_not_resent() {
     for code in [11, 13] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute("ATTACH DOMAIN CLOCK;");
@@ -259,7 +265,7 @@ fn an_attach_that_a_server_found_malformed_is_not_sent_again() {
 
 // rule: T-6, D-6
 #[test]
-fn any_other_end_is_a_lost_session() {
+fn other_close_causes_reconnect() {
     for cause in [
         Cause::Lost("reset by peer".into()),
         status(14),
@@ -284,7 +290,7 @@ fn any_other_end_is_a_lost_session() {
 
 // rule: D-1, E-2
 #[test]
-fn a_redirect_is_followed_and_the_command_repeated() {
+fn redirect_is_followed_and_command_repeated() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, command) = harness.command(conn);
@@ -307,7 +313,7 @@ fn a_redirect_is_followed_and_the_command_repeated() {
 
 // rule: D-1, S-7, D-5
 #[test]
-fn a_redirect_moves_subscriptions_before_the_command() {
+fn redirect_moves_subscriptions_before_command() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "t", 2);
@@ -335,17 +341,17 @@ fn a_redirect_moves_subscriptions_before_the_command() {
     harness.frame(conn, rows("s", 1, 9, 5..6));
     let events = harness.events();
     for name in ["s", "t"] {
-        let told: Vec<_> = events.iter().filter(|event| &*event.name == name).collect();
-        assert_eq!(told.len(), 2, "{told:?}");
-        assert!(matches!(told[0].kind, EventKind::Interrupted { .. }));
-        assert!(matches!(told[1].kind, EventKind::Rows(_)));
-        assert!(told[1].generation >= 7);
+        let reported: Vec<_> = events.iter().filter(|event| &*event.name == name).collect();
+        assert_eq!(reported.len(), 2, "{reported:?}");
+        assert!(matches!(reported[0].kind, EventKind::Interrupted { .. }));
+        assert!(matches!(reported[1].kind, EventKind::Rows(_)));
+        assert!(reported[1].generation >= 7);
     }
 }
 
 // rule: D-2
 #[test]
-fn a_redirect_to_nobody_backs_off_and_asks_again() {
+fn leaderless_redirect_backs_off() {
     for leader in [None, Some(endpoints("b", None))] {
         let (mut harness, conn) = Harness::connected();
         let (call, _, reference) = harness.execute(CREATE);
@@ -376,7 +382,7 @@ fn a_redirect_to_nobody_backs_off_and_asks_again() {
 
 // rule: D-2, D-3
 #[test]
-fn an_observed_leader_ends_the_wait_for_one() {
+fn new_leader_skips_backoff() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     // Long enough for waits of a second.
@@ -413,7 +419,7 @@ fn an_observed_leader_ends_the_wait_for_one() {
 
 // rule: D-2
 #[test]
-fn redirects_that_lead_nowhere_make_no_storm() {
+fn invalid_redirects_are_rate_limited() {
     // To itself, to nonsense, to another scheme, and to one another.
     for target in [
         "http://a:1",
@@ -442,7 +448,7 @@ fn redirects_that_lead_nowhere_make_no_storm() {
             }
             while harness.will_open() {
                 let (next, origin) = harness.opened();
-                assert_eq!(origin, "http://a:1", "an address nobody may follow");
+                assert_eq!(origin, "http://a:1", "followed an invalid address");
                 harness.greet(next);
                 conn = next;
             }
@@ -455,7 +461,7 @@ fn redirects_that_lead_nowhere_make_no_storm() {
 
 // rule: D-2
 #[test]
-fn two_servers_that_name_each_other_make_no_storm() {
+fn redirect_loop_is_rate_limited() {
     let (mut harness, first) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     let start = harness.now;
@@ -492,13 +498,16 @@ fn two_servers_that_name_each_other_make_no_storm() {
 
 // rule: T-2, D-2
 #[test]
-fn a_leader_that_is_not_followed_is_told_with_the_reason() {
+fn invalid_leader_address_is_reported() {
     let long = format!("http://{}", "x".repeat(100_000));
-    for (named, told) in [
-        (Some("http://b:2"), "https is not led to http://b:2"),
+    for (named, reported) in [
+        (
+            Some("http://b:2"),
+            "https cannot be redirected to http://b:2",
+        ),
         (Some("nonsense"), "must begin with http:// or https://"),
         (Some("https://ada:secret@b:2"), "user information"),
-        (Some(long.as_str()), "is no host name"),
+        (Some(long.as_str()), "is not a valid host name"),
         (None, "has no address"),
     ] {
         let mut harness = Harness::new(&["https://a:1"]);
@@ -511,34 +520,37 @@ fn a_leader_that_is_not_followed_is_told_with_the_reason() {
             }
         }
         let error = harness.fails(call, ErrorKind::Uncertain);
-        assert!(error.message.contains(told), "{error}");
+        assert!(error.message.contains(reported), "{error}");
         assert!(!error.message.contains("secret") && error.message.len() < 1000);
     }
 }
 
 // rule: D-2
 #[test]
-fn a_leader_that_is_not_reached_is_told_with_the_reason() {
-    let mut harness = Harness::that_gives_up_after(8 * SEC);
+fn unreachable_leader_is_reported() {
+    let mut harness = Harness::with_retry_timeout(8 * SEC);
     let conn = harness.connect();
     let (call, _, reference) = harness.execute(CREATE);
     let leader = || Some(endpoints("b", Some("http://b:2")));
     let (id, _) = harness.command(conn);
     harness.reply(conn, id, redirect(&reference, leader()));
     let (next, _) = harness.opened();
-    harness.close(next, Cause::Lost("its door is shut".to_owned()));
-    // It is led there once more, and hears nothing from there until the time is over.
+    harness.close(next, Cause::Lost("port closed".to_owned()));
+    // The second attempt gets no reply before the deadline.
     let asked = harness.quiet(conn, 2 * SEC);
     harness.reply(conn, asked[0].request_id, redirect(&reference, leader()));
     harness.pass(8 * SEC);
     let error = harness.fails(call, ErrorKind::Uncertain);
-    assert!(error.message.contains("http://b:2 leads"), "{error}");
-    assert!(error.message.contains("its door is shut"), "{error}");
+    assert!(
+        error.message.contains("http://b:2 as the leader"),
+        "{error}"
+    );
+    assert!(error.message.contains("port closed"), "{error}");
 }
 
 // rule: T-2, D-2
 #[test]
-fn https_is_never_left_for_http() {
+fn https_is_never_downgraded() {
     let mut harness = Harness::new(&["https://a:1", "http://plain:1"]);
     let call = harness.call(Call::Connect);
     let (conn, origin) = harness.opened();
@@ -579,7 +591,7 @@ fn https_is_never_left_for_http() {
 
 // rule: D-3
 #[test]
-fn a_lost_session_tries_seeds_and_learned_endpoints() {
+fn lost_session_tries_seeds_and_learned_endpoints() {
     let mut harness = Harness::new(&["http://a:1", "http://b:2"]);
     let call = harness.call(Call::Connect);
     let (conn, _) = harness.opened();
@@ -625,7 +637,7 @@ fn learned_endpoints_are_bounded() {
 
 // rule: D-2
 #[test]
-fn while_a_node_is_away_the_waits_grow_to_a_second() {
+fn reconnect_backoff_grows_to_one_second() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.lose(conn);
@@ -646,7 +658,7 @@ fn while_a_node_is_away_the_waits_grow_to_a_second() {
 
 // rule: D-5, S-7
 #[test]
-fn a_new_session_opens_subscriptions_before_commands() {
+fn new_session_opens_subscriptions_before_commands() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "t", 2);
@@ -673,7 +685,7 @@ fn a_new_session_opens_subscriptions_before_commands() {
 
 // rule: T-8
 #[test]
-fn silence_is_probed_and_ends_the_session() {
+fn silence_is_probed_and_ends_session() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let reader = harness.call(Call::NextEvent);
@@ -711,7 +723,7 @@ fn silence_is_probed_and_ends_the_session() {
 
 // rule: T-8
 #[test]
-fn nobody_waiting_means_no_probe() {
+fn idle_session_is_not_probed() {
     let (mut harness, conn) = Harness::connected();
     harness.pass(20 * REQUEST_TIMEOUT);
     harness.sends_nothing(conn);
@@ -721,8 +733,8 @@ fn nobody_waiting_means_no_probe() {
 
 // rule: D-2
 #[test]
-fn a_wake_up_is_never_in_vain() {
-    // The bench refuses a wake-up that stays due.
+fn timers_never_spin() {
+    // The harness panics if a timer stays due.
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
@@ -741,7 +753,7 @@ fn a_wake_up_is_never_in_vain() {
 
 // rule: D-4
 #[test]
-fn the_end_of_the_host_ends_everything() {
+fn shutdown_ends_everything() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
@@ -763,22 +775,22 @@ fn the_end_of_the_host_ends_everything() {
 }
 
 #[test]
-fn what_happens_to_the_connection_is_kept_for_a_log_of_limited_length() {
+fn connection_log_is_bounded() {
     let (mut harness, conn) = Harness::connected();
     harness.frame(conn, notice("disk is full"));
     harness.lose(conn);
     harness.open(Role::Producer, "orders");
     let conn = harness.reconnected();
     let records = harness.engine.records();
-    let said: Vec<(&str, bool)> = records
+    let logged: Vec<(&str, bool)> = records
         .iter()
         .map(|record| (&*record.message, record.notice))
         .collect();
-    assert!(said[0].0.starts_with("connected to http://"));
-    assert_eq!(said[1], ("disk is full", true));
-    assert!(said[2].0.starts_with("lost the connection to http://"));
-    assert!(said[3].0.starts_with("connected again, to http://"));
-    assert_eq!((said.len(), harness.engine.has_records()), (4, false));
+    assert!(logged[0].0.starts_with("connected to http://"));
+    assert_eq!(logged[1], ("disk is full", true));
+    assert!(logged[2].0.starts_with("lost the connection to http://"));
+    assert!(logged[3].0.starts_with("reconnected to http://"));
+    assert_eq!((logged.len(), harness.engine.has_records()), (4, false));
     for number in 0..1068 {
         harness.frame(conn, notice(&number.to_string()));
     }

@@ -1,5 +1,5 @@
-//! What sessions do to a node while it is gone, and when it is back: how often and how evenly they ask, what outlives an idle hour,
-//! and what a connection that carries nothing any more costs. D-2 to D-6, S-7, K-5, P-8, EC-5, T-8.
+//! Reconnect rates and jitter, idle sessions and dead connections: D-2 to D-6, S-7, K-5, P-8, EC-5,
+//! T-8.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ fn refused() -> Cause {
     Cause::Unreachable("connection refused".into())
 }
 
-/// What a host may have open, and wait for or not.
+/// The kinds of open resource, with or without a waiting call.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Open {
     Subscription,
@@ -49,36 +49,36 @@ const ALL: [Open; 10] = [
     Open::ClosingConsumer,
 ];
 
-/// What was opened, and the call that waits for it.
+/// An open resource and its waiting call.
 struct Opened {
     call: Option<CallId>,
     endpoint: Option<EndpointId>,
 }
 
-fn open(harness: &mut Harness, conn: ConnId, what: Open) -> Opened {
+fn open(harness: &mut Harness, conn: ConnId, resource: Open) -> Opened {
     let (mut call, mut endpoint) = (None, None);
-    match what {
+    match resource {
         Open::Subscription | Open::ReadSubscription => {
             harness.subscription(conn, "s", 1);
-            if what == Open::ReadSubscription {
+            if resource == Open::ReadSubscription {
                 call = Some(harness.call(Call::NextEvent));
             }
         }
         Open::Clock | Open::ReadClock => {
             harness.follow(conn, "d", clock(1, paced()));
-            if what == Open::ReadClock {
+            if resource == Open::ReadClock {
                 call = Some(harness.call(Call::NextClockEvent));
             }
         }
         Open::Producer | Open::SentBatch | Open::ClosingProducer => {
             let (id, _) = harness.producer(conn);
             endpoint = Some(id);
-            if what != Open::Producer {
+            if resource != Open::Producer {
                 let submission = harness.submit(id, 1);
                 harness.batch(conn);
                 call = Some(harness.call(Call::Rejoin(id, submission)));
             }
-            if what == Open::ClosingProducer {
+            if resource == Open::ClosingProducer {
                 call = Some(harness.call(Call::Close(id)));
                 harness.sent(conn);
             }
@@ -86,10 +86,10 @@ fn open(harness: &mut Harness, conn: ConnId, what: Open) -> Opened {
         Open::Consumer | Open::ReadConsumer | Open::ClosingConsumer => {
             let (id, _) = harness.consumer(conn);
             endpoint = Some(id);
-            if what == Open::ReadConsumer {
+            if resource == Open::ReadConsumer {
                 call = Some(harness.call(Call::NextDelivery(id)));
                 harness.read(conn);
-            } else if what == Open::ClosingConsumer {
+            } else if resource == Open::ClosingConsumer {
                 call = Some(harness.call(Call::Close(id)));
                 harness.sent(conn);
             }
@@ -99,24 +99,24 @@ fn open(harness: &mut Harness, conn: ConnId, what: Open) -> Opened {
     Opened { call, endpoint }
 }
 
-/// How many of the times fall into each part of a window.
-fn parts(times: &[u64], from: u64, part: u64) -> BTreeMap<u64, usize> {
-    let mut parts = BTreeMap::new();
+/// Counts the times in buckets of width `part`.
+fn histogram(times: &[u64], from: u64, part: u64) -> BTreeMap<u64, usize> {
+    let mut histogram = BTreeMap::new();
     for at in times {
-        *parts.entry((at - from) / part).or_default() += 1;
+        *histogram.entry((at - from) / part).or_default() += 1;
     }
-    parts
+    histogram
 }
 
 // rule: D-5, D-2
 #[test]
-fn a_hundred_sessions_cut_at_once_come_back_spread_out() {
+fn reconnects_are_jittered() {
     const WINDOW: u64 = 250 * MS;
     let mut first = Vec::new();
     let mut later = Vec::new();
     let mut cut = 0;
     for lots in 0..HOSTS {
-        let mut harness = Harness::one_of_many(lots);
+        let mut harness = Harness::with_seed(lots);
         let conn = harness.connect();
         harness.subscription(conn, "s", 1);
         harness.quiet(conn, MINUTE);
@@ -132,7 +132,7 @@ fn a_hundred_sessions_cut_at_once_come_back_spread_out() {
             harness.close(conn, refused());
         }
     }
-    let tenths = parts(&first, cut, WINDOW / 10);
+    let tenths = histogram(&first, cut, WINDOW / 10);
     println!("first attempts in each tenth: {tenths:?}");
     assert!(
         first.iter().all(|at| *at <= cut + WINDOW),
@@ -141,12 +141,12 @@ fn a_hundred_sessions_cut_at_once_come_back_spread_out() {
     assert!(tenths.len() == 10, "every tenth is used: {tenths:?}");
     assert!(tenths.values().all(|part| *part <= 25), "{tenths:?}");
     // And they stay apart while the node stays away.
-    let most = parts(&later, cut, WINDOW / 10).into_values().max();
+    let most = histogram(&later, cut, WINDOW / 10).into_values().max();
     println!("at most {most:?} further attempts in 25 ms");
     assert!(most <= Some(25));
 }
 
-/// Ten minutes of a node that does this with every connection; how many there were.
+/// Applies `node` to every connection for ten minutes. Returns the number of connections.
 fn ten_minutes(harness: &mut Harness, mut node: impl FnMut(&mut Harness, ConnId)) -> usize {
     let end = harness.now + 10 * MINUTE;
     let mut attempts = 0;
@@ -165,10 +165,10 @@ fn ten_minutes(harness: &mut Harness, mut node: impl FnMut(&mut Harness, ConnId)
 
 // rule: D-2, D-4, S-7, K-5, EC-5
 #[test]
-fn a_node_that_stays_away_is_asked_at_a_bounded_rate() {
-    // With a call that waits there are 0.5 to 1 s between two attempts, without one 7.5 to 15 s, once the waits have grown.
+fn reconnect_rate_is_bounded() {
+    // At full backoff, attempts are 0.5 to 1 s apart with a waiting call, and 7.5 to 15 s without.
     let (busy, idle) = (600..=1215, 40..=95);
-    for (what, expected) in [
+    for (resource, expected) in [
         (Open::ReadSubscription, &busy),
         (Open::ReadClock, &busy),
         (Open::ReadConsumer, &busy),
@@ -178,10 +178,10 @@ fn a_node_that_stays_away_is_asked_at_a_bounded_rate() {
         (Open::Consumer, &idle),
     ] {
         let (mut harness, conn) = Harness::connected();
-        let opened = open(&mut harness, conn, what);
+        let opened = open(&mut harness, conn, resource);
         harness.quiet(conn, MINUTE);
         harness.lose(conn);
-        // A gap is told, and the host reads on.
+        // The host keeps reading after the gap.
         match opened.call.map(|call| harness.result(call)) {
             Some(Ok(CallResult::Event(event))) => {
                 assert!(matches!(event.kind, EventKind::Interrupted { .. }));
@@ -195,17 +195,17 @@ fn a_node_that_stays_away_is_asked_at_a_bounded_rate() {
                 assert_eq!(error.kind, ErrorKind::Interrupted);
                 harness.call(Call::NextDelivery(opened.endpoint.unwrap()));
             }
-            other => assert!(other.is_none(), "{what:?}: {other:?}"),
+            other => assert!(other.is_none(), "{resource:?}: {other:?}"),
         }
         let attempts = ten_minutes(&mut harness, |harness, conn| harness.close(conn, refused()));
-        println!("{what:?}: {attempts} attempts in ten minutes");
-        assert!(expected.contains(&attempts), "{what:?}: {attempts}");
+        println!("{resource:?}: {attempts} attempts in ten minutes");
+        assert!(expected.contains(&attempts), "{resource:?}: {attempts}");
     }
 }
 
 // rule: D-2, D-6, T-5
 #[test]
-fn a_node_that_ends_every_session_is_asked_no_more_than_one_that_is_away() {
+fn flapping_server_does_not_reset_backoff() {
     type Node = fn(&mut Harness, ConnId);
     let nodes: [(&str, Node); 5] = [
         ("greets and resets", |harness, conn| {
@@ -235,12 +235,12 @@ fn a_node_that_ends_every_session_is_asked_no_more_than_one_that_is_away() {
         }),
     ];
     for (name, node) in nodes {
-        for (what, expected) in [
+        for (resource, expected) in [
             (Open::ReadSubscription, 600..=1215),
             (Open::Subscription, 40..=95),
         ] {
             let (mut harness, conn) = Harness::connected();
-            let mut reader = open(&mut harness, conn, what).call;
+            let mut reader = open(&mut harness, conn, resource).call;
             harness.quiet(conn, MINUTE);
             harness.lose(conn);
             let (mut gaps, mut ends) = (0, 1);
@@ -258,8 +258,14 @@ fn a_node_that_ends_every_session_is_asked_no_more_than_one_that_is_away() {
                     reader = Some(harness.call(Call::NextEvent));
                 }
             });
-            println!("{name}, {what:?}: {attempts} attempts in ten minutes, {gaps} gaps told");
-            assert!(expected.contains(&attempts), "{name}, {what:?}: {attempts}");
+            println!(
+                "{name}, {resource:?}: {attempts} attempts in ten minutes, {gaps} gaps \
+                      reported"
+            );
+            assert!(
+                expected.contains(&attempts),
+                "{name}, {resource:?}: {attempts}"
+            );
             if name == "restores and resets" && reader.is_some() {
                 assert_eq!(
                     gaps, ends,
@@ -274,7 +280,7 @@ fn a_node_that_ends_every_session_is_asked_no_more_than_one_that_is_away() {
 
 // rule: D-3, D-2
 #[test]
-fn a_server_that_ends_every_session_keeps_nobody_from_the_others() {
+fn flapping_server_does_not_starve_others() {
     let mut harness = Harness::new(&["http://a:1", "http://b:2"]);
     let conn = harness.connect();
     harness.subscription(conn, "s", 1);
@@ -298,7 +304,7 @@ fn a_server_that_ends_every_session_keeps_nobody_from_the_others() {
 
 // rule: D-2
 #[test]
-fn a_host_that_asks_again_and_again_makes_no_storm() {
+fn repeated_calls_do_not_defeat_backoff() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.quiet(conn, MINUTE);
@@ -324,7 +330,7 @@ fn a_host_that_asks_again_and_again_makes_no_storm() {
 
 // rule: D-2
 #[test]
-fn a_session_that_answered_a_call_is_followed_by_the_next_at_once() {
+fn served_call_resets_backoff() {
     let (mut harness, mut conn) = Harness::connected();
     for _ in 0..20 {
         let (call, _, reference) = harness.execute(CREATE);
@@ -343,7 +349,7 @@ fn a_session_that_answered_a_call_is_followed_by_the_next_at_once() {
 
 // rule: D-2
 #[test]
-fn a_session_that_lasted_is_followed_by_the_next_at_once() {
+fn stable_connection_resets_backoff() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.call(Call::NextEvent);
@@ -361,7 +367,7 @@ fn a_session_that_lasted_is_followed_by_the_next_at_once() {
 
 // rule: S-7, K-5, P-8, EC-5, B-7, B-9, B-16
 #[test]
-fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
+fn refused_restorations_are_rate_limited() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.follow(conn, "d", clock(1, paced()));
@@ -383,8 +389,8 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
     let conn = harness.reconnected();
     let end = harness.now + 10 * MINUTE;
     let mut submit = harness.call(Call::Submit(producer, content(1)));
-    let mut asked: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let (mut told, mut told_clock) = (0, 0);
+    let mut attempt_times: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    let (mut reported, mut reported_clock) = (0, 0);
     while harness.now < end {
         if !harness.is_waiting(submit) {
             // Nothing was submitted within the call's own time, and the host tries again.
@@ -392,7 +398,7 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
             submit = harness.call(Call::Submit(producer, content(1)));
         }
         for message in harness.quiet(conn, 0) {
-            let (what, body) = match message.request {
+            let (resource, body) = match message.request {
                 ClientRequest::SubscribeRequest(_) => ("subscription", not_opened("not now")),
                 ClientRequest::AttachDomainClockRequest(_) => {
                     ("clock", clock_attach_failed("not now"))
@@ -407,7 +413,7 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
                 ),
                 other => panic!("{other:?}"),
             };
-            asked.entry(what).or_default().push(harness.now);
+            attempt_times.entry(resource).or_default().push(harness.now);
             harness.reply(conn, message.request_id, body);
         }
         if !harness.is_waiting(reader) {
@@ -417,7 +423,7 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
                 }
                 other => panic!("{other:?}"),
             }
-            told += 1;
+            reported += 1;
             reader = harness.call(Call::NextEvent);
         }
         if !harness.is_waiting(clocks) {
@@ -430,63 +436,71 @@ fn refused_restorations_are_repeated_at_a_bounded_rate_and_each_is_told() {
                 }
                 other => panic!("{other:?}"),
             }
-            told_clock += 1;
+            reported_clock += 1;
             clocks = harness.call(Call::NextClockEvent);
         }
         harness.pass(10 * MS);
     }
     assert!(harness.is_waiting(next) && !harness.is_reset(conn));
-    assert_eq!(asked.len(), 4, "{asked:?}");
-    for (what, times) in &asked {
-        println!("{what}: asked for {} times in ten minutes", times.len());
-        assert!((40..=95).contains(&times.len()), "{what}: {}", times.len());
+    assert_eq!(attempt_times.len(), 4, "{attempt_times:?}");
+    for (resource, times) in &attempt_times {
+        println!("{resource}: asked for {} times in ten minutes", times.len());
+        assert!(
+            (40..=95).contains(&times.len()),
+            "{resource}: {}",
+            times.len()
+        );
         let waits: Vec<_> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
         assert!(
             waits[6] > waits[3] && waits[3] > waits[0],
-            "{what}: {waits:?}"
+            "{resource}: {waits:?}"
         );
         assert!(
             waits.iter().all(|wait| *wait <= 16 * SEC),
-            "{what}: {waits:?}"
+            "{resource}: {waits:?}"
         );
     }
-    assert_eq!(told, asked["subscription"].len());
-    assert_eq!(told_clock, asked["clock"].len());
+    assert_eq!(reported, attempt_times["subscription"].len());
+    assert_eq!(reported_clock, attempt_times["clock"].len());
 }
 
 // rule: T-8, EC-2, P-6
 #[test]
-fn what_is_idle_outlives_ten_request_timeouts_on_one_session() {
-    for what in ALL {
-        // The release of a consumer waits for nobody else, so its answer has the time of any other.
-        if what == Open::ClosingConsumer {
+fn idle_resources_stay_open() {
+    for resource in ALL {
+        // Closing a consumer is subject to the ordinary request timeout.
+        if resource == Open::ClosingConsumer {
             continue;
         }
         let (mut harness, conn) = Harness::connected();
-        let opened = open(&mut harness, conn, what);
-        assert_eq!(harness.quiet(conn, 10 * REQUEST_TIMEOUT), [], "{what:?}");
-        assert!(!harness.is_reset(conn), "{what:?}");
+        let opened = open(&mut harness, conn, resource);
+        assert_eq!(
+            harness.quiet(conn, 10 * REQUEST_TIMEOUT),
+            [],
+            "{resource:?}"
+        );
+        assert!(!harness.is_reset(conn), "{resource:?}");
         harness.opens_nothing();
         assert!(
             opened.call.is_none_or(|call| harness.is_waiting(call)),
-            "{what:?}"
+            "{resource:?}"
         );
     }
 }
 
 // rule: T-8, D-6, SM-1
 #[test]
-fn a_connection_that_carries_nothing_any_more_is_over_within_two_request_timeouts() {
-    for what in ALL {
+fn dead_connection_is_detected_within_two_timeouts() {
+    for resource in ALL {
         for idle in [0, 1, 25] {
             let (mut harness, conn) = Harness::connected();
-            let opened = open(&mut harness, conn, what);
-            if what != Open::ClosingConsumer {
+            let opened = open(&mut harness, conn, resource);
+            if resource != Open::ClosingConsumer {
                 harness.quiet(conn, idle * REQUEST_TIMEOUT / 10);
             }
             harness.pass(2 * REQUEST_TIMEOUT);
-            assert!(harness.is_reset(conn), "{what:?} after {idle}");
-            match what {
+            assert!(harness.is_reset(conn), "{resource:?} after {idle}");
+            match resource {
                 Open::Subscription => {
                     assert!(matches!(
                         harness.event().kind,
@@ -498,7 +512,7 @@ fn a_connection_that_carries_nothing_any_more_is_over_within_two_request_timeout
                     let state = harness.engine.endpoint_state(opened.endpoint.unwrap());
                     assert_eq!(state, EndpointState::Interrupted);
                 }
-                _ => match (what, harness.result(opened.call.unwrap())) {
+                _ => match (resource, harness.result(opened.call.unwrap())) {
                     (Open::ReadSubscription, Ok(CallResult::Event(event))) => {
                         assert!(matches!(event.kind, EventKind::Interrupted { .. }));
                     }
@@ -513,18 +527,18 @@ fn a_connection_that_carries_nothing_any_more_is_over_within_two_request_timeout
                         assert_eq!(error.kind, ErrorKind::Interrupted);
                         harness.call(Call::NextDelivery(opened.endpoint.unwrap()));
                     }
-                    (_, other) => panic!("{what:?}: {other:?}"),
+                    (_, other) => panic!("{resource:?}: {other:?}"),
                 },
             }
             let conn = harness.reconnected();
-            assert_eq!(harness.all_sent(conn).len(), 1, "{what:?} is restored");
+            assert_eq!(harness.all_sent(conn).len(), 1, "{resource:?} is restored");
         }
     }
 }
 
 // rule: T-8, C-6
 #[test]
-fn silence_is_found_out_even_when_only_what_may_take_any_time_fills_the_session() {
+fn silence_is_detected_on_full_exchange() {
     let (mut harness, conn) = Harness::connected();
     let mut calls = Vec::new();
     for _ in 0..32 {
@@ -535,7 +549,7 @@ fn silence_is_found_out_even_when_only_what_may_take_any_time_fills_the_session(
         harness.call(Call::Close(producer));
         harness.sent(conn);
     }
-    harness.watch.asks_without_room = true;
+    harness.watch.probes_when_full = true;
     harness.pass(2 * REQUEST_TIMEOUT);
     assert!(harness.is_reset(conn));
     for call in calls {
@@ -545,7 +559,7 @@ fn silence_is_found_out_even_when_only_what_may_take_any_time_fills_the_session(
 
 // rule: EC-6, T-8
 #[test]
-fn the_release_of_a_consumer_is_answered_within_the_request_timeout_or_its_session_is_over() {
+fn consumer_close_obeys_request_timeout() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let closing = open(&mut harness, conn, Open::ClosingConsumer)
@@ -564,8 +578,8 @@ fn the_release_of_a_consumer_is_answered_within_the_request_timeout_or_its_sessi
 
 // rule: P-5, P-7, T-8, B-14
 #[test]
-fn a_batch_that_is_never_answered_is_never_given_up_nor_sent_again() {
-    // No time is promised for its outcome, so its session is not taken for lost: the wait is the host's to bound.
+fn unanswered_batch_waits_indefinitely() {
+    // Outcomes have no time limit, so the connection stays open. The host must bound the wait.
     let (mut harness, conn) = Harness::connected();
     let (producer, _) = harness.producer(conn);
     let submission = harness.submit(producer, 1);
@@ -588,7 +602,7 @@ fn a_batch_that_is_never_answered_is_never_given_up_nor_sent_again() {
 
 // rule: D-4, T-8
 #[test]
-fn every_call_of_a_session_that_never_comes_back_ends_by_itself_in_its_own_time() {
+fn calls_time_out_without_server() {
     let (mut harness, conn) = Harness::connected();
     let (producer, _) = harness.producer(conn);
     let (written, _, reference) = harness.execute(CREATE);
@@ -627,7 +641,7 @@ fn every_call_of_a_session_that_never_comes_back_ends_by_itself_in_its_own_time(
 
 // rule: D-6, D-5, F-8, E-3
 #[test]
-fn however_a_session_ends_everything_on_it_is_told_alike() {
+fn all_loss_causes_are_reported_alike() {
     type End = fn(&mut Harness, ConnId);
     let ends: [End; 6] = [
         |harness, conn| harness.lose(conn),
@@ -685,7 +699,7 @@ fn however_a_session_ends_everything_on_it_is_told_alike() {
             EventKind::Interrupted { .. }
         ));
         assert_eq!(harness.clock_event().kind, ClockEventKind::Interrupted);
-        // The host gives up before the next session: not known, and by which reference to ask.
+        // Stopping the call reports an unknown outcome and the reference to recover it with.
         let conn = harness.reconnected();
         harness.clock_attach(conn);
         harness.subscribe(conn);
@@ -701,7 +715,7 @@ fn however_a_session_ends_everything_on_it_is_told_alike() {
 
 // rule: X-9
 #[test]
-fn a_read_is_asked_anew_each_time_and_nothing_follows_from_what_it_said() {
+fn reads_are_not_cached() {
     let (mut harness, conn) = Harness::connected();
     let show = "SHOW CREATE RELAY r;";
     let read = |harness: &mut Harness, answer: &str| {
@@ -723,11 +737,11 @@ fn a_read_is_asked_anew_each_time_and_nothing_follows_from_what_it_said() {
     let (id, _) = harness.command(conn);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
-    // A node that lags may say what was before, even after it said more, and neither is made one with the other.
+    // A lagging node may return older data. Replies are passed on unchanged.
     for answer in ["as it is", "as it was", "as it is"] {
         assert_eq!(read(&mut harness, answer).message, answer);
     }
-    // A read that another node answers is that node's: it is followed to no leader and repeated for no other answer.
+    // A follower's reply is final: the read is neither redirected nor retried.
     harness.frame(conn, leadership(led_by("http://b:2")));
     assert_eq!(read(&mut harness, "as it was").message, "as it was");
     harness.opens_nothing();
@@ -735,8 +749,8 @@ fn a_read_is_asked_anew_each_time_and_nothing_follows_from_what_it_said() {
 }
 
 /// Answers the request that restores an endpoint, which has to be the next one.
-fn restored(harness: &mut Harness, conn: ConnId, what: Open) {
-    if what == Open::Producer {
+fn restored(harness: &mut Harness, conn: ConnId, resource: Open) {
+    if resource == Open::Producer {
         let (wire, _) = harness.open_ingestor(conn);
         harness.reply(conn, wire, producer_opened(ingestor("d", "i")));
     } else {
@@ -747,10 +761,10 @@ fn restored(harness: &mut Harness, conn: ConnId, what: Open) {
 
 // rule: P-8, EC-5, D-5, B-16, SM-5
 #[test]
-fn an_endpoint_that_nobody_calls_is_restored_whoever_opens_the_next_session() {
+fn idle_endpoint_is_restored() {
     type Opener = fn(&mut Harness);
     let openers: [(&str, Opener); 4] = [
-        ("nobody", |_| {}),
+        ("no call", |_| {}),
         ("a command", |harness| {
             harness.execute(CREATE);
         }),
@@ -761,25 +775,25 @@ fn an_endpoint_that_nobody_calls_is_restored_whoever_opens_the_next_session() {
             harness.open(Role::Producer, "other");
         }),
     ];
-    for what in [Open::Producer, Open::Consumer] {
+    for resource in [Open::Producer, Open::Consumer] {
         for (who, opener) in openers {
             let (mut harness, conn) = Harness::connected();
-            let endpoint = open(&mut harness, conn, what).endpoint.unwrap();
+            let endpoint = open(&mut harness, conn, resource).endpoint.unwrap();
             harness.lose(conn);
             let state = harness.engine.endpoint_state(endpoint);
             assert_eq!(state, EndpointState::Interrupted);
             opener(&mut harness);
             let conn = harness.reconnected();
             let state = harness.engine.endpoint_state(endpoint);
-            assert_eq!(state, EndpointState::Restoring, "{what:?}, {who}");
-            restored(&mut harness, conn, what);
+            assert_eq!(state, EndpointState::Restoring, "{resource:?}, {who}");
+            restored(&mut harness, conn, resource);
             let state = harness.engine.endpoint_state(endpoint);
-            assert_eq!(state, EndpointState::Active, "{what:?}, {who}");
-            if what == Open::Producer {
+            assert_eq!(state, EndpointState::Active, "{resource:?}, {who}");
+            if resource == Open::Producer {
                 let admission = harness.engine.admission(endpoint);
                 assert_eq!(admission, ProducerAdmission::Open);
             } else {
-                // Its reader learns of the gap all the same.
+                // The reader is still notified of the gap.
                 let next = harness.call(Call::NextDelivery(endpoint));
                 harness.fails(next, ErrorKind::Interrupted);
             }
@@ -789,26 +803,26 @@ fn an_endpoint_that_nobody_calls_is_restored_whoever_opens_the_next_session() {
 
 // rule: P-8, EC-5, D-1
 #[test]
-fn an_endpoint_that_nobody_calls_is_restored_on_the_session_that_commands_moved_to() {
-    for what in [Open::Producer, Open::Consumer] {
+fn idle_endpoint_is_restored_on_new_leader() {
+    for resource in [Open::Producer, Open::Consumer] {
         let (mut harness, conn) = Harness::connected();
-        let endpoint = open(&mut harness, conn, what).endpoint.unwrap();
+        let endpoint = open(&mut harness, conn, resource).endpoint.unwrap();
         let (next, call, reference) = harness.redirected(conn, "http://b:2");
         harness.complete(next, call, &reference);
         harness.lose(conn);
-        restored(&mut harness, next, what);
+        restored(&mut harness, next, resource);
         let state = harness.engine.endpoint_state(endpoint);
-        assert_eq!(state, EndpointState::Active, "{what:?}");
+        assert_eq!(state, EndpointState::Active, "{resource:?}");
     }
 }
 
 // rule: T-6, P-8, EC-5
 #[test]
-fn an_endpoint_whose_restoration_ends_each_call_is_restored_after_growing_waits() {
-    for what in [Open::Producer, Open::ReadConsumer] {
+fn malformed_restoration_backs_off() {
+    for resource in [Open::Producer, Open::ReadConsumer] {
         for (code, grows) in [(11, true), (13, true), (14, false)] {
             let (mut harness, mut conn) = Harness::connected();
-            let opened = open(&mut harness, conn, what);
+            let opened = open(&mut harness, conn, resource);
             harness.quiet(conn, MINUTE);
             harness.lose(conn);
             if let Some(call) = opened.call {
@@ -822,15 +836,15 @@ fn an_endpoint_whose_restoration_ends_each_call_is_restored_after_growing_waits(
                     harness.pass(10 * MS);
                 }
                 waits.push(harness.now - back);
-                // Long enough that the session itself counts as one that lasted.
+                // Long enough for the connection to count as stable.
                 harness.pass(3 * SEC);
                 let message = "no good".into();
                 harness.close(conn, Cause::Status { code, message });
             }
-            println!("{what:?} after {code}: waits {waits:?}");
+            println!("{resource:?} after {code}: waits {waits:?}");
             assert_eq!(waits[0], 0);
             if grows {
-                assert!(waits[5] >= SEC, "{what:?} after {code}: {waits:?}");
+                assert!(waits[5] >= SEC, "{resource:?} after {code}: {waits:?}");
             } else {
                 assert!(waits.iter().all(|wait| *wait == 0), "{waits:?}");
             }

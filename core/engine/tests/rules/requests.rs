@@ -16,7 +16,7 @@ fn page(result: Result<CallResult, nervix_engine::Error>) -> String {
 
 // rule: C-1, C-5
 #[test]
-fn identities_are_unique_within_a_session_and_never_zero() {
+fn request_ids_are_unique_and_nonzero() {
     let (mut harness, conn) = Harness::connected();
     let mut ids = Vec::new();
     for _ in 0..10 {
@@ -62,10 +62,10 @@ fn unsolicited_bodies_complete_no_request() {
         notice("hello"),
         leadership(leads_itself()),
         nervix_wire::encode_server(&domains(&["d", "e"])).unwrap(),
-        rows("nobody", 1, 1, 0..1),
-        delivery_lost("nobody", 1, 3),
-        rows_skipped("nobody", 1, 3),
-        ended("nobody", 1, SubscriptionEndReason::RelayRemoved),
+        rows("unknown", 1, 1, 0..1),
+        delivery_lost("unknown", 1, 3),
+        rows_skipped("unknown", 1, 3),
+        ended("unknown", 1, SubscriptionEndReason::RelayRemoved),
         server(ServerBody::ClusterObserved(ClusterObserved {
             running_domains: 1,
             graph_nodes: 2,
@@ -94,7 +94,7 @@ fn unsolicited_bodies_complete_no_request() {
 
 // rule: C-3
 #[test]
-fn a_reply_for_nobody_is_discarded() {
+fn unmatched_reply_is_discarded() {
     let (mut harness, conn) = Harness::connected();
     let gone = harness.suggest("gone");
     let old = harness.sent(conn).request_id;
@@ -103,7 +103,7 @@ fn a_reply_for_nobody_is_discarded() {
     let call = harness.suggest("S");
     let mut id = harness.sent(conn).request_id;
     if id == old + 1 {
-        // The first was the cancellation of what nobody waits for.
+        // The first message cancelled the abandoned request.
         let next = harness.all_sent(conn);
         id = next.last().map_or(id, |message| message.request_id);
     }
@@ -117,14 +117,14 @@ fn a_reply_for_nobody_is_discarded() {
     assert!(harness.is_waiting(call) && !harness.is_reset(conn));
     harness.reply(conn, id, suggestions(&["mine"]));
     assert_eq!(page(harness.result(call)), "mine");
-    // Its own identity is worth nothing a second time.
+    // A duplicate reply is ignored.
     harness.reply(conn, id, suggestions(&["again"]));
     assert!(!harness.is_reset(conn));
 }
 
 // rule: C-4, D-6
 #[test]
-fn the_end_of_a_session_ends_every_request_on_it() {
+fn loss_ends_all_requests() {
     for how in 0..4 {
         let (mut harness, conn) = Harness::connected();
         let first = harness.suggest("a");
@@ -146,7 +146,7 @@ fn the_end_of_a_session_ends_every_request_on_it() {
                 })),
             ),
         }
-        // No reply follows, and one that does belongs to nobody.
+        // A late reply is discarded.
         harness.reply(conn, id, suggestions(&["x"]));
         for call in [first, second] {
             if !harness.is_waiting(call) {
@@ -184,10 +184,10 @@ fn at_most_64_requests_are_in_flight() {
 
 // rule: C-6, C-9
 #[test]
-fn cancellations_count_among_the_64() {
+fn cancellations_count_among_64() {
     let (mut harness, conn) = Harness::connected();
     let calls: Vec<_> = (0..64).map(|_| harness.suggest("S")).collect();
-    // The watch refuses a sixty-fifth.
+    // The invariant checker would reject a 65th.
     for call in calls {
         harness.stop(call, Stop::Cancelled);
         harness.fails(call, ErrorKind::Cancelled);
@@ -210,7 +210,7 @@ fn cancellations_count_among_the_64() {
 
 // rule: C-6, C-8
 #[test]
-fn a_request_that_was_not_admitted_is_sent_again() {
+fn busy_request_is_retried() {
     for refusal in [
         RequestRejection::TooManyRequestsInFlight,
         RequestRejection::ServerBusy,
@@ -242,7 +242,7 @@ fn a_request_that_was_not_admitted_is_sent_again() {
 
 // rule: C-8
 #[test]
-fn waits_between_refusals_grow() {
+fn busy_retries_back_off() {
     let (mut harness, conn) = Harness::connected();
     harness.suggest("S");
     let mut times = Vec::new();
@@ -267,7 +267,7 @@ fn waits_between_refusals_grow() {
 
 // rule: C-8
 #[test]
-fn a_defect_in_a_request_is_rejected_and_never_sent_again() {
+fn invalid_request_is_not_retried() {
     for rejection in DEFECTS {
         let (mut harness, conn) = Harness::connected();
         let suggest = harness.suggest("S");
@@ -287,7 +287,7 @@ fn a_defect_in_a_request_is_rejected_and_never_sent_again() {
 
 // rule: C-8, C-7
 #[test]
-fn what_a_server_says_of_a_refusal_is_cut_and_the_advice_behind_it_is_not() {
+fn truncation_preserves_advice() {
     let endless = |rejection| {
         ReplyBody::RequestRejected(RequestRejected {
             rejection,
@@ -318,7 +318,7 @@ fn what_a_server_says_of_a_refusal_is_cut_and_the_advice_behind_it_is_not() {
 
 // rule: C-8, E-3
 #[test]
-fn a_reply_too_large_leaves_a_command_uncertain() {
+fn reply_too_large_leaves_command_uncertain() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
     let (id, command) = harness.command(conn);
@@ -339,13 +339,13 @@ fn a_reply_too_large_leaves_a_command_uncertain() {
 
 // rule: C-7
 #[test]
-fn unread_events_hold_no_reply_back() {
-    let (mut harness, conn) = Harness::with_room_for(64 << 10);
+fn unread_events_do_not_block_replies() {
+    let (mut harness, conn) = Harness::with_buffer_limit(64 << 10);
     harness.subscription(conn, "s", 1);
     let call = harness.suggest("S");
     let id = harness.sent(conn).request_id;
-    for place in 0..10_000 {
-        harness.frame(conn, rows("s", 1, 1, place..place + 1));
+    for offset in 0..10_000 {
+        harness.frame(conn, rows("s", 1, 1, offset..offset + 1));
     }
     harness.reply(conn, id, suggestions(&["x"]));
     harness.result(call).unwrap();
@@ -357,7 +357,7 @@ fn unread_events_hold_no_reply_back() {
 
 // rule: C-9
 #[test]
-fn a_cancellation_is_a_request_of_its_own() {
+fn stop_sends_cancel_request() {
     for order in 0..4 {
         let (mut harness, conn) = Harness::connected();
         let call = harness.suggest("S");
@@ -397,7 +397,7 @@ fn a_cancellation_is_a_request_of_its_own() {
         }
         assert!(!harness.is_reset(conn));
         assert!(harness.watch.conns[&conn].flights.is_empty());
-        // The session goes on.
+        // The session is still usable.
         let call = harness.suggest("T");
         let id = harness.sent(conn).request_id;
         harness.reply(conn, id, suggestions(&["y"]));
@@ -407,7 +407,7 @@ fn a_cancellation_is_a_request_of_its_own() {
 
 // rule: C-9
 #[test]
-fn a_cancellation_is_answered_by_its_outcome_alone() {
+fn cancel_requires_cancel_outcome() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
     harness.sent(conn);
@@ -420,7 +420,7 @@ fn a_cancellation_is_answered_by_its_outcome_alone() {
 
 // rule: C-9
 #[test]
-fn a_command_the_server_cancelled_is_told_as_cancelled() {
+fn server_cancellation_is_reported() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
     let (id, command) = harness.command(conn);
@@ -431,7 +431,7 @@ fn a_command_the_server_cancelled_is_told_as_cancelled() {
         "{error:?}"
     );
     assert_eq!(error.reference.as_deref(), Some(&*reference));
-    // Its effect may go on, so it is recovered under its own reference.
+    // It may still take effect, so it is recovered with the same reference.
     let call = harness.call(nervix_engine::Call::Execute(execution));
     let (id, same) = harness.command(conn);
     assert_eq!(same, command);
@@ -441,7 +441,7 @@ fn a_command_the_server_cancelled_is_told_as_cancelled() {
 
 // rule: C-10, C-3, E-3, B-1
 #[test]
-fn a_command_nobody_waits_for_is_recovered_by_its_reference() {
+fn stopped_command_is_recovered() {
     for late in [true, false] {
         let (mut harness, conn) = Harness::connected();
         let (call, execution, reference) = harness.execute("CREATE SCHEMA a (b I64);");
@@ -495,7 +495,7 @@ fn a_command_nobody_waits_for_is_recovered_by_its_reference() {
 
 // rule: C-3, C-11, F-8
 #[test]
-fn a_reply_of_another_kind_breaks_the_protocol() {
+fn wrong_reply_type_is_violation() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
     let id = harness.sent(conn).request_id;
@@ -517,8 +517,8 @@ fn a_reply_of_another_kind_breaks_the_protocol() {
     );
 }
 
-/// Replies to the requests that no call of a host makes. That none of them is ever sent, the watch sees to.
-fn never_asked_for() -> Vec<ReplyBody> {
+/// Replies to request types that the engine never sends.
+fn unrequested_replies() -> Vec<ReplyBody> {
     let choice = Choice {
         value: ChoiceValue::LatestResourceVersion,
         presentation: ChoicePresentation {
@@ -553,8 +553,8 @@ fn never_asked_for() -> Vec<ReplyBody> {
 
 // rule, CF-1, C-3, F-8
 #[test]
-fn what_nobody_asked_for_answers_nobody_and_no_other_request() {
-    for body in never_asked_for() {
+fn unrequested_replies_complete_nothing() {
+    for body in unrequested_replies() {
         let (mut harness, conn) = Harness::connected();
         let call = harness.suggest("S");
         let id = harness.sent(conn).request_id;
@@ -570,7 +570,7 @@ fn what_nobody_asked_for_answers_nobody_and_no_other_request() {
 
 // rule: T-8, C-4
 #[test]
-fn a_request_that_outlives_its_timeout_ends_its_session() {
+fn request_timeout_ends_connection() {
     let (mut harness, conn) = Harness::connected();
     let call = harness.suggest("S");
     harness.sent(conn);

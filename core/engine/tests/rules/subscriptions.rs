@@ -10,7 +10,7 @@ use crate::common::frames::*;
 use crate::common::{MS, SEC};
 use crate::harness::{Harness, REQUEST_TIMEOUT};
 
-fn places(event: &Event) -> Vec<u64> {
+fn offsets(event: &Event) -> Vec<u64> {
     let EventKind::Rows(rows) = &event.kind else {
         panic!("{event:?}")
     };
@@ -32,7 +32,7 @@ fn is_gap(event: &Event) -> bool {
 }
 
 /// Loses the session and gets the next.
-fn again(harness: &mut Harness, conn: nervix_engine::ConnId) -> nervix_engine::ConnId {
+fn reconnect(harness: &mut Harness, conn: nervix_engine::ConnId) -> nervix_engine::ConnId {
     harness.lose(conn);
     let call = harness.call(Call::NextEvent);
     let event = match harness.result(call) {
@@ -51,7 +51,7 @@ fn again(harness: &mut Harness, conn: nervix_engine::ConnId) -> nervix_engine::C
 
 // rule: S-1
 #[test]
-fn a_subscription_is_asked_for_with_its_own_request() {
+fn subscribe_uses_dedicated_request() {
     let (mut harness, conn) = Harness::connected();
     let statement = "CREATE SUBSCRIPTION s TO r DROPPING WHERE a = 'x;y'";
     let (call, _, _) = harness.execute(&format!(" {statement} ; "));
@@ -70,7 +70,7 @@ fn a_subscription_is_asked_for_with_its_own_request() {
 
 // rule: S-1
 #[test]
-fn a_subscription_needs_a_domain() {
+fn subscription_needs_domain() {
     let mut harness = Harness::with(&["http://a:1"], None);
     let conn = harness.connect();
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
@@ -80,7 +80,7 @@ fn a_subscription_needs_a_domain() {
 
 // rule: S-1
 #[test]
-fn a_refused_opening_is_a_failed_outcome() {
+fn refused_opening_is_failed_outcome() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
     let (id, _) = harness.subscribe(conn);
@@ -90,7 +90,7 @@ fn a_refused_opening_is_a_failed_outcome() {
     assert_eq!(outcome.message, "there is no relay r");
     assert_eq!(outcome.diagnostics.len(), 1);
     assert!(outcome.subscription.is_none());
-    // It is no subscription: nothing is opened on the next session.
+    // A refused subscription is not restored.
     harness.lose(conn);
     harness.suggest("S");
     let conn = harness.reconnected();
@@ -104,9 +104,9 @@ fn a_refused_opening_is_a_failed_outcome() {
 
 // rule: S-2, R-1
 #[test]
-fn rows_that_follow_the_reply_at_once_are_read() {
+fn rows_right_after_open_are_delivered() {
     let (mut harness, conn) = Harness::connected();
-    // Rows before the schema belong to nobody.
+    // Rows before the opening reply are ignored.
     harness.frame(conn, rows("s", 3, 1, 0..1));
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
     let (id, _) = harness.subscribe(conn);
@@ -117,13 +117,13 @@ fn rows_that_follow_the_reply_at_once_are_read() {
     assert!(!harness.is_reset(conn));
     let event = harness.event();
     assert_eq!((&*event.name, event.generation), ("s", 3));
-    assert_eq!(places(&event), [2, 3]);
+    assert_eq!(offsets(&event), [2, 3]);
     harness.no_event();
 }
 
 // rule: S-3
 #[test]
-fn frames_of_handles_nobody_holds_are_ignored() {
+fn unknown_handles_are_ignored() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 5);
     for (name, generation) in [("s", 4), ("s", 6), ("t", 5), ("S", 5), ("", 5)] {
@@ -137,13 +137,13 @@ fn frames_of_handles_nobody_holds_are_ignored() {
     }
     assert!(!harness.is_reset(conn));
     harness.frame(conn, rows("s", 5, 1, 7..8));
-    assert_eq!(places(&harness.event()), [7]);
+    assert_eq!(offsets(&harness.event()), [7]);
     harness.no_event();
 }
 
 // rule: S-3
 #[test]
-fn the_end_of_an_earlier_generation_may_come_after_a_later_opening() {
+fn late_end_of_old_generation() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (call, ..) = harness.execute("DELETE SUBSCRIPTION s;");
@@ -155,16 +155,16 @@ fn the_end_of_an_earlier_generation_may_come_after_a_later_opening() {
     harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayChanged));
     harness.frame(conn, rows("s", 2, 1, 0..1));
     let event = harness.event();
-    assert_eq!((places(&event), event.generation), (vec![0], 2));
+    assert_eq!((offsets(&event), event.generation), (vec![0], 2));
     harness.no_event();
     // The later generation is kept.
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     harness.subscribe(conn);
 }
 
 // rule: S-4, B-7
 #[test]
-fn the_end_is_the_last_of_a_generation_and_is_not_opened_again() {
+fn ended_subscription_is_not_reopened() {
     for reason in [
         SubscriptionEndReason::RelayChanged,
         SubscriptionEndReason::RelayRemoved,
@@ -175,13 +175,13 @@ fn the_end_is_the_last_of_a_generation_and_is_not_opened_again() {
         harness.frame(conn, ended("s", 1, reason));
         harness.frame(conn, rows("s", 1, 1, 1..2));
         harness.frame(conn, delivery_lost("s", 1, 4));
-        assert_eq!(places(&harness.event()), [0]);
+        assert_eq!(offsets(&harness.event()), [0]);
         match harness.event().kind {
             EventKind::Ended {
-                reason: told,
+                reason: reported,
                 message,
             } => {
-                assert_eq!(told, reason);
+                assert_eq!(reported, reason);
                 assert_eq!(message, "the relay changed");
             }
             other => panic!("{other:?}"),
@@ -194,7 +194,7 @@ fn the_end_is_the_last_of_a_generation_and_is_not_opened_again() {
             assert!(matches!(message.request, ClientRequest::SuggestRequest(_)));
         }
         harness.no_event();
-        // A new subscribe under the name opens a new generation, under the schema of now.
+        // Subscribing again opens a new generation with the current schema.
         let mut changed = numbers();
         changed.fields.pop();
         harness.subscription_of(conn, "s", 9, changed);
@@ -215,7 +215,7 @@ fn the_end_is_the_last_of_a_generation_and_is_not_opened_again() {
 
 // rule: S-4
 #[test]
-fn an_ended_subscription_can_be_deleted() {
+fn ended_subscription_can_be_deleted() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
@@ -230,7 +230,7 @@ fn an_ended_subscription_can_be_deleted() {
 
 // rule: S-5
 #[test]
-fn losses_are_told_with_their_counts_in_their_place() {
+fn losses_are_reported_in_order() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.frame(conn, rows("s", 1, 1, 0..2));
@@ -239,14 +239,14 @@ fn losses_are_told_with_their_counts_in_their_place() {
     harness.frame(conn, rows("s", 1, 1, 9..10));
     harness.frame(conn, rows_skipped("s", 1, 3));
     harness.frame(conn, rows("s", 1, 1, 20..21));
-    assert_eq!(places(&harness.event()), [0, 1]);
+    assert_eq!(offsets(&harness.event()), [0, 1]);
     let mut lost = 0u64;
     loop {
         let event = harness.event();
         match event.kind {
             EventKind::DeliveryLost { rows } => lost = lost.saturating_add(rows),
             _ => {
-                assert_eq!(places(&event), [9]);
+                assert_eq!(offsets(&event), [9]);
                 break;
             }
         }
@@ -263,12 +263,12 @@ fn losses_are_told_with_their_counts_in_their_place() {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(places(&harness.event()), [20]);
+    assert_eq!(offsets(&harness.event()), [20]);
 }
 
 // rule: S-6
 #[test]
-fn nothing_follows_a_deletion() {
+fn nothing_follows_deletion() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.frame(conn, rows("s", 1, 1, 0..1));
@@ -286,19 +286,19 @@ fn nothing_follows_a_deletion() {
     harness.frame(conn, rows("s", 2, 2, 0..1));
     assert_eq!(harness.event().generation, 2);
     // And the first is not opened again.
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     harness.subscribe(conn);
     harness.sends_nothing(conn);
 }
 
 // rule: S-6
 #[test]
-fn deleting_what_does_not_exist_fails() {
+fn deleting_unknown_subscription_fails() {
     let (mut harness, conn) = Harness::connected();
-    let (call, ..) = harness.execute("DELETE SUBSCRIPTION nobody;");
+    let (call, ..) = harness.execute("DELETE SUBSCRIPTION unknown;");
     if harness.is_waiting(call) {
         let (id, name) = harness.unsubscribe(conn);
-        assert_eq!(name, "nobody");
+        assert_eq!(name, "unknown");
         harness.reply(conn, id, not_deleted("there is no such subscription"));
     }
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
@@ -306,7 +306,7 @@ fn deleting_what_does_not_exist_fails() {
 
 // rule: S-7, B-7, D-5
 #[test]
-fn a_lost_session_is_a_gap_and_a_new_generation() {
+fn reconnect_reports_gap_and_new_generation() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.frame(conn, rows("s", 1, 1, 0..1));
@@ -317,8 +317,8 @@ fn a_lost_session_is_a_gap_and_a_new_generation() {
     harness.result(reader).unwrap();
     harness.frame(conn, rows("s", 1, 1, 2..3));
     harness.lose(conn);
-    // What was queued is handed out, then the gap.
-    assert_eq!(places(&harness.event()), [2]);
+    // Buffered events come before the gap.
+    assert_eq!(offsets(&harness.event()), [2]);
     let gap = harness.event();
     assert!(matches!(gap.kind, EventKind::Interrupted { .. }));
     assert_eq!(gap.generation, 1);
@@ -326,32 +326,32 @@ fn a_lost_session_is_a_gap_and_a_new_generation() {
     let conn = harness.reconnected();
     let (id, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.domain, "d");
-    // The server numbers its generations for itself: the same number is another generation.
+    // Generation numbers are per connection, so the same number is a new generation.
     harness.frame(conn, rows("s", 1, 1, 7..8));
     assert!(harness.is_waiting(reader));
     harness.reply(conn, id, opened("s", 1, numbers()));
     harness.frame(conn, rows("s", 1, 1, 0..1));
     match harness.result(reader) {
-        Ok(CallResult::Event(event)) => assert_eq!(places(&event), [0]),
+        Ok(CallResult::Event(event)) => assert_eq!(offsets(&event), [0]),
         other => panic!("{other:?}"),
     }
 }
 
 // rule: S-7, L-1
 #[test]
-fn a_subscription_is_opened_again_in_its_own_domain() {
+fn reopen_uses_original_domain() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (call, ..) = harness.execute("USE other;");
     harness.outcome(call);
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     let (_, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.domain, "d");
 }
 
 // rule: S-7, R-1
 #[test]
-fn a_new_generation_has_its_own_schema() {
+fn new_generation_has_its_own_schema() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.frame(conn, rows("s", 1, 1, 0..1));
@@ -398,10 +398,10 @@ fn a_new_generation_has_its_own_schema() {
 
 // rule: S-7, B-7
 #[test]
-fn a_refused_reopening_is_told_and_repeated_after_growing_waits() {
+fn refused_reopen_is_reported_and_retried() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     let mut times = Vec::new();
     let reader = harness.call(Call::NextEvent);
     let mut reader = reader;
@@ -440,7 +440,7 @@ fn a_refused_reopening_is_told_and_repeated_after_growing_waits() {
             harness.reply(conn, sent[0].request_id, opened("s", 3, numbers()));
             harness.frame(conn, rows("s", 3, 1, 0..1));
             match harness.result(reader) {
-                Ok(CallResult::Event(event)) => assert_eq!(places(&event), [0]),
+                Ok(CallResult::Event(event)) => assert_eq!(offsets(&event), [0]),
                 other => panic!("{other:?}"),
             }
         }
@@ -451,10 +451,10 @@ fn a_refused_reopening_is_told_and_repeated_after_growing_waits() {
 
 // rule: S-7
 #[test]
-fn an_unanswered_reopening_is_told_and_repeated() {
+fn unanswered_reopen_is_reported_and_retried() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     harness.subscribe(conn);
     let reader = harness.call(Call::NextEvent);
     harness.pass(REQUEST_TIMEOUT + SEC);
@@ -471,10 +471,10 @@ fn an_unanswered_reopening_is_told_and_repeated() {
 
 // rule: S-7
 #[test]
-fn deleting_while_reopening_lets_the_late_opening_go() {
+fn delete_during_reopen() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     let (opening, _) = harness.subscribe(conn);
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
     let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
@@ -512,11 +512,11 @@ fn deleting_while_reopening_lets_the_late_opening_go() {
 
 // rule: S-7
 #[test]
-fn deleting_what_no_session_holds_completes_at_once() {
+fn delete_while_detached_is_immediate() {
     // Refused to be opened again on this session.
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     let (opening, _) = harness.subscribe(conn);
     harness.reply(conn, opening, not_opened("not ready"));
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
@@ -549,7 +549,7 @@ fn deleting_what_no_session_holds_completes_at_once() {
 
 // rule: S-7
 #[test]
-fn a_deletion_whose_session_ends_is_complete() {
+fn delete_completes_on_loss() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
@@ -567,25 +567,25 @@ fn a_deletion_whose_session_ends_is_complete() {
 
 // rule: S-7, C-10, B-1
 #[test]
-fn a_stopped_create_takes_its_first_requests_answer() {
+fn stopped_create_joins_pending_request() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
     let (id, _) = harness.subscribe(conn);
     harness.stop(call, Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.sends_nothing(conn);
-    let again = harness.call(Call::Execute(execution));
+    let reconnect = harness.call(Call::Execute(execution));
     harness.sends_nothing(conn);
     harness.reply(conn, id, opened("s", 3, numbers()));
-    let outcome = harness.outcome(again);
+    let outcome = harness.outcome(reconnect);
     assert_eq!(outcome.subscription.as_ref().unwrap().generation, 3);
     harness.frame(conn, rows("s", 3, 1, 0..1));
-    assert_eq!(places(&harness.event()), [0]);
+    assert_eq!(offsets(&harness.event()), [0]);
 }
 
 // rule: S-7, B-1
 #[test]
-fn a_stopped_create_is_answered_after_its_answer_came() {
+fn stopped_create_recovers_outcome() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
     let (id, _) = harness.subscribe(conn);
@@ -600,8 +600,8 @@ fn a_stopped_create_is_answered_after_its_answer_came() {
     {
         harness.frame(conn, part);
     }
-    let again = harness.call(Call::Execute(execution));
-    let outcome = harness.outcome(again);
+    let reconnect = harness.call(Call::Execute(execution));
+    let outcome = harness.outcome(reconnect);
     assert_eq!(outcome.disposition, Disposition::Completed);
     assert_eq!(outcome.subscription.as_ref().unwrap().generation, 3);
     harness.sends_nothing(conn);
@@ -609,7 +609,7 @@ fn a_stopped_create_is_answered_after_its_answer_came() {
 
 // rule: S-7, D-6
 #[test]
-fn a_create_whose_session_ends_is_sent_again() {
+fn create_is_retried_after_loss() {
     let (mut harness, conn) = Harness::connected();
     let (call, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
     let (_, first) = harness.subscribe(conn);
@@ -624,15 +624,15 @@ fn a_create_whose_session_ends_is_sent_again() {
     assert!(harness.events().iter().all(|event| !is_gap(event)));
 }
 
-/// A session whose host has room for some 100 events of one row.
+/// Returns a session that can buffer about 100 single-row events.
 fn tight() -> (Harness, ConnId) {
-    Harness::with_room_for(64 << 10)
+    Harness::with_buffer_limit(64 << 10)
 }
 
-/// More for a subscription that nobody reads than there is room for; how many rows that was.
+/// Overflows an unread subscription. Returns the number of rows sent.
 fn overrun(harness: &mut Harness, conn: ConnId) -> u64 {
-    for place in 0..200 {
-        harness.frame(conn, rows("s", 1, 1, place..place + 1));
+    for offset in 0..200 {
+        harness.frame(conn, rows("s", 1, 1, offset..offset + 1));
     }
     200
 }
@@ -646,7 +646,7 @@ fn dropped(event: &Event) -> u64 {
 
 // rule: S-8, C-7, B-7
 #[test]
-fn a_reader_too_slow_loses_its_queue_and_is_told() {
+fn slow_reader_overflows() {
     let (mut harness, conn) = tight();
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "t", 2);
@@ -654,21 +654,21 @@ fn a_reader_too_slow_loses_its_queue_and_is_told() {
     let pushed = overrun(&mut harness, conn);
     let (id, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s");
-    // What comes until the server knows is dropped and counted, too.
+    // Rows that arrive before the unsubscribe completes are dropped and counted too.
     harness.frame(conn, rows("s", 1, 1, 200..203));
     harness.reply(conn, id, deleted("s", 1));
     harness.frame(conn, rows("t", 2, 2, 1..2));
     let events = harness.events();
-    let told: Vec<_> = events.iter().filter(|event| &*event.name == "s").collect();
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert_eq!(dropped(told[0]), pushed + 3);
+    let reported: Vec<_> = events.iter().filter(|event| &*event.name == "s").collect();
+    assert_eq!(reported.len(), 1, "{reported:?}");
+    assert_eq!(dropped(reported[0]), pushed + 3);
     let others: Vec<_> = events
         .iter()
         .filter(|event| &*event.name == "t")
-        .flat_map(places)
+        .flat_map(offsets)
         .collect();
     assert_eq!(others, [0, 1], "no other subscription suffers");
-    // Not again on this session, and again on the next.
+    // It is reopened only after a reconnect.
     assert_eq!(harness.quiet(conn, 60 * SEC), []);
     harness.lose(conn);
     harness.events();
@@ -680,15 +680,15 @@ fn a_reader_too_slow_loses_its_queue_and_is_told() {
 
 // rule: S-8, S-7
 #[test]
-fn an_overflow_comes_after_the_gaps_before_it() {
+fn overflow_comes_after_gaps_before_it() {
     for before in [0, 1, 40, 60, 63, 100, 126] {
         for refused in [false, true] {
             let (mut harness, conn) = tight();
             harness.subscription(conn, "s", 1);
             let mut conn = conn;
             for generation in [2, 3] {
-                for place in 0..before / (generation - 1) {
-                    harness.frame(conn, rows("s", generation - 1, 1, place..place + 1));
+                for offset in 0..before / (generation - 1) {
+                    harness.frame(conn, rows("s", generation - 1, 1, offset..offset + 1));
                 }
                 harness.lose(conn);
                 harness.suggest("S");
@@ -703,8 +703,8 @@ fn an_overflow_comes_after_the_gaps_before_it() {
                 }
                 harness.reply(conn, id, opened("s", generation, numbers()));
             }
-            for place in 0..200 {
-                harness.frame(conn, rows("s", 3, 1, place..place + 1));
+            for offset in 0..200 {
+                harness.frame(conn, rows("s", 3, 1, offset..offset + 1));
             }
             let events = harness.events();
             let generations: Vec<_> = events.iter().map(|event| event.generation).collect();
@@ -742,7 +742,7 @@ fn big(name: &str, generation: u64, bytes: usize) -> Vec<u8> {
 
 // rule: S-8
 #[test]
-fn a_subscription_holds_thirty_two_mebibytes() {
+fn subscription_buffers_32_mib() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription_of(conn, "s", 1, wide());
     let nearly = (4 << 20) - 4096;
@@ -778,7 +778,7 @@ fn reading_makes_room() {
 
 // rule: S-8
 #[test]
-fn all_subscriptions_hold_64_mebibytes_and_the_largest_gives_way() {
+fn session_limit_evicts_largest_buffer() {
     let (mut harness, conn) = Harness::connected();
     let names: Vec<String> = (0..10).map(|index| format!("s{index}")).collect();
     for (index, name) in names.iter().enumerate() {
@@ -795,7 +795,7 @@ fn all_subscriptions_hold_64_mebibytes_and_the_largest_gives_way() {
         harness.frame(conn, big(&names[index], index as u64 + 1, half));
     }
     harness.sends_nothing(conn);
-    // The 128th half MiB, with what its frame takes besides, is too much.
+    // With frame overhead, the 128th half MiB exceeds the limit.
     harness.frame(conn, big("s5", 6, half));
     let (_, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s0");
@@ -812,7 +812,7 @@ fn all_subscriptions_hold_64_mebibytes_and_the_largest_gives_way() {
 
 // rule: S-8
 #[test]
-fn the_bound_on_all_is_never_exceeded() {
+fn session_limit_is_never_exceeded() {
     let (mut harness, conn) = Harness::connected();
     let nearly = (4 << 20) - 4096;
     for index in 0..40u64 {
@@ -823,7 +823,7 @@ fn the_bound_on_all_is_never_exceeded() {
             harness.reply(conn, message.request_id, deleted("whichever", 1));
         }
     }
-    let held: usize = harness
+    let buffered: usize = harness
         .events()
         .iter()
         .map(|event| match &event.kind {
@@ -831,13 +831,13 @@ fn the_bound_on_all_is_never_exceeded() {
             _ => 0,
         })
         .sum();
-    assert!(held <= 64 << 20, "{held} bytes held");
-    assert!(held >= 48 << 20, "{held} bytes held");
+    assert!(buffered <= 64 << 20, "{buffered} bytes held");
+    assert!(buffered >= 48 << 20, "{buffered} bytes held");
 }
 
 // rule: S-8, S-6
 #[test]
-fn an_overflowed_subscription_can_be_deleted_and_its_name_used() {
+fn overflowed_subscription_can_be_replaced() {
     for answered in [true, false] {
         let (mut harness, conn) = tight();
         harness.subscription(conn, "s", 1);
@@ -863,7 +863,7 @@ fn an_overflowed_subscription_can_be_deleted_and_its_name_used() {
 
 // rule: C-6, S-8, S-6
 #[test]
-fn an_unsubscribe_that_was_not_admitted_is_sent_again() {
+fn busy_unsubscribe_is_retried() {
     for overflowed in [false, true] {
         let (mut harness, conn) = tight();
         harness.subscription(conn, "s", 1);
@@ -893,7 +893,7 @@ fn an_unsubscribe_that_was_not_admitted_is_sent_again() {
 
 // rule: C-8, S-8
 #[test]
-fn an_unsubscribe_that_the_server_calls_defective_is_not_sent_again() {
+fn invalid_unsubscribe_is_not_retried() {
     for defect in DEFECTS {
         let (mut harness, conn) = tight();
         harness.subscription(conn, "s", 1);
@@ -914,10 +914,10 @@ fn an_unsubscribe_that_the_server_calls_defective_is_not_sent_again() {
 
 // rule: S-7, C-6
 #[test]
-fn a_reopening_that_was_not_admitted_is_sent_again() {
+fn busy_reopen_is_retried() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    let conn = again(&mut harness, conn);
+    let conn = reconnect(&mut harness, conn);
     for _ in 0..3 {
         let (id, _) = harness.subscribe(conn);
         harness.reply(
@@ -931,12 +931,12 @@ fn a_reopening_that_was_not_admitted_is_sent_again() {
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
     let events = harness.events();
-    assert_eq!(places(events.last().unwrap()), [0]);
+    assert_eq!(offsets(events.last().unwrap()), [0]);
 }
 
 // rule: S-8, C-7
 #[test]
-fn gaps_do_not_pile_up_without_a_reader() {
+fn gaps_do_not_pile_up_without_reader() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let mut conn = conn;
@@ -961,16 +961,16 @@ fn gaps_do_not_pile_up_without_a_reader() {
 
 // rule: S-3, S-5
 #[test]
-fn several_readers_share_the_events_in_order() {
+fn several_readers_share_events_in_order() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let readers: Vec<_> = (0..3).map(|_| harness.call(Call::NextEvent)).collect();
-    for place in 0..3 {
-        harness.frame(conn, rows("s", 1, 1, place..place + 1));
+    for offset in 0..3 {
+        harness.frame(conn, rows("s", 1, 1, offset..offset + 1));
     }
-    for (place, reader) in readers.into_iter().enumerate() {
+    for (offset, reader) in readers.into_iter().enumerate() {
         match harness.result(reader) {
-            Ok(CallResult::Event(event)) => assert_eq!(places(&event), [place as u64]),
+            Ok(CallResult::Event(event)) => assert_eq!(offsets(&event), [offset as u64]),
             other => panic!("{other:?}"),
         }
     }
@@ -979,12 +979,12 @@ fn several_readers_share_the_events_in_order() {
     harness.stop(reader, Stop::Deadline);
     harness.fails(reader, ErrorKind::Deadline);
     harness.frame(conn, rows("s", 1, 1, 3..4));
-    assert_eq!(places(&harness.event()), [3]);
+    assert_eq!(offsets(&harness.event()), [3]);
 }
 
 // rule: D-5, S-7
 #[test]
-fn a_reader_alone_brings_the_session_back() {
+fn reader_triggers_reconnect() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.lose(conn);
@@ -997,16 +997,16 @@ fn a_reader_alone_brings_the_session_back() {
     harness.result(reader).unwrap();
 }
 
-// ---- readers of their own
+// ---- dedicated readers
 
-/// A subscription with a reader of its own.
-fn held(harness: &mut Harness, conn: ConnId, name: &str, generation: u64) -> Call {
+/// Opens a subscription with a dedicated reader.
+fn dedicated_reader(harness: &mut Harness, conn: ConnId, name: &str, generation: u64) -> Call {
     harness.subscription(conn, name, generation);
     Call::NextEventOf(harness.engine.hold_subscription(name, generation).unwrap())
 }
 
-/// What a reader finds at once; none while there is nothing.
-fn found(harness: &mut Harness, of: &Call) -> Option<CallResult> {
+/// Polls a reader without waiting.
+fn poll(harness: &mut Harness, of: &Call) -> Option<CallResult> {
     let call = harness.call(of.clone());
     if harness.is_waiting(call) {
         harness.stop(call, Stop::Deadline);
@@ -1016,8 +1016,8 @@ fn found(harness: &mut Harness, of: &Call) -> Option<CallResult> {
     Some(harness.result(call).unwrap())
 }
 
-fn found_event(harness: &mut Harness, of: &Call) -> Event {
-    match found(harness, of) {
+fn poll_event(harness: &mut Harness, of: &Call) -> Event {
+    match poll(harness, of) {
         Some(CallResult::Event(event)) => event,
         other => panic!("{other:?}"),
     }
@@ -1032,23 +1032,23 @@ fn id_of(of: &Call) -> SubscriptionId {
 
 // rule: S-3, B-7
 #[test]
-fn a_subscription_with_a_reader_of_its_own_is_read_by_nobody_else() {
+fn dedicated_reader_is_exclusive() {
     let (mut harness, conn) = Harness::connected();
-    let s = held(&mut harness, conn, "s", 1);
+    let s = dedicated_reader(&mut harness, conn, "s", 1);
     harness.subscription(conn, "t", 2);
     harness.subscription(conn, "u", 3);
     let waiting = harness.call(s.clone());
-    for (place, name, generation) in [
+    for (offset, name, generation) in [
         (0, "s", 1),
         (0, "u", 3),
         (1, "s", 1),
         (0, "t", 2),
         (1, "u", 3),
     ] {
-        harness.frame(conn, rows(name, generation, 1, place..place + 1));
+        harness.frame(conn, rows(name, generation, 1, offset..offset + 1));
     }
     assert!(
-        matches!(harness.result(waiting), Ok(CallResult::Event(event)) if places(&event) == [0])
+        matches!(harness.result(waiting), Ok(CallResult::Event(event)) if offsets(&event) == [0])
     );
     // The others come in the order in which they arrived.
     let others: Vec<_> = harness
@@ -1057,25 +1057,25 @@ fn a_subscription_with_a_reader_of_its_own_is_read_by_nobody_else() {
         .map(|event| event.name.to_string())
         .collect();
     assert_eq!(others, ["u", "t", "u"]);
-    assert_eq!(places(&found_event(&mut harness, &s)), [1]);
-    assert!(found(&mut harness, &s).is_none());
-    // Without its reader, its events are for whoever reads those of the session.
+    assert_eq!(offsets(&poll_event(&mut harness, &s)), [1]);
+    assert!(poll(&mut harness, &s).is_none());
+    // After the release, events go to session-wide readers.
     harness.frame(conn, rows("s", 1, 1, 2..3));
     let reader = harness.call(Call::NextEvent);
     assert!(harness.is_waiting(reader));
     harness.release_subscription(id_of(&s));
     assert!(
-        matches!(harness.result(reader), Ok(CallResult::Event(event)) if places(&event) == [2])
+        matches!(harness.result(reader), Ok(CallResult::Event(event)) if offsets(&event) == [2])
     );
     harness.sends_nothing(conn);
 }
 
 // rule: S-4, S-6
 #[test]
-fn a_reader_is_over_once_it_read_what_came_before_the_end() {
+fn reader_drains_before_end() {
     for deleted_by_host in [false, true] {
         let (mut harness, conn) = Harness::connected();
-        let s = held(&mut harness, conn, "s", 1);
+        let s = dedicated_reader(&mut harness, conn, "s", 1);
         harness.frame(conn, rows("s", 1, 1, 0..1));
         if deleted_by_host {
             let (delete, ..) = harness.execute("DELETE SUBSCRIPTION s;");
@@ -1084,31 +1084,37 @@ fn a_reader_is_over_once_it_read_what_came_before_the_end() {
             harness.outcome(delete);
         } else {
             harness.frame(conn, ended("s", 1, SubscriptionEndReason::RelayRemoved));
-            assert_eq!(places(&found_event(&mut harness, &s)), [0]);
-            let event = found_event(&mut harness, &s);
+            assert_eq!(offsets(&poll_event(&mut harness, &s)), [0]);
+            let event = poll_event(&mut harness, &s);
             assert!(matches!(event.kind, EventKind::Ended { .. }));
         }
-        assert!(matches!(found(&mut harness, &s), Some(CallResult::Over)));
-        // Whoever has its name now is another subscription.
+        assert!(matches!(
+            poll(&mut harness, &s),
+            Some(CallResult::EndOfStream)
+        ));
+        // Reusing the name creates a different subscription.
         harness.subscription(conn, "s", 2);
         harness.frame(conn, rows("s", 2, 1, 0..1));
-        assert!(matches!(found(&mut harness, &s), Some(CallResult::Over)));
+        assert!(matches!(
+            poll(&mut harness, &s),
+            Some(CallResult::EndOfStream)
+        ));
         assert_eq!(harness.event().generation, 2);
     }
 }
 
 // rule: S-8, S-7, B-7
 #[test]
-fn a_subscription_with_a_reader_of_its_own_goes_on_after_an_overflow() {
+fn dedicated_reader_resumes_after_overflow() {
     let (mut harness, conn) = tight();
-    let s = held(&mut harness, conn, "s", 1);
+    let s = dedicated_reader(&mut harness, conn, "s", 1);
     let pushed = overrun(&mut harness, conn);
     let (id, name) = harness.unsubscribe(conn);
     assert_eq!(name, "s");
     harness.reply(conn, id, deleted("s", 1));
     // A reader that does not come back costs the server nothing.
     assert_eq!(harness.quiet(conn, 60 * SEC), []);
-    assert_eq!(dropped(&found_event(&mut harness, &s)), pushed);
+    assert_eq!(dropped(&poll_event(&mut harness, &s)), pushed);
     let reader = harness.call(s.clone());
     let (id, subscribe) = harness.subscribe(conn);
     assert_eq!(subscribe.statement, "CREATE SUBSCRIPTION s TO r;");
@@ -1116,7 +1122,7 @@ fn a_subscription_with_a_reader_of_its_own_goes_on_after_an_overflow() {
     harness.frame(conn, rows("s", 2, 1, 0..1));
     match harness.result(reader) {
         Ok(CallResult::Event(event)) => {
-            assert_eq!((places(&event), event.generation), (vec![0], 2))
+            assert_eq!((offsets(&event), event.generation), (vec![0], 2))
         }
         other => panic!("{other:?}"),
     }
@@ -1124,9 +1130,9 @@ fn a_subscription_with_a_reader_of_its_own_goes_on_after_an_overflow() {
 
 // rule: S-8, L-3
 #[test]
-fn a_transaction_is_over_before_an_overflow_is_made_good() {
+fn overflow_recovery_waits_for_transaction() {
     let (mut harness, conn) = tight();
-    let s = held(&mut harness, conn, "s", 1);
+    let s = dedicated_reader(&mut harness, conn, "s", 1);
     harness.begin(conn, "t1");
     let pushed = overrun(&mut harness, conn);
     let reader = harness.call(s.clone());
@@ -1152,21 +1158,24 @@ fn a_transaction_is_over_before_an_overflow_is_made_good() {
     harness.reply(conn, id, opened("s", 2, numbers()));
     harness.frame(conn, rows("s", 2, 1, 0..1));
     assert!(
-        matches!(harness.result(reader), Ok(CallResult::Event(event)) if places(&event) == [0])
+        matches!(harness.result(reader), Ok(CallResult::Event(event)) if offsets(&event) == [0])
     );
 }
 
 // rule: S-6, S-7
 #[test]
-fn a_closed_subscription_ends_at_once_here_and_as_soon_as_possible_there() {
+fn close_is_immediate_locally() {
     for lost in [false, true] {
         let (mut harness, conn) = Harness::connected();
-        let s = held(&mut harness, conn, "s", 1);
+        let s = dedicated_reader(&mut harness, conn, "s", 1);
         harness.frame(conn, rows("s", 1, 1, 0..1));
-        found_event(&mut harness, &s);
+        poll_event(&mut harness, &s);
         let reader = harness.call(s.clone());
         harness.close_subscription(id_of(&s));
-        assert!(matches!(harness.result(reader), Ok(CallResult::Over)));
+        assert!(matches!(
+            harness.result(reader),
+            Ok(CallResult::EndOfStream)
+        ));
         let (id, name) = harness.unsubscribe(conn);
         assert_eq!(name, "s");
         harness.frame(conn, rows("s", 1, 1, 1..2));
@@ -1197,10 +1206,10 @@ fn a_closed_subscription_ends_at_once_here_and_as_soon_as_possible_there() {
 
 // rule: S-7
 #[test]
-fn a_subscription_that_is_closed_while_it_is_opened_again_is_deleted_then() {
+fn close_during_reopen() {
     for opens in [true, false] {
         let (mut harness, conn) = Harness::connected();
-        let s = held(&mut harness, conn, "s", 1);
+        let s = dedicated_reader(&mut harness, conn, "s", 1);
         harness.lose(conn);
         let conn = harness.reconnected();
         let (reopening, _) = harness.subscribe(conn);
@@ -1274,11 +1283,11 @@ fn good_row() -> Vec<CellValue> {
 
 // rule: R-2, R-1, F-8
 #[test]
-fn rows_that_do_not_conform_break_the_protocol() {
+fn invalid_rows_are_violation() {
     let key = [CellValue::U8Cell(U8Cell { value: 3 })];
-    let with = |place: usize, value: CellValue| {
+    let with = |offset: usize, value: CellValue| {
         let mut row = good_row();
-        row[place] = value;
+        row[offset] = value;
         row
     };
     let null_in_list = CellValue::ListCell(ListCell {
@@ -1382,7 +1391,7 @@ fn rows_that_do_not_conform_break_the_protocol() {
 
 // rule: R-2, S-3
 #[test]
-fn rows_of_nobody_are_not_checked_against_anybodys_schema() {
+fn stale_rows_are_not_validated() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription_of(conn, "s", 2, varied(false));
     // Of an earlier generation, which had another schema.
@@ -1393,7 +1402,7 @@ fn rows_of_nobody_are_not_checked_against_anybodys_schema() {
 
 // rule: B-3
 #[test]
-fn an_event_outlives_its_session() {
+fn event_outlives_its_session() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.frame(conn, rows("s", 1, 1, 0..3));
@@ -1401,12 +1410,12 @@ fn an_event_outlives_its_session() {
     harness.lose(conn);
     harness.shut_down();
     drop(harness);
-    assert_eq!(places(&event), [0, 1, 2]);
+    assert_eq!(offsets(&event), [0, 1, 2]);
 }
 
 // rule: S-6, S-8
 #[test]
-fn one_that_overflows_is_not_deleted_behind_the_opening_of_the_next() {
+fn overflow_unsubscribe_waits_for_same_name_open() {
     for opens in [true, false] {
         let (mut harness, conn) = tight();
         harness.subscription(conn, "s", 1);
@@ -1442,7 +1451,7 @@ fn one_that_overflows_is_not_deleted_behind_the_opening_of_the_next() {
 
 // rule: S-7, S-8
 #[test]
-fn one_whose_name_was_taken_is_not_opened_again() {
+fn replaced_subscription_is_not_reopened() {
     for late in [false, true] {
         let (mut harness, conn) = Harness::connected();
         harness.subscription(conn, "s", 1);
@@ -1470,20 +1479,20 @@ fn one_whose_name_was_taken_is_not_opened_again() {
             harness.reply(conn, reopening, not_opened("s exists"));
         }
         assert_eq!(harness.outcome(create).disposition, Disposition::Completed);
-        let asked = harness.quiet(conn, 8 * SEC);
-        assert!(asked.is_empty(), "{asked:?}");
+        let requests = harness.quiet(conn, 8 * SEC);
+        assert!(requests.is_empty(), "{requests:?}");
         harness.events();
         harness.lose(conn);
         let conn = harness.reconnected();
-        let (_, again) = harness.subscribe(conn);
-        assert_eq!(again.statement, "CREATE SUBSCRIPTION s TO r2;");
+        let (_, reconnect) = harness.subscribe(conn);
+        assert_eq!(reconnect.statement, "CREATE SUBSCRIPTION s TO r2;");
         harness.sends_nothing(conn);
     }
 }
 
 // rule: S-7, S-6
 #[test]
-fn deleting_during_an_opening_lets_the_late_opening_go() {
+fn delete_during_open() {
     for opens in [true, false] {
         let (mut harness, conn) = Harness::connected();
         let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r;");
@@ -1494,10 +1503,7 @@ fn deleting_during_an_opening_lets_the_late_opening_go() {
         let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
         harness.pass(SEC);
         harness.sends_nothing(conn);
-        assert!(
-            harness.is_waiting(delete),
-            "what it deletes is not known yet"
-        );
+        assert!(harness.is_waiting(delete), "the open is still in flight");
         if opens {
             harness.reply(conn, opening, opened("s", 1, numbers()));
             harness.frame(conn, rows("s", 1, 1, 0..1));
@@ -1519,14 +1525,14 @@ fn deleting_during_an_opening_lets_the_late_opening_go() {
         harness.frame(conn, rows("s", 2, 1, 5..6));
         let events = harness.events();
         assert_eq!(events.len(), 1, "{events:?}");
-        assert_eq!((places(&events[0]), events[0].generation), (vec![5], 2));
+        assert_eq!((offsets(&events[0]), events[0].generation), (vec![5], 2));
         harness.sends_nothing(conn);
     }
 }
 
 // rule: S-7, S-6
 #[test]
-fn deleting_during_the_opening_of_the_next_deletes_the_next() {
+fn delete_targets_pending_replacement() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     let (create, ..) = harness.execute("CREATE SUBSCRIPTION s TO r2;");
@@ -1554,17 +1560,17 @@ fn deleting_during_the_opening_of_the_next_deletes_the_next() {
 
 // rule: S-3, R-1, D-1
 #[test]
-fn the_frames_of_a_session_left_behind_are_of_no_generation_of_the_next() {
+fn retired_exchange_rows_are_ignored() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
-    // Keeps the session that is left alive.
+    // A producer keeps the retired connection open.
     harness.producer(conn);
     let (next, call, reference) = harness.redirected(conn, "http://b:2");
     assert!(matches!(
         harness.event().kind,
         EventKind::Interrupted { .. }
     ));
-    // Generations are counted by each session, and what it reads may be defined otherwise there.
+    // Generations are per connection, and the schema may differ on the new one.
     let (opening, _) = harness.subscribe(next);
     harness.frame(conn, rows("s", 1, 1, 0..1));
     harness.reply(next, opening, opened("s", 1, varied(false)));
@@ -1591,7 +1597,7 @@ fn the_frames_of_a_session_left_behind_are_of_no_generation_of_the_next() {
 
 // rule: D-2
 #[test]
-fn what_a_session_left_behind_says_of_leaders_ends_no_wait_for_one() {
+fn retired_exchange_leadership_is_ignored() {
     let (mut harness, conn) = Harness::connected();
     harness.producer(conn);
     let (next, call, reference) = harness.redirected(conn, "http://b:2");
@@ -1604,14 +1610,14 @@ fn what_a_session_left_behind_says_of_leaders_ends_no_wait_for_one() {
     assert!(!harness.is_reset(conn));
     harness.sends_nothing(next);
     harness.opens_nothing();
-    // The session that is there says when somebody leads.
+    // Only the current connection's leadership messages count.
     harness.frame(next, leadership(leads_itself()));
     harness.complete(next, call, &reference);
 }
 
 // rule: S-7, D-1
 #[test]
-fn a_deletion_that_is_unanswered_at_a_redirect_is_complete() {
+fn pending_delete_completes_on_redirect() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "kept", 1);
@@ -1622,7 +1628,7 @@ fn a_deletion_that_is_unanswered_at_a_redirect_is_complete() {
     harness.stop(delete, Stop::Cancelled);
     harness.fails(delete, ErrorKind::Cancelled);
     let (next, call, reference) = harness.redirected(conn, "http://b:2");
-    // What was not deleted alone is opened again, and told of.
+    // Only the remaining subscription is reopened.
     let (opening, subscribe) = harness.subscribe(next);
     assert!(subscribe.statement.contains("kept"));
     harness.reply(next, opening, opened("kept", 1, numbers()));
@@ -1634,17 +1640,17 @@ fn a_deletion_that_is_unanswered_at_a_redirect_is_complete() {
     );
     let delete = harness.call(Call::Execute(execution));
     assert_eq!(harness.outcome(delete).disposition, Disposition::Completed);
-    // Its name is free, whatever the session that was left says of it.
+    // The name is free, regardless of the retired connection's reply.
     harness.subscription(next, "s", 1);
     harness.reply(conn, deleting, deleted("s", 1));
     harness.frame(next, rows("s", 1, 1, 5..6));
-    assert_eq!(places(&harness.event()), [5]);
+    assert_eq!(offsets(&harness.event()), [5]);
     harness.sends_nothing(next);
 }
 
 // rule: S-7, D-1, C-10
 #[test]
-fn an_opening_that_is_unanswered_at_a_redirect_is_asked_for_again() {
+fn pending_open_is_retried_on_redirect() {
     let (mut harness, conn) = Harness::connected();
     harness.producer(conn);
     let (create, execution, _) = harness.execute("CREATE SUBSCRIPTION s TO r;");
@@ -1665,13 +1671,13 @@ fn an_opening_that_is_unanswered_at_a_redirect_is_asked_for_again() {
     assert_eq!(outcome.subscription.as_ref().unwrap().generation, 4);
     harness.frame(conn, rows("s", 1, 1, 0..1));
     harness.frame(next, rows("s", 4, 1, 1..2));
-    assert_eq!(places(&harness.event()), [1]);
+    assert_eq!(offsets(&harness.event()), [1]);
     harness.no_event();
 }
 
 // rule: S-3, F-8
 #[test]
-fn a_generation_that_is_opened_twice_breaks_the_protocol() {
+fn duplicate_generation_is_violation() {
     // For a new subscription.
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
@@ -1689,8 +1695,8 @@ fn a_generation_that_is_opened_twice_breaks_the_protocol() {
     harness.subscription(conn, "s", 1);
     harness.subscription(conn, "u", 1);
     harness.lose(conn);
-    let told = harness.events();
-    assert_eq!(told.len(), 2, "{told:?}");
+    let reported = harness.events();
+    assert_eq!(reported.len(), 2, "{reported:?}");
     harness.call(Call::NextEvent);
     let conn = harness.reconnected();
     for answered in ["s", "u"] {

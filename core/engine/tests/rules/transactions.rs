@@ -26,7 +26,7 @@ fn is_held(harness: &mut Harness) -> bool {
     outcome.disposition == Disposition::Failed
 }
 
-/// The session holds it no more, and the host was not asked whether its commands may run outside: none does, until it says so.
+/// Asserts that the transaction is lost: commands fail until the host acknowledges it.
 fn is_lost(harness: &mut Harness, conn: ConnId) {
     for query in [CREATE, "COMMIT;", "USE e;", "CREATE SUBSCRIPTION s TO r;"] {
         let (call, ..) = harness.execute(query);
@@ -62,7 +62,7 @@ fn finished(state: TransactionState) -> impl FnOnce(&str) -> ReplyBody {
 
 // rule, F-5
 #[test]
-fn an_append_carries_the_newest_position() {
+fn append_carries_newest_position() {
     let (mut harness, conn) = Harness::connected();
     let (begin, outcome) = run(&mut harness, conn, "BEGIN;", |reference| {
         bound(completed(reference), transaction("t", 0))
@@ -78,7 +78,7 @@ fn an_append_carries_the_newest_position() {
         "zero, and not absent"
     );
     assert_eq!(first.expected_preview, None);
-    // The server says how many there are, not the client.
+    // The position comes from the server.
     let second = harness.append(conn, "t", 5);
     assert_eq!(second.expected_transaction_position, Some(1));
     let third = harness.append(conn, "t", 6);
@@ -87,7 +87,7 @@ fn an_append_carries_the_newest_position() {
 
 // rule: X-2
 #[test]
-fn the_position_moves_only_by_what_an_outcome_reports() {
+fn position_follows_reported_status() {
     let (mut harness, conn) = holding();
     harness.append(conn, "t", 1);
     // A failure that reports no status, one that reports the same, and a completion without one.
@@ -104,7 +104,7 @@ fn the_position_moves_only_by_what_an_outcome_reports() {
 
 // rule: X-1, F-8
 #[test]
-fn a_begin_that_completes_without_an_open_transaction_breaks_the_protocol() {
+fn begin_without_open_transaction_is_violation() {
     let ended = [
         None,
         Some(TransactionState::TransactionCommitted),
@@ -133,7 +133,7 @@ fn a_begin_that_completes_without_an_open_transaction_breaks_the_protocol() {
 
 // rule: X-3, F-8
 #[test]
-fn an_append_that_another_transaction_accepted_breaks_the_protocol() {
+fn append_to_wrong_transaction_is_violation() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
@@ -144,7 +144,7 @@ fn an_append_that_another_transaction_accepted_breaks_the_protocol() {
 
 // rule: X-3
 #[test]
-fn an_append_is_told_with_its_admission() {
+fn append_reports_admission() {
     let (mut harness, conn) = holding();
     let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         appended(reference, "t", 1, 9)
@@ -165,7 +165,7 @@ fn an_append_is_told_with_its_admission() {
 
 // rule: X-2, L-2, E-7
 #[test]
-fn several_statements_are_one_request_inside_a_transaction() {
+fn multiple_statements_share_one_request() {
     let (mut harness, conn) = holding();
     let query = "CREATE SCHEMA a (b I64); CREATE SCHEMA c (d I64);";
     let (call, _, reference) = harness.execute(query);
@@ -186,12 +186,12 @@ fn several_statements_are_one_request_inside_a_transaction() {
     }
     harness.reply(conn, id, body);
     let outcome = harness.outcome(call);
-    let told: Vec<_> = outcome
+    let reported: Vec<_> = outcome
         .statements
         .iter()
         .map(|statement| (statement.message.as_str(), statement.already_existed))
         .collect();
-    assert_eq!(told, [("0", false), ("1", true)]);
+    assert_eq!(reported, [("0", false), ("1", true)]);
     assert_eq!(
         harness.append(conn, "t", 3).expected_transaction_position,
         Some(2)
@@ -200,7 +200,7 @@ fn several_statements_are_one_request_inside_a_transaction() {
 
 // rule: X-4
 #[test]
-fn a_commit_carries_the_preview_of_the_last_append() {
+fn commit_carries_preview_of_last_append() {
     let (mut harness, conn) = holding();
     for (accepted, basis) in [(1, 5), (2, 6)] {
         run(&mut harness, conn, CREATE, |reference| {
@@ -216,7 +216,7 @@ fn a_commit_carries_the_preview_of_the_last_append() {
     assert_eq!(commit.expected_preview, Some(preview("t", 2, 6)));
     assert_eq!(outcome.disposition, Disposition::Completed);
     assert!(!is_held(&mut harness));
-    // What follows is in no transaction.
+    // Later commands run outside a transaction.
     let (after, _) = run(&mut harness, conn, CREATE, completed);
     assert_eq!(after.expected_transaction_position, None);
     assert_eq!(after.expected_preview, None);
@@ -224,14 +224,14 @@ fn a_commit_carries_the_preview_of_the_last_append() {
 
 // rule: X-4, E-6
 #[test]
-fn a_stale_preview_is_told_and_never_refreshed_by_itself() {
+fn stale_preview_is_not_refreshed() {
     let (mut harness, conn) = holding();
     run(&mut harness, conn, CREATE, |reference| {
         appended(reference, "t", 1, 5)
     });
     let current = preview("t", 1, 77);
     for _ in 0..2 {
-        let (commit, told) = run(&mut harness, conn, "COMMIT;", |reference| {
+        let (commit, reported) = run(&mut harness, conn, "COMMIT;", |reference| {
             bound(
                 outcome(
                     reference,
@@ -246,7 +246,7 @@ fn a_stale_preview_is_told_and_never_refreshed_by_itself() {
             )
         });
         assert_ne!(commit.expected_preview.as_ref(), Some(&current));
-        assert_eq!(told.disposition, Disposition::PreviewStale);
+        assert_eq!(reported.disposition, Disposition::PreviewStale);
         harness.pass(5 * SEC);
         harness.sends_nothing(conn);
         assert!(is_held(&mut harness), "the transaction stays open");
@@ -266,7 +266,7 @@ fn a_stale_preview_is_told_and_never_refreshed_by_itself() {
 
 // rule: X-4
 #[test]
-fn a_commit_carries_the_preview_of_an_inspection_of_what_is_held_as_it_is() {
+fn commit_uses_matching_inspection_preview() {
     // The transaction that was inspected, its position, and the basis that the commit expects then.
     for (id, accepted, position, expected) in [
         ("t", 2, 2, 7),
@@ -280,8 +280,8 @@ fn a_commit_carries_the_preview_of_an_inspection_of_what_is_held_as_it_is() {
             appended(reference, "t", 2, 5)
         });
         let (describe, _) = run(&mut harness, conn, "DESCRIBE TRANSACTION;", |reference| {
-            let told = inspected(reference, transaction(id, accepted), position, 7);
-            bound(told, transaction("t", 2))
+            let reported = inspected(reference, transaction(id, accepted), position, 7);
+            bound(reported, transaction("t", 2))
         });
         assert_eq!(describe.expected_preview, None);
         let (commit, _) = run(
@@ -302,7 +302,7 @@ fn a_commit_carries_the_preview_of_an_inspection_of_what_is_held_as_it_is() {
 
 // rule: X-4
 #[test]
-fn a_commit_of_nothing_expects_no_preview() {
+fn empty_commit_has_no_preview() {
     let (mut harness, conn) = holding();
     let (commit, _) = run(
         &mut harness,
@@ -327,7 +327,7 @@ fn a_commit_of_nothing_expects_no_preview() {
 
 // rule: X-5, E-2, E-3
 #[test]
-fn a_commit_that_is_applied_is_waited_for_through_every_interruption() {
+fn commit_survives_interruptions() {
     let (mut harness, conn) = holding();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute("COMMIT;");
@@ -353,7 +353,7 @@ fn a_commit_that_is_applied_is_waited_for_through_every_interruption() {
     let (attach, id) = harness.transaction_attach(conn);
     assert_eq!(id, "t");
     harness.sends_nothing(conn);
-    // Committed, says the attach; of this commit it says nothing.
+    // The COMMITTED status does not establish this COMMIT's outcome.
     harness.reply(
         conn,
         attach,
@@ -379,7 +379,7 @@ fn a_commit_that_is_applied_is_waited_for_through_every_interruption() {
 
 // rule: X-6, E-2, E-6, D-5
 #[test]
-fn a_detached_transaction_is_attached_again_and_the_command_repeated() {
+fn detached_transaction_is_reattached() {
     let (mut harness, conn) = holding();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute(CREATE);
@@ -403,7 +403,7 @@ fn a_detached_transaction_is_attached_again_and_the_command_repeated() {
 
 // rule
 #[test]
-fn what_an_attach_reports_moves_no_outstanding_command() {
+fn reattach_keeps_command_position() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
@@ -425,7 +425,7 @@ fn what_an_attach_reports_moves_no_outstanding_command() {
 
 // rule: X-6, L-1
 #[test]
-fn the_domain_of_the_attached_transaction_is_adopted() {
+fn domain_of_attached_transaction_is_adopted() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, first) = harness.command(conn);
@@ -447,7 +447,7 @@ fn the_domain_of_the_attached_transaction_is_adopted() {
 
 // rule
 #[test]
-fn after_a_finished_or_failed_attach_commands_ask_for_their_own_outcome() {
+fn commands_recover_after_failed_attach() {
     let answers = [
         transaction_finished(transaction_in(
             "t",
@@ -493,7 +493,7 @@ fn after_a_finished_or_failed_attach_commands_ask_for_their_own_outcome() {
 
 // rule: X-6, E-6
 #[test]
-fn a_detached_transaction_that_is_over_ends_the_holding() {
+fn finished_transaction_is_not_reattached() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, first) = harness.command(conn);
@@ -511,7 +511,7 @@ fn a_detached_transaction_that_is_over_ends_the_holding() {
 
 // rule: X-6, D-4
 #[test]
-fn a_server_that_detaches_for_ever_is_no_storm() {
+fn repeated_detach_is_rate_limited() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     let start = harness.now;
@@ -540,7 +540,7 @@ fn a_server_that_detaches_for_ever_is_no_storm() {
 
 // rule: X-7
 #[test]
-fn the_end_of_a_session_is_a_reset() {
+fn session_end_resets_connection() {
     let (mut harness, conn) = holding();
     harness.shut_down();
     assert!(harness.is_reset(conn));
@@ -549,7 +549,7 @@ fn the_end_of_a_session_is_a_reset() {
 
 // rule: X-8, SM-3
 #[test]
-fn a_transaction_that_expired_is_held_no_more() {
+fn expired_transaction_is_lost() {
     let (mut harness, conn) = holding();
     let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         bound(
@@ -573,7 +573,7 @@ fn a_transaction_that_expired_is_held_no_more() {
 
 // rule: X-8, L-3, SM-3
 #[test]
-fn what_was_called_for_a_transaction_does_not_run_outside_of_it_once_it_expired() {
+fn queued_commands_fail_after_expiry() {
     for state in [
         TransactionState::TransactionExpired,
         TransactionState::TransactionReverted,
@@ -582,12 +582,12 @@ fn what_was_called_for_a_transaction_does_not_run_outside_of_it_once_it_expired(
         let (mut harness, conn) = holding();
         let (first, _, reference) = harness.execute(CREATE);
         let (id, _) = harness.command(conn);
-        // Called while the transaction was held as far as anybody here knew.
+        // Queued while the client still considers the transaction open.
         let (second, ..) = harness.execute("CREATE SCHEMA other (a I64);");
         let (third, ..) = harness.execute("COMMIT;");
         let over = transaction_in("t", state, 0);
-        let told = bound(command_failed(&reference, "it is over"), over.clone());
-        harness.reply(conn, id, told);
+        let reported = bound(command_failed(&reference, "it is over"), over.clone());
+        harness.reply(conn, id, reported);
         assert_eq!(harness.outcome(first).disposition, Disposition::Failed);
         for call in [second, third] {
             let outcome = harness.outcome(call);
@@ -601,14 +601,14 @@ fn what_was_called_for_a_transaction_does_not_run_outside_of_it_once_it_expired(
 
 // rule: X-1, L-3, SM-3
 #[test]
-fn a_begin_that_is_recovered_holds_the_transaction_that_could_not_be_attached() {
+fn recovered_begin_rebinds_lost_transaction() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute("BEGIN;");
     let (id, begin) = harness.command(conn);
     harness.reply(conn, id, unknown(&reference));
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
-    // Another command tells what the session holds.
+    // Another command's outcome reveals the transaction.
     run(&mut harness, conn, CREATE, |reference| {
         bound(command_failed(reference, "no"), transaction("t", 0))
     });
@@ -632,7 +632,7 @@ fn a_begin_that_is_recovered_holds_the_transaction_that_could_not_be_attached() 
 
 // rule: E-3, E-6, X-6
 #[test]
-fn a_command_of_a_transaction_that_was_left_is_asked_about_each_time() {
+fn dropped_transaction_outcome_is_not_cached() {
     let (mut harness, conn) = holding();
     let (call, execution, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
@@ -664,9 +664,9 @@ fn a_command_of_a_transaction_that_was_left_is_asked_about_each_time() {
 
 // rule: E-6, SM-3
 #[test]
-fn a_transaction_taken_over_is_never_attached_back() {
+fn taken_over_transaction_is_not_reattached() {
     let (mut harness, conn) = holding();
-    let (_, told) = run(&mut harness, conn, CREATE, |reference| {
+    let (_, reported) = run(&mut harness, conn, CREATE, |reference| {
         outcome(
             reference,
             OutcomeOrigin::Executed,
@@ -676,7 +676,7 @@ fn a_transaction_taken_over_is_never_attached_back() {
             "taken over",
         )
     });
-    assert_eq!(told.disposition, Disposition::TransactionTakenOver);
+    assert_eq!(reported.disposition, Disposition::TransactionTakenOver);
     let (later, ..) = harness.execute(CREATE);
     let later = harness.outcome(later);
     assert!(later.decided_locally);
@@ -709,9 +709,9 @@ fn a_transaction_taken_over_is_never_attached_back() {
 
 // rule: E-6
 #[test]
-fn a_conflict_of_positions_is_told_and_never_repeated() {
+fn position_conflict_is_not_retried() {
     let (mut harness, conn) = holding();
-    let (_, told) = run(&mut harness, conn, CREATE, |reference| {
+    let (_, reported) = run(&mut harness, conn, CREATE, |reference| {
         bound(
             outcome(
                 reference,
@@ -724,7 +724,10 @@ fn a_conflict_of_positions_is_told_and_never_repeated() {
             transaction("t", 4),
         )
     });
-    assert_eq!(told.disposition, Disposition::ExecutionReferenceConflict);
+    assert_eq!(
+        reported.disposition,
+        Disposition::ExecutionReferenceConflict
+    );
     harness.pass(10 * SEC);
     harness.sends_nothing(conn);
     assert!(is_held(&mut harness));
@@ -732,7 +735,7 @@ fn a_conflict_of_positions_is_told_and_never_repeated() {
 
 // rule: SM-3, X-3
 #[test]
-fn commits_and_reverts_end_the_holding_by_their_outcome() {
+fn commit_and_revert_end_transaction() {
     let ends: [(&str, TransactionState); 3] = [
         ("COMMIT;", TransactionState::TransactionCommitted),
         ("REVERT;", TransactionState::TransactionReverted),
@@ -758,13 +761,13 @@ fn commits_and_reverts_end_the_holding_by_their_outcome() {
         assert_eq!(outcome.disposition == Disposition::Failed, failed);
         assert!(!is_held(&mut harness), "{query}");
     }
-    // An end that reports no status is one as well.
+    // A completed end without a status also ends it.
     for query in ["COMMIT;", "REVERT;"] {
         let (mut harness, conn) = holding();
         run(&mut harness, conn, query, completed);
         assert!(!is_held(&mut harness), "{query}");
     }
-    // A failed end that leaves it open is none.
+    // A failed end leaves it open.
     for query in ["COMMIT;", "REVERT;"] {
         let (mut harness, conn) = holding();
         run(&mut harness, conn, query, |reference| {
@@ -776,7 +779,7 @@ fn commits_and_reverts_end_the_holding_by_their_outcome() {
 
 // rule, SM-3
 #[test]
-fn an_end_that_fails_for_no_told_reason_asks_whether_it_is_over() {
+fn failed_end_without_status_reattaches() {
     for query in ["COMMIT;", "REVERT;"] {
         for over in [false, true] {
             let (mut harness, conn) = holding();
@@ -801,7 +804,7 @@ fn an_end_that_fails_for_no_told_reason_asks_whether_it_is_over() {
 
 // rule: X-1
 #[test]
-fn a_transaction_begins_in_the_selected_domain_or_not_at_all() {
+fn begin_requires_domain() {
     let mut harness = Harness::with(&["http://a:1"], None);
     let conn = harness.connect();
     for query in ["BEGIN;", "BEGIN; CREATE SCHEMA a (b I64);"] {
@@ -822,7 +825,7 @@ fn a_transaction_begins_in_the_selected_domain_or_not_at_all() {
 
 // rule: X-1, SM-3
 #[test]
-fn a_begin_that_failed_holds_nothing() {
+fn failed_begin_starts_no_transaction() {
     let (mut harness, conn) = Harness::connected();
     run(&mut harness, conn, "BEGIN;", |reference| {
         command_failed(reference, "no such domain")
@@ -832,7 +835,7 @@ fn a_begin_that_failed_holds_nothing() {
 
 // rule: L-3, B-12, P-1, EC-1
 #[test]
-fn what_a_transaction_forbids_is_refused_before_it_is_sent() {
+fn forbidden_requests_fail_locally() {
     let (mut harness, conn) = Harness::connected();
     harness.subscription(conn, "s", 1);
     harness.follow(conn, "d", clock(1, paced()));
@@ -841,7 +844,7 @@ fn what_a_transaction_forbids_is_refused_before_it_is_sent() {
         "USE e;",
         "CREATE SUBSCRIPTION u TO r;",
         "DELETE SUBSCRIPTION s;",
-        "DELETE SUBSCRIPTION nobody;",
+        "DELETE SUBSCRIPTION unknown;",
         "ATTACH DOMAIN CLOCK;",
         "DETACH DOMAIN CLOCK;",
         "BACKUP CLUSTER TO '/tmp/x';",
@@ -864,7 +867,7 @@ fn what_a_transaction_forbids_is_refused_before_it_is_sent() {
         Some("d"),
         "the selected domain did not move"
     );
-    // What was opened before goes on.
+    // Existing subscriptions keep working.
     harness.frame(conn, rows("s", 1, 1, 0..1));
     assert!(matches!(harness.event().kind, EventKind::Rows(_)));
     harness.frame(conn, clock_ticked("d", 1, 1));
@@ -883,7 +886,7 @@ fn what_a_transaction_forbids_is_refused_before_it_is_sent() {
 
 // rule: L-3
 #[test]
-fn reads_and_endpoints_that_are_open_go_on_inside_a_transaction() {
+fn reads_and_open_endpoints_keep_working() {
     let (mut harness, conn) = Harness::connected();
     let (producer, _) = harness.producer(conn);
     let (consumer, _) = harness.consumer(conn);
@@ -909,7 +912,7 @@ fn reads_and_endpoints_that_are_open_go_on_inside_a_transaction() {
 
 // rule: D-5, X-6
 #[test]
-fn a_next_session_restores_everything_in_its_order() {
+fn restoration_order() {
     let (mut harness, conn) = Harness::connected();
     harness.follow(conn, "d", clock(1, paced()));
     harness.subscription(conn, "s", 1);
@@ -928,7 +931,7 @@ fn a_next_session_restores_everything_in_its_order() {
     for _ in 0..50 {
         for message in harness.quiet(conn, 0) {
             let id = message.request_id;
-            let (what, body) = match message.request {
+            let (label, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
                     ("clock", clock_attached("d", clock(1, paced())))
                 }
@@ -948,8 +951,8 @@ fn a_next_session_restores_everything_in_its_order() {
                 ClientRequest::SubmitBatchRequest(_) => ("", batch_completed()),
                 other => panic!("{other:?}"),
             };
-            if !what.is_empty() {
-                seen.push(what);
+            if !label.is_empty() {
+                seen.push(label);
             }
             harness.reply(conn, id, body);
         }
@@ -971,8 +974,8 @@ fn a_next_session_restores_everything_in_its_order() {
     harness.delivery(next);
 }
 
-/// A session that follows a clock, keeps a subscription, and holds a transaction, lost; the next one, where both restorations
-/// were refused and the transaction is attached.
+/// Reconnects a session with a clock, a subscription and a transaction. Both restorations are
+/// refused and the transaction is reattached.
 fn held_with_refused_restorations() -> (Harness, ConnId) {
     let (mut harness, conn) = Harness::connected();
     harness.follow(conn, "d", clock(1, paced()));
@@ -1004,7 +1007,7 @@ fn held_with_refused_restorations() -> (Harness, ConnId) {
 
 // rule: L-3, S-7, K-5, D-5
 #[test]
-fn repeated_restorations_wait_for_the_end_of_the_transaction() {
+fn restoration_retries_wait_for_transaction() {
     let (mut harness, conn) = held_with_refused_restorations();
     assert_eq!(harness.quiet(conn, 120 * SEC), [], "nothing L-3 forbids");
     run(
@@ -1028,12 +1031,12 @@ fn repeated_restorations_wait_for_the_end_of_the_transaction() {
 
 // rule: L-3, S-8
 #[test]
-fn the_unsubscribe_after_an_overflow_waits_for_the_end_of_the_transaction() {
-    let (mut harness, conn) = Harness::with_room_for(64 << 10);
+fn overflow_unsubscribe_waits_for_transaction() {
+    let (mut harness, conn) = Harness::with_buffer_limit(64 << 10);
     harness.subscription(conn, "s", 1);
     harness.begin(conn, "t");
-    for place in 0..200 {
-        harness.frame(conn, rows("s", 1, 1, place..place + 1));
+    for offset in 0..200 {
+        harness.frame(conn, rows("s", 1, 1, offset..offset + 1));
     }
     assert_eq!(harness.quiet(conn, 30 * SEC), []);
     assert!(harness
@@ -1052,7 +1055,7 @@ fn the_unsubscribe_after_an_overflow_waits_for_the_end_of_the_transaction() {
 
 // rule: L-3, P-1, EC-1, P-8
 #[test]
-fn endpoints_are_restored_after_the_transaction_when_it_is_held_first() {
+fn endpoint_restoration_waits_for_transaction() {
     let (mut harness, conn) = Harness::connected();
     let (producer, wire) = harness.producer(conn);
     let (consumer, _) = harness.consumer(conn);
@@ -1097,7 +1100,7 @@ fn endpoints_are_restored_after_the_transaction_when_it_is_held_first() {
 
 // rule: D-1, X-6, E-2
 #[test]
-fn a_redirect_attaches_the_transaction_before_it_repeats() {
+fn redirect_reattaches_before_retry() {
     let (mut harness, conn) = Harness::connected();
     harness.follow(conn, "d", clock(1, paced()));
     harness.subscription(conn, "s", 1);
@@ -1113,7 +1116,7 @@ fn a_redirect_attaches_the_transaction_before_it_repeats() {
     for _ in 0..20 {
         for message in harness.quiet(next, 0) {
             let id = message.request_id;
-            let (what, body) = match message.request {
+            let (label, body) = match message.request {
                 ClientRequest::AttachDomainClockRequest(_) => {
                     ("clock", clock_attached("d", clock(1, paced())))
                 }
@@ -1128,7 +1131,7 @@ fn a_redirect_attaches_the_transaction_before_it_repeats() {
                 }
                 other => panic!("{other:?}"),
             };
-            seen.push(what);
+            seen.push(label);
             harness.reply(next, id, body);
         }
         harness.pass(20 * MS);
@@ -1142,7 +1145,7 @@ fn a_redirect_attaches_the_transaction_before_it_repeats() {
 
 // rule: D-1, X-6
 #[test]
-fn an_attach_is_redirected_too() {
+fn attach_is_redirected_too() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
@@ -1160,7 +1163,7 @@ fn an_attach_is_redirected_too() {
     harness.pass(SEC);
     let (attach, _) = harness.transaction_attach(next);
     harness.sends_nothing(next);
-    // And again to nobody: back off, and ask again.
+    // A redirect without a leader backs off and retries.
     harness.reply(next, attach, transaction_attach_redirect(None));
     let mut repeated = false;
     let mut last = next;
@@ -1194,12 +1197,12 @@ fn an_attach_is_redirected_too() {
 
 // rule: E-2, X-2, X-4
 #[test]
-fn positions_and_previews_are_fixed_when_a_command_is_first_sent() {
+fn position_and_preview_are_fixed_at_first_send() {
     let (mut harness, conn) = holding();
     let (early, early_reference) = harness.prepare(CREATE);
     let (commit, commit_reference) = harness.prepare("COMMIT;");
     harness.append(conn, "t", 1);
-    // Prepared before, sent now: the newest position of now.
+    // The position is taken when sending, not when preparing.
     let call = harness.call(Call::Execute(early));
     let (id, command) = harness.command(conn);
     assert_eq!(command.expected_transaction_position, Some(1));
@@ -1232,7 +1235,7 @@ fn positions_and_previews_are_fixed_when_a_command_is_first_sent() {
 
 // rule: X-1, E-3, X-6
 #[test]
-fn a_begin_whose_answer_is_lost_is_recovered_and_attached() {
+fn lost_begin_is_recovered() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
     let (_, first) = harness.command(conn);
@@ -1273,7 +1276,7 @@ fn a_begin_whose_answer_is_lost_is_recovered_and_attached() {
 
 // rule: X-6, D-6, T-8
 #[test]
-fn an_attach_that_is_not_answered_ends_its_session() {
+fn unanswered_attach_ends_connection() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
@@ -1292,7 +1295,7 @@ fn an_attach_that_is_not_answered_ends_its_session() {
 
 // rule: X-6, C-6
 #[test]
-fn an_attach_that_was_not_admitted_is_sent_again() {
+fn busy_attach_is_retried() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     harness.command(conn);
@@ -1315,7 +1318,7 @@ fn an_attach_that_was_not_admitted_is_sent_again() {
 
 // rule: X-6, F-8
 #[test]
-fn an_attach_answered_with_another_transaction_breaks_the_protocol() {
+fn attach_to_wrong_transaction_is_violation() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
@@ -1329,7 +1332,7 @@ fn an_attach_answered_with_another_transaction_breaks_the_protocol() {
 
 // rule: X-6, D-5
 #[test]
-fn a_session_without_a_command_attaches_its_transaction_too() {
+fn reattach_without_pending_command() {
     let (mut harness, conn) = holding();
     harness.lose(conn);
     let suggest: CallId = harness.suggest("S");
@@ -1357,7 +1360,7 @@ fn a_session_without_a_command_attaches_its_transaction_too() {
 
 // rule: D-5, C-6
 #[test]
-fn a_transaction_waits_for_the_last_of_many_restorations() {
+fn reattach_waits_for_all_subscriptions() {
     let (mut harness, conn) = Harness::connected();
     for number in 0..70 {
         harness.subscription(conn, &format!("s{number}"), 1);
@@ -1427,7 +1430,7 @@ fn holding_another() -> (Harness, ConnId, nervix_engine::ExecutionId, String) {
 
 // rule, E-3
 #[test]
-fn a_command_of_one_transaction_is_not_sent_into_another() {
+fn retry_does_not_cross_transactions() {
     let (mut harness, conn, append, reference) = holding_another();
     let call = harness.call(Call::Execute(append));
     let error = harness.fails(call, ErrorKind::Uncertain);
@@ -1445,7 +1448,7 @@ fn a_command_of_one_transaction_is_not_sent_into_another() {
 
 // rule: X-2, E-3
 #[test]
-fn a_command_of_no_transaction_is_not_sent_into_one() {
+fn outside_command_does_not_join_transaction() {
     let (mut harness, conn) = Harness::connected();
     let (call, execution, reference) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
@@ -1465,7 +1468,7 @@ fn a_command_of_no_transaction_is_not_sent_into_one() {
 
 // rule: X-1, SM-3
 #[test]
-fn a_begin_inside_a_transaction_is_the_servers_to_refuse_and_goes_nowhere_else() {
+fn nested_begin_stays_in_transaction() {
     let (mut harness, conn) = holding();
     harness.append(conn, "t", 1);
     let (call, _, reference) = harness.execute("BEGIN;");
@@ -1495,7 +1498,7 @@ fn a_begin_inside_a_transaction_is_the_servers_to_refuse_and_goes_nowhere_else()
 
 // rule
 #[test]
-fn a_begin_inside_a_transaction_that_expired_is_asked_about_and_may_begin_the_next() {
+fn nested_begin_after_expiry_may_start_transaction() {
     let (mut harness, conn) = holding();
     let (call, _, reference) = harness.execute("BEGIN;");
     let (_, first) = harness.command(conn);
@@ -1517,7 +1520,7 @@ fn a_begin_inside_a_transaction_that_expired_is_asked_about_and_may_begin_the_ne
 
 // rule: L-3, L-1
 #[test]
-fn a_command_of_another_domain_is_not_sent_into_a_transaction() {
+fn other_domain_command_is_refused() {
     let (mut harness, conn) = Harness::connected();
     let early: Vec<_> = [CREATE, "BEGIN;", "COMMIT;", "REVERT;"]
         .map(|query| harness.prepare(query).0)
@@ -1547,7 +1550,7 @@ fn a_command_of_another_domain_is_not_sent_into_a_transaction() {
 
 // rule, L-3
 #[test]
-fn what_an_abandoned_begin_does_is_awaited() {
+fn commands_wait_for_abandoned_begin() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
     let (id, _) = harness.command(conn);
@@ -1570,7 +1573,7 @@ fn what_an_abandoned_begin_does_is_awaited() {
 
 // rule: X-2
 #[test]
-fn an_abandoned_append_is_awaited_before_the_next() {
+fn abandoned_append_is_awaited_before_next() {
     let (mut harness, conn) = holding();
     let (call, _, first) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
@@ -1588,7 +1591,7 @@ fn an_abandoned_append_is_awaited_before_the_next() {
 
 // rule: L-3
 #[test]
-fn what_was_sent_outside_is_not_sent_again_inside() {
+fn outside_request_is_not_retried_inside() {
     for query in [
         "CREATE SUBSCRIPTION s TO r;",
         "ATTACH DOMAIN CLOCK;",
@@ -1615,14 +1618,14 @@ fn what_was_sent_outside_is_not_sent_again_inside() {
 
 // rule, SM-3
 #[test]
-fn a_transaction_whose_begin_nobody_waited_for_is_held_when_it_is_told() {
+fn transaction_is_inferred_from_outcome() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
     let (id, _) = harness.command(conn);
     harness.stop(call, nervix_engine::Stop::Cancelled);
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, id, unknown(&reference));
-    // Every outcome says what its session holds.
+    // Every outcome reports the session's transaction.
     let (command, _) = run(&mut harness, conn, CREATE, |reference| {
         bound(
             command_failed(reference, "a position is missing"),
@@ -1643,7 +1646,7 @@ fn a_transaction_whose_begin_nobody_waited_for_is_held_when_it_is_told() {
 
 // rule: E-3, E-6, X-1, SM-3
 #[test]
-fn a_begin_of_unknown_outcome_is_asked_about_although_its_transaction_was_told() {
+fn uncertain_begin_is_retried_despite_status() {
     let (mut harness, conn) = Harness::connected();
     let (call, _, reference) = harness.execute("BEGIN;");
     let (id, first) = harness.command(conn);
@@ -1659,7 +1662,7 @@ fn a_begin_of_unknown_outcome_is_asked_about_although_its_transaction_was_told()
 
 // rule: X-2, E-3
 #[test]
-fn how_it_stood_before_moves_no_position_back() {
+fn recovered_status_does_not_rewind_position() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (call, first, reference) = harness.execute("CREATE SCHEMA a (b I64);");
@@ -1691,7 +1694,7 @@ fn how_it_stood_before_moves_no_position_back() {
 
 // rule: T-6, X-6
 #[test]
-fn an_attach_that_ended_its_call_is_not_sent_again() {
+fn malformed_attach_is_not_resent() {
     for (code, again) in [(11, false), (13, false), (14, true)] {
         let (mut harness, conn) = Harness::connected();
         harness.begin(conn, "t");
@@ -1717,15 +1720,15 @@ fn an_attach_that_ended_its_call_is_not_sent_again() {
 
 // rule: X-6, E-3
 #[test]
-fn a_server_that_attaches_and_detaches_is_asked_after_growing_waits() {
+fn attach_detach_loop_backs_off() {
     let (mut harness, conn) = Harness::connected();
     harness.begin(conn, "t");
     let (call, _, reference) = harness.execute("CREATE SCHEMA a (b I64);");
     let began = harness.now;
-    let mut asked = 0;
+    let mut requests = 0;
     while harness.now < began + 10 * SEC {
         let (id, _) = harness.command(conn);
-        asked += 1;
+        requests += 1;
         harness.reply(conn, id, detached(&reference, "t"));
         let next = loop {
             if let [message] = &harness.all_sent(conn)[..] {
@@ -1735,9 +1738,9 @@ fn a_server_that_attaches_and_detaches_is_asked_after_growing_waits() {
         };
         harness.reply(conn, next, transaction_attached(transaction("t", 0)));
     }
-    println!("asked {asked} times in ten seconds");
-    assert!((5..=20).contains(&asked), "{asked}");
-    // Once it is answered, the next loss is made good at once.
+    println!("asked {requests} times in ten seconds");
+    assert!((5..=20).contains(&requests), "{requests}");
+    // A reply resets the backoff.
     let (id, _) = harness.command(conn);
     harness.reply(conn, id, appended(&reference, "t", 1, 1));
     harness.outcome(call);
@@ -1749,7 +1752,7 @@ fn a_server_that_attaches_and_detaches_is_asked_after_growing_waits() {
 
 // rule: X-3
 #[test]
-fn an_outcome_that_tells_of_another_transaction_is_a_violation() {
+fn outcome_of_wrong_transaction_is_violation() {
     for query in ["COMMIT;", "REVERT;", "CREATE SCHEMA a (b I64);"] {
         let (mut harness, conn) = Harness::connected();
         harness.begin(conn, "t");
@@ -1764,7 +1767,7 @@ fn an_outcome_that_tells_of_another_transaction_is_a_violation() {
 
 // rule: D-5, C-6, P-1, EC-1
 #[test]
-fn a_transaction_waits_for_restorations_of_every_kind_that_come_into_room_one_by_one() {
+fn reattach_waits_for_all_restorations() {
     const CLOCKS: usize = 25;
     const SUBSCRIPTIONS: usize = 50;
     const CONSUMERS: usize = 20;
@@ -1786,19 +1789,19 @@ fn a_transaction_waits_for_restorations_of_every_kind_that_come_into_room_one_by
     harness.command(conn);
     harness.lose(conn);
     for consumer in consumers {
-        let told = harness.call(Call::NextDelivery(consumer));
-        harness.fails(told, ErrorKind::Interrupted);
+        let reported = harness.call(Call::NextDelivery(consumer));
+        harness.fails(reported, ErrorKind::Interrupted);
         harness.call(Call::NextDelivery(consumer));
     }
     let conn = harness.reconnected();
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     let mut waiting = std::collections::VecDeque::new();
     loop {
         waiting.extend(harness.quiet(conn, 0));
         let Some(message) = waiting.pop_front() else {
             break;
         };
-        let (what, body) = match &message.request {
+        let (label, body) = match &message.request {
             ClientRequest::AttachDomainClockRequest(attach) => {
                 ("clock", clock_attached(&attach.domain, clock(1, paced())))
             }
@@ -1817,24 +1820,24 @@ fn a_transaction_waits_for_restorations_of_every_kind_that_come_into_room_one_by
             ClientRequest::ReadEmitterBatchRequest(_) => continue,
             other => panic!("{other:?}"),
         };
-        asked.push(what);
+        requests.push(label);
         harness.reply(conn, message.request_id, body);
     }
     let mut expected = Vec::new();
-    for (what, times) in [
+    for (label, times) in [
         ("clock", CLOCKS),
         ("subscription", SUBSCRIPTIONS),
         ("consumer", CONSUMERS),
         ("transaction", 1),
         ("command", 1),
     ] {
-        expected.extend(vec![what; times]);
+        expected.extend(vec![label; times]);
     }
-    assert_eq!(asked, expected);
+    assert_eq!(requests, expected);
     harness.outcome(call);
 }
 
-/// A command of a transaction that is over and whose outcome is not known, and a BEGIN since whose outcome is not known either.
+/// Sets up two unknown outcomes: a command of a finished transaction, and a later BEGIN.
 fn with_a_begin_of_unknown_outcome() -> (Harness, ConnId, [(nervix_engine::ExecutionId, String); 2])
 {
     let (mut harness, conn) = holding();
@@ -1860,7 +1863,7 @@ fn with_a_begin_of_unknown_outcome() -> (Harness, ConnId, [(nervix_engine::Execu
 
 // rule, E-3
 #[test]
-fn a_command_of_one_transaction_is_not_sent_into_one_that_may_have_begun() {
+fn uncertain_begin_blocks_retry() {
     for begins in [true, false] {
         let (mut harness, conn, [(append, reference), (begin, begin_reference)]) =
             with_a_begin_of_unknown_outcome();
@@ -1869,7 +1872,7 @@ fn a_command_of_one_transaction_is_not_sent_into_one_that_may_have_begun() {
         assert_eq!(error.reference.as_deref(), Some(&*reference));
         assert!(error.message.contains("BEGIN"), "{error}");
         harness.sends_nothing(conn);
-        // What it began, if anything, the BEGIN itself tells.
+        // Recovering the BEGIN reveals whether it started a transaction.
         let call = harness.call(Call::Execute(begin));
         let (id, _) = harness.command(conn);
         if begins {
@@ -1899,7 +1902,7 @@ fn a_command_of_one_transaction_is_not_sent_into_one_that_may_have_begun() {
 
 // rule, E-3
 #[test]
-fn what_may_have_begun_on_a_session_that_is_over_stands_in_no_commands_way() {
+fn uncertain_begin_on_lost_exchange_does_not_block() {
     let (mut harness, conn, [(append, reference), _]) = with_a_begin_of_unknown_outcome();
     harness.lose(conn);
     let call = harness.call(Call::Execute(append));
@@ -1932,15 +1935,15 @@ fn reverted(harness: &mut Harness, conn: ConnId) -> String {
 
 // rule: X-1, L-3
 #[test]
-fn an_abandoned_transaction_is_reverted_before_anything_else_runs() {
+fn abandoned_transaction_is_reverted_first() {
     let (mut harness, conn, begin) = begun();
-    assert_eq!(harness.engine.standing(begin), TransactionBinding::Held);
+    assert_eq!(harness.engine.standing(begin), TransactionBinding::Bound);
     let (append, _, appending) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
     harness.abandon(begin);
     let (call, _, reference) = harness.execute(CREATE);
     harness.sends_nothing(conn);
-    // What was sent before is answered first.
+    // The in-flight command completes first.
     harness.reply(conn, id, appended(&appending, "t", 1, 1));
     harness.outcome(append);
     reverted(&mut harness, conn);
@@ -1949,19 +1952,19 @@ fn an_abandoned_transaction_is_reverted_before_anything_else_runs() {
     assert_eq!(command.expected_transaction_position, None);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
-    assert_eq!(harness.engine.standing(begin), TransactionBinding::Over);
+    assert_eq!(harness.engine.standing(begin), TransactionBinding::Unbound);
 }
 
 // rule: L-1, X-1
 #[test]
-fn the_domain_of_a_transaction_is_that_of_later_commands_until_it_is_over_or_abandoned() {
+fn transaction_domain_applies_until_end() {
     for abandoned in [false, true] {
         let (mut harness, conn) = Harness::connected();
-        let given = PrepareOptions {
+        let options = PrepareOptions {
             domain: Some("e".into()),
             ..PrepareOptions::default()
         };
-        let (begin, reference) = harness.prepare_with("BEGIN;", given);
+        let (begin, reference) = harness.prepare_with("BEGIN;", options);
         let call = harness.call(Call::Execute(begin));
         let (id, _) = harness.command(conn);
         let status = TransactionStatus {
@@ -1985,7 +1988,7 @@ fn the_domain_of_a_transaction_is_that_of_later_commands_until_it_is_over_or_aba
 
 // rule: X-5, E-3, X-6
 #[test]
-fn a_commit_that_may_have_happened_is_asked_about_when_its_transaction_is_abandoned() {
+fn abandon_resolves_uncertain_commit() {
     for committed in [true, false] {
         let (mut harness, conn, begin) = begun();
         let (call, commit, reference) = harness.execute("COMMIT;");
@@ -2016,7 +2019,7 @@ fn a_commit_that_may_have_happened_is_asked_about_when_its_transaction_is_abando
 
 // rule: X-1, E-3
 #[test]
-fn what_an_abandoned_begin_of_unknown_outcome_began_is_reverted() {
+fn abandoned_uncertain_begin_is_reverted() {
     let (mut harness, conn) = Harness::connected();
     let (call, begin, reference) = harness.execute("BEGIN;");
     harness.command(conn);
@@ -2038,7 +2041,7 @@ fn what_an_abandoned_begin_of_unknown_outcome_began_is_reverted() {
 
 // rule: X-1
 #[test]
-fn a_begin_that_was_abandoned_before_it_was_sent_begins_nothing() {
+fn abandoned_unsent_begin_is_dropped() {
     let (mut harness, conn) = Harness::connected();
     let (begin, _) = harness.prepare("BEGIN;");
     harness.abandon(begin);
@@ -2049,7 +2052,7 @@ fn a_begin_that_was_abandoned_before_it_was_sent_begins_nothing() {
 
 // rule: T-6
 #[test]
-fn what_was_found_malformed_is_not_sent_again_for_an_abandoned_transaction() {
+fn abandon_does_not_resend_malformed_command() {
     for query in ["BEGIN;", "COMMIT;", "REVERT;"] {
         let (mut harness, conn, begin) = if query == "BEGIN;" {
             let (mut harness, conn) = Harness::connected();
@@ -2070,7 +2073,7 @@ fn what_was_found_malformed_is_not_sent_again_for_an_abandoned_transaction() {
         let (code, message) = (13, "no good".into());
         harness.close(conn, Cause::Status { code, message });
         harness.fails(call, ErrorKind::Uncertain);
-        // A second one is the same command, which only the host sends again, by running the first.
+        // A second one aliases the first, which only the host may retry.
         if let Some(reference) = reference {
             let (call, ..) = harness.execute(query);
             let error = harness.fails(call, ErrorKind::Uncertain);
@@ -2089,7 +2092,7 @@ fn what_was_found_malformed_is_not_sent_again_for_an_abandoned_transaction() {
 
 // rule: D-4, X-6
 #[test]
-fn a_command_of_a_transaction_that_was_given_up_is_uncertain_until_that_is_over() {
+fn command_is_uncertain_until_transaction_expires() {
     let (mut harness, conn, begin) = begun();
     let (call, append, reference) = harness.execute(CREATE);
     let (_, first) = harness.command(conn);
@@ -2118,7 +2121,7 @@ fn a_command_of_a_transaction_that_was_given_up_is_uncertain_until_that_is_over(
 
 // rule: X-1, L-3
 #[test]
-fn a_transaction_that_cannot_be_reverted_keeps_no_session() {
+fn failed_revert_drops_connection() {
     let (mut harness, conn, begin) = begun();
     harness.abandon(begin);
     let (next, ..) = harness.execute(CREATE);
@@ -2141,7 +2144,7 @@ fn a_transaction_that_cannot_be_reverted_keeps_no_session() {
 
 // rule: SM-3, E-6, X-8
 #[test]
-fn a_transaction_that_ended_without_its_host_is_lost_until_it_is_abandoned() {
+fn ended_transaction_is_lost_until_abandoned() {
     let (mut harness, conn, begin) = begun();
     let (_, outcome) = run(&mut harness, conn, CREATE, |reference| {
         let expired = transaction_in("t", TransactionState::TransactionExpired, 0);
@@ -2150,14 +2153,14 @@ fn a_transaction_that_ended_without_its_host_is_lost_until_it_is_abandoned() {
     assert_eq!(outcome.disposition, Disposition::Failed);
     assert_eq!(harness.engine.standing(begin), TransactionBinding::Lost);
     harness.abandon(begin);
-    assert_eq!(harness.engine.standing(begin), TransactionBinding::Over);
+    assert_eq!(harness.engine.standing(begin), TransactionBinding::Unbound);
     let (command, _) = run(&mut harness, conn, CREATE, completed);
     assert_eq!(command.expected_transaction_position, None);
 }
 
 // rule: E-3, X-5
 #[test]
-fn while_a_commit_is_undecided_a_second_one_is_the_same_command() {
+fn second_commit_retries_uncertain_commit() {
     for (first, second, other) in [
         ("COMMIT;", "commit // now", "REVERT;"),
         ("REVERT;", "revert", "COMMIT;"),

@@ -1,14 +1,14 @@
-//! Domain clocks of the model, and what a host may see of them.
+//! Simulated domain clocks and checks on the host's view of them.
 
 use std::collections::BTreeMap;
 
 use nervix_engine::{ClockEvent, ClockEventKind, ConnId};
 use nervix_wire::types::*;
 
-use crate::cluster::{Answer, Cluster, Odds};
+use crate::cluster::{Answer, Cluster, FaultRates};
 use crate::common::frames::*;
 use crate::common::{Rng, MS};
-use crate::world::{Happening, World};
+use crate::world::{SimEvent, World};
 
 pub const DOMAINS: [&str; 2] = ["d0", "d1"];
 
@@ -50,7 +50,7 @@ impl Clock {
     }
 }
 
-/// How far a clock has come: generations grow, and each is stopped at most once.
+/// Orders clock states by generation, then running before stopped.
 fn age(observation: &DomainClockObservation) -> (u64, bool) {
     (
         observation.generation,
@@ -69,7 +69,7 @@ impl Cluster {
     pub fn attach_clock(
         &mut self,
         rng: &mut Rng,
-        odds: &Odds,
+        odds: &FaultRates,
         conn: ConnId,
         domain: &str,
     ) -> Answer {
@@ -91,7 +91,7 @@ impl Cluster {
     pub fn detach_clock(
         &mut self,
         rng: &mut Rng,
-        odds: &Odds,
+        odds: &FaultRates,
         conn: ConnId,
         domain: &str,
     ) -> Answer {
@@ -107,14 +107,14 @@ impl Cluster {
     }
 }
 
-/// What the host knows of one domain's clock.
+/// The host's view of a domain clock.
 #[derive(Debug, Default)]
 pub struct Known {
-    /// The clock that ticks are held to.
+    /// The clock that ticks are checked against.
     clock: Option<DomainClockObservation>,
     /// The newest tick of that generation.
     tick: u64,
-    /// A gap was told, and the restored clock was not.
+    /// A gap was reported and the restored state has yet to follow.
     pub gap: bool,
     /// An attach was answered in the gap.
     bridged: bool,
@@ -123,7 +123,7 @@ pub struct Known {
 }
 
 impl World {
-    fn tell_followers(&mut self, domain: &str, frame: &[u8]) {
+    fn broadcast(&mut self, domain: &str, frame: &[u8]) {
         let conns: Vec<ConnId> = self
             .cluster
             .sessions
@@ -133,7 +133,7 @@ impl World {
             .collect();
         for conn in conns {
             // Behind the reply that attached it.
-            self.at(self.now, Happening::Put(conn, vec![frame.to_vec()]));
+            self.at(self.now, SimEvent::Put(conn, vec![frame.to_vec()]));
         }
     }
 
@@ -144,7 +144,7 @@ impl World {
         }
         clock.tick += self.rng.within(1, 4);
         let frame = clock_ticked(domain, clock.generation, clock.tick);
-        self.tell_followers(domain, &frame);
+        self.broadcast(domain, &frame);
     }
 
     /// The newest of a clock that a session has just attached.
@@ -152,7 +152,7 @@ impl World {
         let clock = &self.cluster.clocks[domain];
         if clock.running && clock.paced && clock.tick > 0 && self.rng.chance(70.0) {
             let frame = clock_ticked(domain, clock.generation, clock.tick);
-            self.at(self.now, Happening::Put(conn, vec![frame]));
+            self.at(self.now, SimEvent::Put(conn, vec![frame]));
         }
     }
 
@@ -169,7 +169,7 @@ impl World {
             clock.tick = 0;
         }
         let frame = clock_observed(domain, clock.observation());
-        self.tell_followers(domain, &frame);
+        self.broadcast(domain, &frame);
         if !running && domain == "d0" {
             self.end_all_endpoints();
         }
@@ -177,7 +177,7 @@ impl World {
 
     pub fn move_clocks(&mut self) {
         let wait = self.rng.within(20 * MS, 400 * MS);
-        self.at(self.now + wait, Happening::Clocks);
+        self.at(self.now + wait, SimEvent::Clocks);
         if self.calm {
             return;
         }
@@ -187,21 +187,21 @@ impl World {
             1 | 6 if domain == "d1" => self.set_running(domain, false),
             1..=3 => self.set_running(domain, true),
             4 | 7 if domain == "d1" => {
-                // The domain goes, and comes again later.
+                // Remove the domain; it is recreated later.
                 let clock = self.cluster.clocks.get_mut(domain).unwrap();
                 clock.exists = !clock.exists;
                 if clock.exists {
                     clock.generation += 1;
                     (clock.running, clock.paced, clock.tick) = (true, true, 0);
                 } else {
-                    self.tell_followers(domain, &clock_ended(domain));
+                    self.broadcast(domain, &clock_ended(domain));
                     for session in self.cluster.sessions.values_mut() {
                         session.clocks.remove(domain);
                     }
                 }
             }
             5 => {
-                // About an attachment that nobody has.
+                // A frame for an unknown attachment.
                 let conns: Vec<ConnId> = self.cluster.sessions.keys().copied().collect();
                 if let Some(conn) = conns.first() {
                     self.put(*conn, clock_ticked("nowhere", 1, 1));
@@ -219,9 +219,9 @@ impl World {
             .expect("the attach's reply carried a clock");
         let known = self.host.clocks.entry(domain.to_owned()).or_default();
         *known = Known {
-            // Its newest tick may be read already, and not yet told.
+            // The latest tick may be readable before its event is delivered.
             clock: Some(read.clock),
-            // The answer ends the gap, and what was said of that gap before may be read yet.
+            // The reply ends the gap, but events about the gap may still be queued.
             bridged: known.gap || known.bridged,
             ..Known::default()
         };
@@ -313,9 +313,9 @@ impl World {
         }
     }
 
-    /// Without faults: what the engine follows is what the server holds, and it ticks.
+    /// Checks, after faults stop, that client and server agree on attachments and ticks arrive.
     pub fn settle_clocks(&mut self) {
-        let held: Vec<String> = self
+        let attached_domains: Vec<String> = self
             .cluster
             .sessions
             .values()
@@ -324,13 +324,13 @@ impl World {
         for domain in DOMAINS {
             assert_eq!(
                 self.engine.domain_clock(domain).is_some(),
-                held.iter().any(|other| other == domain),
+                attached_domains.iter().any(|other| other == domain),
                 "{domain} followed here and there"
             );
             self.set_running(domain, true);
         }
         self.read_for(2 * crate::common::SEC);
-        for domain in held {
+        for domain in attached_domains {
             let clock = self.cluster.clocks[&domain].clone();
             if clock.paced {
                 self.tick(&domain);
@@ -342,7 +342,7 @@ impl World {
             if clock.paced {
                 assert_eq!(read.tick.unwrap().id, clock.tick, "a tick that never came");
                 let known = &self.host.clocks[&domain];
-                assert_eq!(known.tick, clock.tick, "a tick nobody was told of");
+                assert_eq!(known.tick, clock.tick, "a tick was not reported");
             }
         }
     }

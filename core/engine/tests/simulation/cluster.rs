@@ -1,7 +1,4 @@
-//! A model of a cluster: who leads, what was executed under which reference, and each session's subscriptions.
-//!
-//! Owns what a server answers. Knows nothing of the network or of the engine, and takes every decision from the generator it
-//! is given.
+//! A deterministic cluster model: leadership, execution records and subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -17,7 +14,7 @@ use crate::transactions::Transaction;
 
 /// How often the model misbehaves, in percent.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Odds {
+pub struct FaultRates {
     /// A reply never comes.
     pub silent: f64,
     /// An admitted command is answered with OutcomeUnknown.
@@ -34,18 +31,17 @@ pub struct Odds {
 
 pub struct Node {
     pub up: bool,
-    /// Takes what it is sent and answers nothing.
+    /// Accepts requests but never replies.
     pub mute: bool,
-    /// Who it believes leads.
+    /// The node's view of the leader.
     pub view: Option<usize>,
 }
 
-/// What is known of a command that was admitted.
+/// The record of an admitted command.
 #[derive(Debug)]
 pub struct Record {
     pub request: CommandRequest,
     pub effects: u32,
-    /// Its outcome, whoever asks.
     pub body: ReplyBody,
     pub done_at: u64,
     /// The transaction that it began.
@@ -73,8 +69,8 @@ pub struct Stream {
     pub conn: ConnId,
     /// The request that opened it.
     pub request_id: u64,
-    /// The place of the next row.
-    pub place: u64,
+    /// The offset of the next row.
+    pub offset: u64,
     pub ended: bool,
 }
 
@@ -83,18 +79,18 @@ pub struct Session {
     pub node: usize,
     /// The stream of each name; an ended one stays until its name is used again.
     pub subs: BTreeMap<String, usize>,
-    /// What was received and not served.
+    /// Requests received but not yet served.
     pub waiting: BTreeMap<u64, ClientRequest>,
-    /// What was served and not yet answered.
+    /// Requests served but not yet answered.
     pub serving: BTreeMap<u64, bool>,
     pub lane_free: u64,
-    /// What concerns endpoints is taken in the order it came.
+    /// Keeps endpoint requests in arrival order.
     pub endpoint_free: u64,
     /// The domains whose clocks it follows.
     pub clocks: BTreeSet<String>,
     /// The clocks whose attaches are not answered yet, by request.
     pub attaching: BTreeMap<u64, String>,
-    /// The transaction it is bound to; who holds it is with the transaction.
+    /// The bound transaction. Its current holder is tracked on the transaction.
     pub transaction: Option<String>,
     pub endpoints: BTreeMap<u64, Attachment>,
 }
@@ -128,11 +124,11 @@ pub struct Cluster {
     pub clocks: BTreeMap<String, Clock>,
     pub transactions: BTreeMap<String, Transaction>,
     /// The transaction that each command's client held when it first sent it.
-    pub meant: HashMap<String, Option<String>>,
+    pub original_transaction: HashMap<String, Option<String>>,
     pub endpoints: Endpoints,
 }
 
-/// What a served request is answered with, and when.
+/// A reply and its timing.
 pub struct Answer {
     pub body: Option<ReplyBody>,
     pub delay: u64,
@@ -169,7 +165,7 @@ impl Cluster {
             next_generation: 1,
             clocks: Clock::all(),
             transactions: BTreeMap::new(),
-            meant: HashMap::new(),
+            original_transaction: HashMap::new(),
             endpoints: Endpoints::default(),
         }
     }
@@ -190,7 +186,7 @@ impl Cluster {
     pub fn serve(
         &mut self,
         rng: &mut Rng,
-        odds: &Odds,
+        odds: &FaultRates,
         now: u64,
         conn: ConnId,
         id: u64,
@@ -222,11 +218,11 @@ impl Cluster {
                 assert_eq!(subscribe.subscription_type, SubscriptionType::Row);
                 let name = subscription_name(&subscribe.statement);
                 let session = self.sessions.get_mut(&conn).unwrap();
-                let held = session
+                let entry = session
                     .subs
                     .get(&name)
                     .is_some_and(|stream| !self.streams[*stream].ended);
-                if held {
+                if entry {
                     return Answer::now(not_opened("it is open already"));
                 }
                 if rng.chance(odds.not_opened) {
@@ -242,7 +238,7 @@ impl Cluster {
                     generation,
                     conn,
                     request_id: id,
-                    place: 0,
+                    offset: 0,
                     ended: false,
                 });
                 let mut body = opened(&name, generation, numbers());
@@ -274,33 +270,33 @@ impl Cluster {
         }
     }
 
-    /// The next frame of a stream, and how many places it takes.
+    /// Returns a stream's next frame.
     pub fn publish(&mut self, rng: &mut Rng, stream: usize) -> Option<Vec<u8>> {
-        let held = &mut self.streams[stream];
-        if held.ended {
+        let entry = &mut self.streams[stream];
+        if entry.ended {
             return None;
         }
-        let (name, generation, place) = (held.name.clone(), held.generation, held.place);
+        let (name, generation, offset) = (entry.name.clone(), entry.generation, entry.offset);
         Some(match rng.within(0, 100) {
             0..=84 => {
                 let count = rng.within(1, 4);
-                held.place += count;
-                rows(&name, generation, stream as u64, place..place + count)
+                entry.offset += count;
+                rows(&name, generation, stream as u64, offset..offset + count)
             }
             85..=90 => {
                 let count = rng.within(1, 9);
-                held.place += count;
+                entry.offset += count;
                 delivery_lost(&name, generation, count)
             }
             91..=96 => {
                 let count = rng.within(1, 9);
-                held.place += count;
+                entry.offset += count;
                 rows_skipped(&name, generation, count)
             }
-            // Nobody holds this one.
+            // An unknown generation.
             97..=98 => rows(&name, generation + 1_000_000, stream as u64, 0..1),
             _ => {
-                held.ended = true;
+                entry.ended = true;
                 ended(&name, generation, SubscriptionEndReason::RelayChanged)
             }
         })

@@ -1,4 +1,4 @@
-//! Ingestors and emitters of the model: attachments, credit, batches counted by their content, and deliveries.
+//! Simulated ingestors and emitters: attachments, credit, batches and deliveries.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -9,7 +9,7 @@ use nervix_wire::types::*;
 use crate::cluster::Cluster;
 use crate::common::frames::*;
 use crate::common::MS;
-use crate::world::{Happening, World};
+use crate::world::{SimEvent, World};
 
 pub const BACKOFF: u64 = 50 * MS;
 pub const MAX_BACKOFF: u64 = 200 * MS;
@@ -29,8 +29,8 @@ pub enum Side {
         admission: ProducerAdmission,
         batches: u32,
         bytes: u64,
-        /// What was received and has no outcome: request, and size.
-        held: BTreeMap<u64, u64>,
+        /// The sizes of outstanding batches, by request id.
+        outstanding: BTreeMap<u64, u64>,
     },
     Consumer {
         parked: Option<u64>,
@@ -40,10 +40,10 @@ pub enum Side {
     },
 }
 
-/// What became of one content.
+/// The server's record of one batch payload.
 #[derive(Debug, Default)]
 pub struct Content {
-    /// What the server said last about it, and did not deliver yet, or did.
+    /// The number of times it was admitted.
     pub admitted: u32,
     pub completed: u32,
 }
@@ -73,17 +73,17 @@ impl Cluster {
         (self.clocks["d0"].generation, digest)
     }
 
-    /// A session is over: what was delivered and not settled comes again.
+    /// Releases a lost session's endpoints and requeues their unsettled deliveries.
     pub fn release_endpoints(&mut self, conn: ConnId) {
         let Some(session) = self.sessions.get_mut(&conn) else {
             return;
         };
         for (_, attachment) in std::mem::take(&mut session.endpoints) {
-            self.give_back(attachment);
+            self.requeue(attachment);
         }
     }
 
-    fn give_back(&mut self, attachment: Attachment) {
+    fn requeue(&mut self, attachment: Attachment) {
         if let Side::Consumer { unsettled, .. } = attachment.side {
             let queue = self.endpoints.queues.entry(attachment.name).or_default();
             for identity in unsettled.into_values() {
@@ -99,7 +99,7 @@ fn number(bytes: &[u8; 16]) -> u64 {
 
 impl World {
     fn reply(&mut self, conn: ConnId, id: u64, body: ReplyBody) {
-        self.at(self.now, Happening::Put(conn, vec![reply(id, body)]));
+        self.at(self.now, SimEvent::Put(conn, vec![reply(id, body)]));
     }
 
     fn attachment(&mut self, conn: ConnId, wire: u64) -> Option<&mut Attachment> {
@@ -110,7 +110,7 @@ impl World {
             .get_mut(&wire)
     }
 
-    /// Serves what concerns endpoints; false when it is something else.
+    /// Serves an endpoint request. Returns false for any other request.
     pub fn serve_endpoint(&mut self, conn: ConnId, id: u64, request: &ClientRequest) -> bool {
         match request {
             ClientRequest::OpenIngestorRequest(open) => {
@@ -140,7 +140,7 @@ impl World {
                             admission,
                             batches: opened.granted_batches,
                             bytes: opened.granted_bytes,
-                            held: BTreeMap::new(),
+                            outstanding: BTreeMap::new(),
                         };
                         self.attach(conn, id, &open.ingestor, side);
                         producer_opened(opened)
@@ -206,12 +206,12 @@ impl World {
                 }
             }
             ClientRequest::CloseEmitterRequest(close) => {
-                let held = self
+                let was_open = self
                     .cluster
                     .sessions
                     .get_mut(&conn)
                     .and_then(|session| session.endpoints.remove(&close.consumer));
-                let disposition = match held {
+                let disposition = match was_open {
                     Some(attachment) => {
                         if let Side::Consumer {
                             parked: Some(read), ..
@@ -219,7 +219,7 @@ impl World {
                         {
                             self.reply(conn, *read, consumer_ended());
                         }
-                        self.cluster.give_back(attachment);
+                        self.cluster.requeue(attachment);
                         EmitterCloseDisposition::Closed
                     }
                     None => EmitterCloseDisposition::NotOpen,
@@ -257,7 +257,7 @@ impl World {
                     admission,
                     batches,
                     bytes,
-                    held,
+                    outstanding,
                 },
             ..
         }) = self.attachment(conn, submit.producer)
@@ -266,10 +266,11 @@ impl World {
             return self.reply(conn, id, refusal);
         };
         assert!(
-            held.len() < *batches as usize && held.values().sum::<u64>() + size <= *bytes,
+            outstanding.len() < *batches as usize
+                && outstanding.values().sum::<u64>() + size <= *bytes,
             "credit exceeded (P-4)"
         );
-        held.insert(id, size);
+        outstanding.insert(id, size);
         let suspended = *admission == ProducerAdmission::Suspended;
         let rough = 30;
         let body = match self.rng.within(0, 100) {
@@ -303,7 +304,7 @@ impl World {
         let at = self.now + delay;
         self.at(
             at,
-            Happening::Outcome(conn, submit.producer, id, Box::new(body)),
+            SimEvent::Outcome(conn, submit.producer, id, Box::new(body)),
         );
     }
 
@@ -322,11 +323,11 @@ impl World {
     /// A batch has its outcome, unless its producer ended before.
     pub fn outcome_of_batch(&mut self, conn: ConnId, wire: u64, id: u64, body: ReplyBody) {
         if let Some(Attachment {
-            side: Side::Producer { held, .. },
+            side: Side::Producer { outstanding, .. },
             ..
         }) = self.attachment(conn, wire)
         {
-            if held.remove(&id).is_some() {
+            if outstanding.remove(&id).is_some() {
                 self.reply(conn, id, body);
                 self.close_when_idle(conn, wire);
             }
@@ -335,12 +336,12 @@ impl World {
 
     fn close_when_idle(&mut self, conn: ConnId, wire: u64) {
         if let Some(Attachment {
-            side: Side::Producer { held, .. },
+            side: Side::Producer { outstanding, .. },
             closing: Some(close),
             ..
         }) = self.attachment(conn, wire)
         {
-            if held.is_empty() {
+            if outstanding.is_empty() {
                 let close = *close;
                 let session = self.cluster.sessions.get_mut(&conn).unwrap();
                 session.endpoints.remove(&wire);
@@ -349,7 +350,7 @@ impl World {
         }
     }
 
-    /// What a lost session's node had received, it may still do.
+    /// A node may still process a batch after the session is lost.
     pub fn late_batch(&mut self, conn: ConnId, submit: &SubmitBatchRequest) {
         if self.attachment(conn, submit.producer).is_some() {
             self.admit(&submit.batch, false);
@@ -463,7 +464,7 @@ impl World {
                 ProducerAdmission::Suspended => ProducerAdmission::Open,
             };
             let frame = admission(wire, *now);
-            self.at(self.now, Happening::Put(conn, vec![frame]));
+            self.at(self.now, SimEvent::Put(conn, vec![frame]));
         }
     }
 
@@ -494,12 +495,12 @@ impl World {
             return;
         };
         match &attachment.side {
-            Side::Producer { held, .. } => {
-                for id in held.keys() {
+            Side::Producer { outstanding, .. } => {
+                for id in outstanding.keys() {
                     self.reply(conn, *id, batch_unknown(OutcomeUncertainty::OwnerLost));
                 }
                 let frame = producer_ended(wire, reason);
-                self.at(self.now, Happening::Put(conn, vec![frame]));
+                self.at(self.now, SimEvent::Put(conn, vec![frame]));
                 if let Some(close) = attachment.closing {
                     self.reply(conn, close, producer_not_open());
                 }
@@ -511,7 +512,7 @@ impl World {
             }
         }
         let name = attachment.name.clone();
-        self.cluster.give_back(attachment);
+        self.cluster.requeue(attachment);
         self.serve_reads(&name);
     }
 
@@ -536,7 +537,7 @@ impl World {
 
     pub fn move_endpoints(&mut self) {
         let wait = self.rng.within(20 * MS, 300 * MS);
-        self.at(self.now + wait, Happening::Endpoints);
+        self.at(self.now + wait, SimEvent::Endpoints);
         if self.calm {
             return;
         }
@@ -593,7 +594,7 @@ impl World {
                 });
             }
             91 if !all.is_empty() => {
-                // About somebody else's.
+                // A frame for an unknown attachment.
                 let (conn, wire, _) = all[self.rng.index(all.len())];
                 self.put(
                     conn,

@@ -1,4 +1,4 @@
-//! A host that does whatever the interface allows, and holds the engine to what it says.
+//! A simulated host that makes random API calls and checks the results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,17 +50,17 @@ struct Prepared {
 
 #[derive(Debug)]
 struct Waiting {
-    what: What,
+    action: Action,
     since: u64,
     stopped: Option<Stop>,
 }
 
 #[derive(Debug, Clone)]
-pub enum What {
+pub enum Action {
     Connect,
     Execute(usize),
     Reader,
-    /// Reads one subscription by itself.
+    /// A dedicated subscription reader.
     ReaderOf(String, SubscriptionId),
     ClockReader,
     Suggest(String),
@@ -68,45 +68,45 @@ pub enum What {
     Submit(usize, Bytes),
     Rejoin(usize, u64),
     Next(usize),
-    /// What is settled, and the identity it carries.
+    /// Settles a delivery with the given identity.
     Settle(usize, u64, Box<(Delivery, Decision)>),
     Close(usize),
 }
 
-impl What {
-    /// Whether it waits for others, however long that takes.
+impl Action {
+    /// Returns whether the call has no time limit.
     fn is_endless(&self) -> bool {
         matches!(
             self,
-            What::Reader
-                | What::ReaderOf(..)
-                | What::ClockReader
-                | What::Submit(..)
-                | What::Rejoin(..)
-                | What::Next(_)
-                | What::Close(_)
+            Action::Reader
+                | Action::ReaderOf(..)
+                | Action::ClockReader
+                | Action::Submit(..)
+                | Action::Rejoin(..)
+                | Action::Next(_)
+                | Action::Close(_)
         )
     }
 }
 
-/// What the host knows of one name.
+/// The host's state for one subscription name.
 #[derive(Debug, Default)]
 struct Name {
     kept: bool,
     deleted: bool,
     overflowed: bool,
-    /// The stream whose events come now, and the place its next row has.
+    /// The current stream and the offset of its next row.
     current: Option<(usize, u64)>,
     /// A gap was reported, so another stream may begin.
     gap: bool,
-    /// Nothing of a stream asked for up to here is handed out any more.
+    /// Streams requested up to this point must deliver no more events.
     dead_before: u64,
     dead: Vec<usize>,
-    /// Nothing but the end of this stream is handed out any more.
+    /// This stream may deliver only its end event.
     cut_off: Option<usize>,
     /// The generation of its last event; the model's generations grow.
     last: u64,
-    /// The generation that it was opened as, and its own reader's name for it.
+    /// The generation it was first opened with.
     first: u64,
     own: Option<SubscriptionId>,
 }
@@ -118,7 +118,7 @@ pub struct Host {
     next_call: u64,
     names: BTreeMap<String, Name>,
     domain: String,
-    /// A transaction of another domain, or whose begin nobody waited for, may have moved it.
+    /// A transaction may have changed the effective domain.
     domain_unknown: bool,
     connected: bool,
     pub shut_down: bool,
@@ -131,21 +131,23 @@ impl World {
         self.host.calls.contains_key(&call)
     }
 
-    pub fn any_waiting(&self, which: impl Fn(&What) -> bool) -> bool {
-        self.host.calls.values().any(|call| which(&call.what))
+    pub fn any_waiting(&self, which: impl Fn(&Action) -> bool) -> bool {
+        self.host.calls.values().any(|call| which(&call.action))
     }
 
     /// Whether a call for the same is waiting.
-    pub fn is_waiting(&self, what: &What) -> bool {
-        self.any_waiting(|other| match (other, what) {
-            (What::Open(_, one), What::Open(_, two)) => one == two,
-            (What::Rejoin(one, first), What::Rejoin(two, second)) => one == two && first == second,
-            (What::Next(one), What::Next(two)) => one == two,
+    pub fn is_waiting(&self, action: &Action) -> bool {
+        self.any_waiting(|other| match (other, action) {
+            (Action::Open(_, one), Action::Open(_, two)) => one == two,
+            (Action::Rejoin(one, first), Action::Rejoin(two, second)) => {
+                one == two && first == second
+            }
+            (Action::Next(one), Action::Next(two)) => one == two,
             _ => false,
         })
     }
 
-    /// Whether an attach of this clock may be under way.
+    /// Returns whether an attach of this clock may be in flight.
     pub fn runs_attach(&self, domain: &str) -> bool {
         self.host.prepared.iter().any(|prepared| {
             prepared.outcome.is_none()
@@ -154,7 +156,7 @@ impl World {
         })
     }
 
-    /// Whether a detach of this clock may be under way.
+    /// Returns whether a detach of this clock may be in flight.
     pub fn wants_detach(&self, domain: &str) -> bool {
         self.host.prepared.iter().any(|prepared| {
             prepared.outcome.is_none()
@@ -162,22 +164,22 @@ impl World {
         })
     }
 
-    pub fn start(&mut self, what: What) -> CallId {
+    pub fn start(&mut self, action: Action) -> CallId {
         let call = CallId(self.host.next_call);
         self.host.next_call += 1;
         self.counts.calls += 1;
         self.host.calls.insert(
             call,
             Waiting {
-                what: what.clone(),
+                action: action.clone(),
                 since: self.now,
                 stopped: None,
             },
         );
-        self.note(|| format!("{call:?} {what:?}"));
-        let what = match what {
-            What::Connect => Call::Connect,
-            What::Execute(index) => {
+        self.note(|| format!("{call:?} {action:?}"));
+        let action = match action {
+            Action::Connect => Call::Connect,
+            Action::Execute(index) => {
                 let prepared = &mut self.host.prepared[index];
                 prepared.running += 1;
                 match &prepared.kind {
@@ -190,10 +192,10 @@ impl World {
                 }
                 Call::Execute(prepared.id)
             }
-            What::Reader => Call::NextEvent,
-            What::ReaderOf(_, id) => Call::NextEventOf(id),
-            What::ClockReader => Call::NextClockEvent,
-            What::Suggest(input) => Call::Suggest {
+            Action::Reader => Call::NextEvent,
+            Action::ReaderOf(_, id) => Call::NextEventOf(id),
+            Action::ClockReader => Call::NextClockEvent,
+            Action::Suggest(input) => Call::Suggest {
                 cursor: input.len() as u32,
                 input,
                 page_size: 10,
@@ -201,7 +203,7 @@ impl World {
             },
             other => self.endpoint_call(&other),
         };
-        self.engine.call(self.time(), call, what);
+        self.engine.call(self.time(), call, action);
         self.pump();
         call
     }
@@ -211,7 +213,7 @@ impl World {
             self.host.names.insert(name.into(), Name::default());
         }
         self.host.domain = "d0".into();
-        self.start(What::Connect);
+        self.start(Action::Connect);
     }
 
     fn prepare(&mut self, kind: Kind) -> usize {
@@ -255,7 +257,7 @@ impl World {
         serial
     }
 
-    /// Whether the selected domain may be another by now.
+    /// Returns whether the selected domain may have changed.
     fn is_moving(&self) -> bool {
         self.host.domain_unknown
             || self.host.prepared.iter().any(|prepared| {
@@ -277,18 +279,18 @@ impl World {
     fn readers(&self) -> usize {
         let readers = self.host.calls.values();
         readers
-            .filter(|call| matches!(call.what, What::Reader))
+            .filter(|call| matches!(call.action, Action::Reader))
             .count()
     }
 
     fn clock_readers(&self) -> usize {
         let readers = self.host.calls.values();
         readers
-            .filter(|call| matches!(call.what, What::ClockReader))
+            .filter(|call| matches!(call.action, Action::ClockReader))
             .count()
     }
 
-    /// One thing a host might do.
+    /// Performs a random action.
     pub fn act(&mut self) {
         if !self.host.connected {
             return;
@@ -309,27 +311,27 @@ impl World {
                 _ => Kind::Revert,
             };
             let index = self.prepare(kind);
-            self.start(What::Execute(index));
+            self.start(Action::Execute(index));
             return;
         }
         match self.rng.within(0, 100) {
             0..=24 => {
                 let index = self.prepare(Kind::Command);
-                self.start(What::Execute(index));
+                self.start(Action::Execute(index));
             }
             25..=29 => {
                 let index = self.prepare(Kind::Read);
-                self.start(What::Execute(index));
+                self.start(Action::Execute(index));
             }
             30..=44 => {
                 let name = NAMES[self.rng.index(3)];
-                let held = self.host.names[name].kept;
-                if !held && !self.open_of(name, true) && !self.open_of(name, false) {
+                let tracked = self.host.names[name].kept;
+                if !tracked && !self.open_of(name, true) && !self.open_of(name, false) {
                     let index = self.prepare(Kind::Create(name.into()));
-                    self.start(What::Execute(index));
+                    self.start(Action::Execute(index));
                 } else if self.rng.chance(25.0) && !self.open_of(name, true) {
                     let index = self.prepare(Kind::Delete(name.into()));
-                    self.start(What::Execute(index));
+                    self.start(Action::Execute(index));
                 }
             }
             45..=59 => {
@@ -346,7 +348,7 @@ impl World {
                     .collect();
                 if !unfinished.is_empty() {
                     let index = unfinished[self.rng.index(unfinished.len())];
-                    self.start(What::Execute(index));
+                    self.start(Action::Execute(index));
                 }
             }
             60..=72 => {
@@ -358,51 +360,51 @@ impl World {
             }
             73..=80 => {
                 if self.readers() < 3 {
-                    self.start(What::Reader);
+                    self.start(Action::Reader);
                 }
             }
             81..=87 => self.read_alone(),
             88..=93 => {
                 let input = format!("SH{}", self.rng.within(0, 1000));
-                self.start(What::Suggest(input));
+                self.start(Action::Suggest(input));
             }
             94..=96 => {
                 let domain = format!("d{}", self.rng.within(0, 2));
                 let index = self.prepare(Kind::Use(domain));
-                self.start(What::Execute(index));
+                self.start(Action::Execute(index));
             }
             97..=98 => {
                 let index = self.prepare(Kind::List);
-                self.start(What::Execute(index));
+                self.start(Action::Execute(index));
             }
             _ => {
                 for _ in 0..self.rng.within(1, 90) {
-                    self.start(What::Suggest("many".into()));
+                    self.start(Action::Suggest("many".into()));
                 }
             }
         }
     }
 
-    /// One thing a host might do with a subscription that it reads by itself.
+    /// Performs a random action on a dedicated reader.
     fn read_alone(&mut self) {
         let name = NAMES[self.rng.index(3)];
         if !self.host.names[name].kept {
             return;
         }
         let Some(id) = self.host.names[name].own else {
-            // What came before is read before.
+            // Drain earlier events first.
             loop {
-                let call = self.start(What::Reader);
+                let call = self.start(Action::Reader);
                 if self.waits(call) {
                     self.stop(call);
                     break;
                 }
             }
-            let held = self.host.names.get_mut(name).unwrap();
-            if held.kept {
-                held.own = self.engine.hold_subscription(name, held.first);
+            let tracked = self.host.names.get_mut(name).unwrap();
+            if tracked.kept {
+                tracked.own = self.engine.hold_subscription(name, tracked.first);
                 // One that overflowed is opened again for it.
-                held.overflowed = false;
+                tracked.overflowed = false;
             }
             return;
         };
@@ -414,21 +416,21 @@ impl World {
             self.pump();
             self.counts.closed += 1;
         } else {
-            self.start(What::ReaderOf(name.into(), id));
+            self.start(Action::ReaderOf(name.into(), id));
         }
     }
 
-    /// Nothing of a subscription that was asked for up to here is handed out any more.
+    /// Expects no more events from this name's existing streams.
     fn forget(&mut self, name: &str) {
         let sent = self.sent;
-        let held = self.host.names.get_mut(name).unwrap();
-        held.kept = false;
-        held.deleted = true;
-        held.overflowed = false;
-        held.current = None;
-        held.gap = true;
-        held.dead_before = sent;
-        held.own = None;
+        let tracked = self.host.names.get_mut(name).unwrap();
+        tracked.kept = false;
+        tracked.deleted = true;
+        tracked.overflowed = false;
+        tracked.current = None;
+        tracked.gap = true;
+        tracked.dead_before = sent;
+        tracked.own = None;
     }
 
     fn abandon(&mut self) {
@@ -454,7 +456,7 @@ impl World {
         })
     }
 
-    /// A second COMMIT or REVERT of an undecided transaction is the same command as the first (E-3).
+    /// A second COMMIT or REVERT aliases one whose outcome is unknown (E-3).
     fn adopt(&mut self, index: usize, reference: Option<&str>) {
         let prepared = &self.host.prepared[index];
         let Some(reference) = reference.filter(|one| **one != *prepared.reference) else {
@@ -467,11 +469,11 @@ impl World {
         prepared.domain = None;
     }
 
-    /// One thing a host might do with clocks.
+    /// Performs a random clock action.
     fn follow(&mut self) {
         if self.rng.chance(60.0) {
             if self.clock_readers() < 2 {
-                self.start(What::ClockReader);
+                self.start(Action::ClockReader);
             }
             return;
         }
@@ -485,35 +487,35 @@ impl World {
             Kind::DetachClock(domain)
         };
         let index = self.prepare(kind);
-        self.start(What::Execute(index));
+        self.start(Action::Execute(index));
     }
 
     fn stop(&mut self, call: CallId) {
-        if matches!(self.host.calls[&call].what, What::Connect) {
+        if matches!(self.host.calls[&call].action, Action::Connect) {
             return;
         }
-        let why = if self.rng.chance(50.0) {
+        let reason = if self.rng.chance(50.0) {
             Stop::Cancelled
         } else {
             Stop::Deadline
         };
-        self.note(|| format!("{call:?} stops: {why:?}"));
-        self.host.calls.get_mut(&call).unwrap().stopped = Some(why);
+        self.note(|| format!("{call:?} stops: {reason:?}"));
+        self.host.calls.get_mut(&call).unwrap().stopped = Some(reason);
         self.counts.stopped += 1;
-        self.engine.stop(self.time(), call, why);
+        self.engine.stop(self.time(), call, reason);
         self.pump();
         assert!(
             !self.host.calls.contains_key(&call),
-            "{call:?} goes on although its host stopped waiting"
+            "{call:?} is still pending after being stopped"
         );
     }
 
-    /// A call is over.
+    /// Checks a completed call.
     pub fn done(&mut self, call: CallId, result: Result<CallResult, Error>) {
         self.note(|| match &result {
             Ok(CallResult::Event(event)) => {
-                let what = format!("{:?}", event.kind);
-                let short: String = what.chars().take(60).collect();
+                let action = format!("{:?}", event.kind);
+                let short: String = action.chars().take(60).collect();
                 format!("{call:?} event {} {} {short}", event.name, event.generation)
             }
             other => format!("{call:?} is over: {other:?}"),
@@ -526,27 +528,27 @@ impl World {
         if let Err(error) = &result {
             assert!(!error.message.is_empty() && !error.message.contains('\n'));
         }
-        if !waited.what.is_endless() {
+        if !waited.action.is_endless() {
             let took = self.now - waited.since;
             assert!(
                 took <= self.retry_timeout + SEC,
                 "{waited:?} took {took} ns (D-4)"
             );
         }
-        if let Some(why) = waited.stopped {
+        if let Some(reason) = waited.stopped {
             let error = result.as_ref().expect_err("a stopped call fails");
-            let kind = match why {
+            let kind = match reason {
                 Stop::Cancelled => ErrorKind::Cancelled,
                 Stop::Deadline => ErrorKind::Deadline,
             };
             assert_eq!(error.kind, kind, "{waited:?}");
         }
-        match (waited.what, result) {
-            (What::Connect, Ok(CallResult::Connected)) => self.host.connected = true,
-            (What::Connect, Err(error)) => {
+        match (waited.action, result) {
+            (Action::Connect, Ok(CallResult::Connected)) => self.host.connected = true,
+            (Action::Connect, Err(error)) => {
                 assert_eq!(error.kind, ErrorKind::Connect, "{error:?}");
             }
-            (What::Execute(index), result) => {
+            (Action::Execute(index), result) => {
                 self.host.prepared[index].running -= 1;
                 match result {
                     Ok(CallResult::Outcome(outcome)) => self.outcome(index, outcome),
@@ -554,7 +556,7 @@ impl World {
                     other => panic!("an execute ends with {other:?}"),
                 }
             }
-            (What::Suggest(input), Ok(CallResult::Suggestions(page))) => {
+            (Action::Suggest(input), Ok(CallResult::Suggestions(page))) => {
                 assert_eq!(page.suggestions.len(), 1);
                 assert_eq!(
                     page.suggestions[0].value,
@@ -562,7 +564,7 @@ impl World {
                     "another request's answer (C-3)"
                 );
             }
-            (What::Suggest(_), Err(error)) => assert!(
+            (Action::Suggest(_), Err(error)) => assert!(
                 waited.stopped.is_some()
                     || self.host.shut_down
                     || matches!(
@@ -571,42 +573,42 @@ impl World {
                     ),
                 "{error:?}"
             ),
-            (What::Reader, Ok(CallResult::Event(event))) => {
+            (Action::Reader, Ok(CallResult::Event(event))) => {
                 let own = self.host.names[&*event.name].own;
                 assert!(own.is_none(), "{event:?} is for its own reader");
                 self.event(event);
             }
-            (What::ReaderOf(name, _), Ok(CallResult::Event(event))) => {
+            (Action::ReaderOf(name, _), Ok(CallResult::Event(event))) => {
                 assert_eq!(*event.name, *name);
                 self.event(event);
             }
-            (What::ReaderOf(name, id), Ok(CallResult::Over)) => {
+            (Action::ReaderOf(name, id), Ok(CallResult::EndOfStream)) => {
                 let known = self.host.names[&name].own == Some(id);
                 assert!(!known || self.open_of(&name, true), "{name} is over");
             }
-            (What::Reader | What::ReaderOf(..), Err(error)) => {
+            (Action::Reader | Action::ReaderOf(..), Err(error)) => {
                 assert!(
                     waited.stopped.is_some() || self.host.shut_down,
                     "next_event fails with {error:?}"
                 );
             }
-            (What::ClockReader, Ok(CallResult::ClockEvent(event))) => self.clock_event(event),
-            (What::ClockReader, Err(error)) => {
+            (Action::ClockReader, Ok(CallResult::ClockEvent(event))) => self.clock_event(event),
+            (Action::ClockReader, Err(error)) => {
                 assert!(
                     waited.stopped.is_some() || self.host.shut_down,
                     "next_clock_event fails with {error:?}"
                 );
             }
-            (what, result) => self.endpoint_done(what, result, waited.stopped.is_some()),
+            (action, result) => self.endpoint_done(action, result, waited.stopped.is_some()),
         }
     }
 
-    /// The one outcome of what was sent as a command.
+    /// Compares a command's outcome with the cluster's record.
     fn command_outcome(&mut self, index: usize, outcome: &Outcome, first: bool) {
         let prepared = &self.host.prepared[index];
         let reference = prepared.reference.to_string();
         let Some(sent) = self.watch.sent_command(&reference) else {
-            // Of a transaction that is lost, and nobody said to go on without it.
+            // The transaction is lost and the host has not acknowledged it.
             assert!(outcome.decided_locally && self.mix.transactions);
             assert_ne!(outcome.disposition, Disposition::Completed);
             return;
@@ -640,7 +642,10 @@ impl World {
         if outcome.origin == Some(nervix_wire::types::OutcomeOrigin::Recovered) {
             self.counts.recovered += 1;
         }
-        match (&outcome.admission, &self.watch.meant[&reference]) {
+        match (
+            &outcome.admission,
+            &self.watch.original_transaction[&reference],
+        ) {
             (Some(admission), Some(transaction)) => {
                 let operations = &self.cluster.transactions[transaction].operations;
                 assert_eq!(operations[admission.operation as usize - 1], reference);
@@ -660,7 +665,7 @@ impl World {
                 ..
             }) = &outcome.transaction
             {
-                // Selected until it is over, whenever that is told.
+                // The transaction's domain applies until its end is reported.
                 self.host.domain_unknown |= self.host.domain != *domain;
                 self.counts.begun += 1;
             }
@@ -703,7 +708,7 @@ impl World {
                 if first && outcome.disposition == Disposition::Completed {
                     assert!(follows || late, "attached, and no clock to read (B-11)");
                 }
-                // Refused as attached already, it may be one that nobody waited for (B-11).
+                // An abandoned attach may have attached it already (B-11).
                 let known = self.host.clocks.contains_key(&domain);
                 let completed = outcome.disposition == Disposition::Completed;
                 if first && follows && (completed || !known) {
@@ -711,7 +716,7 @@ impl World {
                 }
             }
             Kind::DetachClock(domain) => {
-                // Told late, it says nothing of a clock that was attached since.
+                // A late outcome does not apply to a clock attached since.
                 let late = self.host.prepared[index].uncertain;
                 let follows = self.engine.domain_clock(&domain).is_some();
                 if first && outcome.disposition == Disposition::Completed && !follows && !late {
@@ -731,10 +736,10 @@ impl World {
                 let stream = self.cluster.by_generation[&(name.clone(), opened.generation)];
                 let order = self.order_of(stream);
                 let going = self.open_of(&name, true);
-                let held = self.host.names.get_mut(&name).unwrap();
-                if first && order > held.dead_before {
-                    held.kept = true;
-                    held.first = opened.generation;
+                let tracked = self.host.names.get_mut(&name).unwrap();
+                if first && order > tracked.dead_before {
+                    tracked.kept = true;
+                    tracked.first = opened.generation;
                     if !going && order > self.ended.get(&name).copied().unwrap_or(0) {
                         self.watch.kept.insert(name);
                     }
@@ -833,38 +838,41 @@ impl World {
             .get(&(name.clone(), event.generation))
             .copied();
         let order = stream.map(|stream| self.order_of(stream));
-        let held = self.host.names.get_mut(&name).unwrap();
-        assert!(!held.deleted, "{event:?} after the deletion (S-6)");
+        let tracked = self.host.names.get_mut(&name).unwrap();
+        assert!(!tracked.deleted, "{event:?} after the deletion (S-6)");
         assert!(
-            event.generation >= held.last,
+            event.generation >= tracked.last,
             "{event:?} after one of generation {}",
-            held.last
+            tracked.last
         );
-        held.last = event.generation;
-        let carries = |held: &mut Name, count: u64| {
+        tracked.last = event.generation;
+        let carries = |tracked: &mut Name, count: u64| {
             let stream = stream.expect("a generation of the server");
             assert!(
-                order.unwrap() > held.dead_before
-                    && !held.dead.contains(&stream)
-                    && held.cut_off != Some(stream),
+                order.unwrap() > tracked.dead_before
+                    && !tracked.dead.contains(&stream)
+                    && tracked.cut_off != Some(stream),
                 "something of a generation that is over (S-4, S-6)"
             );
-            let place = match held.current {
-                Some((current, place)) if current == stream => place,
+            let offset = match tracked.current {
+                Some((current, offset)) if current == stream => offset,
                 None => 0,
                 Some(_) => {
-                    assert!(held.gap, "two generations without a gap between them (S-7)");
+                    assert!(
+                        tracked.gap,
+                        "two generations without a gap between them (S-7)"
+                    );
                     0
                 }
             };
-            held.gap = false;
-            held.current = Some((stream, place + count));
-            (stream as u64, place)
+            tracked.gap = false;
+            tracked.current = Some((stream, offset + count));
+            (stream as u64, offset)
         };
         match event.kind {
             EventKind::Rows(rows) => {
                 let count = rows.row_count() as u64;
-                let (stream, first) = carries(held, count);
+                let (stream, first) = carries(tracked, count);
                 for row in 0..rows.row_count() {
                     let cell = |column| match rows.cell(Part::Rows, row, column) {
                         Some(CellRef::U64(value)) => value,
@@ -876,46 +884,46 @@ impl World {
                 self.host.rows += count;
             }
             EventKind::DeliveryLost { rows } | EventKind::RowsSkipped { rows, .. } => {
-                carries(held, rows);
+                carries(tracked, rows);
             }
-            EventKind::Ended { .. } if stream.is_some() && held.cut_off == stream => {
-                held.dead.extend(stream);
-                held.dead_before = held.dead_before.max(order.unwrap());
-                held.kept = false;
-                held.overflowed = false;
-                held.own = None;
+            EventKind::Ended { .. } if stream.is_some() && tracked.cut_off == stream => {
+                tracked.dead.extend(stream);
+                tracked.dead_before = tracked.dead_before.max(order.unwrap());
+                tracked.kept = false;
+                tracked.overflowed = false;
+                tracked.own = None;
                 self.counts.endings += 1;
             }
             EventKind::Ended { .. } => {
-                let (stream, place) = carries(held, 0);
+                let (stream, offset) = carries(tracked, 0);
                 let stream = stream as usize;
                 assert_eq!(
-                    place, self.cluster.streams[stream].place,
+                    offset, self.cluster.streams[stream].offset,
                     "ended before its rows were handed out (S-4)"
                 );
-                held.dead.push(stream);
-                held.dead_before = held.dead_before.max(order.unwrap());
-                held.kept = false;
-                held.gap = true;
-                held.own = None;
+                tracked.dead.push(stream);
+                tracked.dead_before = tracked.dead_before.max(order.unwrap());
+                tracked.kept = false;
+                tracked.gap = true;
+                tracked.own = None;
                 self.counts.endings += 1;
             }
             EventKind::Interrupted { .. } => {
-                held.dead.extend(stream);
-                held.gap = true;
-                held.overflowed = false;
+                tracked.dead.extend(stream);
+                tracked.gap = true;
+                tracked.overflowed = false;
                 self.counts.interruptions += 1;
             }
             EventKind::Overflow { dropped } => {
                 assert!(dropped > 0);
-                held.cut_off = Some(stream.expect("a generation of the server"));
-                held.gap = true;
+                tracked.cut_off = Some(stream.expect("a generation of the server"));
+                tracked.gap = true;
                 // Read by itself, it is opened again.
-                held.overflowed = held.own.is_none();
+                tracked.overflowed = tracked.own.is_none();
                 self.counts.overflows += 1;
             }
             EventKind::RestorationFailed { .. } => {
-                held.gap = true;
+                tracked.gap = true;
                 self.counts.refused_restorations += 1;
             }
         }
@@ -926,18 +934,19 @@ impl World {
         let end = self.now + time;
         while self.now < end {
             while self.readers() < 1 {
-                self.start(What::Reader);
+                self.start(Action::Reader);
             }
             for name in NAMES {
                 if let Some(id) = self.host.names[name].own {
-                    let reads = |what: &What| matches!(what, What::ReaderOf(_, one) if *one == id);
+                    let reads =
+                        |action: &Action| matches!(action, Action::ReaderOf(_, one) if *one == id);
                     if !self.any_waiting(reads) {
-                        self.start(What::ReaderOf(name.into(), id));
+                        self.start(Action::ReaderOf(name.into(), id));
                     }
                 }
             }
             while self.mix.clocks && self.clock_readers() < 1 {
-                self.start(What::ClockReader);
+                self.start(Action::ClockReader);
             }
             let step = (self.now + SEC / 2).min(end);
             self.until(step);
@@ -949,24 +958,24 @@ impl World {
         let revert = self.prepare(Kind::Revert);
         for _ in 0..3 {
             if self.host.prepared[revert].outcome.is_none() {
-                self.start(What::Execute(revert));
+                self.start(Action::Execute(revert));
                 self.read_for(4 * SEC);
             }
         }
     }
 
-    /// Executes what has no outcome until it has one.
+    /// Retries every command until it has an outcome.
     fn finish_commands(&mut self) {
         for index in 0..self.host.prepared.len() {
             if self.host.prepared[index].outcome.is_none() {
                 if self.mix.transactions {
-                    // Whatever is held belongs to another command than this one.
+                    // Any open transaction belongs to another command.
                     self.revert();
                 }
-                // What takes longer than one call may is recovered by another.
+                // A slow command may need several calls.
                 for _ in 0..3 {
                     if self.host.prepared[index].outcome.is_none() {
-                        self.start(What::Execute(index));
+                        self.start(Action::Execute(index));
                         self.read_for(4 * SEC);
                     }
                 }
@@ -974,11 +983,11 @@ impl World {
         }
     }
 
-    /// After the last fault: everything unfinished finishes, and what is kept is there.
+    /// Checks, after faults stop, that all work completes and all resources are restored.
     pub fn settle(&mut self) {
         let enough = 2 * self.request_timeout + self.retry_timeout + 15 * SEC;
         if !self.host.connected {
-            // Nobody gets a session whose connect failed.
+            // A failed connect leaves no session to check.
             self.until(self.now + enough);
             self.finish();
             return;
@@ -988,11 +997,11 @@ impl World {
             self.cluster.clocks.get_mut(domain).unwrap().exists = true;
         }
         self.set_running("d0", true);
-        // A command that may not go into what an abandoned BEGIN began is for after that BEGIN.
+        // A command blocked by an abandoned BEGIN needs a second pass.
         for _ in 0..2 {
             self.finish_commands();
         }
-        // A command of a transaction that nobody holds has its outcome once that expired.
+        // Commands of an orphaned transaction resolve once it expires.
         self.cluster.expire_transactions();
         self.finish_commands();
         if self.mix.transactions {
@@ -1015,9 +1024,9 @@ impl World {
                 &prepared.kind,
                 self.cluster.records.get(&*prepared.reference),
             ) {
-                let meant = &self.watch.meant[&*prepared.reference];
+                let original_transaction = &self.watch.original_transaction[&*prepared.reference];
                 let outcome = prepared.outcome.as_ref().unwrap();
-                let effects = match meant {
+                let effects = match original_transaction {
                     None if self.mix.transactions => record.effects.min(1),
                     None => 1,
                     Some(transaction) => {
@@ -1029,7 +1038,7 @@ impl World {
                 assert_eq!(record.effects, effects, "{}", prepared.query);
             }
         }
-        let held: Vec<(String, usize)> = self
+        let tracked: Vec<(String, usize)> = self
             .cluster
             .sessions
             .values()
@@ -1049,7 +1058,7 @@ impl World {
             self.cluster.sessions.keys()
         );
         for (name, known) in &self.host.names {
-            let there = held.iter().any(|(other, _)| other == name);
+            let there = tracked.iter().any(|(other, _)| other == name);
             assert_eq!(
                 there,
                 known.kept && !known.overflowed,
@@ -1057,15 +1066,15 @@ impl World {
             );
         }
         let before = self.host.rows;
-        for (name, stream) in &held {
+        for (name, stream) in &tracked {
             let stream_of = &mut self.cluster.streams[*stream];
-            let place = stream_of.place;
-            stream_of.place += 1;
+            let offset = stream_of.offset;
+            stream_of.offset += 1;
             let frame = crate::common::frames::rows(
                 name,
                 stream_of.generation,
                 *stream as u64,
-                place..place + 1,
+                offset..offset + 1,
             );
             let conn = stream_of.conn;
             self.put(conn, frame);
@@ -1073,7 +1082,7 @@ impl World {
         self.read_for(3 * SEC);
         assert_eq!(
             self.host.rows,
-            before + held.len() as u64,
+            before + tracked.len() as u64,
             "rows that never came"
         );
         self.finish();
@@ -1086,8 +1095,8 @@ impl World {
             .values()
             .filter(|call| {
                 !matches!(
-                    call.what,
-                    What::Reader | What::ReaderOf(..) | What::ClockReader
+                    call.action,
+                    Action::Reader | Action::ReaderOf(..) | Action::ClockReader
                 )
             })
             .collect();

@@ -1,8 +1,8 @@
-//! An engine, a host and a cluster in one thread under simulated time, from a seed: faults for a while, then none, and
-//! everything has to settle as the manual says.
+//! Deterministic simulation of an engine, a host and a cluster. Each seed injects faults for a
+//! while, then checks that the system converges.
 //!
-//! `NERVIX_SIM_SEEDS=n` runs n seeds instead of the default number, from `NERVIX_SIM_FROM` on; `NERVIX_SIM_SEED=s` runs only
-//! that one, with its trace.
+//! `NERVIX_SIM_SEEDS=n` runs n seeds, starting at `NERVIX_SIM_FROM`. `NERVIX_SIM_SEED=s` runs one
+//! seed with a trace.
 
 #![allow(
     clippy::unwrap_used,
@@ -60,7 +60,7 @@ fn run(seed: u64, verbose: bool) -> Option<Stats> {
 // rule: K-1, K-2, K-3, K-5, B-9, B-11, P-1, P-2, P-4, P-5, P-6, P-7, P-8, B-14, EC-1, EC-2, EC-3, EC-4, EC-5, EC-6, B-15, B-16
 // rule
 #[test]
-fn whatever_fails_everything_settles() {
+fn converges_after_faults() {
     if let Some(seed) = number("NERVIX_SIM_SEED") {
         let counts = run(seed, true).expect("the seed fails");
         println!("seed {seed}: {counts:?}");

@@ -1,19 +1,19 @@
-//! Transactions of the model: who holds one, what is in it, and the records of its commands.
+//! Simulated transactions and execution records.
 
 use nervix_engine::ConnId;
 use nervix_wire::types::*;
 
-use crate::cluster::{Answer, Cluster, Odds, Record};
+use crate::cluster::{Answer, Cluster, FaultRates, Record};
 use crate::common::frames::*;
 use crate::common::invariants::verb;
 use crate::common::Rng;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Holder {
-    Nobody,
+    Unbound,
     Session(ConnId),
     /// Another client took it over.
-    Stranger,
+    OtherClient,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Transaction {
     }
 }
 
-fn told(reference: &str, disposition: CommandDisposition, message: &str) -> ReplyBody {
+fn executed(reference: &str, disposition: CommandDisposition, message: &str) -> ReplyBody {
     outcome(reference, OutcomeOrigin::Executed, disposition, message)
 }
 
@@ -64,8 +64,8 @@ fn done() -> CommandDisposition {
 impl Cluster {
     fn own(&self, conn: ConnId) -> Option<&Transaction> {
         let id = self.sessions.get(&conn)?.transaction.as_ref()?;
-        let held = &self.transactions[id];
-        (held.holder == Holder::Session(conn)).then_some(held)
+        let active = &self.transactions[id];
+        (active.holder == Holder::Session(conn)).then_some(active)
     }
 
     fn bind(&mut self, conn: ConnId, id: &str) {
@@ -83,7 +83,7 @@ impl Cluster {
     pub fn unbind(&mut self, conn: ConnId) {
         for transaction in self.transactions.values_mut() {
             if transaction.holder == Holder::Session(conn) {
-                transaction.holder = Holder::Nobody;
+                transaction.holder = Holder::Unbound;
             }
         }
     }
@@ -92,7 +92,7 @@ impl Cluster {
         let transaction = self.transactions.get_mut(id).unwrap();
         assert!(transaction.is_open());
         transaction.state = state;
-        transaction.holder = Holder::Nobody;
+        transaction.holder = Holder::Unbound;
         for session in self.sessions.values_mut() {
             if session.transaction.as_deref() == Some(id) {
                 session.transaction = None;
@@ -108,17 +108,17 @@ impl Cluster {
         }
     }
 
-    /// Time passes over what no session holds.
+    /// Expires the transactions that no session holds.
     pub fn expire_transactions(&mut self) {
         let forgotten = self.transactions.values();
-        let forgotten = forgotten.filter(|one| one.is_open() && one.holder == Holder::Nobody);
+        let forgotten = forgotten.filter(|one| one.is_open() && one.holder == Holder::Unbound);
         let forgotten: Vec<String> = forgotten.map(|one| one.id.clone()).collect();
         for id in forgotten {
             self.finish(&id, TransactionState::TransactionExpired);
         }
     }
 
-    /// Something happens to a transaction that its client did not ask for.
+    /// Injects a random transaction fault.
     pub fn disturb_transaction(&mut self, rng: &mut Rng) {
         let open: Vec<String> = self
             .transactions
@@ -134,14 +134,14 @@ impl Cluster {
             0 => {
                 let holder = self.transactions[id].holder.clone();
                 self.finish(id, TransactionState::TransactionExpired);
-                // The session may stay bound to it until it is told.
+                // The session may stay bound until it is notified.
                 if let (Holder::Session(conn), true) = (holder, rng.chance(50.0)) {
                     self.sessions.get_mut(&conn).unwrap().transaction = Some(id.clone());
                 }
             }
             1 => {
                 let transaction = self.transactions.get_mut(id).unwrap();
-                transaction.holder = Holder::Stranger;
+                transaction.holder = Holder::OtherClient;
             }
             _ => {
                 let transaction = self.transactions.get_mut(id).unwrap();
@@ -153,7 +153,7 @@ impl Cluster {
     pub fn attach_transaction(
         &mut self,
         rng: &mut Rng,
-        odds: &Odds,
+        odds: &FaultRates,
         conn: ConnId,
         id: &str,
     ) -> Answer {
@@ -178,7 +178,7 @@ impl Cluster {
     pub fn command(
         &mut self,
         rng: &mut Rng,
-        odds: &Odds,
+        odds: &FaultRates,
         now: u64,
         conn: ConnId,
         command: CommandRequest,
@@ -187,7 +187,7 @@ impl Cluster {
         let reference = command.execution_reference.clone();
         if verb(&command.query) == "SHOW" {
             let message = format!("outcome of {reference}");
-            return Answer::now(told(&reference, done(), &message));
+            return Answer::now(executed(&reference, done(), &message));
         }
         if !self.leads(node) {
             let leader = self.nodes[node].view.filter(|leader| *leader != node);
@@ -217,15 +217,15 @@ impl Cluster {
         let begun = record.begun.clone();
         if let (ReplyBody::CommandOutcome(outcome), true) = (&mut body, recovered) {
             outcome.origin = OutcomeOrigin::Recovered;
-            // It says how the transaction stood then, or how it stands now.
+            // A recovered outcome carries either the original status or the current one.
             let keeps = verb(&command.query) != "BEGIN" && rng.chance(50.0);
             if !keeps {
                 outcome.transaction = self.own(conn).map(Transaction::status);
             }
-            // A recovered BEGIN may bind the session that asks, or say only which transaction it began.
+            // A recovered BEGIN may or may not bind the requesting session.
             if let (Some(id), None) = (&begun, &outcome.transaction) {
                 let open = self.transactions[id].is_open();
-                let free = self.transactions[id].holder != Holder::Stranger;
+                let free = self.transactions[id].holder != Holder::OtherClient;
                 if open && free && rng.chance(40.0) {
                     self.bind(conn, id);
                     outcome.transaction = self.own(conn).map(Transaction::status);
@@ -258,7 +258,7 @@ impl Cluster {
     fn execute(
         &mut self,
         rng: &mut Rng,
-        odds: &Odds,
+        odds: &FaultRates,
         now: u64,
         conn: ConnId,
         command: &CommandRequest,
@@ -285,14 +285,14 @@ impl Cluster {
             }
             let taken = TransactionTakenOver { transaction_id: id };
             let disposition = CommandDisposition::TransactionTakenOver(taken);
-            return Some(told(reference, disposition, "taken over"));
+            return Some(executed(reference, disposition, "taken over"));
         }
         let Some(position) = command.expected_transaction_position else {
             let refused = bound.is_some() || matches!(&*verb, "COMMIT" | "REVERT");
             let mut body = if refused || fails {
                 command_failed(reference, &message)
             } else {
-                told(reference, done(), &message)
+                executed(reference, done(), &message)
             };
             let mut begun = None;
             if verb == "BEGIN" && !refused && !fails {
@@ -302,7 +302,7 @@ impl Cluster {
                     domain: command.domain.clone().unwrap(),
                     state: TransactionState::TransactionOpen,
                     operations: Vec::new(),
-                    holder: Holder::Nobody,
+                    holder: Holder::Unbound,
                     basis: 0,
                 };
                 self.transactions.insert(id.clone(), transaction);
@@ -317,19 +317,20 @@ impl Cluster {
             self.records.get_mut(reference).unwrap().begun = begun;
             return None;
         };
-        let meant = self.meant[reference].clone();
-        let meant = meant.expect("a position outside a transaction (X-2)");
+        let original_transaction = self.original_transaction[reference].clone();
+        let original_transaction =
+            original_transaction.expect("a position outside a transaction (X-2)");
         let Some(id) = bound else {
-            let transaction = &self.transactions[&meant];
-            if transaction.is_open() && transaction.holder == Holder::Stranger {
+            let transaction = &self.transactions[&original_transaction];
+            if transaction.is_open() && transaction.holder == Holder::OtherClient {
                 let taken = TransactionTakenOver {
-                    transaction_id: meant,
+                    transaction_id: original_transaction,
                 };
                 let disposition = CommandDisposition::TransactionTakenOver(taken);
-                return Some(told(reference, disposition, "taken over"));
+                return Some(executed(reference, disposition, "taken over"));
             }
             if transaction.is_open() {
-                return Some(detached(reference, &meant));
+                return Some(detached(reference, &original_transaction));
             }
             self.record(command, command_failed(reference, &message), 0, now);
             return None;
@@ -342,12 +343,12 @@ impl Cluster {
             };
             let disposition = CommandDisposition::ExecutionReferenceConflict(conflict);
             return Some(bound_to(
-                told(reference, disposition, "another position"),
+                executed(reference, disposition, "another position"),
                 transaction,
             ));
         }
         assert_eq!(
-            meant, id,
+            original_transaction, id,
             "a command of one transaction in another: {command:?}"
         );
         if command.domain.as_ref() != Some(&transaction.domain) {
@@ -365,7 +366,10 @@ impl Cluster {
                             current,
                         };
                         let disposition = CommandDisposition::PreviewStale(stale);
-                        return Some(bound_to(told(reference, disposition, "stale"), transaction));
+                        return Some(bound_to(
+                            executed(reference, disposition, "stale"),
+                            transaction,
+                        ));
                     }
                     _ => {}
                 }
@@ -382,7 +386,7 @@ impl Cluster {
                     self.apply(&id);
                     (
                         TransactionState::TransactionCommitted,
-                        told(reference, done(), &message),
+                        executed(reference, done(), &message),
                     )
                 };
                 self.finish(&id, state);
@@ -395,7 +399,7 @@ impl Cluster {
             }
             "REVERT" => {
                 self.finish(&id, TransactionState::TransactionReverted);
-                let mut body = told(reference, done(), &message);
+                let mut body = executed(reference, done(), &message);
                 if rng.chance(50.0) {
                     body = bound_to(body, &self.transactions[&id]);
                 }
@@ -408,7 +412,7 @@ impl Cluster {
             _ => {
                 let transaction = self.transactions.get_mut(&id).unwrap();
                 transaction.operations.push(reference.to_owned());
-                let mut body = bound_to(told(reference, done(), &message), transaction);
+                let mut body = bound_to(executed(reference, done(), &message), transaction);
                 if let ReplyBody::CommandOutcome(outcome) = &mut body {
                     outcome.transaction_admission = Some(TransactionOperationAdmission {
                         operation: transaction.operations.len() as u64,

@@ -1,4 +1,4 @@
-//! What a host does with producers and consumers, and what it holds them to.
+//! The simulated host's producers and consumers, and their invariants.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -12,7 +12,7 @@ use nervix_wire::types::*;
 use crate::common::frames::*;
 use crate::common::SEC;
 use crate::endpoints::BACKOFF;
-use crate::host::What;
+use crate::host::Action;
 use crate::world::World;
 
 pub struct Handle {
@@ -20,13 +20,13 @@ pub struct Handle {
     role: Role,
     name: String,
     batches: u32,
-    /// What was submitted and its outcome not taken.
+    /// Submissions whose outcome has not been taken.
     submissions: BTreeMap<u64, Bytes>,
     deliveries: Vec<Delivery>,
     over: bool,
     closing: bool,
     freed: bool,
-    /// An interruption was told since the last delivery.
+    /// An interruption was reported since the last delivery.
     gap: bool,
     interruptions: u64,
     /// The attachment of the last delivery.
@@ -41,7 +41,7 @@ impl Handle {
     }
 }
 
-/// What went over the wire about one content.
+/// The wire history of one batch payload.
 #[derive(Debug, Default)]
 struct Sent {
     flying: bool,
@@ -94,7 +94,7 @@ fn is_sent_again(disposition: &SubmissionDisposition) -> bool {
 }
 
 impl World {
-    /// Takes note of what the engine sends about endpoints, and refuses what P-5 and P-6 forbid.
+    /// Records an endpoint request and checks P-5 and P-6.
     pub fn endpoint_sent(&mut self, conn: ConnId, id: u64, request: &ClientRequest) {
         let now = self.now;
         let workers = &mut self.workers;
@@ -131,8 +131,8 @@ impl World {
         }
     }
 
-    /// Takes note of what the engine is told about endpoints.
-    pub fn endpoint_told(&mut self, conn: ConnId, message: &ServerMessage) {
+    /// Records an endpoint message sent to the engine.
+    pub fn endpoint_received(&mut self, conn: ConnId, message: &ServerMessage) {
         let now = self.now;
         let workers = &mut self.workers;
         match &message.body {
@@ -188,7 +188,7 @@ impl World {
         bytes.into()
     }
 
-    /// One thing a host might do with endpoints.
+    /// Performs a random endpoint action.
     pub fn work(&mut self) {
         let producers = self.live(Role::Producer);
         let consumers = self.live(Role::Consumer);
@@ -200,7 +200,7 @@ impl World {
                     (Role::Consumer, "e")
                 };
                 let name = format!("{prefix}{}", self.rng.within(0, 2));
-                let opening = What::Open(role, name.clone());
+                let opening = Action::Open(role, name.clone());
                 let taken = self.is_waiting(&opening)
                     || self
                         .workers
@@ -214,34 +214,34 @@ impl World {
             15..=39 if !producers.is_empty() => {
                 let handle = producers[self.rng.index(producers.len())];
                 let batch = self.content();
-                self.start(What::Submit(handle, batch));
+                self.start(Action::Submit(handle, batch));
             }
             40..=59 => {
-                let held: Vec<(usize, u64)> = (0..self.workers.handles.len())
+                let candidates: Vec<(usize, u64)> = (0..self.workers.handles.len())
                     .flat_map(|handle| {
                         let submissions = &self.workers.handles[handle].submissions;
                         submissions.keys().map(move |one| (handle, *one))
                     })
                     .collect();
-                if !held.is_empty() {
-                    let (handle, submission) = held[self.rng.index(held.len())];
+                if !candidates.is_empty() {
+                    let (handle, submission) = candidates[self.rng.index(candidates.len())];
                     if self.rng.chance(10.0) {
                         self.release_submission(handle, submission);
-                    } else if !self.is_waiting(&What::Rejoin(handle, submission)) {
-                        self.start(What::Rejoin(handle, submission));
+                    } else if !self.is_waiting(&Action::Rejoin(handle, submission)) {
+                        self.start(Action::Rejoin(handle, submission));
                     }
                 }
             }
             60..=79 if !consumers.is_empty() => {
                 let handle = consumers[self.rng.index(consumers.len())];
-                self.start(What::Next(handle));
+                self.start(Action::Next(handle));
             }
             80..=94 => {
-                let held: Vec<usize> = (0..self.workers.handles.len())
+                let candidates: Vec<usize> = (0..self.workers.handles.len())
                     .filter(|handle| !self.workers.handles[*handle].deliveries.is_empty())
                     .collect();
-                if !held.is_empty() {
-                    let handle = held[self.rng.index(held.len())];
+                if !candidates.is_empty() {
+                    let handle = candidates[self.rng.index(candidates.len())];
                     self.settle_one(handle);
                 }
             }
@@ -253,7 +253,7 @@ impl World {
                         return;
                     }
                     if self.rng.chance(50.0) {
-                        self.start(What::Close(handle));
+                        self.start(Action::Close(handle));
                     } else {
                         self.free(handle);
                     }
@@ -264,33 +264,33 @@ impl World {
     }
 
     fn free(&mut self, handle: usize) {
-        let waits = self.any_waiting(|what| match what {
-            What::Submit(of, _)
-            | What::Rejoin(of, _)
-            | What::Next(of)
-            | What::Settle(of, ..)
-            | What::Close(of) => *of == handle,
+        let waits = self.any_waiting(|action| match action {
+            Action::Submit(of, _)
+            | Action::Rejoin(of, _)
+            | Action::Next(of)
+            | Action::Settle(of, ..)
+            | Action::Close(of) => *of == handle,
             _ => false,
         });
         if waits {
             return;
         }
         self.note(|| format!("handle {handle} is freed"));
-        let held = &mut self.workers.handles[handle];
-        held.freed = true;
-        held.submissions.clear();
-        let id = held.id;
+        let worker = &mut self.workers.handles[handle];
+        worker.freed = true;
+        worker.submissions.clear();
+        let id = worker.id;
         self.engine.free_endpoint(self.time(), id);
         self.pump();
     }
 
     fn release_submission(&mut self, handle: usize, submission: u64) {
-        if self.is_waiting(&What::Rejoin(handle, submission)) {
+        if self.is_waiting(&Action::Rejoin(handle, submission)) {
             return;
         }
-        let held = &mut self.workers.handles[handle];
-        let batch = held.submissions.remove(&submission).unwrap();
-        let id = held.id;
+        let worker = &mut self.workers.handles[handle];
+        let batch = worker.submissions.remove(&submission).unwrap();
+        let id = worker.id;
         let now = self.time();
         let released = self.engine.release_submission(now, id, submission);
         match released.expect("a submission that is held") {
@@ -303,30 +303,30 @@ impl World {
     }
 
     fn settle_one(&mut self, handle: usize) {
-        let held = &mut self.workers.handles[handle];
-        let at = self.rng.index(held.deliveries.len());
+        let worker = &mut self.workers.handles[handle];
+        let at = self.rng.index(worker.deliveries.len());
         let keep = self.rng.chance(10.0);
         let delivery = if keep {
-            held.deliveries[at].clone()
+            worker.deliveries[at].clone()
         } else {
-            held.deliveries.swap_remove(at)
+            worker.deliveries.swap_remove(at)
         };
         let decision = match self.rng.within(0, 10) {
             0 | 1 => Decision::Retry,
             2 => Decision::Reject("unfit".into()),
             _ => Decision::Ack,
         };
-        self.start(What::Settle(
+        self.start(Action::Settle(
             handle,
             number(&delivery.identity),
             Box::new((delivery, decision)),
         ));
     }
 
-    pub fn endpoint_call(&mut self, what: &What) -> Call {
+    pub fn endpoint_call(&mut self, action: &Action) -> Call {
         let id = |handle: &usize| self.workers.handles[*handle].id;
-        match what {
-            What::Open(role, name) => Call::Open(
+        match action {
+            Action::Open(role, name) => Call::Open(
                 *role,
                 OpenRequest {
                     domain: "d0".into(),
@@ -336,13 +336,13 @@ impl World {
                     bytes: 700,
                 },
             ),
-            What::Submit(handle, batch) => Call::Submit(id(handle), batch.clone()),
-            What::Rejoin(handle, submission) => Call::Rejoin(id(handle), *submission),
-            What::Next(handle) => Call::NextDelivery(id(handle)),
-            What::Settle(_, _, both) => Call::Settle(both.0.clone(), both.1.clone()),
-            What::Close(handle) => {
-                let held = &self.workers.handles[*handle];
-                let call = Call::Close(held.id);
+            Action::Submit(handle, batch) => Call::Submit(id(handle), batch.clone()),
+            Action::Rejoin(handle, submission) => Call::Rejoin(id(handle), *submission),
+            Action::Next(handle) => Call::NextDelivery(id(handle)),
+            Action::Settle(_, _, both) => Call::Settle(both.0.clone(), both.1.clone()),
+            Action::Close(handle) => {
+                let worker = &self.workers.handles[*handle];
+                let call = Call::Close(worker.id);
                 self.workers.handles[*handle].closing = true;
                 call
             }
@@ -350,10 +350,15 @@ impl World {
         }
     }
 
-    pub fn endpoint_done(&mut self, what: What, result: Result<CallResult, Error>, stopped: bool) {
+    pub fn endpoint_done(
+        &mut self,
+        action: Action,
+        result: Result<CallResult, Error>,
+        stopped: bool,
+    ) {
         let excused = stopped || self.host.shut_down;
-        match (what, result) {
-            (What::Open(role, name), Ok(CallResult::Endpoint(id, contract))) => {
+        match (action, result) {
+            (Action::Open(role, name), Ok(CallResult::Endpoint(id, contract))) => {
                 self.counts.opened += 1;
                 let opened = self.workers.opened.get(&name).copied().unwrap_or(0);
                 self.workers.handles.push(Handle {
@@ -372,89 +377,89 @@ impl World {
                     base: opened.saturating_sub(1),
                 });
             }
-            (What::Open(..), Err(error)) => {
+            (Action::Open(..), Err(error)) => {
                 let known = matches!(
                     error.kind,
                     ErrorKind::Connect | ErrorKind::Transport | ErrorKind::Protocol
                 ) || (error.kind == ErrorKind::Rejected && error.refusal.is_some());
                 assert!(excused || known || rejected_by_request(&error), "{error:?}");
             }
-            (What::Submit(handle, batch), Ok(CallResult::Submitted(submission))) => {
+            (Action::Submit(handle, batch), Ok(CallResult::Submitted(submission))) => {
                 self.counts.submitted += 1;
-                let held = &mut self.workers.handles[handle];
-                let before = held.submissions.insert(submission, batch);
+                let worker = &mut self.workers.handles[handle];
+                let before = worker.submissions.insert(submission, batch);
                 assert!(before.is_none(), "one identity for two batches");
-                let pending = self.engine.pending(held.id);
+                let pending = self.engine.pending(worker.id);
                 assert!(
-                    pending.len() <= held.batches as usize,
+                    pending.len() <= worker.batches as usize,
                     "credit exceeded: {pending:?} (P-4)"
                 );
             }
-            (What::Rejoin(handle, submission), Ok(CallResult::Submission(outcome))) => {
-                let held = &mut self.workers.handles[handle];
-                let batch = held
+            (Action::Rejoin(handle, submission), Ok(CallResult::Submission(outcome))) => {
+                let worker = &mut self.workers.handles[handle];
+                let batch = worker
                     .submissions
                     .remove(&submission)
                     .expect("two outcomes of one submission");
                 self.counts.resolved += 1;
                 self.check_outcome(&batch, &outcome);
             }
-            (What::Rejoin(handle, _), Err(error)) => assert!(
+            (Action::Rejoin(handle, _), Err(error)) => assert!(
                 excused || self.workers.handles[handle].freed,
                 "an outcome is lost: {error:?}"
             ),
-            (What::Next(handle), Ok(CallResult::Delivery(delivery))) => {
+            (Action::Next(handle), Ok(CallResult::Delivery(delivery))) => {
                 self.counts.deliveries += 1;
                 let reference = number(&delivery.reference);
                 let identity = number(&delivery.identity);
                 let through = self.cluster.endpoints.references[&reference];
-                let held = &mut self.workers.handles[handle];
+                let worker = &mut self.workers.handles[handle];
                 assert!(
-                    held.last.is_none_or(|last| last == through || held.gap),
+                    worker.last.is_none_or(|last| last == through || worker.gap),
                     "a delivery of a new attachment before its interruption (EC-5)"
                 );
-                held.gap = false;
-                held.last = Some(through);
-                assert!(self.cluster.endpoints.produced[&held.name].contains(&identity));
+                worker.gap = false;
+                worker.last = Some(through);
+                assert!(self.cluster.endpoints.produced[&worker.name].contains(&identity));
                 assert!(
                     !self.workers.confirmed.contains(&identity),
                     "delivered again after a confirmed settlement"
                 );
                 assert_eq!(delivery.batch, content(identity));
-                held.deliveries.push(delivery);
+                worker.deliveries.push(delivery);
             }
-            (What::Next(handle), Err(error)) => {
+            (Action::Next(handle), Err(error)) => {
                 let opened = self.workers.opened.clone();
-                let held = &mut self.workers.handles[handle];
+                let worker = &mut self.workers.handles[handle];
                 match error.kind {
                     ErrorKind::Interrupted => {
-                        held.gap = true;
-                        held.interruptions += 1;
-                        let attachments = opened[&held.name] - held.base;
+                        worker.gap = true;
+                        worker.interruptions += 1;
+                        let attachments = opened[&worker.name] - worker.base;
                         assert!(
-                            held.interruptions <= attachments,
+                            worker.interruptions <= attachments,
                             "more interruptions than attachments"
                         );
                         self.counts.gaps += 1;
                     }
                     ErrorKind::ReopenRequired => {
-                        held.over = true;
+                        worker.over = true;
                         self.counts.over += 1;
                     }
-                    ErrorKind::Closed => assert!(held.closing || held.freed || excused),
+                    ErrorKind::Closed => assert!(worker.closing || worker.freed || excused),
                     _ => assert!(excused, "{error:?}"),
                 }
             }
-            (What::Submit(handle, _), Err(error)) => {
-                let held = &mut self.workers.handles[handle];
+            (Action::Submit(handle, _), Err(error)) => {
+                let worker = &mut self.workers.handles[handle];
                 match error.kind {
-                    ErrorKind::ReopenRequired => held.over = true,
-                    ErrorKind::Closed => assert!(held.closing || held.freed || excused),
+                    ErrorKind::ReopenRequired => worker.over = true,
+                    ErrorKind::Closed => assert!(worker.closing || worker.freed || excused),
                     ErrorKind::Deadline | ErrorKind::Connect | ErrorKind::Transport => {}
                     _ => assert!(excused, "{error:?}"),
                 }
             }
-            (What::Settle(_, identity, both), Ok(CallResult::Settled(settlement))) => {
+            (Action::Settle(_, identity, both), Ok(CallResult::Settled(settlement))) => {
                 assert!(
                     matches!(
                         settlement,
@@ -472,7 +477,7 @@ impl World {
                     }
                 }
             }
-            (What::Settle(..), Err(error)) => assert!(
+            (Action::Settle(..), Err(error)) => assert!(
                 excused
                     || matches!(
                         error.kind,
@@ -480,13 +485,13 @@ impl World {
                     ),
                 "{error:?}"
             ),
-            (What::Close(_), Ok(CallResult::Closed)) => {}
-            (What::Close(_), Err(error)) => assert!(excused, "{error:?}"),
-            (what, result) => panic!("{what:?} ends with {result:?}"),
+            (Action::Close(_), Ok(CallResult::Closed)) => {}
+            (Action::Close(_), Err(error)) => assert!(excused, "{error:?}"),
+            (action, result) => panic!("{action:?} ends with {result:?}"),
         }
     }
 
-    /// The one outcome of a submission is what the server said last, or what follows from its silence.
+    /// Compares an outcome with the server's last reply, or the lack of one.
     fn check_outcome(&self, batch: &Bytes, outcome: &SubmissionOutcome) {
         let sent = self.workers.sent.get(batch);
         let flying = sent.is_some_and(|sent| sent.flying);
@@ -518,26 +523,26 @@ impl World {
         }
     }
 
-    fn wait_until(&mut self, what: &str, done: impl Fn(&World) -> bool) {
+    fn wait_until(&mut self, label: &str, done: impl Fn(&World) -> bool) {
         let end = self.now + 2 * self.request_timeout + self.retry_timeout + 30 * SEC;
         while !done(self) {
-            assert!(self.now < end, "{what} never came");
+            assert!(self.now < end, "{label} never came");
             self.read_for(SEC / 2);
         }
     }
 
-    /// Without faults: no outcome is missing, no credit leaked, every delivery comes again until it is acknowledged.
+    /// Checks, after faults stop, that no outcome, credit or delivery was lost.
     pub fn settle_endpoints(&mut self) {
         self.open_admissions();
         self.wait_until("the end of submits and settlements", |world| {
-            !world.any_waiting(|what| {
+            !world.any_waiting(|action| {
                 matches!(
-                    what,
-                    What::Submit(..) | What::Settle(..) | What::Open(..) | What::Close(_)
-                ) && !matches!(what, What::Submit(..))
+                    action,
+                    Action::Submit(..) | Action::Settle(..) | Action::Open(..) | Action::Close(_)
+                ) && !matches!(action, Action::Submit(..))
             })
         });
-        self.wait_until("an endpoint that nobody calls", |world| {
+        self.wait_until("an idle endpoint", |world| {
             world.workers.handles.iter().all(|handle| {
                 !matches!(
                     world.engine.endpoint_state(handle.id),
@@ -553,14 +558,14 @@ impl World {
                     self.workers.serial += 1;
                     content(self.workers.serial)
                 };
-                calls.push(self.start(What::Submit(handle, batch)));
+                calls.push(self.start(Action::Submit(handle, batch)));
             }
             self.wait_until("credit for a batch that fits", |world| {
                 calls.iter().all(|call| !world.waits(*call))
             });
             if self.workers.handles[handle].is_live() {
-                let held = self.workers.handles[handle].submissions.len();
-                assert_eq!(held, self.workers.handles[handle].batches as usize);
+                let outstanding = self.workers.handles[handle].submissions.len();
+                assert_eq!(outstanding, self.workers.handles[handle].batches as usize);
                 assert_eq!(
                     self.engine.endpoint_state(self.workers.handles[handle].id),
                     EndpointState::Active
@@ -575,11 +580,11 @@ impl World {
             if !self.workers.handles[handle].freed {
                 let id = self.workers.handles[handle].id;
                 assert_eq!(self.engine.pending(id), [], "a leaked submission");
-                self.start(What::Close(handle));
+                self.start(Action::Close(handle));
             }
         }
         self.wait_until("the end of a close", |world| {
-            !world.any_waiting(|what| matches!(what, What::Close(_) | What::Next(_)))
+            !world.any_waiting(|action| matches!(action, Action::Close(_) | Action::Next(_)))
         });
         self.read_for(2 * SEC);
         for session in self.cluster.sessions.values() {
@@ -598,14 +603,14 @@ impl World {
             for (at, handle) in self.workers.handles.iter().enumerate() {
                 all.extend(handle.submissions.keys().map(|one| (at, *one)));
             }
-            let submits = self.any_waiting(|what| matches!(what, What::Submit(..)));
+            let submits = self.any_waiting(|action| matches!(action, Action::Submit(..)));
             if all.is_empty() && !submits {
                 return;
             }
             assert!(self.now < end, "outcomes that never came: {all:?}");
             for (handle, submission) in all {
-                if !self.is_waiting(&What::Rejoin(handle, submission)) {
-                    self.start(What::Rejoin(handle, submission));
+                if !self.is_waiting(&Action::Rejoin(handle, submission)) {
+                    self.start(Action::Rejoin(handle, submission));
                 }
             }
             self.read_for(SEC);
@@ -629,10 +634,10 @@ impl World {
             for delivery in std::mem::take(&mut self.workers.handles[handle].deliveries) {
                 let identity = number(&delivery.identity);
                 let both = Box::new((delivery, Decision::Ack));
-                self.start(What::Settle(handle, identity, both));
+                self.start(Action::Settle(handle, identity, both));
             }
-            if !self.is_waiting(&What::Next(handle)) {
-                self.start(What::Next(handle));
+            if !self.is_waiting(&Action::Next(handle)) {
+                self.start(Action::Next(handle));
             }
             self.read_for(SEC / 10);
         }

@@ -6,9 +6,9 @@ use nervix_engine::{Cause, Config, ConnId, Engine, Input, Limits, Now, Origin, O
 use nervix_wire::types::*;
 use nervix_wire::{decode_client, decode_server, encode_server_reply_parts, Frame};
 
-use crate::cluster::{uri, Cluster, Odds, Session};
+use crate::cluster::{uri, Cluster, FaultRates, Session};
 use crate::common::frames::*;
-use crate::common::invariants::Watch;
+use crate::common::invariants::Invariants;
 use crate::common::{Rng, EPOCH, MS, SEC};
 use crate::host::Host;
 use crate::workers::Workers;
@@ -16,7 +16,7 @@ use crate::workers::Workers;
 /// Lines of a trace that are kept.
 const KEPT_LINES: usize = 3000;
 
-/// How much happened, so that a run says what it was worth.
+/// Counts of the events that a run exercised.
 #[derive(Debug, Default, Clone)]
 pub struct Stats {
     pub simulated_seconds: u64,
@@ -88,7 +88,7 @@ impl Stats {
     }
 }
 
-/// What a host of this run does beside commands and subscriptions.
+/// The features that a run uses besides commands and subscriptions.
 #[derive(Debug, Clone, Copy)]
 pub struct Mix {
     pub clocks: bool,
@@ -96,7 +96,7 @@ pub struct Mix {
     pub transactions: bool,
 }
 
-pub enum Happening {
+pub enum SimEvent {
     Greet(ConnId),
     ToNode(ConnId, Vec<u8>),
     ToEngine(ConnId, Vec<u8>),
@@ -126,11 +126,11 @@ struct Link {
     /// Frames until it is cut, either way.
     cut_to_engine: Option<u64>,
     cut_to_node: Option<u64>,
-    /// Nothing passes any more, and nobody is told.
-    black: bool,
-    /// Over: what is still under way is lost.
+    /// Silently drops all frames.
+    black_holed: bool,
+    /// Closed; frames in flight are lost.
     dead: bool,
-    /// The engine was told, or reset it.
+    /// The engine knows that it is closed.
     finished: bool,
 }
 
@@ -140,9 +140,9 @@ pub struct World {
     pub rng: Rng,
     pub now: u64,
     sequence: u64,
-    agenda: BTreeMap<(u64, u64), Happening>,
+    agenda: BTreeMap<(u64, u64), SimEvent>,
     pub engine: Engine,
-    pub watch: Watch,
+    pub watch: Invariants,
     pub cluster: Cluster,
     links: BTreeMap<ConnId, Link>,
     pub host: Host,
@@ -151,9 +151,9 @@ pub struct World {
     /// When each request was sent, counted over all of them.
     pub order: HashMap<(ConnId, u64), u64>,
     pub sent: u64,
-    /// The newest opening of each name whose end the engine was told.
+    /// The latest open of each name whose end was delivered to the engine.
     pub ended: HashMap<String, u64>,
-    pub odds: Odds,
+    pub odds: FaultRates,
     pub calm: bool,
     latency: u64,
     wake_at: Option<u64>,
@@ -203,7 +203,7 @@ impl World {
             trace: VecDeque::new(),
             latency: *[MS, 5 * MS, 50 * MS, 300 * MS].get(rng.index(4)).unwrap(),
             cuts: 70.0 * scale,
-            odds: Odds {
+            odds: FaultRates {
                 silent: 2.0 * scale,
                 unknown: 10.0 * scale,
                 refused: 4.0 * scale,
@@ -216,7 +216,7 @@ impl World {
             sequence: 0,
             agenda: BTreeMap::new(),
             engine,
-            watch: Watch::default(),
+            watch: Invariants::default(),
             cluster: Cluster::new(nodes),
             links: BTreeMap::new(),
             host: Host::default(),
@@ -251,26 +251,26 @@ impl World {
         self.trace.push_back(line);
     }
 
-    pub fn at(&mut self, time: u64, what: Happening) {
+    pub fn at(&mut self, time: u64, scheduled: SimEvent) {
         self.sequence += 1;
-        self.agenda.insert((time, self.sequence), what);
+        self.agenda.insert((time, self.sequence), scheduled);
     }
 
     pub fn run(&mut self) -> Stats {
         let span = self.rng.within(10, 60) * SEC;
         self.connect();
-        self.at(self.now, Happening::Publish);
-        self.at(self.now + 10 * MS, Happening::Act);
-        self.at(self.now + 20 * MS, Happening::Clocks);
-        self.at(self.now + 30 * MS, Happening::Endpoints);
-        self.at(self.now + 40 * MS, Happening::Transactions);
-        self.at(self.now + 200 * MS, Happening::Fault);
+        self.at(self.now, SimEvent::Publish);
+        self.at(self.now + 10 * MS, SimEvent::Act);
+        self.at(self.now + 20 * MS, SimEvent::Clocks);
+        self.at(self.now + 30 * MS, SimEvent::Endpoints);
+        self.at(self.now + 40 * MS, SimEvent::Transactions);
+        self.at(self.now + 200 * MS, SimEvent::Fault);
         self.until(self.now + span);
         self.note(|| "---- the faults cease".into());
         self.calm = true;
-        self.odds = Odds {
+        self.odds = FaultRates {
             parts: self.odds.parts,
-            ..Odds::default()
+            ..FaultRates::default()
         };
         for node in &mut self.cluster.nodes {
             (node.up, node.mute) = (true, false);
@@ -286,55 +286,55 @@ impl World {
         self.counts.clone()
     }
 
-    /// Lets everything happen that is due up to a time.
+    /// Runs all events due up to `end`.
     pub fn until(&mut self, end: u64) {
         while let Some((&(time, sequence), _)) = self.agenda.first_key_value() {
             if time > end {
                 break;
             }
-            let what = self.agenda.remove(&(time, sequence)).unwrap();
+            let scheduled = self.agenda.remove(&(time, sequence)).unwrap();
             self.now = self.now.max(time);
-            self.happen(what);
+            self.happen(scheduled);
         }
         self.now = self.now.max(end);
     }
 
-    fn happen(&mut self, what: Happening) {
-        match what {
-            Happening::Greet(conn) => self.greet(conn),
-            Happening::ToNode(conn, frame) => self.arrive_at_node(conn, &frame),
-            Happening::ToEngine(conn, frame) => self.arrive_at_engine(conn, &frame),
-            Happening::Put(conn, frames) => {
+    fn happen(&mut self, scheduled: SimEvent) {
+        match scheduled {
+            SimEvent::Greet(conn) => self.greet(conn),
+            SimEvent::ToNode(conn, frame) => self.arrive_at_node(conn, &frame),
+            SimEvent::ToEngine(conn, frame) => self.arrive_at_engine(conn, &frame),
+            SimEvent::Put(conn, frames) => {
                 for frame in frames {
                     self.put(conn, frame);
                 }
             }
-            Happening::Serve(conn, id) => self.serve(conn, id),
-            Happening::Answered(conn, id, body) => self.answered(conn, id, body.map(|body| *body)),
-            Happening::Lost(conn) => self.lost_by_node(conn),
-            Happening::Closed(conn, cause) => self.closed(conn, cause),
-            Happening::Outcome(conn, wire, id, body) => {
+            SimEvent::Serve(conn, id) => self.serve(conn, id),
+            SimEvent::Answered(conn, id, body) => self.answered(conn, id, body.map(|body| *body)),
+            SimEvent::Lost(conn) => self.lost_by_node(conn),
+            SimEvent::Closed(conn, cause) => self.closed(conn, cause),
+            SimEvent::Outcome(conn, wire, id, body) => {
                 self.outcome_of_batch(conn, wire, id, *body);
             }
-            Happening::Clocks => self.move_clocks(),
-            Happening::Endpoints => self.move_endpoints(),
-            Happening::Transactions => {
+            SimEvent::Clocks => self.move_clocks(),
+            SimEvent::Endpoints => self.move_endpoints(),
+            SimEvent::Transactions => {
                 if !self.calm {
                     self.cluster.disturb_transaction(&mut self.rng);
                     let wait = self.rng.within(100 * MS, 3 * SEC);
-                    self.at(self.now + wait, Happening::Transactions);
+                    self.at(self.now + wait, SimEvent::Transactions);
                 }
             }
-            Happening::Publish => self.publish(),
-            Happening::Fault => self.fault(),
-            Happening::Act => {
+            SimEvent::Publish => self.publish(),
+            SimEvent::Fault => self.fault(),
+            SimEvent::Act => {
                 if !self.calm {
                     self.act();
                     let wait = self.rng.within(MS, 400 * MS);
-                    self.at(self.now + wait, Happening::Act);
+                    self.at(self.now + wait, SimEvent::Act);
                 }
             }
-            Happening::Wake => {
+            SimEvent::Wake => {
                 self.wake_at = None;
                 self.engine.wake(self.time());
                 self.pump();
@@ -344,7 +344,7 @@ impl World {
         }
     }
 
-    /// Does what the engine asks for. To be called after every call of the engine.
+    /// Handles the engine's outputs. Call this after every engine call.
     pub fn pump(&mut self) {
         while let Some(output) = self.engine.output() {
             let message = self.watch.output(self.now, &output);
@@ -364,9 +364,10 @@ impl World {
                     }
                     if let ClientRequest::CommandRequest(command) = &message.request {
                         let reference = &command.execution_reference;
-                        let meant = self.watch.meant[reference].clone();
-                        let first = !self.cluster.meant.contains_key(reference);
-                        if let (true, Some(of)) = (first, &meant) {
+                        let original_transaction =
+                            self.watch.original_transaction[reference].clone();
+                        let first = !self.cluster.original_transaction.contains_key(reference);
+                        if let (true, Some(of)) = (first, &original_transaction) {
                             let ends = command.query == "REVERT;";
                             assert!(
                                 ends || !self.is_abandoned(of),
@@ -374,7 +375,9 @@ impl World {
                                 command.query
                             );
                         }
-                        self.cluster.meant.insert(reference.clone(), meant);
+                        self.cluster
+                            .original_transaction
+                            .insert(reference.clone(), original_transaction);
                     }
                     self.order.insert((conn, message.request_id), self.sent);
                     self.counts.frames_to_nodes += 1;
@@ -383,7 +386,7 @@ impl World {
                     link.to_node = link.to_node.max(self.now + delay);
                     let at = link.to_node;
                     if !link.dead {
-                        self.at(at, Happening::ToNode(conn, frame.to_vec()));
+                        self.at(at, SimEvent::ToNode(conn, frame.to_vec()));
                     }
                 }
                 Output::Reset { conn } => {
@@ -393,7 +396,7 @@ impl World {
                         // A runner may hand over what it read before it saw the reset.
                         link.dead = self.rng.chance(70.0);
                         link.finished = true;
-                        self.at(self.now + delay, Happening::Lost(conn));
+                        self.at(self.now + delay, SimEvent::Lost(conn));
                     }
                 }
                 Output::Done { call, result } => self.done(call, result),
@@ -412,7 +415,7 @@ impl World {
         let wake = wake.max(self.now + 1) + late;
         if self.wake_at.is_none_or(|at| wake < at) {
             self.wake_at = Some(wake);
-            self.at(wake, Happening::Wake);
+            self.at(wake, SimEvent::Wake);
         }
     }
 
@@ -430,7 +433,7 @@ impl World {
             to_node: self.now,
             cut_to_engine: None,
             cut_to_node: None,
-            black: false,
+            black_holed: false,
             dead: false,
             finished: false,
         };
@@ -455,15 +458,15 @@ impl World {
                     });
                 }
                 // A server that accepts and says nothing.
-                7 => link.black = true,
+                7 => link.black_holed = true,
                 _ => {}
             }
         }
-        let black = link.black;
+        let black_holed = link.black_holed;
         self.links.insert(conn, link);
         match refusal {
-            Some(cause) => self.at(self.now + delay, Happening::Closed(conn, cause)),
-            None if !black => self.at(self.now + delay, Happening::Greet(conn)),
+            Some(cause) => self.at(self.now + delay, SimEvent::Closed(conn, cause)),
+            None if !black_holed => self.at(self.now + delay, SimEvent::Greet(conn)),
             None => {}
         }
     }
@@ -487,25 +490,25 @@ impl World {
         let Some(link) = self.links.get_mut(&conn) else {
             return;
         };
-        // What was swallowed once leaves a hole, so nothing may follow it.
-        link.black |= self.cluster.nodes[link.node].mute;
-        if link.dead || link.black {
+        // No frame may follow a dropped one.
+        link.black_holed |= self.cluster.nodes[link.node].mute;
+        if link.dead || link.black_holed {
             return;
         }
         link.to_engine = link.to_engine.max(self.now + delay);
         let at = link.to_engine;
-        self.at(at, Happening::ToEngine(conn, frame));
+        self.at(at, SimEvent::ToEngine(conn, frame));
     }
 
     fn arrive_at_engine(&mut self, conn: ConnId, frame: &[u8]) {
         let link = self.links.get_mut(&conn).unwrap();
-        if link.dead || link.black {
+        if link.dead || link.black_holed {
             return;
         }
         if let Some(left) = &mut link.cut_to_engine {
             if *left == 0 {
                 // Here too: this one is lost, so those behind it are.
-                link.black = true;
+                link.black_holed = true;
                 self.cut(conn);
                 return;
             }
@@ -548,8 +551,8 @@ impl World {
             }
         }
         if let (Ok(message), false) = (&message, finished) {
-            self.endpoint_told(conn, message);
-            self.clock_told(message);
+            self.endpoint_received(conn, message);
+            self.on_clock_message(message);
         }
         self.watch.input(&input);
         self.engine.input(self.time(), input);
@@ -558,8 +561,8 @@ impl World {
 
     fn arrive_at_node(&mut self, conn: ConnId, frame: &[u8]) {
         let link = self.links.get_mut(&conn).unwrap();
-        link.black |= self.cluster.nodes[link.node].mute;
-        if link.dead || link.black {
+        link.black_holed |= self.cluster.nodes[link.node].mute;
+        if link.dead || link.black_holed {
             return;
         }
         if let Some(left) = &mut link.cut_to_node {
@@ -615,11 +618,11 @@ impl World {
             self.now + service
         };
         session.waiting.insert(id, message.request);
-        self.at(at, Happening::Serve(conn, id));
+        self.at(at, SimEvent::Serve(conn, id));
     }
 
-    /// A domain's clock is followed no more by the server's word.
-    fn clock_told(&mut self, message: &ServerMessage) {
+    /// Records that the server ended a clock attachment.
+    fn on_clock_message(&mut self, message: &ServerMessage) {
         if let ServerBody::DomainClockAttachmentEnded(ended) = &message.body {
             self.watch.disowned_clock(&ended.domain);
         }
@@ -662,7 +665,7 @@ impl World {
             session.lane_free = session.lane_free.max(self.now + answer.delay);
             self.at(
                 self.now + answer.delay,
-                Happening::Answered(conn, id, answer.body.map(Box::new)),
+                SimEvent::Answered(conn, id, answer.body.map(Box::new)),
             );
         } else {
             self.answered(conn, id, answer.body);
@@ -678,7 +681,7 @@ impl World {
             return;
         }
         let Some(body) = body.filter(|_| !self.rng.chance(self.odds.silent)) else {
-            self.note(|| format!("{conn:?} nobody answers {id}"));
+            self.note(|| format!("{conn:?} drops the reply to {id}"));
             return;
         };
         let is_opening = matches!(&body, ReplyBody::SubscribeOutcome(outcome)
@@ -699,7 +702,7 @@ impl World {
                 size,
             )
             .unwrap();
-            // Rows must not overtake the reply that opens their subscription, so those parts go out at once.
+            // Send these parts immediately, so that rows cannot overtake the opening reply.
             let spread = if is_opening || attached.is_some() {
                 0
             } else {
@@ -708,10 +711,10 @@ impl World {
             let mut at = self.now;
             for part in parts {
                 at += self.rng.within(0, spread + 1);
-                self.at(at, Happening::Put(conn, vec![part]));
+                self.at(at, SimEvent::Put(conn, vec![part]));
             }
         } else {
-            self.at(self.now, Happening::Put(conn, vec![reply(id, body)]));
+            self.at(self.now, SimEvent::Put(conn, vec![reply(id, body)]));
         }
         if let Some(domain) = attached {
             self.first_tick(conn, &domain);
@@ -721,7 +724,7 @@ impl World {
             let stream = self.cluster.sessions[&conn].subs.get(&name).copied();
             if let Some(stream) = stream.filter(|_| self.rng.chance(50.0)) {
                 if let Some(frame) = self.cluster.publish(&mut self.rng, stream) {
-                    self.at(self.now, Happening::Put(conn, vec![frame]));
+                    self.at(self.now, SimEvent::Put(conn, vec![frame]));
                 }
             }
         }
@@ -757,7 +760,7 @@ impl World {
         };
         self.note(|| format!("{conn:?} cut"));
         self.lost_by_node(conn);
-        self.at(at, Happening::Closed(conn, cause));
+        self.at(at, SimEvent::Closed(conn, cause));
     }
 
     fn closed(&mut self, conn: ConnId, cause: Cause) {
@@ -778,7 +781,7 @@ impl World {
         let Some(session) = self.cluster.sessions.get_mut(&conn) else {
             return;
         };
-        // What the node had received it may still do, and nobody hears of it.
+        // The node may still execute received requests, without replying.
         let waiting = std::mem::take(&mut session.waiting);
         for (id, request) in waiting {
             if !self.rng.chance(50.0) {
@@ -810,7 +813,7 @@ impl World {
 
     fn publish(&mut self) {
         let wait = self.rng.within(MS, 300 * MS);
-        self.at(self.now + wait, Happening::Publish);
+        self.at(self.now + wait, SimEvent::Publish);
         if self.calm {
             return;
         }
@@ -830,7 +833,7 @@ impl World {
         for _ in 0..count {
             if let Some(frame) = self.cluster.publish(&mut self.rng, stream) {
                 // Never ahead of the reply that opened it.
-                self.at(self.now, Happening::Put(conn, vec![frame]));
+                self.at(self.now, SimEvent::Put(conn, vec![frame]));
             }
         }
     }
@@ -862,7 +865,7 @@ impl World {
             return;
         }
         let wait = self.rng.within(50 * MS, 4 * SEC);
-        self.at(self.now + wait, Happening::Fault);
+        self.at(self.now + wait, SimEvent::Fault);
         let nodes = self.cluster.nodes.len();
         let node = self.rng.index(nodes);
         let conns: Vec<_> = self.cluster.sessions.keys().copied().collect();
@@ -900,7 +903,7 @@ impl World {
             8 if !conns.is_empty() => {
                 let conn = conns[self.rng.index(conns.len())];
                 self.note(|| format!("{conn:?} black"));
-                self.links.get_mut(&conn).unwrap().black = true;
+                self.links.get_mut(&conn).unwrap().black_holed = true;
             }
             9 if !conns.is_empty() => {
                 let conn = conns[self.rng.index(conns.len())];
@@ -919,15 +922,15 @@ impl World {
                 };
                 self.put(conn, ending(reason));
                 let delay = self.rng.within(0, 100 * MS);
-                self.at(self.now + delay, Happening::Lost(conn));
+                self.at(self.now + delay, SimEvent::Lost(conn));
                 let end = self.now + delay + 2 * self.latency;
-                self.at(end, Happening::Closed(conn, Cause::Lost("ended".into())));
+                self.at(end, SimEvent::Closed(conn, Cause::Lost("ended".into())));
             }
             11 if !conns.is_empty() => {
                 let conn = conns[self.rng.index(conns.len())];
                 self.put(conn, notice("look out"));
                 let stray = self.rng.within(1, 1_000_000) + (1 << 40);
-                self.put(conn, reply(stray, suggestions(&["nobody asked"])));
+                self.put(conn, reply(stray, suggestions(&["unsolicited"])));
             }
             _ => {
                 if let Some(conn) = conns.first() {

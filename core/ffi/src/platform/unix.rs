@@ -1,7 +1,4 @@
-//! What the library is to the process that loads it.
-//!
-//! Owns learning of forks, and keeping the host's signal handlers off the library's threads. Knows nothing of what the client
-//! does about either.
+//! Fork detection and signal masking.
 
 use std::ffi::OsStr;
 use std::mem::MaybeUninit;
@@ -10,17 +7,17 @@ use std::path::PathBuf;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::arguments::Outcome;
+use crate::arguments::FfiResult;
 
 static WATCHED: AtomicBool = AtomicBool::new(false);
 
-/// Has children of this process told apart from it. Called wherever something is made that a child must leave alone.
-pub(crate) fn watch() {
+/// Registers the fork handler. Call it before creating anything that a child must not use.
+pub(crate) fn watch_forks() {
     if WATCHED.swap(true, Ordering::SeqCst) {
         return;
     }
-    // SAFETY: the handler is a function of this library and does nothing but count, which is safe in a child of several threads.
-    // Failing, for want of memory, leaves children without protection and everything else as it is.
+    // SAFETY: the handler only increments a counter, which is async-signal-safe. If registration
+    // fails for lack of memory, forks go undetected.
     unsafe {
         libc::pthread_atfork(None, None, Some(in_child));
     }
@@ -30,9 +27,9 @@ extern "C" fn in_child() {
     nervix_client::fork::forked();
 }
 
-/// Starts the library's threads. They take no signals: the host's handlers are host code, which runs on the host's threads.
-pub(crate) fn start() -> Outcome {
-    // A fault is the thread's own and cannot be left to another one.
+/// Starts the runtime threads with signals blocked, so that host handlers run on host threads.
+pub(crate) fn start() -> FfiResult {
+    // Synchronous faults must be handled by the thread that caused them.
     const FAULTS: [libc::c_int; 5] = [
         libc::SIGSEGV,
         libc::SIGBUS,
@@ -41,8 +38,8 @@ pub(crate) fn start() -> Outcome {
         libc::SIGTRAP,
     ];
     let (mut blocked, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
-    // SAFETY: both sets belong to this call and are filled before they are read; only this thread's mask changes, and threads
-    // that it starts inherit it.
+    // SAFETY: both sets are local and initialised before use. Only this thread's mask changes, and
+    // new threads inherit it.
     let changed = unsafe {
         libc::sigfillset(blocked.as_mut_ptr());
         for fault in FAULTS {
@@ -52,7 +49,7 @@ pub(crate) fn start() -> Outcome {
     };
     let started = nervix_client::start();
     if changed {
-        // SAFETY: the mask is the one that this thread had.
+        // SAFETY: restores the mask that was saved above.
         unsafe {
             libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), null_mut());
         }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 pub(crate) use nervix_client::start;
 
-pub(crate) fn watch() {}
+pub(crate) fn watch_forks() {}
 
 /// Hosts pass paths as UTF-8.
 pub(crate) fn decode_path(bytes: &[u8]) -> Option<PathBuf> {

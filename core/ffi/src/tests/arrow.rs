@@ -27,11 +27,11 @@ use crate::arrow::nxx_batch_arrow;
 use crate::batch::{nx_batch_ipc, nx_batch_release, nx_batch_row_count, nx_batch_states};
 use crate::event::{nxx_event_batch, nxx_events_batch};
 
-/// What a host gets: the structures, imported as any consumer of Arrow imports them.
+/// Exports an event and imports it again, as an Arrow consumer would.
 fn import(event: &Owned, part: i32) -> Result<StructArray, i32> {
     let (mut schema, mut array) = (FFI_ArrowSchema::empty(), FFI_ArrowArray::empty());
     let mut batch = null_mut();
-    // SAFETY: the places can be written to, and the batch is released once.
+    // SAFETY: the outputs are writable, and the batch is released once.
     unsafe {
         match kind(nxx_event_batch(event.0, part, &mut batch)) {
             0 => assert_eq!(kind(nxx_batch_arrow(batch, &mut schema, &mut array)), 0),
@@ -44,7 +44,6 @@ fn import(event: &Owned, part: i32) -> Result<StructArray, i32> {
     }
 }
 
-/// A cell of an Arrow array as the value it stands for.
 fn value(array: &dyn Array, row: usize) -> CellValue {
     if array.is_null(row) {
         return CellValue::NullCell;
@@ -128,7 +127,7 @@ proptest! {
 
     // rule
     #[test]
-    fn arrow_holds_exactly_the_rows((schema, key, rows) in any_rows()) {
+    fn rows_round_trip((schema, key, rows) in any_rows()) {
         let event = Owned::rows(schema.clone(), key.as_deref(), &rows);
         compare(&import(&event, 1).unwrap(), &schema.fields, &rows)?;
         match (&key, &schema.branch) {
@@ -141,7 +140,7 @@ proptest! {
 }
 
 #[test]
-fn types_are_the_contracts() {
+fn arrow_type_mapping() {
     let fields = vec![
         field("at", scalar(ScalarType::Datetime)),
         nullable("name", scalar(ScalarType::String)),
@@ -182,7 +181,7 @@ fn types_are_the_contracts() {
 
 // rule: R-4
 #[test]
-fn withheld_cells_are_neither_null_nor_values() {
+fn redacted_cells() {
     let fields = vec![
         sensitive("secret", scalar(ScalarType::U8)),
         nullable("open", scalar(ScalarType::U8)),
@@ -191,7 +190,7 @@ fn withheld_cells_are_neither_null_nor_values() {
     let event = Owned::rows(schema(fields), None, &[row]);
     let (mut batch, mut array) = (null_mut(), FFI_ArrowArray::empty());
     let (mut states, mut ipc, mut len) = ([0; 2], null(), 0);
-    // SAFETY: the places can be written to, and the batch is released once.
+    // SAFETY: the outputs are writable, and the batch is released once.
     unsafe {
         assert_eq!(kind(nxx_event_batch(event.0, 1, &mut batch)), 0);
         for (column, state) in states.iter_mut().enumerate() {
@@ -207,12 +206,12 @@ fn withheld_cells_are_neither_null_nor_values() {
 }
 
 #[test]
-fn refusals_write_nothing() {
+fn errors_leave_outputs_untouched() {
     let fields = vec![field("a", scalar(ScalarType::U8))];
     let event = Owned::rows(schema(fields), None, &[vec![u8_cell(4)]]);
     let lost = Owned::of(EventKind::DeliveryLost { rows: 1 });
     let mut batch = null_mut();
-    // SAFETY: the place can be written to.
+    // SAFETY: the output is writable.
     unsafe {
         for (refused, number) in [
             (nxx_event_batch(event.0, 3, &mut batch), INVALID_ARGUMENT),
@@ -226,11 +225,11 @@ fn refusals_write_nothing() {
     assert!(batch.is_null());
 }
 
-/// How many of the events are in one batch, and its rows.
+/// Concatenates events, and returns the number of events and rows in the batch.
 fn joined(events: &[&Owned]) -> Result<(usize, usize), i32> {
     let events: Vec<_> = events.iter().map(|event| event.0.cast_const()).collect();
     let (mut taken, mut batch) = (0, null_mut());
-    // SAFETY: the places can be written to, and the batch is released once.
+    // SAFETY: the outputs are writable, and the batch is released once.
     unsafe {
         match kind(nxx_events_batch(
             events.as_ptr(),
@@ -248,7 +247,7 @@ fn joined(events: &[&Owned]) -> Result<(usize, usize), i32> {
 }
 
 #[test]
-fn a_batch_has_the_events_that_fit_together() {
+fn concat_stops_at_schema_change_or_limit() {
     let event = |declared: RowField, cells: &[CellValue]| {
         let rows: Vec<_> = cells.iter().map(|cell| vec![cell.clone()]).collect();
         Owned::rows(schema(vec![declared]), None, &rows)
@@ -261,7 +260,7 @@ fn a_batch_has_the_events_that_fit_together() {
     let other = event(field("a", scalar(ScalarType::String)), &[text("x")]);
     assert_eq!(joined(&[&one, &two, &other]), Ok((2, 3)));
     assert_eq!(joined(&[&other, &one]), Ok((1, 1)));
-    // Each has as many elements as a batch may.
+    // Each event alone reaches the element limit.
     let large = || {
         event(
             nullable("a", fixed(scalar(ScalarType::U8), 1 << 23)),
@@ -276,7 +275,7 @@ fn a_batch_has_the_events_that_fit_together() {
 }
 
 #[test]
-fn null_lists_do_not_grow_past_memory() {
+fn null_list_memory_is_bounded() {
     for declared in [
         nullable("a", fixed(scalar(ScalarType::F64), u32::MAX)),
         nullable("a", fixed(fixed(scalar(ScalarType::F64), 1 << 20), 1 << 20)),

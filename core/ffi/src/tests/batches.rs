@@ -14,7 +14,7 @@ use nervix_wire::types::{RowField, RowSchema, ScalarType};
 
 use super::rows::{field, fixed, list, nullable, scalar, schema};
 use super::{borrowed, kind, schema_handle, take, INVALID_ARGUMENT, PROTOCOL, TYPE};
-use crate::arguments::guarded;
+use crate::arguments::run_fallible;
 use crate::arrow::{nxx_batch_arrow, nxx_batch_from_stream, ArrowArrayStream};
 use crate::batch::*;
 use crate::builder::*;
@@ -30,7 +30,7 @@ impl Schema {
 
 impl Drop for Schema {
     fn drop(&mut self) {
-        // SAFETY: the schema is a live one, freed here once.
+        // SAFETY: the schema is valid, freed here once.
         unsafe { nx_schema_free(self.0) }
     }
 }
@@ -39,7 +39,7 @@ struct Owned(*mut Batch);
 
 impl Drop for Owned {
     fn drop(&mut self) {
-        // SAFETY: the batch is a live one, and this its reference.
+        // SAFETY: the batch is valid, and this its reference.
         unsafe { nx_batch_release(self.0) }
     }
 }
@@ -47,7 +47,7 @@ impl Drop for Owned {
 impl Owned {
     fn ipc(&self) -> Vec<u8> {
         let (mut bytes, mut len) = (null(), 0);
-        // SAFETY: the batch is a live one, and the places can be written to.
+        // SAFETY: the batch is valid, and the outputs are writable.
         unsafe {
             assert_eq!(kind(nx_batch_ipc(self.0, &mut bytes, &mut len)), 0);
             borrowed(bytes, len).to_vec()
@@ -56,7 +56,7 @@ impl Owned {
 
     fn states(&self, column: usize, rows: usize) -> Vec<u8> {
         let mut states = vec![0; rows];
-        // SAFETY: the batch is a live one, and the buffer as long as it says.
+        // SAFETY: the batch is valid, and the buffer length is correct.
         let read = unsafe { nx_batch_states(self.0, column, states.as_mut_ptr(), rows) };
         assert_eq!(kind(read), 0);
         states
@@ -64,7 +64,7 @@ impl Owned {
 
     fn offsets(&self, column: usize, level: usize, cells: usize) -> Vec<u64> {
         let mut offsets = vec![0; cells + 1];
-        // SAFETY: the batch is a live one, and the buffer as long as it says.
+        // SAFETY: the batch is valid, and the buffer length is correct.
         let read =
             unsafe { nx_batch_offsets(self.0, column, level, offsets.as_mut_ptr(), cells + 1) };
         assert_eq!(kind(read), 0);
@@ -73,7 +73,7 @@ impl Owned {
 
     fn fixed(&self, column: usize, level: usize, len: usize) -> Vec<u8> {
         let mut values = vec![0; len];
-        // SAFETY: the batch is a live one, and the buffer as long as it says.
+        // SAFETY: the batch is valid, and the buffer length is correct.
         let read =
             unsafe { nx_batch_fixed(self.0, column, level, values.as_mut_ptr().cast(), len) };
         assert_eq!(kind(read), 0);
@@ -94,7 +94,7 @@ unsafe fn fill(builder: *mut nervix_batch::Builder) {
     let (ends, text) = ([0_u64, 1, 1, 3], "xé");
     let lists = [0_u64, 2, 2, 3];
     let values: Vec<u8> = (1..=6_u16).flat_map(u16::to_ne_bytes).collect();
-    // SAFETY: the builder is a live one, and the buffers as long as they say.
+    // SAFETY: the builder is valid, and the buffer lengths are correct.
     unsafe {
         let states = [1_u8, 2, 1];
         assert_eq!(
@@ -126,7 +126,7 @@ unsafe fn fill(builder: *mut nervix_batch::Builder) {
 fn sample() -> Owned {
     let schema = sample_schema();
     let (mut builder, mut batch) = (null_mut(), null_mut());
-    // SAFETY: the objects are live ones, and the places can be written to.
+    // SAFETY: the objects are valid, and the outputs are writable.
     unsafe {
         assert_eq!(kind(nx_batch_builder_new(schema.0, 3, &mut builder)), 0);
         fill(builder);
@@ -138,11 +138,11 @@ fn sample() -> Owned {
 
 // rule: B-13
 #[test]
-fn a_built_batch_reads_as_it_was_set() {
+fn builder_round_trip() {
     let batch = sample();
     let mut schema = null_mut();
     let mut count = 0;
-    // SAFETY: the objects are live ones, and the places can be written to.
+    // SAFETY: the objects are valid, and the outputs are writable.
     unsafe {
         assert_eq!(nx_batch_row_count(batch.0), 3);
         assert_eq!(kind(nx_batch_schema(batch.0, &mut schema)), 0);
@@ -161,7 +161,7 @@ fn a_built_batch_reads_as_it_was_set() {
     assert_eq!(batch.fixed(0, 2, 12), values);
     assert_eq!(batch.fixed(2, 0, 3), [1, 0, 1]);
     let (mut offsets, mut data, mut len) = ([9; 4], [0; 8], 0);
-    // SAFETY: the batch is a live one, and the buffers as long as they say.
+    // SAFETY: the batch is valid, and the buffer lengths are correct.
     unsafe {
         let mut varlen = |data, capacity, len| {
             kind(nx_batch_varlen(
@@ -188,10 +188,10 @@ fn a_built_batch_reads_as_it_was_set() {
 
 // rule: B-13
 #[test]
-fn readers_refuse_wrong_places_and_types() {
+fn readers_reject_bad_indexes_and_types() {
     let batch = sample();
     let (mut bytes, mut offsets, mut count) = ([0_u8; 64], [0_u64; 8], 0);
-    // SAFETY: the batch is a live one, and the buffers as long as they say.
+    // SAFETY: the batch is valid, and the buffer lengths are correct.
     unsafe {
         let values = bytes.as_mut_ptr().cast();
         for (error, wanted) in [
@@ -277,11 +277,11 @@ fn readers_refuse_wrong_places_and_types() {
 
 // rule: B-13
 #[test]
-fn a_builder_refuses_and_keeps_what_was_set() {
+fn builder_keeps_state_after_error() {
     let schema = sample_schema();
     let (mut builder, mut batch) = (null_mut(), null_mut());
     let ends = [0_u64, 1, 0, 3];
-    // SAFETY: the objects are live ones, and the buffers as long as they say.
+    // SAFETY: the objects are valid, and the buffer lengths are correct.
     unsafe {
         assert_eq!(kind(nx_batch_builder_new(schema.0, 3, &mut builder)), 0);
         assert_eq!(
@@ -369,13 +369,13 @@ fn a_builder_refuses_and_keeps_what_was_set() {
 
 // rule: B-13
 #[test]
-fn a_batch_without_rows_needs_no_buffers() {
+fn empty_batch_needs_no_buffers() {
     let schema = Schema::new(vec![
         nullable("a", scalar(ScalarType::I64)),
         field("b", scalar(ScalarType::Bytes)),
     ]);
     let (mut builder, mut batch) = (null_mut(), null_mut());
-    // SAFETY: the objects are live ones, and the buffers as long as they say.
+    // SAFETY: the objects are valid, and the buffer lengths are correct.
     unsafe {
         assert_eq!(kind(nx_batch_builder_new(schema.0, 0, &mut builder)), 0);
         assert_eq!(kind(nx_batch_builder_states(builder, 0, null(), 0)), 0);
@@ -392,8 +392,8 @@ fn a_batch_without_rows_needs_no_buffers() {
 }
 
 #[test]
-fn null_handles_are_refused_or_nothing() {
-    // SAFETY: NULL is what is tested.
+fn null_handles() {
+    // SAFETY: these functions check for NULL.
     unsafe {
         assert_eq!(nx_batch_row_count(null()), 0);
         assert!(nx_batch_retain(null_mut()).is_null());
@@ -430,14 +430,14 @@ fn null_handles_are_refused_or_nothing() {
 
 fn export(batch: &Owned) -> StructArray {
     let (mut schema, mut array) = (FFI_ArrowSchema::empty(), FFI_ArrowArray::empty());
-    // SAFETY: the batch is a live one, and the structures can be written to and hold nothing.
+    // SAFETY: the batch is valid, and the structures can be written to and hold nothing.
     unsafe {
         assert_eq!(kind(nxx_batch_arrow(batch.0, &mut schema, &mut array)), 0);
         StructArray::from(arrow_array::ffi::from_ffi(array, &schema).unwrap())
     }
 }
 
-/// Hands out a schema and arrays as they are, whether they fit or not.
+/// An Arrow stream that does not validate its arrays against its schema.
 struct Source {
     schema: FFI_ArrowSchema,
     arrays: Vec<FFI_ArrowArray>,
@@ -459,7 +459,7 @@ impl Source {
         stream: *mut ArrowArrayStream,
         out: *mut FFI_ArrowSchema,
     ) -> i32 {
-        // SAFETY: the reader passes its stream and a place for the schema.
+        // SAFETY: the reader passes its stream and an output for the schema.
         unsafe {
             let source = &mut *(*stream).private_data.cast::<Self>();
             out.write(std::mem::replace(
@@ -471,7 +471,7 @@ impl Source {
     }
 
     unsafe extern "C" fn get_next(stream: *mut ArrowArrayStream, out: *mut FFI_ArrowArray) -> i32 {
-        // SAFETY: the reader passes its stream and a place for the array.
+        // SAFETY: the reader passes its stream and an output for the array.
         unsafe {
             let source = &mut *(*stream).private_data.cast::<Self>();
             out.write(source.arrays.pop().unwrap_or_else(FFI_ArrowArray::empty));
@@ -487,7 +487,7 @@ impl Source {
 
 fn import_stream(schema: &Schema, mut stream: ArrowArrayStream) -> Result<Owned, (i32, String)> {
     let (mut batch, mut report) = (null_mut(), null_mut());
-    // SAFETY: the schema and the stream are live ones, and the place can be written to.
+    // SAFETY: the schema and the stream are valid, and the output is writable.
     let error =
         unsafe { nxx_batch_from_stream(schema.0, &mut stream, null(), 0, &mut batch, &mut report) };
     assert!(stream.release.is_none(), "a stream is always consumed");
@@ -509,31 +509,31 @@ fn import(schema: &Schema, rows: &StructArray) -> Result<Owned, (i32, String)> {
     import_stream(schema, Source::stream(described, vec![array]))
 }
 
-fn addresses(data: &arrow_data::ArrayData, found: &mut Vec<usize>) {
-    found.extend(data.buffers().iter().map(|buffer| buffer.as_ptr() as usize));
-    found.extend(data.nulls().map(|nulls| nulls.buffer().as_ptr() as usize));
+fn addresses(data: &arrow_data::ArrayData, pointers: &mut Vec<usize>) {
+    pointers.extend(data.buffers().iter().map(|buffer| buffer.as_ptr() as usize));
+    pointers.extend(data.nulls().map(|nulls| nulls.buffer().as_ptr() as usize));
     data.child_data()
         .iter()
-        .for_each(|child| addresses(child, found));
+        .for_each(|child| addresses(child, pointers));
 }
 
 #[test]
-fn a_batch_goes_through_arrow_and_back() {
+fn arrow_round_trip() {
     let batch = sample();
     let rows = export(&batch);
     let copied = import(&sample_schema(), &rows).unwrap();
     assert_eq!(copied.ipc(), batch.ipc());
-    // What was copied lies in its own stream, and stays when everything else is gone.
+    // The copy owns its buffers and outlives the source.
     drop((rows, batch));
     let (mut ipc, mut len) = (null(), 0);
-    // SAFETY: the batch is a live one, and the places can be written to.
+    // SAFETY: the batch is valid, and the outputs are writable.
     unsafe { assert_eq!(kind(nx_batch_ipc(copied.0, &mut ipc, &mut len)), 0) };
     let stream = ipc as usize..ipc as usize + len;
     let rows = export(&copied);
     drop(copied);
-    let mut found = Vec::new();
-    addresses(&rows.to_data(), &mut found);
-    assert!(found.len() > 5 && found.iter().all(|address| stream.contains(address)));
+    let mut pointers = Vec::new();
+    addresses(&rows.to_data(), &mut pointers);
+    assert!(pointers.len() > 5 && pointers.iter().all(|address| stream.contains(address)));
     assert_eq!(rows.len(), 3);
 }
 
@@ -552,7 +552,7 @@ fn numbers(values: Vec<Option<i32>>) -> ArrayRef {
 }
 
 #[test]
-fn slices_of_a_table_are_tables() {
+fn imports_sliced_table() {
     let schema = Schema::new(vec![field("a", scalar(ScalarType::I32))]);
     let rows = table(vec![("a", numbers((0..10).map(Some).collect()))]);
     let batch = import(&schema, &rows.slice(3, 4)).unwrap();
@@ -562,7 +562,7 @@ fn slices_of_a_table_are_tables() {
 
 // rule: B-13
 #[test]
-fn a_stream_that_is_no_table_or_not_as_it_says_is_refused() {
+fn rejects_non_table_and_inconsistent_streams() {
     let schema = Schema::new(vec![field("a", scalar(ScalarType::I32))]);
     let refused = |described: &DataType, arrays: Vec<FFI_ArrowArray>| {
         let described = FFI_ArrowSchema::try_from(described).unwrap();
@@ -639,7 +639,7 @@ fn hostile_arrays_are_refused() {
             .len(3)
             .buffers(buffers)
             .child_data(children);
-        // SAFETY: nothing reads the array here but the library, which has to look before it does.
+        // SAFETY: only the library reads the array, and it must validate it first.
         let data = unsafe { data.build_unchecked() };
         let kind = data.data_type().clone();
         let fields = DataType::Struct(vec![Field::new("a", kind.clone(), true)].into());
@@ -656,11 +656,11 @@ fn hostile_arrays_are_refused() {
 
 // rule: B-13
 #[test]
-fn a_stream_that_fails_says_why() {
+fn stream_error_message_is_reported() {
     unsafe extern "C" fn fail(_: *mut ArrowArrayStream, _: *mut FFI_ArrowArray) -> i32 {
         5
     }
-    unsafe extern "C" fn why(_: *mut ArrowArrayStream) -> *const std::ffi::c_char {
+    unsafe extern "C" fn last_error(_: *mut ArrowArrayStream) -> *const std::ffi::c_char {
         c"the disk is gone".as_ptr()
     }
     let schema = Schema::new(vec![field("a", scalar(ScalarType::I32))]);
@@ -668,13 +668,13 @@ fn a_stream_that_fails_says_why() {
     let described = FFI_ArrowSchema::try_from(rows.data_type()).unwrap();
     let mut stream = Source::stream(described, Vec::new());
     stream.get_next = Some(fail);
-    stream.get_last_error = Some(why);
+    stream.get_last_error = Some(last_error);
     let (_, message) = import_stream(&schema, stream).err().unwrap();
     assert!(message.ends_with("the disk is gone"), "{message}");
 }
 
 #[test]
-fn refusals_have_their_kinds() {
+fn refusal_error_kinds() {
     use nervix_batch::Refusal;
     for (refusal, number) in [
         (Refusal::Argument("a".into()), INVALID_ARGUMENT),
@@ -682,7 +682,7 @@ fn refusals_have_their_kinds() {
         (Refusal::Stream("a".into()), PROTOCOL),
     ] {
         assert_eq!(
-            take(guarded(|| Err(refused(refusal)))),
+            take(run_fallible(|| Err(refused(refusal)))),
             (number, "a".to_owned())
         );
     }

@@ -39,7 +39,7 @@ fn connect_with(
         pointer(password),
     );
     let mut out = null_mut();
-    // SAFETY: the buffers are as long as they say, and the place can be written to.
+    // SAFETY: the buffer lengths are correct, and the output is writable.
     let error = unsafe {
         nxx_session_connect(
             server.0, server.1, domain.0, domain.1, username.0, username.1, password.0, password.1,
@@ -67,7 +67,7 @@ fn connect_with(
 const SERVER: Text = Some(b"http://127.0.0.1:9");
 
 #[test]
-fn arguments_that_cannot_be_read_are_invalid() {
+fn invalid_connect_arguments() {
     let refused = [
         (connect(None, None, None, None, null()), "server"),
         (connect(Some(b""), None, None, None, null()), "server"),
@@ -107,7 +107,7 @@ fn arguments_that_cannot_be_read_are_invalid() {
 fn null_with_a_length_is_invalid() {
     let mut out = null_mut();
     let server = pointer(SERVER);
-    // SAFETY: a NULL pointer with a length is refused before it is read; so is a length that nothing has.
+    // SAFETY: NULL pointers and impossible lengths are rejected before any read.
     unsafe {
         let error =
             nx_session_connect(null(), 3, null(), 0, null(), 0, null(), 0, null(), &mut out);
@@ -155,7 +155,7 @@ fn null_with_a_length_is_invalid() {
 }
 
 #[test]
-fn calls_without_their_objects_are_invalid() {
+fn null_handles() {
     // SAFETY: NULL is refused.
     unsafe {
         let (mut execution, mut outcome, mut event, mut page) =
@@ -231,7 +231,7 @@ fn calls_without_their_objects_are_invalid() {
 }
 
 #[test]
-fn tokens_end_calls_at_once() {
+fn cancelled_token_fails_immediately() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = format!("http://{}", listener.local_addr().unwrap());
     let mut expired = null_mut();
@@ -263,7 +263,7 @@ fn tokens_end_calls_at_once() {
 
 // rule: B-5
 #[test]
-fn a_thread_that_drives_a_runtime_may_not_block() {
+fn blocking_inside_runtime_fails() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
@@ -273,17 +273,17 @@ fn a_thread_that_drives_a_runtime_may_not_block() {
 }
 
 #[test]
-fn options_are_checked_as_they_are_set() {
+fn option_setters_validate() {
     let options = nxx_connect_options_new();
     let seed = |text: &[u8]| {
-        // SAFETY: the options are live ones, and the buffer is as long as it says.
+        // SAFETY: the options are valid, and the buffer length is correct.
         kind(unsafe { nxx_connect_options_add_seed(options, text.as_ptr(), text.len()) })
     };
     assert_eq!(
         (seed(b"http://a"), seed(b"a"), seed(b"")),
         (0, INVALID_ARGUMENT, INVALID_ARGUMENT)
     );
-    // SAFETY: the options are live ones, or NULL, and freed once.
+    // SAFETY: the options are valid, or NULL, and freed once.
     unsafe {
         for (millis, wanted) in [(0, INVALID_ARGUMENT), (1, 0), (u64::MAX, 0)] {
             assert_eq!(
@@ -307,7 +307,7 @@ fn options_are_checked_as_they_are_set() {
 }
 
 #[test]
-fn the_librarys_threads_take_no_signals() {
+fn runtime_threads_block_signals() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = format!("http://{}", listener.local_addr().unwrap());
     let mut cancel = null_mut();
@@ -319,7 +319,7 @@ fn the_librarys_threads_take_no_signals() {
         nxx_connect_options_free(options);
         nx_cancel_free(cancel);
     }
-    let mut found = 0;
+    let mut thread_count = 0;
     for task in std::fs::read_dir("/proc/self/task")
         .into_iter()
         .flatten()
@@ -329,7 +329,7 @@ fn the_librarys_threads_take_no_signals() {
             continue;
         };
         if status.starts_with("Name:\tnervix-client") {
-            found += 1;
+            thread_count += 1;
             let blocked = status
                 .lines()
                 .find_map(|line| line.strip_prefix("SigBlk:\t"))
@@ -346,5 +346,8 @@ fn the_librarys_threads_take_no_signals() {
             }
         }
     }
-    assert!(cfg!(not(target_os = "linux")) || found >= 1, "{found}");
+    assert!(
+        cfg!(not(target_os = "linux")) || thread_count >= 1,
+        "{thread_count}"
+    );
 }

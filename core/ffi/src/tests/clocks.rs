@@ -51,11 +51,11 @@ fn clock(state: DomainClockObservedState, tick: Option<Tick>) -> *mut DomainCloc
     })
 }
 
-/// The kinds of errors that the accessors give, in the order generation, state, paced, tick, end reason.
+/// Returns the error kinds of the generation, state, paced, tick and end reason accessors.
 unsafe fn access(event: *const ClockEvent) -> [i32; 5] {
     let (mut a, mut b, mut c, mut d, mut e) = (0, 0, 0, 0, 0.0);
     let mut number = 0;
-    // SAFETY: the event is a live one or NULL, and the places can be written to.
+    // SAFETY: the event is valid or NULL, and the outputs are writable.
     unsafe {
         [
             kind(nx_clock_event_generation(event, &mut a)),
@@ -71,7 +71,7 @@ unsafe fn access(event: *const ClockEvent) -> [i32; 5] {
 
 // rule: B-9
 #[test]
-fn an_event_carries_what_its_kind_has() {
+fn accessors_depend_on_event_kind() {
     let cases = [
         (
             ClockEventKind::State(observation(paced())),
@@ -109,7 +109,7 @@ fn an_event_carries_what_its_kind_has() {
     ];
     for (carried, number, kinds) in cases {
         let event = event(carried);
-        // SAFETY: the event is a live one, released as often as it is held.
+        // SAFETY: the event is valid, released as often as it is held.
         unsafe {
             assert_eq!(nx_clock_event_kind_of(event), number);
             assert_eq!(access(event), kinds);
@@ -125,7 +125,7 @@ fn an_event_carries_what_its_kind_has() {
 
 // rule: B-11, K-4
 #[test]
-fn values_read_as_they_are_and_places_may_be_null() {
+fn accessors_accept_null_outputs() {
     let state = event(ClockEventKind::State(observation(paced())));
     let tick = event(ClockEventKind::Tick {
         generation: 9,
@@ -135,7 +135,7 @@ fn values_read_as_they_are_and_places_may_be_null() {
     let (mut period, mut skew, mut origin, mut anchor, mut rate) = (0, 0, 0, 0, 0.0);
     let (mut id, mut boundary, mut utc, mut logical) = (0, 0, 0, 0);
     let none: *mut u64 = null_mut();
-    // SAFETY: the objects are live ones, and the places can be written to or are NULL.
+    // SAFETY: the objects are valid, and the outputs are writable or are NULL.
     unsafe {
         let read = nx_clock_event_paced(
             state,
@@ -174,7 +174,7 @@ fn values_read_as_they_are_and_places_may_be_null() {
         assert_eq!(id, 4);
         assert_eq!(nx_domain_clock_generation(followed), 9);
         assert_eq!(nx_domain_clock_state(followed), 4);
-        for place in [
+        for error_kind in [
             kind(nx_clock_event_generation(state, null_mut())),
             kind(nx_clock_event_state(state, null_mut())),
             kind(nx_clock_event_end_reason(state, null_mut())),
@@ -194,7 +194,7 @@ fn values_read_as_they_are_and_places_may_be_null() {
             )),
             kind(nx_domain_clock_admits(followed, 0, 0, null_mut())),
         ] {
-            assert_eq!(place, INVALID_ARGUMENT);
+            assert_eq!(error_kind, INVALID_ARGUMENT);
         }
         nx_clock_event_release(state);
         nx_clock_event_release(tick);
@@ -204,12 +204,12 @@ fn values_read_as_they_are_and_places_may_be_null() {
 
 // rule: B-11
 #[test]
-fn projections_answer_or_say_why_not() {
+fn projections() {
     let (mut logical, mut wait, mut has, mut first, mut last, mut admits) =
         (0, 0, false, 7, 7, false);
     let fast = clock(paced(), None);
     let unpaced = clock(DomainClockObservedState::UnpacedDomainClock, None);
-    // SAFETY: the clocks are live ones, and the places can be written to.
+    // SAFETY: the clocks are valid, and the outputs are writable.
     unsafe {
         // 30 ns of wall time are 75 of logical time.
         assert_eq!(
@@ -282,8 +282,8 @@ fn projections_answer_or_say_why_not() {
 }
 
 #[test]
-fn null_is_refused_or_nothing() {
-    // SAFETY: NULL is what is tested.
+fn null_handles() {
+    // SAFETY: these functions check for NULL.
     unsafe {
         assert_eq!(access(null()), [INVALID_ARGUMENT; 5]);
         assert_eq!(nx_clock_event_kind_of(null()), 0);

@@ -1,4 +1,4 @@
-//! Producers, consumers, deliveries and outcomes as far as they need no server.
+//! Endpoint functions that need no server.
 
 use std::ptr::{null, null_mut};
 
@@ -8,19 +8,19 @@ use nervix_engine::{
 use nervix_wire::types::{ProcessingFailure, SubmissionRefusal};
 
 use super::{borrowed, kind, INVALID_ARGUMENT, TYPE};
-use crate::arguments::guarded;
+use crate::arguments::run_fallible;
 use crate::consumer::*;
 use crate::errors::{nx_error_free, nx_error_open_refusal};
 use crate::producer::*;
 
-/// The kinds of errors of the four causes, and their numbers.
+/// Returns the result code, and the error kind and value of each cause accessor.
 fn causes(result: SubmissionResult) -> (i32, [(i32, i32); 4]) {
     let object = SubmissionOutcome {
         result,
         message: "why\0not".to_owned(),
     };
     let (mut text, mut len, mut number) = (null(), 0, 0);
-    // SAFETY: the outcome is a live one, and the places can be written to.
+    // SAFETY: the outcome is valid, and the outputs are writable.
     unsafe {
         nx_submission_outcome_message(&object, &mut text, &mut len);
         assert_eq!(borrowed(text, len), b"why\0not");
@@ -53,7 +53,7 @@ const NO: (i32, i32) = (TYPE, 0);
 
 // rule: P-5, B-14
 #[test]
-fn an_outcome_has_the_cause_of_its_result() {
+fn submission_outcome_causes() {
     assert_eq!(causes(SubmissionResult::Completed), (2, [NO; 4]));
     let refusals = [
         (SubmissionRefusal::MalformedBatch, 1, Some(1)),
@@ -73,29 +73,29 @@ fn an_outcome_has_the_cause_of_its_result() {
     assert_eq!(refusals.len(), SubmissionRefusal::ALL.len());
     for (refusal, number, defect) in refusals {
         let defect = defect.map_or(NO, |defect| (0, defect));
-        let found = causes(SubmissionResult::NotAdmitted(refusal));
-        assert_eq!(found, (1, [(0, number), defect, NO, NO]));
+        let actual = causes(SubmissionResult::NotAdmitted(refusal));
+        assert_eq!(actual, (1, [(0, number), defect, NO, NO]));
     }
     for (failure, number) in [
         (ProcessingFailure::AckTimedOut, 1),
         (ProcessingFailure::Rejected, 2),
     ] {
-        let found = causes(SubmissionResult::ProcessingFailed(failure));
-        assert_eq!(found, (3, [NO, NO, (0, number), NO]));
+        let actual = causes(SubmissionResult::ProcessingFailed(failure));
+        assert_eq!(actual, (3, [NO, NO, (0, number), NO]));
     }
     for (uncertainty, number) in [
         (Uncertainty::Interrupted, 1),
         (Uncertainty::OwnerLost, 2),
         (Uncertainty::SessionLost, 3),
     ] {
-        let found = causes(SubmissionResult::OutcomeUnknown(uncertainty));
-        assert_eq!(found, (4, [NO, NO, NO, (0, number)]));
+        let actual = causes(SubmissionResult::OutcomeUnknown(uncertainty));
+        assert_eq!(actual, (4, [NO, NO, NO, (0, number)]));
     }
 }
 
 // rule: B-12
 #[test]
-fn a_refused_open_says_why() {
+fn open_refusal_codes() {
     for (refusal, number) in [
         (OpenRefusal::DomainNotFound, 1),
         (OpenRefusal::DomainStopped, 2),
@@ -109,25 +109,25 @@ fn a_refused_open_says_why() {
         (OpenRefusal::InvalidLimits, 10),
         (OpenRefusal::InTransaction, 11),
     ] {
-        let error = guarded(|| {
+        let error = run_fallible(|| {
             let mut error = Error::new(ErrorKind::Rejected, "no");
             error.refusal = Some(refusal);
             Err(error)
         });
-        let mut found = 0;
-        // SAFETY: the error is a live one, freed here once.
+        let mut actual = 0;
+        // SAFETY: the error is valid, freed here once.
         unsafe {
             assert!(nx_error_open_refusal(error, null_mut()));
-            assert!(nx_error_open_refusal(error, &mut found));
+            assert!(nx_error_open_refusal(error, &mut actual));
             nx_error_free(error);
         }
-        assert_eq!(found, number);
+        assert_eq!(actual, number);
     }
 }
 
 #[test]
-fn null_handles_are_refused_or_nothing() {
-    // SAFETY: NULL is what is tested.
+fn null_handles() {
+    // SAFETY: these functions check for NULL.
     unsafe {
         nx_producer_free(null_mut());
         nx_consumer_free(null_mut());

@@ -23,7 +23,7 @@ const KEY: i32 = 2;
 
 fn states(event: &Owned, part: i32, column: usize, count: usize) -> Result<Vec<u8>, i32> {
     let mut states = vec![9; count];
-    // SAFETY: the buffer is as long as it says.
+    // SAFETY: the buffer length is correct.
     match kind(unsafe { nx_event_column_states(event.0, part, column, states.as_mut_ptr(), count) })
     {
         0 => Ok(states),
@@ -32,9 +32,9 @@ fn states(event: &Owned, part: i32, column: usize, count: usize) -> Result<Vec<u
 }
 
 fn values(event: &Owned, part: i32, column: usize, len: usize) -> Result<Vec<u8>, i32> {
-    // One byte more, to read into memory that is not aligned.
+    // The extra byte allows an unaligned destination.
     let mut values = vec![9; len + 1];
-    // SAFETY: the buffer is as long as it says.
+    // SAFETY: the buffer length is correct.
     let error = unsafe {
         nx_event_column_fixed(
             event.0,
@@ -75,7 +75,7 @@ fn varlen(
     }
     let (mut offsets, mut data) = (vec![9; count + 1], vec![9; len + 1]);
     let mut written = 0;
-    // SAFETY: the buffers are as long as they say.
+    // SAFETY: the buffer lengths are correct.
     let error = unsafe {
         nx_event_column_varlen(
             event.0,
@@ -94,7 +94,7 @@ fn varlen(
 
 fn cell(event: &Owned, part: i32, row: usize, column: usize) -> Result<Vec<u8>, i32> {
     let (mut value, mut len) = (null(), 0);
-    // SAFETY: the places can be written to, and the value lives as long as the event.
+    // SAFETY: the outputs are writable, and the value lives as long as the event.
     unsafe {
         match kind(nx_event_cell_varlen(
             event.0, part, row, column, &mut value, &mut len,
@@ -141,9 +141,9 @@ fn sample() -> Owned {
 
 // rule
 #[test]
-fn columns_read_as_the_header_says() {
+fn column_accessors() {
     let event = sample();
-    // SAFETY: the event is a live one.
+    // SAFETY: the event is valid.
     unsafe {
         assert_eq!(
             (nx_event_kind_of(event.0), nx_event_row_count(event.0)),
@@ -181,7 +181,7 @@ fn columns_read_as_the_header_says() {
 }
 
 #[test]
-fn what_a_column_does_not_hold_is_a_type_error() {
+fn wrong_accessor_is_type_error() {
     let event = sample();
     for (column, len) in [(2, 2), (3, 2), (4, 2), (5, 2)] {
         assert_eq!(values(&event, ROWS, column, len), Err(TYPE));
@@ -195,7 +195,7 @@ fn what_a_column_does_not_hold_is_a_type_error() {
 }
 
 #[test]
-fn places_that_are_not_there_are_invalid() {
+fn out_of_range_indexes() {
     let event = sample();
     for part in [0, 3, -1] {
         assert_eq!(states(&event, part, 0, 2), Err(INVALID_ARGUMENT));
@@ -251,7 +251,7 @@ fn buffers_must_fit() {
         };
         assert_eq!((kind(error), len), (INVALID_ARGUMENT, usize::MAX));
     }
-    // SAFETY: the buffers are as long as they say.
+    // SAFETY: the buffer lengths are correct.
     let error = unsafe {
         nx_event_column_varlen(
             event.0,
@@ -303,7 +303,7 @@ fn buffers_must_fit() {
 
 // rule: B-3
 #[test]
-fn a_reference_keeps_what_was_borrowed() {
+fn retain_keeps_borrows_valid() {
     let rows = checked(
         schema(vec![field("a", scalar(ScalarType::String))]),
         None,
@@ -311,7 +311,7 @@ fn a_reference_keeps_what_was_borrowed() {
     );
     let event = Owned::of(EventKind::Rows(rows.clone()));
     let (mut frame, mut len) = (null(), 0);
-    // SAFETY: one reference is added and one released, so that the event lives to the end of the test.
+    // SAFETY: retain and release are balanced, so the event stays alive.
     unsafe {
         assert_eq!(nx_event_retain(event.0), event.0);
         assert_eq!(kind(nx_event_frame(event.0, &mut frame, &mut len)), 0);
@@ -337,7 +337,7 @@ fn a_reference_keeps_what_was_borrowed() {
 }
 
 #[test]
-fn events_without_rows_say_what_they_carry() {
+fn non_row_event_details() {
     let lost = EventKind::DeliveryLost { rows: 5 };
     let skipped = EventKind::RowsSkipped {
         rows: 6,
@@ -367,7 +367,7 @@ fn events_without_rows_say_what_they_carry() {
     ];
     for (event, number, count, reason, cause, message) in all {
         let event = Owned::of(event);
-        // SAFETY: the event is a live one, and the places can be written to.
+        // SAFETY: the event is valid, and the outputs are writable.
         unsafe {
             assert_eq!(
                 (nx_event_kind_of(event.0), nx_event_row_count(event.0)),
@@ -397,7 +397,7 @@ fn events_without_rows_say_what_they_carry() {
                 (TYPE, null())
             );
         }
-        // Also where the part and the column are wrong: an event without rows has neither.
+        // TYPE takes precedence over an invalid part or column.
         assert_eq!(states(&event, 9, 0, 1), Err(TYPE));
         assert_eq!(values(&event, ROWS, 0, 1), Err(TYPE));
         assert_eq!(varlen(&event, ROWS, 0, 1), Err(TYPE));
@@ -450,7 +450,7 @@ fn floats_keep_their_bits() {
     assert_eq!(values(&event, ROWS, 3, 2), Ok(vec![1, 0]));
 }
 
-/// A value as a fixed accessor gives it.
+/// Encodes a fixed-width value in native byte order.
 fn native(value: &CellValue) -> Option<Vec<u8>> {
     Some(match value {
         CellValue::U8Cell(cell) => cell.value.to_ne_bytes().to_vec(),
@@ -475,7 +475,7 @@ proptest! {
 
     // rule
     #[test]
-    fn every_column_reads_as_what_was_sent((schema, key, rows) in any_rows()) {
+    fn columns_round_trip((schema, key, rows) in any_rows()) {
         let parts = [(ROWS, Some(&rows[..]), schema.fields.clone()), (
             KEY,
             key.as_ref().map(std::slice::from_ref),
@@ -486,16 +486,18 @@ proptest! {
             let rows = rows.unwrap_or_default();
             for column in 0..fields.len() {
                 let sent: Vec<&CellValue> = rows.iter().map(|row| &row[column]).collect();
-                let wanted: Vec<u8> = sent.iter().map(|value| match value {
+                let expected: Vec<u8> = sent.iter().map(|value| match value {
                     CellValue::NullCell => 2,
                     CellValue::RedactedCell => 3,
                     _ => 1,
                 }).collect();
-                prop_assert_eq!(states(&event, part, column, rows.len()).unwrap(), wanted);
+                prop_assert_eq!(states(&event, part, column, rows.len()).unwrap(), expected);
                 let width = sent.iter().find_map(|value| native(value)).map(|bytes| bytes.len());
                 if let Some(width) = width {
-                    let wanted: Vec<u8> = sent.iter().flat_map(|value| native(value).unwrap_or(vec![0; width])).collect();
-                    prop_assert_eq!(values(&event, part, column, rows.len() * width).unwrap(), wanted);
+                    let expected: Vec<u8> = sent.iter()
+                        .flat_map(|value| native(value).unwrap_or(vec![0; width])).collect();
+                    prop_assert_eq!(values(&event, part, column, rows.len() * width).unwrap(),
+                        expected);
                 }
                 if let Ok((offsets, data)) = varlen(&event, part, column, rows.len()) {
                     for (row, value) in sent.iter().enumerate() {
@@ -505,7 +507,8 @@ proptest! {
                             CellValue::BytesCell(cell) => Some(cell.value.to_vec()),
                             _ => None,
                         };
-                        prop_assert_eq!(&data[range], octets.as_deref().unwrap_or_default(), "{}", exact(value));
+                        prop_assert_eq!(&data[range], octets.as_deref().unwrap_or_default(),
+                            "{}", exact(value));
                         prop_assert_eq!(cell(&event, part, row, column), octets.ok_or(TYPE));
                     }
                 }

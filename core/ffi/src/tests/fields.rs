@@ -1,4 +1,4 @@
-//! Expected fields, step by step.
+//! The `nx_fields` builder.
 
 use std::ptr::{null, null_mut};
 
@@ -13,7 +13,7 @@ struct Fields(*mut FieldsObject);
 
 impl Drop for Fields {
     fn drop(&mut self) {
-        // SAFETY: the fields are live ones, freed here once.
+        // SAFETY: the fields are valid, freed here once.
         unsafe { nx_fields_free(self.0) }
     }
 }
@@ -24,7 +24,7 @@ impl Fields {
     }
 
     fn add(&self, name: &[u8], number: i32, length: u32) -> i32 {
-        // SAFETY: the fields are live ones, and the name is readable.
+        // SAFETY: the fields are valid, and the name is readable.
         kind(unsafe {
             nx_fields_add(
                 self.0,
@@ -39,12 +39,12 @@ impl Fields {
     }
 
     fn element(&self, number: i32, length: u32) -> i32 {
-        // SAFETY: the fields are live ones.
+        // SAFETY: the fields are valid.
         kind(unsafe { nx_fields_element(self.0, number, length) })
     }
 
     fn complete(&self) -> Result<Vec<RowField>, i32> {
-        // SAFETY: the fields are live ones.
+        // SAFETY: the fields are valid.
         unsafe { &*self.0 }
             .complete()
             .map_err(|error| error.kind as i32)
@@ -55,11 +55,11 @@ const FIXED_LIST: i32 = 15;
 const LIST: i32 = 16;
 
 #[test]
-fn fields_make_a_schema_once_they_are_complete() {
+fn schema_requires_complete_fields() {
     let fields = Fields::new();
     assert_eq!(fields.add(b"tags", LIST, 0), 0);
     let mut schema = null_mut();
-    // SAFETY: the fields are live ones, and the schema is freed once.
+    // SAFETY: the fields are valid, and the schema is freed once.
     unsafe {
         assert_eq!(
             kind(nxx_fields_schema(fields.0, &mut schema)),
@@ -67,15 +67,15 @@ fn fields_make_a_schema_once_they_are_complete() {
         );
         assert_eq!(fields.element(12, 0), 0);
         assert_eq!(kind(nxx_fields_schema(fields.0, &mut schema)), 0);
-        let made = &*schema;
-        assert_eq!(made.fields, fields.complete().unwrap());
+        let built = &*schema;
+        assert_eq!(built.fields, fields.complete().unwrap());
         nx_schema_free(schema);
     }
 }
 
 // rule: B-12
 #[test]
-fn every_type_has_its_number() {
+fn type_codes() {
     let scalars = [
         ScalarType::U8,
         ScalarType::I8,
@@ -97,18 +97,18 @@ fn every_type_has_its_number() {
     for number in (1..=14).chain([17]) {
         assert_eq!(fields.add(b"a", number, 0), 0);
     }
-    let found: Vec<FieldType> = fields
+    let actual: Vec<FieldType> = fields
         .complete()
         .unwrap()
         .into_iter()
         .map(|field| field.field_type)
         .collect();
-    assert_eq!(found, scalars.map(scalar));
+    assert_eq!(actual, scalars.map(scalar));
 }
 
 // rule: B-12
 #[test]
-fn lists_are_completed_from_the_outside_in() {
+fn nested_lists() {
     let fields = Fields::new();
     assert_eq!(fields.add("ä\0".as_bytes(), LIST, 0), 0);
     assert_eq!(fields.complete().unwrap_err(), INVALID_ARGUMENT);
@@ -117,7 +117,7 @@ fn lists_are_completed_from_the_outside_in() {
     assert_eq!(fields.add(b"b", 1, 0), INVALID_ARGUMENT);
     assert_eq!(fields.element(12, 0), 0);
     assert_eq!(fields.element(12, 0), INVALID_ARGUMENT);
-    // SAFETY: the fields are live ones, and the name is readable.
+    // SAFETY: the fields are valid, and the name is readable.
     let added = unsafe { nx_fields_add(fields.0, b"b".as_ptr(), 1, 1, 0, true, true) };
     assert_eq!(kind(added), 0);
     let second = RowField {
@@ -130,7 +130,7 @@ fn lists_are_completed_from_the_outside_in() {
 
 // rule: B-12
 #[test]
-fn what_no_field_can_be_is_refused_and_changes_nothing() {
+fn invalid_field_leaves_state_unchanged() {
     let fields = Fields::new();
     assert_eq!(fields.element(1, 0), INVALID_ARGUMENT);
     for (number, length) in [
@@ -157,7 +157,7 @@ fn what_no_field_can_be_is_refused_and_changes_nothing() {
 
 // rule: B-12
 #[test]
-fn thirty_two_lists_nest_and_no_more() {
+fn nesting_limit() {
     let fields = Fields::new();
     assert_eq!(fields.add(b"a", LIST, 0), 0);
     for _ in 1..32 {
@@ -171,7 +171,7 @@ fn thirty_two_lists_nest_and_no_more() {
 
 #[test]
 fn null_fields_are_refused() {
-    // SAFETY: NULL is what is tested.
+    // SAFETY: these functions check for NULL.
     unsafe {
         nx_fields_free(null_mut());
         let added = nx_fields_add(null_mut(), b"a".as_ptr(), 1, 1, 0, false, false);

@@ -30,7 +30,7 @@ pub(crate) const CANCELLED: i32 = 7;
 pub(crate) const PROTOCOL: i32 = 9;
 pub(crate) const TYPE: i32 = 10;
 
-/// Takes an error apart and frees it: its kind and message, or 0 for none.
+/// Frees an error and returns its kind (0 for NULL) and message.
 pub(crate) fn take(error: *mut ErrorObject) -> (i32, String) {
     let (mut text, mut len) = (null(), 0);
     // SAFETY: the error came from the call before, and its message is copied before it is freed.
@@ -50,12 +50,11 @@ pub(crate) fn kind(error: *mut ErrorObject) -> i32 {
     kind
 }
 
-/// An object as a host holds a reference to it.
+/// Creates a reference-counted handle.
 pub(crate) fn shared<T>(object: T) -> *mut T {
     Arc::into_raw(Arc::new(object)).cast_mut()
 }
 
-/// A schema as a host holds it.
 pub(crate) fn schema_handle(schema: RowSchema) -> *mut RowSchema {
     Arc::into_raw(Arc::new(schema)).cast_mut()
 }
@@ -68,13 +67,13 @@ pub(crate) unsafe fn borrowed<'a>(pointer: *const u8, len: usize) -> &'a [u8] {
     if len == 0 {
         return &[];
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     unsafe { std::slice::from_raw_parts(pointer, len) }
 }
 
 #[test]
 fn every_free_accepts_null() {
-    // SAFETY: NULL is nothing to free.
+    // SAFETY: these functions check for NULL.
     unsafe {
         nx_error_free(null_mut());
         crate::cancel::nx_cancel_free(null_mut());
@@ -92,15 +91,15 @@ fn every_free_accepts_null() {
 
 #[test]
 fn a_panic_becomes_an_error() {
-    let (kind, message) = take(crate::arguments::guarded(|| panic!("two\nlines")));
+    let (kind, message) = take(crate::arguments::run_fallible(|| panic!("two\nlines")));
     assert_eq!(kind, PROTOCOL);
     assert!(message.contains("two lines"), "{message}");
-    assert_eq!(crate::arguments::contained::<i32>(|| panic!("no")), 0);
+    assert_eq!(crate::arguments::run_infallible::<i32>(|| panic!("no")), 0);
 }
 
 #[test]
 fn messages_are_one_line() {
-    let (_, message) = take(crate::arguments::guarded(|| {
+    let (_, message) = take(crate::arguments::run_fallible(|| {
         Err(crate::arguments::invalid("a\r\nb\tc"))
     }));
     assert_eq!(message, "a  b c");

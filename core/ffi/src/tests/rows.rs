@@ -106,7 +106,7 @@ pub(crate) fn checked(
         name: "flights".to_owned(),
         generation: 3,
     };
-    // This form has every type.
+    // Only nxel supports every type.
     let protocol = Dialect::of(ProtocolVersion::Nxel);
     let frame =
         Frame::copy_from(&encode_rows(&handle, &protocol, key, rows).unwrap()).in_dialect(protocol);
@@ -116,7 +116,7 @@ pub(crate) fn checked(
     }
 }
 
-/// An event that is released when the test is done with it.
+/// An event that is released on drop.
 pub(crate) struct Owned(pub(crate) *mut Event);
 
 impl Owned {
@@ -233,19 +233,19 @@ pub(crate) fn any_cell(field: &RowField) -> BoxedStrategy<CellValue> {
 }
 
 pub(crate) fn any_fields(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<RowField>> {
-    let one = (
+    let any_field = (
         "[a-z]{1,4}",
         any_type(),
         any::<bool>(),
         proptest::bool::weighted(0.2),
     );
-    let one = one.prop_map(|(name, field_type, nullable, sensitive)| RowField {
+    let any_field = any_field.prop_map(|(name, field_type, nullable, sensitive)| RowField {
         name,
         field_type,
         nullable,
         sensitive,
     });
-    prop::collection::vec(one, count)
+    prop::collection::vec(any_field, count)
 }
 
 /// A schema, a key for it when it is branched, and a few rows.
@@ -268,7 +268,7 @@ pub(crate) fn any_rows(
     })
 }
 
-/// A value with its exact bits, so that values compare as what they are.
+/// Formats a value for bit-exact comparison.
 pub(crate) fn exact(value: &CellValue) -> String {
     match value {
         CellValue::F32Cell(cell) => format!("f32 {:08x}", cell.value.to_bits()),

@@ -1,4 +1,4 @@
-//! Making up what a function is called with: what makes sense most of the time, and anything that a host may pass otherwise.
+//! Generates arguments: usually plausible, otherwise anything that a host could pass.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -8,9 +8,9 @@ use arrow_array::Array;
 use nervix_wire::types::RowSchema;
 
 use super::memory::{Memory, Pair, Stream};
-use super::promises::PrepareOptions;
+use super::promises::Argument;
 use super::table::Object;
-use super::{Function, Held, Play, Takes, Wish, Wishes, MAY_PANIC};
+use super::{Function, Harness, Override, Overrides, Param, TrackedHandle, MAY_PANIC};
 use crate::given;
 
 pub const STATEMENTS: &[&str] = &[
@@ -40,18 +40,18 @@ pub const STATEMENTS: &[&str] = &[
     "SHOW NONSENSE",
 ];
 
-const AUTHORITY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/abi/ca.pem");
+const CA_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/abi/ca.pem");
 
-/// What a call is made with: the arguments as they are passed, and what stands behind each parameter.
+/// A call's raw arguments and the memory that backs them.
 #[derive(Default)]
 pub struct Arguments {
     pub passed: Vec<u64>,
-    pub given: Vec<PrepareOptions>,
-    /// Something was passed that no call accepts.
+    pub given: Vec<Argument>,
+    /// An argument is invalid, so the call must fail.
     pub refused: bool,
     /// The calling thread drives a runtime.
     pub foreign: bool,
-    /// Every object that the call works on was there.
+    /// All required handles were available.
     pub complete: bool,
 }
 
@@ -60,7 +60,7 @@ impl Arguments {
     pub fn number(&self, function: &Function, name: &str) -> Option<u64> {
         let at = function.takes.iter().position(|(one, _)| *one == name)?;
         match self.given.get(at) {
-            Some(PrepareOptions::Number(number)) => Some(*number),
+            Some(Argument::Number(number)) => Some(*number),
             _ => None,
         }
     }
@@ -69,59 +69,59 @@ impl Arguments {
     pub fn bytes(&self, function: &Function, name: &str) -> Option<&[u8]> {
         let at = function.takes.iter().position(|(one, _)| *one == name)?;
         match self.given.get(at) {
-            Some(PrepareOptions::Read(memory)) => Some(memory.value()),
+            Some(Argument::Read(memory)) => Some(memory.value()),
             _ => None,
         }
     }
 }
 
-impl Play<'_> {
-    /// Calls a function, and says whether it had something to say.
+impl Harness<'_> {
+    /// Calls a function and returns whether it produced a result.
     pub fn call(
         &mut self,
         u: &mut Unstructured<'_>,
         function: &'static Function,
-        wishes: &Wishes,
+        overrides: &Overrides,
     ) -> Result<bool> {
         let mut arguments = Arguments {
             complete: true,
             ..Arguments::default()
         };
         if function.frees() {
-            let Some((_, Takes::Handle(object))) = function.takes.first() else {
-                unreachable!("what frees takes a handle");
+            let Some((_, Param::Handle(object))) = function.takes.first() else {
+                unreachable!("a free function takes a handle");
             };
-            let here = |held: &Held| held.object == *object && !held.lent;
-            let found: Vec<usize> = (0..self.held.len())
-                .filter(|at| here(&self.held[*at]))
+            let here = |tracked: &TrackedHandle| tracked.object == *object && !tracked.lent;
+            let found: Vec<usize> = (0..self.tracked.len())
+                .filter(|at| here(&self.tracked[*at]))
                 .collect();
             if found.is_empty() || u.ratio(1, 10)? {
                 (function.call)(&[0]);
             } else {
-                self.let_go(*u.choose(&found)?);
+                self.release(*u.choose(&found)?);
                 super::count_call(function, true, true);
             }
             return Ok(true);
         }
         for (name, takes) in function.takes {
-            let wish = wishes.iter().find(|(wanted, _)| wanted == name);
+            let preset = overrides.iter().find(|(wanted, _)| wanted == name);
             self.argument(
                 u,
                 function,
                 (name, takes),
-                wish.map(|(_, wish)| wish),
+                preset.map(|(_, preset)| preset),
                 &mut arguments,
             )?;
         }
-        let foreign = self.wild && function.blocks() && u.ratio(1, 50)?;
+        let foreign = self.randomize && function.blocks() && u.ratio(1, 50)?;
         let entered = foreign.then(|| runtime().enter());
         let timer = self.timer(u, function, &arguments)?;
         let began = Instant::now();
-        MAY_PANIC.set(function.takes(&Takes::ArrowStream));
+        MAY_PANIC.set(function.takes(&Param::ArrowStream));
         let result = (function.call)(&arguments.passed);
         MAY_PANIC.set(false);
         if function.blocks() {
-            self.patience = self.patience.saturating_sub(began.elapsed());
+            self.wait_budget = self.wait_budget.saturating_sub(began.elapsed());
         }
         drop(entered);
         if let Some(timer) = timer {
@@ -129,10 +129,10 @@ impl Play<'_> {
         }
         arguments.refused |= foreign;
         arguments.foreign = foreign;
-        Ok(self.judge(function, result, arguments))
+        Ok(self.check_result(function, result, arguments))
     }
 
-    /// Triggers the token of a call that would wait without an end.
+    /// Triggers the token of a call that would otherwise block forever.
     fn timer(
         &mut self,
         u: &mut Unstructured<'_>,
@@ -145,20 +145,19 @@ impl Play<'_> {
         let at = function
             .takes
             .iter()
-            .position(|(_, takes)| matches!(takes, Takes::Handle(Object::Cancel)));
-        let Some(PrepareOptions::Handle(_, address)) = at.and_then(|at| arguments.given.get(at))
-        else {
+            .position(|(_, takes)| matches!(takes, Param::Handle(Object::Cancel)));
+        let Some(Argument::Handle(_, address)) = at.and_then(|at| arguments.given.get(at)) else {
             return Ok(None);
         };
         let address = *address;
-        let held = self
-            .held
+        let tracked = self
+            .tracked
             .iter_mut()
-            .find(|held| held.object == Object::Cancel && held.address == address);
-        let Some(held) = held.filter(|held| !held.ends) else {
+            .find(|tracked| tracked.object == Object::Cancel && tracked.address == address);
+        let Some(tracked) = tracked.filter(|tracked| !tracked.ends) else {
             return Ok(None);
         };
-        held.ends = true;
+        tracked.ends = true;
         let wait = Duration::from_micros(u.int_in_range(0..=2000)?);
         let trigger = Function::named("nx_cancel_trigger").call;
         Ok(Some(std::thread::spawn(move || {
@@ -167,42 +166,42 @@ impl Play<'_> {
         })))
     }
 
-    /// One of several; the first where nothing is made up.
+    /// Picks a random item, or the first in scripted mode.
     fn one<T: Clone>(&self, u: &mut Unstructured<'_>, from: &[T]) -> Result<T> {
-        match self.wild {
+        match self.randomize {
             true => Ok(u.choose(from)?.clone()),
             false => Ok(from[0].clone()),
         }
     }
 
     fn sometimes(&self, u: &mut Unstructured<'_>, one_in: u8) -> Result<bool> {
-        Ok(self.wild && u.ratio(1, one_in)?)
+        Ok(self.randomize && u.ratio(1, one_in)?)
     }
 
     fn argument(
         &mut self,
         u: &mut Unstructured<'_>,
         function: &'static Function,
-        (name, takes): (&str, &Takes),
-        wish: Option<&Wish<'_>>,
+        (name, takes): (&str, &Param),
+        preset: Option<&Override<'_>>,
         arguments: &mut Arguments,
     ) -> Result<()> {
         let odd = usize::from(self.sometimes(u, 8)?);
-        let place = |play: &Self, u: &mut Unstructured<'_>, width| -> Result<Memory> {
-            Ok(match play.sometimes(u, 30)? {
+        let output = |harness: &Self, u: &mut Unstructured<'_>, width| -> Result<Memory> {
+            Ok(match harness.sometimes(u, 30)? {
                 true => Memory::null(),
-                false => Memory::place(width, odd),
+                false => Memory::output(width, odd),
             })
         };
         let given = match takes {
-            Takes::Handle(object) => {
+            Param::Handle(object) => {
                 let address = self.handle(u, function, *object)?;
                 arguments.complete &= address != 0
                     || (*object == Object::Cancel || *object == Object::ConnectOptions);
                 arguments.passed.push(address);
-                PrepareOptions::Handle(*object, address)
+                Argument::Handle(*object, address)
             }
-            Takes::Handles(object) => {
+            Param::Handles(object) => {
                 let count = self.one(u, &[2, 1, 0, 3])?;
                 let handles: Result<Vec<u64>> = (0..count)
                     .map(|_| self.handle(u, function, *object))
@@ -212,17 +211,17 @@ impl Play<'_> {
                 let bytes: Vec<u8> = handles.iter().flat_map(|one| one.to_ne_bytes()).collect();
                 let mut memory = Memory::holding(&bytes, odd);
                 arguments.passed.extend([memory.address(), count]);
-                PrepareOptions::Read(memory)
+                Argument::Read(memory)
             }
-            Takes::HandleOut(object) => {
-                let mut place = place(self, u, 8)?;
-                arguments.passed.push(place.address());
-                arguments.refused |= place.is_null();
-                PrepareOptions::Made(*object, place)
+            Param::HandleOut(object) => {
+                let mut output = output(self, u, 8)?;
+                arguments.passed.push(output.address());
+                arguments.refused |= output.is_null();
+                Argument::OutHandle(*object, output)
             }
-            Takes::Text => {
-                let text = match wish {
-                    Some(Wish::Text(text)) => Some(text.to_vec()),
+            Param::Text => {
+                let text = match preset {
+                    Some(Override::Text(text)) => Some(text.to_vec()),
                     _ => self.text(u, function, name, arguments)?,
                 };
                 let mut text = text.map_or_else(Memory::null, |text| Memory::holding(&text, odd));
@@ -232,11 +231,11 @@ impl Play<'_> {
                     length = u64::MAX - u64::from(u.arbitrary::<u8>()?);
                 }
                 arguments.passed.extend([text.address(), length]);
-                PrepareOptions::Read(text)
+                Argument::Read(text)
             }
-            Takes::Read(width) => {
-                let bytes = match wish {
-                    Some(Wish::Text(text)) => text.to_vec(),
+            Param::Read(width) => {
+                let bytes = match preset {
+                    Some(Override::Text(text)) => text.to_vec(),
                     _ => self.content(u, function, name, *width, arguments)?,
                 };
                 let mut memory = Memory::holding(&bytes, odd);
@@ -246,85 +245,85 @@ impl Play<'_> {
                 arguments
                     .passed
                     .extend([memory.address(), (memory.value().len() / width) as u64]);
-                PrepareOptions::Read(memory)
+                Argument::Read(memory)
             }
-            Takes::Fill(width) => {
-                let count = self.room(u, function, name, arguments)?;
-                let mut memory = Memory::place(count * width, odd);
+            Param::Fill(width) => {
+                let count = self.capacity(u, function, name, arguments)?;
+                let mut memory = Memory::output(count * width, odd);
                 if self.sometimes(u, 20)? {
                     memory = Memory::null();
                 }
                 arguments.passed.extend([memory.address(), count as u64]);
-                PrepareOptions::Filled(memory)
+                Argument::Filled(memory)
             }
-            Takes::Borrowed => {
-                let (mut pointer, mut length) = (place(self, u, 8)?, place(self, u, 8)?);
+            Param::Borrowed => {
+                let (mut pointer, mut length) = (output(self, u, 8)?, output(self, u, 8)?);
                 arguments
                     .passed
                     .extend([pointer.address(), length.address()]);
-                PrepareOptions::Borrowed(pointer, length)
+                Argument::Borrowed(pointer, length)
             }
-            Takes::Number => {
-                let number = match wish {
-                    Some(Wish::Number(number)) => *number,
+            Param::Number => {
+                let number = match preset {
+                    Some(Override::Number(number)) => *number,
                     _ => self.number(u, function, name, arguments)?,
                 };
                 arguments.passed.push(number);
-                PrepareOptions::Number(number)
+                Argument::Number(number)
             }
-            Takes::Optional => {
+            Param::Optional => {
                 let mut memory = Memory::null();
                 if self.sometimes(u, 2)? {
                     memory = Memory::holding(&u.int_in_range(0..=3_u64)?.to_ne_bytes(), odd);
                 }
                 arguments.passed.push(memory.address());
-                PrepareOptions::Read(memory)
+                Argument::Read(memory)
             }
-            Takes::Place(width) => {
-                let mut place = place(self, u, *width)?;
-                arguments.passed.push(place.address());
-                PrepareOptions::Place(place)
+            Param::Output(width) => {
+                let mut output = output(self, u, *width)?;
+                arguments.passed.push(output.address());
+                Argument::Output(output)
             }
-            Takes::PlaceOf(values) => {
-                let mut place = place(self, u, 4)?;
-                arguments.passed.push(place.address());
-                PrepareOptions::PlaceOf(values, place)
+            Param::PlaceOf(values) => {
+                let mut output = output(self, u, 4)?;
+                arguments.passed.push(output.address());
+                Argument::PlaceOf(values, output)
             }
-            Takes::Pending => {
+            Param::Pending => {
                 let capacity = self.one(u, &[4, 0, 1, 100])?;
                 let (mut submissions, mut resolved) =
-                    (place(self, u, 8 * capacity)?, place(self, u, capacity)?);
+                    (output(self, u, 8 * capacity)?, output(self, u, capacity)?);
                 arguments.passed.extend([
                     submissions.address(),
                     resolved.address(),
                     capacity as u64,
                 ]);
-                PrepareOptions::Pending(submissions, resolved)
+                Argument::Pending(submissions, resolved)
             }
             // The schema comes first and brings its array.
-            Takes::ArrowSchema => {
+            Param::ArrowSchema => {
                 let mut pair = Pair::empty();
                 let without = self.sometimes(u, 8)?;
                 arguments
                     .passed
                     .push(if without { 0 } else { pair.schema() });
-                PrepareOptions::Arrow(pair, !without)
+                Argument::Arrow(pair, !without)
             }
-            Takes::ArrowArray => {
-                let Some(PrepareOptions::Arrow(pair, _)) = arguments.given.last_mut() else {
+            Param::ArrowArray => {
+                let Some(Argument::Arrow(pair, _)) = arguments.given.last_mut() else {
                     unreachable!("a schema comes before its array");
                 };
-                let without = self.wild && u.ratio(1, 30)?;
+                let without = self.randomize && u.ratio(1, 30)?;
                 arguments
                     .passed
                     .push(if without { 0 } else { pair.array() });
                 arguments.refused |= without;
-                PrepareOptions::Number(u64::from(!without))
+                Argument::Number(u64::from(!without))
             }
-            Takes::ArrowStream => {
+            Param::ArrowStream => {
                 let mut stream = Stream::of(self.pair(u)?);
                 arguments.passed.push(stream.address());
-                PrepareOptions::Stream(stream)
+                Argument::Stream(stream)
             }
         };
         arguments.given.push(given);
@@ -340,52 +339,54 @@ impl Play<'_> {
         if object == Object::Cancel && function.blocks() {
             return self.token(u, function);
         }
-        let of = |held: &&Held| held.object == object;
+        let of = |tracked: &&TrackedHandle| tracked.object == object;
         let found: Vec<u64> = self
-            .held
+            .tracked
             .iter()
             .filter(of)
-            .map(|held| held.address)
+            .map(|tracked| tracked.address)
             .collect();
         if found.is_empty() || self.sometimes(u, 15)? {
             return Ok(0);
         }
-        match self.wild && u.arbitrary()? {
+        match self.randomize && u.arbitrary()? {
             true => Ok(*u.choose(&found)?),
             false => Ok(found[found.len() - 1]),
         }
     }
 
-    /// A token for a call that may wait: one that ends soon, one that ended, or one that `timer` ends.
+    /// Returns a token that expires soon, was triggered, or will be triggered by `timer`.
     fn token(&mut self, u: &mut Unstructured<'_>, function: &Function) -> Result<u64> {
-        if self.wild && u.ratio(1, 3)? {
-            let own = |held: &&Held| {
-                held.object == Object::Cancel && (held.ends || !held.lent) && !held.slices
+        if self.randomize && u.ratio(1, 3)? {
+            let own = |tracked: &&TrackedHandle| {
+                tracked.object == Object::Cancel
+                    && (tracked.ends || !tracked.lent)
+                    && !tracked.slices
             };
             let found: Vec<u64> = self
-                .held
+                .tracked
                 .iter()
                 .filter(own)
-                .map(|held| held.address)
+                .map(|tracked| tracked.address)
                 .collect();
             if !found.is_empty() {
                 return Ok(*u.choose(&found)?);
             }
         }
         let waits = function.name.contains("_next");
-        let millis = match self.wild {
-            _ if self.patience.is_zero() => 0,
+        let millis = match self.randomize {
+            _ if self.wait_budget.is_zero() => 0,
             true if waits => u.int_in_range(0..=2)?,
             true => *u.choose(&[0, 1, 100, 100, 100])?,
-            false if waits => self.patience.as_millis().min(40) as u64,
-            false => self.patience.as_millis() as u64,
+            false if waits => self.wait_budget.as_millis().min(40) as u64,
+            false => self.wait_budget.as_millis() as u64,
         };
-        let mut token = Memory::place(8, 0);
+        let mut token = Memory::output(8, 0);
         let error = (Function::named("nx_cancel_with_deadline").call)(&[millis, token.address()]);
         assert_eq!(error, 0);
-        let mut held = Held::new(Object::Cancel, token.number());
-        held.ends = true;
-        self.held.push(held);
+        let mut tracked = TrackedHandle::new(Object::Cancel, token.number());
+        tracked.ends = true;
+        self.tracked.push(tracked);
         Ok(token.number())
     }
 
@@ -401,7 +402,7 @@ impl Play<'_> {
         };
         let uri = self.node.uri();
         let (some, free) = match name {
-            // Names that would be looked up outside of this machine are none of them.
+            // None of these needs an external DNS lookup.
             "server" => (
                 several(&[
                     uri,
@@ -417,7 +418,7 @@ impl Play<'_> {
                 false,
             ),
             "path" => (
-                several(&[AUTHORITY, "/", "/dev/null", "no such file", ""]),
+                several(&[CA_FILE, "/", "/dev/null", "no such file", ""]),
                 false,
             ),
             "domain" if function.name.contains("connect") => {
@@ -456,7 +457,7 @@ impl Play<'_> {
             ),
             "ipc" => (vec![self.stream.clone()], true),
             "states" => (vec![self.content(u, function, name, 1, arguments)?], true),
-            // As long as the offsets before it say.
+            // The length matches the preceding offsets.
             "data" => {
                 let end = arguments
                     .bytes(function, "offsets")
@@ -465,7 +466,7 @@ impl Play<'_> {
                 (vec![vec![b'x'; end as usize]], true)
             }
             "username" | "password" | "continuation" | "transaction" => (several(&["a"]), true),
-            _ => panic!("{}: nothing is known of the text {name}", function.name),
+            _ => panic!("{}: no generator for the text {name}", function.name),
         };
         let optional = matches!(
             name,
@@ -479,8 +480,8 @@ impl Play<'_> {
         ) || name == "domain"
             && ["connect", "prepare"]
                 .iter()
-                .any(|what| function.name.contains(what));
-        if optional && (!self.wild || u.ratio(2, 3)?) || self.sometimes(u, 20)? {
+                .any(|fragment| function.name.contains(fragment));
+        if optional && (!self.randomize || u.ratio(2, 3)?) || self.sometimes(u, 20)? {
             return Ok(None);
         }
         let mut text = self.one(u, &some)?;
@@ -536,18 +537,18 @@ impl Play<'_> {
                 let now = std::time::SystemTime::UNIX_EPOCH
                     .elapsed()
                     .map_or(0, |now| now.as_nanos() as u64);
-                match self.wild {
+                match self.randomize {
                     true => now.wrapping_add_signed(u.int_in_range(-5_000_000..=5_000_000)?),
                     false => now,
                 }
             }
-            _ => panic!("{}: nothing is known of the number {name}", function.name),
+            _ => panic!("{}: no generator for the number {name}", function.name),
         })
     }
 
-    /// How many cells the buffers of a call are about.
+    /// The number of cells that the call's buffers cover.
     fn cells(&self, function: &Function, arguments: &Arguments) -> usize {
-        let Some(PrepareOptions::Handle(object, address)) = arguments.given.first() else {
+        let Some(Argument::Handle(object, address)) = arguments.given.first() else {
             return 0;
         };
         let number = |name| arguments.number(function, name);
@@ -556,7 +557,7 @@ impl Play<'_> {
             Object::Event if number("part") == Some(2) => 1,
             Object::Event => (Function::named("nx_event_row_count").call)(&[*address]) as usize,
             Object::Batch => {
-                let mut cells = Memory::place(8, 0);
+                let mut cells = Memory::output(8, 0);
                 let (column, level) = (number("column").unwrap_or(0), number("level").unwrap_or(0));
                 let error = (Function::named("nx_batch_cells").call)(&[
                     *address,
@@ -572,15 +573,18 @@ impl Play<'_> {
                 }
             }
             Object::BatchBuilder => {
-                let held = self.held.iter().find(|held| held.address == *address);
-                held.map_or(0, |held| held.rows as usize)
+                let tracked = self
+                    .tracked
+                    .iter()
+                    .find(|tracked| tracked.address == *address);
+                tracked.map_or(0, |tracked| tracked.rows as usize)
             }
             _ => 0,
         }
     }
 
-    /// How many elements a buffer is given that is written to.
-    fn room(
+    /// Chooses the capacity of an output buffer.
+    fn capacity(
         &mut self,
         u: &mut Unstructured<'_>,
         function: &Function,
@@ -598,11 +602,11 @@ impl Play<'_> {
             "data" => self.one(u, &[256, 0, 3])?,
             "domain" => self.one(u, &[40, 0, 1])?,
             "keys" => self.one(u, &[8, 0, 1])?,
-            _ => panic!("{}: nothing is known of the buffer {name}", function.name),
+            _ => panic!("{}: no generator for the buffer {name}", function.name),
         })
     }
 
-    /// What a builder is given.
+    /// Generates the content of a builder's input buffer.
     fn content(
         &mut self,
         u: &mut Unstructured<'_>,
@@ -640,13 +644,13 @@ impl Play<'_> {
                 values
             }
             _ => panic!(
-                "{}: nothing is known of the content of {name} ({width} wide)",
+                "{}: no generator for the content of {name} ({width} wide)",
                 function.name
             ),
         })
     }
 
-    /// Rows for `nxx_batch_from_stream`: those that were read last, a part of them, others, or something spoilt.
+    /// Input for `nxx_batch_from_stream`: the last rows read, a slice, other rows or corrupt data.
     fn pair(&mut self, u: &mut Unstructured<'_>) -> Result<Pair> {
         let mut rows = self.rows.clone();
         if rows.is_none() || self.sometimes(u, 4)? {
@@ -664,7 +668,7 @@ impl Play<'_> {
         }
         let mut pair = Pair::of(&rows);
         if self.sometimes(u, 4)? {
-            pair.spoil(u)?;
+            pair.corrupt(u)?;
         }
         Ok(pair)
     }

@@ -1,18 +1,17 @@
-//! What calls read and write: buffers exactly as long as they say, so that the sanitizer sees a byte too far, and the structures
-//! of the Arrow C data interface.
+//! Arrow C data structures, and exactly sized buffers in which the sanitizer detects overruns.
 
 use arbitrary::{Result, Unstructured};
 use arrow_array::ffi::{from_ffi, to_ffi, FFI_ArrowArray};
 use arrow_array::{Array, StructArray};
 use arrow_schema::ffi::FFI_ArrowSchema;
 
-/// A buffer of a host, or NULL. Now and then it is not aligned.
+/// A host buffer, possibly NULL or misaligned.
 pub struct Memory {
     bytes: Option<Vec<u8>>,
     at: usize,
 }
 
-/// What nobody wrote to.
+/// The fill byte of unwritten output buffers.
 const UNTOUCHED: u8 = 0xa5;
 
 impl Memory {
@@ -30,8 +29,8 @@ impl Memory {
         }
     }
 
-    /// To be written to.
-    pub fn place(length: usize, at: usize) -> Self {
+    /// Allocates an output buffer.
+    pub fn output(length: usize, at: usize) -> Self {
         Self::holding(&vec![UNTOUCHED; length], at)
     }
 
@@ -53,7 +52,7 @@ impl Memory {
         self.value().iter().all(|byte| *byte == UNTOUCHED)
     }
 
-    /// What was written, as a number of the place's width.
+    /// Reads the buffer as an integer.
     pub fn number(&self) -> u64 {
         let mut wide = [0; 8];
         let value = self.value();
@@ -62,7 +61,7 @@ impl Memory {
     }
 }
 
-/// A structure of the interface as a host has it. Only what tests change is named.
+/// The leading fields of the C struct.
 #[repr(C)]
 struct RawArray {
     length: i64,
@@ -91,7 +90,7 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// To be written to.
+    /// Creates output structures.
     pub fn empty() -> Self {
         Self {
             schema: Box::new(FFI_ArrowSchema::empty()),
@@ -129,8 +128,8 @@ impl Pair {
         self.array.is_released() && self.raw_schema().release == 0
     }
 
-    /// Something that a host should not pass, and that is still safe to look at.
-    pub fn spoil(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
+    /// Makes the pair invalid but still safe to read.
+    pub fn corrupt(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
         match u.int_in_range(0..=7)? {
             0 => self.raw_array().length = -1 - i64::from(u.arbitrary::<u8>()?),
             1 => self.raw_array().length = i64::MAX,
@@ -141,8 +140,8 @@ impl Pair {
             6 => *self.array = FFI_ArrowArray::empty(),
             _ => {
                 let raw = self.raw_schema();
-                // SAFETY: a struct has the children that it says, each of them has a format of at least one byte and the zero
-                // behind it, and no type is called `?`.
+                // SAFETY: the child count is accurate, and each child's format has at least one
+                // byte before its terminator. `?` is not a valid format.
                 unsafe {
                     if raw.n_children > 0 && u.arbitrary()? {
                         *(**raw.children).format = b'?';
@@ -155,7 +154,7 @@ impl Pair {
         Ok(())
     }
 
-    /// What the library exported, which must be as Arrow says.
+    /// Imports and validates the library's export.
     pub fn import(self, with_schema: bool) -> Option<StructArray> {
         assert!(!self.array.is_released());
         if !with_schema {
@@ -198,7 +197,7 @@ impl Stream {
     }
 
     unsafe extern "C" fn schema(stream: *mut Self, out: *mut FFI_ArrowSchema) -> i32 {
-        // SAFETY: the library passes the stream, and a place.
+        // SAFETY: the library passes the stream, and a valid output pointer.
         unsafe {
             let schema = &mut (*(*stream).pair).schema;
             out.write(std::mem::replace(&mut **schema, FFI_ArrowSchema::empty()));
@@ -207,7 +206,7 @@ impl Stream {
     }
 
     unsafe extern "C" fn next(stream: *mut Self, out: *mut FFI_ArrowArray) -> i32 {
-        // SAFETY: the library passes the stream, and a place.
+        // SAFETY: the library passes the stream, and a valid output pointer.
         unsafe {
             let array = &mut (*(*stream).pair).array;
             out.write(std::mem::replace(&mut **array, FFI_ArrowArray::empty()));

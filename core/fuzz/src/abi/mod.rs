@@ -1,10 +1,8 @@
-//! The C interface under calls in any order: handles of the right type and alive, or NULL; lengths that are true, or refused;
-//! everything else made up. Whatever happens, each call keeps the promises of the header: an error or a result and never both,
-//! places written only on success, borrowed memory that stays as it is for as long as its object lives. Some inputs use two
-//! threads. At the end every handle is given back, and the sanitizer finds what stays behind.
+//! Calls the C API in random order, on one or two threads, with live or NULL handles.
 //!
-//! Owns the order of calls and the handles. `table` is made out of the headers by build.rs: a new function is called from then
-//! on, and one whose parameters are of a new shape stops the build.
+//! Each call must return either an error or a result, write outputs only on success, and keep
+//! borrowed memory unchanged while its owner lives. All handles are finally released, so that the
+//! sanitizer can report leaks. build.rs generates the function table from the headers.
 
 mod arguments;
 mod memory;
@@ -25,16 +23,16 @@ extern crate nervix_client_ffi as _;
 mod table {
     use std::ffi::c_void;
 
-    use super::{Function, Gives, Takes};
+    use super::{Function, Param, Returns};
 
     include!(concat!(env!("OUT_DIR"), "/abi.rs"));
 }
 
 use table::{Object, FUNCTIONS};
 
-/// What a function returns.
+/// The kind of a return value.
 #[derive(Debug)]
-pub enum Gives {
+pub enum Returns {
     Nothing,
     /// NULL for success.
     Error,
@@ -44,25 +42,25 @@ pub enum Gives {
     Handle(Object),
 }
 
-/// What a parameter takes, or two or three of them that belong together.
+/// The kind of a parameter, or of a group of related parameters.
 #[derive(Debug)]
-pub enum Takes {
+pub enum Param {
     Handle(Object),
-    /// Some of them, and how many.
+    /// An array of handles and its length.
     Handles(Object),
     HandleOut(Object),
     /// A pointer and a length.
     Text,
-    /// Places for a pointer and a length.
+    /// An output pointer and length.
     Borrowed,
-    /// A buffer of elements so wide, and how many: to read from, and to write to.
+    /// An input or output buffer with this element size, and its length.
     Read(usize),
     Fill(usize),
     Number,
     /// A number or nothing.
     Optional,
-    /// A place so wide.
-    Place(usize),
+    /// An output parameter of this size.
+    Output(usize),
     PlaceOf(&'static [i32]),
     /// Two buffers and their one capacity.
     Pending,
@@ -73,8 +71,8 @@ pub enum Takes {
 
 pub struct Function {
     pub name: &'static str,
-    gives: Gives,
-    takes: &'static [(&'static str, Takes)],
+    gives: Returns,
+    takes: &'static [(&'static str, Param)],
     call: fn(&[u64]) -> u64,
 }
 
@@ -84,7 +82,6 @@ impl Function {
         found.unwrap_or_else(|| panic!("the headers have no {name}"))
     }
 
-    /// Gives a handle back.
     fn frees(&self) -> bool {
         let ends = self.name.ends_with("_free") || self.name.ends_with("_release");
         ends && self.takes.len() == 1
@@ -94,18 +91,17 @@ impl Function {
         self.name.ends_with("_retain")
     }
 
-    /// Waits under a token.
     fn blocks(&self) -> bool {
-        self.takes.len() > 1 && self.takes(&Takes::Handle(Object::Cancel))
+        self.takes.len() > 1 && self.takes(&Param::Handle(Object::Cancel))
     }
 
-    fn takes(&self, wanted: &Takes) -> bool {
+    fn takes(&self, wanted: &Param) -> bool {
         let mut takes = self.takes.iter();
         takes.any(|(_, takes)| format!("{takes:?}") == format!("{wanted:?}"))
     }
 }
 
-/// How often a function was called with every object that it works on, and how often it had something to say then.
+/// Counts a function's calls with all required handles, and its successes.
 struct Count {
     called: AtomicU32,
     succeeded: AtomicU32,
@@ -123,24 +119,24 @@ fn count(function: &Function) -> &'static Count {
     &COUNTS[at.unwrap()]
 }
 
-/// A handle, and what is known of it.
-struct Held {
+/// A handle owned or borrowed by the fuzzer.
+struct TrackedHandle {
     object: Object,
     address: u64,
     references: usize,
-    /// Another thread uses it, or it is another thread's: not to be freed here.
+    /// Shared with another thread, so it must not be freed here.
     lent: bool,
     /// A token that ends every wait soon.
     ends: bool,
-    /// A token whose calls come back before they are over.
+    /// A token whose calls may return while still pending.
     slices: bool,
     /// The rows of a builder.
     rows: u64,
-    /// What was read from it, and where.
+    /// The address and a copy of each borrowed slice.
     borrowed: Vec<(usize, Vec<u8>)>,
 }
 
-impl Held {
+impl TrackedHandle {
     fn new(object: Object, address: u64) -> Self {
         Self {
             object,
@@ -154,23 +150,23 @@ impl Held {
         }
     }
 
-    /// Borrowed memory is as it was, until the object goes.
+    /// Checks that borrowed memory has not changed.
     fn check(&self) {
         for (address, copy) in &self.borrowed {
             // SAFETY: the library promises that it lives as long as the object.
             let now = unsafe { std::slice::from_raw_parts(*address as *const u8, copy.len()) };
-            assert_eq!(now, copy, "what was borrowed from {:?}", self.object);
+            assert_eq!(now, copy, "memory borrowed from {:?}", self.object);
         }
     }
 }
 
-/// What a call is to be given for the parameter of a name.
-enum Wish<'a> {
+/// A fixed value for a named parameter.
+enum Override<'a> {
     Text(&'a [u8]),
     Number(u64),
 }
 
-type Wishes<'a> = [(&'a str, Wish<'a>)];
+type Overrides<'a> = [(&'a str, Override<'a>)];
 
 const SCENE: &[(&str, &str)] = &[
     ("", "CREATE UNPACED DOMAIN d"),
@@ -193,8 +189,7 @@ const SCENE: &[(&str, &str)] = &[
     ("p", "START"),
 ];
 
-/// The fields that the ingestor and the emitter of the scene have, but for the last one of the ingestor: name, types from the
-/// outermost, whether null and whether sensitive.
+/// Name, types (outermost first), nullable, sensitive. The emitter lacks the last field.
 const FIELDS: &[(&str, &[(u64, u64)], bool, bool)] = &[
     ("id", &[(5, 0)], false, false),
     ("name", &[(12, 0)], false, false),
@@ -206,15 +201,15 @@ const FIELDS: &[(&str, &[(u64, u64)], bool, bool)] = &[
 ];
 
 /// One thread's calls and handles.
-struct Play<'n> {
+struct Harness<'n> {
     node: &'n Node,
-    held: Vec<Held>,
+    tracked: Vec<TrackedHandle>,
     /// The object that was handed out last.
     last: Option<Object>,
-    /// Whether arguments are made up; otherwise they are the first ones that make sense.
-    wild: bool,
-    /// What is left of the time for waiting.
-    patience: Duration,
+    /// Generate random arguments instead of the first plausible ones.
+    randomize: bool,
+    /// The remaining time for blocking calls.
+    wait_budget: Duration,
     submissions: Vec<u64>,
     generation: u64,
     /// The last execution reference, stream and rows that were read, to be passed back.
@@ -223,14 +218,14 @@ struct Play<'n> {
     rows: Option<StructArray>,
 }
 
-impl<'n> Play<'n> {
+impl<'n> Harness<'n> {
     fn new(node: &'n Node) -> Self {
         Self {
             node,
-            held: Vec::new(),
+            tracked: Vec::new(),
             last: None,
-            wild: false,
-            patience: Duration::from_millis(300),
+            randomize: false,
+            wait_budget: Duration::from_millis(300),
             submissions: Vec::new(),
             generation: 0,
             reference: Vec::new(),
@@ -239,15 +234,15 @@ impl<'n> Play<'n> {
         }
     }
 
-    fn step(&mut self, name: &str, wishes: &Wishes) -> bool {
+    fn step(&mut self, name: &str, overrides: &Overrides) -> bool {
         let nothing = &mut Unstructured::new(&[]);
-        let done = self.call(nothing, Function::named(name), wishes);
+        let done = self.call(nothing, Function::named(name), overrides);
         matches!(done, Ok(true))
     }
 
     fn command(&mut self, domain: &str, query: &str) {
-        let domain = Wish::Text(domain.as_bytes());
-        let query = Wish::Text(query.as_bytes());
+        let domain = Override::Text(domain.as_bytes());
+        let query = Override::Text(query.as_bytes());
         self.step(
             "nxx_session_prepare_in",
             &[("domain", domain), ("query", query)],
@@ -259,20 +254,20 @@ impl<'n> Play<'n> {
         self.step("nx_fields_new", &[]);
         for (name, types, nullable, sensitive) in fields {
             for (depth, (kind, length)) in types.iter().enumerate() {
-                let (kind, length) = (Wish::Number(*kind), Wish::Number(*length));
-                let wishes = [
+                let (kind, length) = (Override::Number(*kind), Override::Number(*length));
+                let overrides = [
                     ("type", kind),
                     ("length", length),
-                    ("name", Wish::Text(name.as_bytes())),
-                    ("nullable", Wish::Number(u64::from(*nullable))),
-                    ("sensitive", Wish::Number(u64::from(*sensitive))),
+                    ("name", Override::Text(name.as_bytes())),
+                    ("nullable", Override::Number(u64::from(*nullable))),
+                    ("sensitive", Override::Number(u64::from(*sensitive))),
                 ];
                 let name = if depth == 0 {
                     "nx_fields_add"
                 } else {
                     "nx_fields_element"
                 };
-                self.step(name, &wishes);
+                self.step(name, &overrides);
             }
         }
     }
@@ -280,24 +275,24 @@ impl<'n> Play<'n> {
     /// Two rows for the ingestor, column by column.
     fn batch(&mut self) {
         self.step("nx_producer_schema", &[]);
-        self.step("nx_batch_builder_new", &[("rows", Wish::Number(2))]);
-        let at = |column| ("column", Wish::Number(column));
-        let level = |level| ("level", Wish::Number(level));
+        self.step("nx_batch_builder_new", &[("rows", Override::Number(2))]);
+        let at = |column| ("column", Override::Number(column));
+        let level = |level| ("level", Override::Number(level));
         let numbers = |numbers: &[u64]| -> Vec<u8> {
             numbers
                 .iter()
                 .flat_map(|number| number.to_ne_bytes())
                 .collect()
         };
-        let fixed = |play: &mut Self, column, inner, values: &[u8]| {
-            let wishes = [at(column), level(inner), ("values", Wish::Text(values))];
-            play.step("nx_batch_builder_fixed", &wishes);
+        let fixed = |harness: &mut Self, column, inner, values: &[u8]| {
+            let overrides = [at(column), level(inner), ("values", Override::Text(values))];
+            harness.step("nx_batch_builder_fixed", &overrides);
         };
-        let texts = |play: &mut Self, column, inner, ends: &[u64], data: &[u8]| {
+        let texts = |harness: &mut Self, column, inner, ends: &[u64], data: &[u8]| {
             let ends = numbers(ends);
-            let (ends, data) = (Wish::Text(&ends), Wish::Text(data));
-            let wishes = [at(column), level(inner), ("offsets", ends), ("data", data)];
-            play.step("nx_batch_builder_varlen", &wishes);
+            let (ends, data) = (Override::Text(&ends), Override::Text(data));
+            let overrides = [at(column), level(inner), ("offsets", ends), ("data", data)];
+            harness.step("nx_batch_builder_varlen", &overrides);
         };
         fixed(self, 0, 0, &[1, 0, 0, 0, 2, 0, 0, 0]);
         texts(self, 1, 0, &[0, 1, 2], b"aa");
@@ -305,12 +300,12 @@ impl<'n> Play<'n> {
         texts(self, 3, 0, &[0, 0, 3], b"raw");
         self.step(
             "nx_batch_builder_states",
-            &[at(3), ("states", Wish::Text(&[2, 1]))],
+            &[at(3), ("states", Override::Text(&[2, 1]))],
         );
         let lists = numbers(&[0, 2, 3]);
         self.step(
             "nx_batch_builder_offsets",
-            &[at(4), level(0), ("offsets", Wish::Text(&lists))],
+            &[at(4), level(0), ("offsets", Override::Text(&lists))],
         );
         texts(self, 4, 1, &[0, 1, 1, 3], b"xyz");
         fixed(self, 5, 1, &[1, 0, 2, 0, 3, 0, 4, 0]);
@@ -319,10 +314,10 @@ impl<'n> Play<'n> {
     }
 
     fn holds(&self, object: Object) -> bool {
-        self.held.iter().any(|held| held.object == object)
+        self.tracked.iter().any(|tracked| tracked.object == object)
     }
 
-    /// Gets hold of every kind of object, but for what is left out.
+    /// Creates every kind of object not masked by `without`.
     fn begin(&mut self, without: u8) {
         let part = |bit: u8| without & (1 << bit) == 0;
         self.step("nxx_connect_options_new", &[]);
@@ -330,7 +325,7 @@ impl<'n> Play<'n> {
             "nxx_connect_options_request_timeout",
             "nxx_connect_options_retry_timeout",
         ] {
-            self.step(name, &[("millis", Wish::Number(200))]);
+            self.step(name, &[("millis", Override::Number(200))]);
         }
         if part(7) {
             self.step("nx_session_connect", &[]);
@@ -340,22 +335,25 @@ impl<'n> Play<'n> {
         }
         let credit = || {
             [
-                ("batches", Wish::Number(4)),
-                ("bytes", Wish::Number(1 << 20)),
+                ("batches", Override::Number(4)),
+                ("bytes", Override::Number(1 << 20)),
             ]
         };
         if part(0) {
             self.command("d", "CREATE SUBSCRIPTION own TO r");
             self.step("nx_outcome_subscription", &[]);
-            let own = ("name", Wish::Text(b"own"));
+            let own = ("name", Override::Text(b"own"));
             self.step("nxx_session_subscription", &[own]);
             self.command("d", "CREATE SUBSCRIPTION s TO r");
         }
         if part(1) {
             self.command("p", "ATTACH DOMAIN CLOCK");
-            self.step("nx_session_domain_clock", &[("domain", Wish::Text(b"p"))]);
+            self.step(
+                "nx_session_domain_clock",
+                &[("domain", Override::Text(b"p"))],
+            );
             self.step("nx_session_next_clock_event", &[]);
-            self.step("nxx_session_clock", &[("domain", Wish::Text(b"p"))]);
+            self.step("nxx_session_clock", &[("domain", Override::Text(b"p"))]);
             self.step("nxx_clock_next", &[]);
             self.step("nxx_session_sleep_until", &[]);
         }
@@ -382,7 +380,7 @@ impl<'n> Play<'n> {
             self.step("nxx_text_from_stream", &[]);
             self.step("nxx_batch_from_text", &[]);
             self.step("nxx_infer_columns", &[]);
-            let at = |column| [("column", Wish::Number(column))];
+            let at = |column| [("column", Override::Number(column))];
             self.step("nx_batch_varlen", &at(1));
             self.step("nx_batch_fixed", &at(2));
             self.step("nx_batch_offsets", &at(4));
@@ -394,31 +392,34 @@ impl<'n> Play<'n> {
             self.step("nx_producer_submit", &[]);
         }
         if part(0) && self.holds(Object::Producer) && self.step("nx_session_next_event", &[]) {
-            let at = |column| [("column", Wish::Number(column))];
+            let at = |column| [("column", Override::Number(column))];
             self.step("nx_event_column_varlen", &at(1));
             self.step("nx_event_cell_varlen", &at(1));
             self.step("nx_event_column_fixed", &at(2));
             self.step("nx_event_column_states", &at(3));
             self.step("nxx_event_batch", &[]);
-            self.step("nxx_event_skip_rows", &[("count", Wish::Number(0))]);
+            self.step("nxx_event_skip_rows", &[("count", Override::Number(0))]);
             self.step("nxx_subscription_next", &[]);
             self.step("nx_producer_submit", &[]);
-            // Functions that never wait only find what has arrived.
+            // Give the non-blocking functions something to return.
             std::thread::sleep(Duration::from_millis(20));
             self.step("nxx_subscription_try_next", &[]);
         }
         if part(6) {
-            let input = ("input", Wish::Text(b"SHOW "));
-            self.step("nx_session_suggest", &[input, ("cursor", Wish::Number(5))]);
+            let input = ("input", Override::Text(b"SHOW "));
+            self.step(
+                "nx_session_suggest",
+                &[input, ("cursor", Override::Number(5))],
+            );
         }
         if part(7) {
             self.step("nx_cancel_new", &[]);
             self.step("nx_producer_schema", &[]);
-            self.step("nx_batch_builder_new", &[("rows", Wish::Number(2))]);
+            self.step("nx_batch_builder_new", &[("rows", Override::Number(2))]);
         }
     }
 
-    /// Some calls that are seldom made one after the other by chance.
+    /// Runs a call sequence that is unlikely to occur by chance.
     fn scene(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
         match u.int_in_range(0..=SCENES - 1)? {
             0 => {
@@ -433,7 +434,7 @@ impl<'n> Play<'n> {
                 self.step("nx_outcome_diagnostic", &[]);
                 self.step("nx_error_execution_reference", &[]);
             }
-            // A transaction, and perhaps its end, which fails when somebody else was faster.
+            // A transaction whose commit may conflict with a concurrent change.
             2 => {
                 self.command("d", "BEGIN");
                 self.step("nxx_execution_binding", &[]);
@@ -446,7 +447,7 @@ impl<'n> Play<'n> {
                 self.step("nxx_outcome_admission", &[]);
                 self.step("nxx_execution_position", &[]);
                 self.command("d", "CREATE SCHEMA other (a U8); CREATE SCHEMA row (a U8)");
-                let second = || ("index", Wish::Number(1));
+                let second = || ("index", Override::Number(1));
                 self.step("nxx_outcome_statement", &[second()]);
                 self.step("nxx_outcome_statement_diagnostic", &[second()]);
                 self.command("d", "ATTACH DOMAIN CLOCK");
@@ -459,10 +460,13 @@ impl<'n> Play<'n> {
                     self.step("nxx_outcome_transaction_failure", &[]);
                 }
             }
-            // What becomes of a batch: of one that is none, of one whose session is lost, and of one that nobody settles.
+            // Outcomes of an invalid batch, a lost session and an unsettled delivery.
             3 => {
                 let made_up = u.bytes(4)?;
-                self.step("nx_producer_submit_ipc", &[("ipc", Wish::Text(made_up))]);
+                self.step(
+                    "nx_producer_submit_ipc",
+                    &[("ipc", Override::Text(made_up))],
+                );
                 self.rejoin();
                 self.step("nx_submission_outcome_refusal", &[]);
                 self.step("nx_submission_outcome_defect", &[]);
@@ -489,7 +493,7 @@ impl<'n> Play<'n> {
                 self.step("nx_delivery_branch_fingerprint", &[]);
             }
             7 => {
-                self.step("nxx_session_snapshot", &[("domain", Wish::Text(b"d"))]);
+                self.step("nxx_session_snapshot", &[("domain", Override::Text(b"d"))]);
                 self.command("d", "LIST DOMAINS");
                 self.step("nxx_outcome_domains", &[]);
                 self.command("d", "CREATE SUBSCRIPTION u TO q");
@@ -530,7 +534,7 @@ impl<'n> Play<'n> {
                 self.command("d", "STOP");
                 self.command("d", "DROP EMITTER e");
                 self.step("nx_producer_submit", &[]);
-                // The first read is told of the end, the second one asks for the emitter again.
+                // The first read reports the interruption, and the second reattaches.
                 for _ in 0..2 {
                     self.step("nx_consumer_next", &[]);
                 }
@@ -539,7 +543,7 @@ impl<'n> Play<'n> {
             }
             _ => {
                 self.fields(FIELDS);
-                let nowhere = ("ingestor", Wish::Text(b"nowhere"));
+                let nowhere = ("ingestor", Override::Text(b"nowhere"));
                 self.step("nx_session_open_ingestor", &[nowhere]);
                 self.step("nx_error_open_refusal", &[]);
             }
@@ -549,18 +553,18 @@ impl<'n> Play<'n> {
 
     fn rejoin(&mut self) {
         if let Some(last) = self.submissions.last() {
-            let last = ("submission", Wish::Number(*last));
+            let last = ("submission", Override::Number(*last));
             self.step("nx_producer_rejoin", &[last]);
         }
     }
 
-    /// A function to call: often one for what was handed out last, and seldom one without an object.
+    /// Picks a function, preferring those that use the newest handle.
     fn function(&self, u: &mut Unstructured<'_>) -> Result<&'static Function> {
         let mut function = u.choose(FUNCTIONS)?;
         if u.arbitrary()? {
             for _ in 0..3 {
                 match function.takes.first() {
-                    Some((_, Takes::Handle(object))) if !self.holds(*object) => {}
+                    Some((_, Param::Handle(object))) if !self.holds(*object) => {}
                     _ => break,
                 }
                 function = u.choose(FUNCTIONS)?;
@@ -568,7 +572,7 @@ impl<'n> Play<'n> {
         } else {
             let of = |function: &&Function| {
                 let first = function.takes.first();
-                matches!((first, self.last), (Some((_, Takes::Handle(object))), Some(last)) if *object == last)
+                matches!((first, self.last), (Some((_, Param::Handle(object))), Some(last)) if *object == last)
             };
             let fitting: Vec<&Function> = FUNCTIONS.iter().filter(of).collect();
             if !fitting.is_empty() {
@@ -578,8 +582,8 @@ impl<'n> Play<'n> {
         Ok(function)
     }
 
-    fn go_on(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
-        self.patience = Duration::from_millis(100);
+    fn run_random_calls(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
+        self.wait_budget = Duration::from_millis(100);
         for _ in 0..CALLS {
             if u.is_empty() {
                 break;
@@ -589,59 +593,58 @@ impl<'n> Play<'n> {
                 1..=4 => self.scene(u)?,
                 _ => {
                     let function = self.function(u)?;
-                    self.wild = true;
+                    self.randomize = true;
                     self.call(u, function, &[])?;
-                    self.wild = false;
+                    self.randomize = false;
                 }
             }
         }
         Ok(())
     }
 
-    /// Gives every reference back, in an order that the input chooses.
+    /// Releases all references in random order.
     fn end(&mut self, u: &mut Unstructured<'_>) {
-        self.held.retain(|held| !held.lent);
-        while !self.held.is_empty() {
-            let at = u.choose_index(self.held.len()).unwrap_or(0);
-            self.let_go(at);
+        self.tracked.retain(|tracked| !tracked.lent);
+        while !self.tracked.is_empty() {
+            let at = u.choose_index(self.tracked.len()).unwrap_or(0);
+            self.release(at);
         }
     }
 
-    /// Gives one reference back.
-    fn let_go(&mut self, at: usize) {
-        let held = &mut self.held[at];
-        held.check();
+    fn release(&mut self, at: usize) {
+        let tracked = &mut self.tracked[at];
+        tracked.check();
         let mut functions = FUNCTIONS.iter().filter(|function| function.frees());
         let free = functions.find(|function| match function.takes {
-            [(_, Takes::Handle(object))] => *object == held.object,
+            [(_, Param::Handle(object))] => *object == tracked.object,
             _ => false,
         });
-        (free.expect("every object is given back somehow").call)(&[held.address]);
-        held.references -= 1;
-        if held.references == 0 {
-            self.held.swap_remove(at);
+        (free.expect("every object has a release function").call)(&[tracked.address]);
+        tracked.references -= 1;
+        if tracked.references == 0 {
+            self.tracked.swap_remove(at);
         }
     }
 
-    /// The handles that another thread may use at the same time: with references of its own where they are counted.
-    fn lend(&mut self) -> Vec<Held> {
+    /// Shares handles with another thread, retaining those that are reference-counted.
+    fn lend(&mut self) -> Vec<TrackedHandle> {
         let mut lent = Vec::new();
-        for held in &mut self.held {
-            let (object, address) = (held.object, held.address);
+        for tracked in &mut self.tracked {
+            let (object, address) = (tracked.object, tracked.address);
             let retain = FUNCTIONS.iter().find(|function| {
-                matches!(function.gives, Gives::Handle(given) if given == object)
+                matches!(function.gives, Returns::Handle(given) if given == object)
                     && function.retains()
             });
             if let Some(retain) = retain {
                 (retain.call)(&[address]);
-                lent.push(Held::new(object, address));
+                lent.push(TrackedHandle::new(object, address));
             } else if matches!(
                 object,
                 Object::Session | Object::Producer | Object::Consumer | Object::Cancel
             ) {
-                held.lent = true;
-                let mut other = Held::new(object, address);
-                (other.lent, other.ends) = (true, held.ends);
+                tracked.lent = true;
+                let mut other = TrackedHandle::new(object, address);
+                (other.lent, other.ends) = (true, tracked.ends);
                 lent.push(other);
             }
         }
@@ -651,7 +654,7 @@ impl<'n> Play<'n> {
 
 const SCENES: u8 = 13;
 
-/// An input for each scene, and for the ways it may go on.
+/// Seeds for each scenario and its variations.
 pub fn scenes() -> impl Iterator<Item = Vec<u8>> {
     let each = (0..SCENES).flat_map(|scene| (0..4).map(move |way| (scene, way)));
     each.map(|(scene, way)| {
@@ -661,15 +664,15 @@ pub fn scenes() -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// The most calls of a thread.
+/// The maximum number of calls per thread.
 const CALLS: usize = 150;
 
 thread_local! {
-    /// The reader of Arrow's structures trusts that they fit together, and panics where the library says that they do not.
+    /// Set while arrow-rs may panic on malformed C structures, which the library reports as errors.
     static MAY_PANIC: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A panic is a finding, also where the library keeps it from its host.
+/// Treats panics as failures even if the library catches them.
 fn watch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -683,8 +686,8 @@ fn watch_panics() {
     });
 }
 
-/// A node that a closed connection does not kill, as it would this process: libFuzzer's main function leaves SIGPIPE as it is,
-/// and the library must look after its own threads.
+/// Starts a node that is shielded from SIGPIPE. libFuzzer leaves the signal fatal, which tests that
+/// the library protects its own threads.
 fn node() -> Node {
     // SAFETY: the sets are this function's own, and filled before they are read.
     unsafe {
@@ -698,42 +701,45 @@ fn node() -> Node {
     }
 }
 
-fn played(data: &[u8]) -> Result<()> {
+fn run_input(data: &[u8]) -> Result<()> {
     let (head, data) = data.split_at(data.len().min(3));
     let &[some, others, threads] = head else {
         return Ok(());
     };
     let node = node();
-    let mut play = Play::new(&node);
-    play.begin(some & others);
+    let mut harness = Harness::new(&node);
+    harness.begin(some & others);
     let (mine, others) = match threads % 4 {
         0 => data.split_at(data.len() / 2),
         _ => (data, [].as_slice()),
     };
     let mine = &mut Unstructured::new(mine);
     if others.is_empty() {
-        let _ = play.go_on(mine);
+        let _ = harness.run_random_calls(mine);
     } else {
-        let mut other = Play::new(&node);
-        other.held = play.lend();
+        let mut other = Harness::new(&node);
+        other.tracked = harness.lend();
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let others = &mut Unstructured::new(others);
-                let _ = other.go_on(others);
+                let _ = other.run_random_calls(others);
                 other.end(others);
             });
-            let _ = play.go_on(mine);
+            let _ = harness.run_random_calls(mine);
         });
-        play.held.iter_mut().for_each(|held| held.lent = false);
+        harness
+            .tracked
+            .iter_mut()
+            .for_each(|tracked| tracked.lent = false);
     }
-    play.end(mine);
+    harness.end(mine);
     Ok(())
 }
 
-/// Two bytes say together which objects are not there from the start, the third whether there are two threads.
+/// The first two bytes select the initial objects, and the third enables a second thread.
 pub fn run(data: &[u8]) {
     watch_panics();
-    let _ = played(data);
+    let _ = run_input(data);
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     assert!(open < 500, "{open} descriptors are open");
 }
@@ -748,7 +754,7 @@ fn count_call(function: &Function, complete: bool, succeeded: bool) {
     }
 }
 
-/// What the scene has no occasion for.
+/// Functions that cannot succeed in these scenarios.
 const NEVER: &[&str] = &[
     "nx_outcome_backup",
     "nx_outcome_restore",
@@ -765,8 +771,8 @@ const NEVER: &[&str] = &[
     "nxx_error_unauthenticated",
 ];
 
-/// Whether inputs together call every function of the headers with the objects that it works on, and with success. Says how
-/// often. What waits is ended soon, so that a slow machine may need more rounds.
+/// Returns whether the inputs call every function successfully, and prints the counts. Timeouts are
+/// short, so a slow machine may need several rounds.
 pub fn reach_every_function(inputs: &[Vec<u8>]) -> bool {
     let reached = |function: &Function| {
         let count = count(function);

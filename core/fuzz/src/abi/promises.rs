@@ -1,21 +1,21 @@
-//! What must hold after a call, whatever it was given.
+//! Postconditions of every C API call.
 
 use super::arguments::Arguments;
 use super::memory::{Memory, Pair, Stream};
 use super::table::{Object, FUNCTIONS};
-use super::{count_call, Function, Gives, Held, Play, Takes};
+use super::{count_call, Function, Harness, Param, Returns, TrackedHandle};
 
-/// What stands behind a parameter.
-pub enum PrepareOptions {
+/// The storage behind an argument.
+pub enum Argument {
     Handle(Object, u64),
-    /// A place for a new handle.
-    Made(Object, Memory),
+    /// An output handle.
+    OutHandle(Object, Memory),
     Read(Memory),
     Filled(Memory),
-    /// Places for a pointer and a length.
+    /// An output pointer and length.
     Borrowed(Memory, Memory),
     Number(u64),
-    Place(Memory),
+    Output(Memory),
     PlaceOf(&'static [i32], Memory),
     Pending(Memory, Memory),
     /// Structures, and whether the schema is passed.
@@ -23,8 +23,8 @@ pub enum PrepareOptions {
     Stream(Box<Stream>),
 }
 
-/// Succeeds with NULL where there is nothing to hand out.
-const MAY_BE_NULL: [&str; 7] = [
+/// Functions that may succeed with a NULL result.
+const MAY_BE_NULL: [&str; 6] = [
     "nxx_batch_from_stream",
     "nxx_batch_from_text",
     "nx_session_domain_clock",
@@ -33,7 +33,7 @@ const MAY_BE_NULL: [&str; 7] = [
     "nxx_clock_next",
 ];
 
-/// Places that a successful call leaves alone when another one says so.
+/// Outputs that a successful call may leave unwritten, depending on another output.
 const CONDITIONAL: [&str; 5] = [
     "start",
     "end",
@@ -45,12 +45,12 @@ const CONDITIONAL: [&str; 5] = [
 const INVALID_ARGUMENT: u64 = 1;
 const REJECTED: u64 = 5;
 
-/// What an error says: its kind, and whether it names a reference and a refusal.
+/// Returns an error's kind, and whether it has a reference and a refusal.
 fn read_error(error: u64) -> (u64, bool, bool) {
     let call = |name, arguments: &[u64]| (Function::named(name).call)(arguments);
     let kind = call("nx_error_kind_of", &[error]);
     assert!((1..=13).contains(&kind), "the kind of an error is {kind}");
-    let (mut text, mut length) = (Memory::place(8, 0), Memory::place(8, 0));
+    let (mut text, mut length) = (Memory::output(8, 0), Memory::output(8, 0));
     call(
         "nx_error_message",
         &[error, text.address(), length.address()],
@@ -63,8 +63,8 @@ fn read_error(error: u64) -> (u64, bool, bool) {
         !message.is_empty() && !message.contains(char::is_control),
         "{message:?}"
     );
-    assert!(!message.contains("a defect of it"), "{message}");
-    let mut refusal = Memory::place(4, 0);
+    assert!(!message.contains("a bug in the library"), "{message}");
+    let mut refusal = Memory::output(4, 0);
     let refused = call("nx_error_open_refusal", &[error, refusal.address()]) != 0;
     assert_eq!(refused, !refusal.is_untouched());
     assert!(!refused || kind == REJECTED && (1..=11).contains(&refusal.number()));
@@ -76,29 +76,31 @@ fn read_error(error: u64) -> (u64, bool, bool) {
     (kind, named, refused)
 }
 
-/// Whether an object may be handed out again while the host has it. Each time it is freed once.
+/// Whether the object is reference-counted, so that its address may be returned repeatedly.
 fn is_counted(object: Object) -> bool {
     let mut functions = FUNCTIONS.iter();
     object == Object::Schema
-        || functions.any(|function| function.retains() && function.takes(&Takes::Handle(object)))
+        || functions.any(|function| function.retains() && function.takes(&Param::Handle(object)))
 }
 
-impl Play<'_> {
-    /// Takes a new reference to an object.
-    fn take(&mut self, object: Object, address: u64) -> &mut Held {
+impl Harness<'_> {
+    /// Param a new reference to an object.
+    fn take(&mut self, object: Object, address: u64) -> &mut TrackedHandle {
         self.last = Some(object);
-        let known = |held: &Held| held.object == object && held.address == address && !held.lent;
-        if let Some(at) = self.held.iter().position(known) {
+        let known = |tracked: &TrackedHandle| {
+            tracked.object == object && tracked.address == address && !tracked.lent
+        };
+        if let Some(at) = self.tracked.iter().position(known) {
             assert!(is_counted(object), "{object:?} handed out twice");
-            self.held[at].references += 1;
-            return &mut self.held[at];
+            self.tracked[at].references += 1;
+            return &mut self.tracked[at];
         }
-        self.held.push(Held::new(object, address));
-        self.held.last_mut().unwrap()
+        self.tracked.push(TrackedHandle::new(object, address));
+        self.tracked.last_mut().unwrap()
     }
 
-    /// Whether the call had something to say.
-    pub fn judge(
+    /// Checks the postconditions and returns whether the call produced a result.
+    pub fn check_result(
         &mut self,
         function: &'static Function,
         result: u64,
@@ -106,24 +108,23 @@ impl Play<'_> {
     ) -> bool {
         let complete = arguments.complete;
         let owner = match arguments.given.first() {
-            Some(PrepareOptions::Handle(_, address)) => *address,
+            Some(Argument::Handle(_, address)) => *address,
             _ => 0,
         };
         let succeeded = match &function.gives {
-            Gives::Error => {
+            Returns::Error => {
                 assert!(
                     result != 0 || !arguments.refused,
-                    "{} accepts what nothing accepts",
+                    "{} accepted an invalid argument",
                     function.name
                 );
                 result == 0
             }
-            Gives::Truth => result != 0,
-            Gives::OneOf(values) => {
+            Returns::Truth => result != 0,
+            Returns::OneOf(values) => {
                 let number = result as i32;
                 let known = values.contains(&number);
-                let of_nothing =
-                    matches!(arguments.given.first(), Some(PrepareOptions::Handle(_, 0)));
+                let of_nothing = matches!(arguments.given.first(), Some(Argument::Handle(_, 0)));
                 assert!(
                     if of_nothing { number == 0 } else { known },
                     "{} returns {number}",
@@ -131,7 +132,7 @@ impl Play<'_> {
                 );
                 complete
             }
-            Gives::Handle(object) => {
+            Returns::Handle(object) => {
                 if function.retains() {
                     assert_eq!(result, owner, "{}", function.name);
                 } else {
@@ -143,58 +144,58 @@ impl Play<'_> {
                 }
                 complete
             }
-            Gives::Nothing | Gives::Number => complete,
+            Returns::Nothing | Returns::Number => complete,
         };
-        if matches!(function.gives, Gives::Error) && !succeeded {
+        if matches!(function.gives, Returns::Error) && !succeeded {
             self.failed(function, result, &arguments);
         }
         if function.name == "nx_cancel_trigger" {
-            self.held
+            self.tracked
                 .iter_mut()
-                .filter(|held| held.address == owner)
-                .for_each(|held| held.ends = true);
+                .filter(|tracked| tracked.address == owner)
+                .for_each(|tracked| tracked.ends = true);
         }
         count_call(function, complete, complete && succeeded);
-        let fails = matches!(function.gives, Gives::Error | Gives::Truth) && !succeeded;
+        let fails = matches!(function.gives, Returns::Error | Returns::Truth) && !succeeded;
         let rows = arguments.number(function, "rows");
         let millis = arguments.number(function, "deadline_millis");
         let mut texts = Vec::new();
         for ((name, _), given) in function.takes.iter().zip(arguments.given) {
             match given {
-                PrepareOptions::Made(object, place) => {
+                Argument::OutHandle(object, output) => {
                     assert!(
-                        !fails || place.is_untouched(),
+                        !fails || output.is_untouched(),
                         "{} fails and writes {name}",
                         function.name
                     );
-                    if fails || place.is_null() {
+                    if fails || output.is_null() {
                         continue;
                     }
-                    match place.number() {
+                    match output.number() {
                         0 => assert!(
                             MAY_BE_NULL.contains(&function.name),
                             "{} hands out NULL",
                             function.name
                         ),
                         address => {
-                            let held = self.take(object, address);
-                            held.slices = matches!(
+                            let tracked = self.take(object, address);
+                            tracked.slices = matches!(
                                 function.name,
                                 "nxx_cancel_in_slices" | "nxx_cancel_woken_by"
                             );
-                            held.rows = rows.unwrap_or(0);
-                            held.ends = millis.is_some_and(|millis| millis <= 5);
+                            tracked.rows = rows.unwrap_or(0);
+                            tracked.ends = millis.is_some_and(|millis| millis <= 5);
                         }
                     }
                 }
-                PrepareOptions::Filled(place) => {
+                Argument::Filled(output) => {
                     assert!(
-                        !fails || place.is_untouched(),
+                        !fails || output.is_untouched(),
                         "{} fails and writes {name}",
                         function.name
                     );
                 }
-                PrepareOptions::Borrowed(pointer, length) => {
+                Argument::Borrowed(pointer, length) => {
                     let untouched = pointer.is_untouched() && length.is_untouched();
                     assert!(
                         !fails || untouched,
@@ -205,35 +206,35 @@ impl Play<'_> {
                         self.borrowed(function, name, owner, pointer.number(), length.number());
                     }
                 }
-                PrepareOptions::Place(place) => self.written(function, name, &place, fails),
-                PrepareOptions::PlaceOf(values, place) => {
-                    self.written(function, name, &place, fails || owner == 0);
-                    let known = values.contains(&(place.number() as u32 as i32));
+                Argument::Output(output) => self.written(function, name, &output, fails),
+                Argument::PlaceOf(values, output) => {
+                    self.written(function, name, &output, fails || owner == 0);
+                    let known = values.contains(&(output.number() as u32 as i32));
                     assert!(
-                        known || place.is_untouched(),
+                        known || output.is_untouched(),
                         "{} writes {} to {name}",
                         function.name,
-                        place.number()
+                        output.number()
                     );
                 }
-                PrepareOptions::Pending(submissions, resolved) => {
+                Argument::Pending(submissions, resolved) => {
                     assert!(!fails || submissions.is_untouched() && resolved.is_untouched());
                 }
-                PrepareOptions::Arrow(mut pair, _) if fails => {
+                Argument::Arrow(mut pair, _) if fails => {
                     assert!(pair.is_consumed(), "{} fails and exports", function.name)
                 }
-                PrepareOptions::Arrow(pair, with_schema) => {
+                Argument::Arrow(pair, with_schema) => {
                     if let Some(rows) = pair.import(with_schema) {
                         self.rows = Some(rows);
                     }
                 }
-                // It is given up, whether the call succeeds or not.
-                PrepareOptions::Stream(stream) => {
+                // The stream is consumed even on failure.
+                Argument::Stream(stream) => {
                     assert!(stream.is_consumed(), "a stream is left to the host")
                 }
-                // What is lent may be a part of it.
-                PrepareOptions::Read(text) => texts.push(text),
-                PrepareOptions::Handle(..) | PrepareOptions::Number(_) => {}
+                // A borrowed output may point into this input.
+                Argument::Read(text) => texts.push(text),
+                Argument::Handle(..) | Argument::Number(_) => {}
             }
         }
         complete && succeeded
@@ -246,7 +247,7 @@ impl Play<'_> {
             !arguments.foreign || kind == INVALID_ARGUMENT,
             "{name} blocks a thread of a runtime"
         );
-        if let ("nx_session_execute", [_, PrepareOptions::Handle(_, execution), ..]) =
+        if let ("nx_session_execute", [_, Argument::Handle(_, execution), ..]) =
             (name, arguments.given.as_slice())
         {
             assert!(
@@ -256,52 +257,58 @@ impl Play<'_> {
         }
         let opens = ["nx_session_open_ingestor", "nx_session_subscribe_emitter"].contains(&name);
         assert!(opens || !refused, "{name} is refused like an open");
-        let is_error = |held: &Held| held.object == Object::Error;
-        if self.held.iter().filter(|held| is_error(held)).count() > 4 {
-            let oldest = self.held.iter().position(is_error).unwrap();
-            self.let_go(oldest);
+        let is_error = |tracked: &TrackedHandle| tracked.object == Object::Error;
+        if self
+            .tracked
+            .iter()
+            .filter(|tracked| is_error(tracked))
+            .count()
+            > 4
+        {
+            let oldest = self.tracked.iter().position(is_error).unwrap();
+            self.release(oldest);
         }
         self.take(Object::Error, error);
     }
 
-    fn written(&mut self, function: &Function, name: &str, place: &Memory, fails: bool) {
-        if place.is_null() {
+    fn written(&mut self, function: &Function, name: &str, output: &Memory, fails: bool) {
+        if output.is_null() {
             return;
         }
-        // The length that would have been enough is worth knowing.
+        // The required length is reported even on failure.
         assert!(
-            !fails || place.is_untouched() || name == "data_len",
+            !fails || output.is_untouched() || name == "data_len",
             "{} fails and writes {name}",
             function.name
         );
         if fails {
             return;
         }
-        let must = matches!(function.gives, Gives::Error) && !CONDITIONAL.contains(&name);
+        let must = matches!(function.gives, Returns::Error) && !CONDITIONAL.contains(&name);
         assert!(
-            !must || !place.is_untouched(),
+            !must || !output.is_untouched(),
             "{} succeeds and leaves {name}",
             function.name
         );
-        if place.value().len() == 1 && !place.is_untouched() {
+        if output.value().len() == 1 && !output.is_untouched() {
             assert!(
-                place.number() <= 1,
+                output.number() <= 1,
                 "{} writes {} to {name}",
                 function.name,
-                place.number()
+                output.number()
             );
         }
         match name {
-            "submission" => self.submissions.push(place.number()),
-            "generation" => self.generation = place.number(),
+            "submission" => self.submissions.push(output.number()),
+            "generation" => self.generation = output.number(),
             _ => {}
         }
     }
 
-    /// Reads what was lent out, and remembers it.
+    /// Copies a borrowed slice for later comparison.
     fn borrowed(&mut self, function: &Function, name: &str, owner: u64, address: u64, length: u64) {
-        // A call that cannot fail may have had nothing to say without its object.
-        // SAFETY: the library promises that so many bytes can be read.
+        // An infallible call may return an empty slice for a NULL handle.
+        // SAFETY: the library guarantees that `length` bytes are readable.
         let bytes = match length {
             0 => &[],
             length => unsafe { std::slice::from_raw_parts(address as *const u8, length as usize) },
@@ -327,9 +334,13 @@ impl Play<'_> {
             "reference" if !of_delivery => self.reference = bytes.to_vec(),
             _ => {}
         }
-        if let Some(held) = self.held.iter_mut().find(|held| held.address == owner) {
-            if held.borrowed.len() < 8 {
-                held.borrowed.push((address as usize, bytes.to_vec()));
+        if let Some(tracked) = self
+            .tracked
+            .iter_mut()
+            .find(|tracked| tracked.address == owner)
+        {
+            if tracked.borrowed.len() < 8 {
+                tracked.borrowed.push((address as usize, bytes.to_vec()));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What an uploaded archive holds: a plain ustar tar of directories and regular files. Must not know who uploads it.
+//! Validation of uploaded archives: plain ustar with only directories and regular files.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -7,31 +7,31 @@ use nervix_wire::types::{ResourceEntry, ResourceEntryContent, ResourceFile};
 
 use crate::archive::spool::Spool;
 
-const BLOCK: u64 = 512;
+const BLOCK_BYTES: u64 = 512;
 /// Two empty blocks end a tar.
-const END: u64 = 2 * BLOCK;
-const MOST_FILES: usize = 1_000_000;
+const END_MARKER_BYTES: u64 = 2 * BLOCK_BYTES;
+const MAX_FILES: usize = 1_000_000;
 
 #[derive(Debug)]
 pub struct Contents {
-    /// In the order of their paths.
+    /// Sorted by path.
     pub entries: Vec<ResourceEntry>,
     pub files: u64,
     pub bytes: u64,
 }
 
-/// Reads a whole archive; an error says what is wrong with it.
+/// Validates an archive and lists its entries.
 pub fn read(archive: &Spool) -> Result<Contents, String> {
-    if !ends_as_tar(archive).map_err(|error| error.to_string())? {
-        return Err("the archive does not end as a tar does".to_owned());
+    if !has_end_marker(archive).map_err(|error| error.to_string())? {
+        return Err("the archive has no tar end marker".to_owned());
     }
-    let mut found = BTreeMap::new();
+    let mut by_path = BTreeMap::new();
     let mut contents = Contents {
         entries: Vec::new(),
         files: 0,
         bytes: 0,
     };
-    let unreadable = |error: io::Error| format!("the archive is no tar: {error}");
+    let unreadable = |error: io::Error| format!("the archive is not a valid tar: {error}");
     let mut tar = tar::Archive::new(archive.reader());
     for entry in tar.entries().map_err(unreadable)? {
         let mut entry = entry.map_err(unreadable)?;
@@ -40,7 +40,7 @@ pub fn read(archive: &Spool) -> Result<Contents, String> {
         let kind = entry.header().entry_type();
         let named = entry.header().as_ustar().is_some() || entry.header().as_gnu().is_some();
         if !named || entry.pax_extensions().map_err(unreadable)?.is_some() {
-            return Err(format!("`{path}` is no entry of a plain ustar tar"));
+            return Err(format!("`{path}` is not a plain ustar entry"));
         }
         let content = if kind.is_dir() {
             ResourceEntryContent::ResourceDirectory
@@ -60,29 +60,32 @@ pub fn read(archive: &Spool) -> Result<Contents, String> {
         };
         let path = path.strip_suffix('/').unwrap_or(&path).to_owned();
         if path.split('/').any(|name| matches!(name, "" | "." | "..")) {
-            return Err(format!("`{path}` is no path below a directory"));
+            return Err(format!("`{path}` is not a safe relative path"));
         }
-        if found.len() == MOST_FILES {
-            return Err(format!("the archive holds more than {MOST_FILES} files"));
+        if by_path.len() == MAX_FILES {
+            return Err(format!("the archive holds more than {MAX_FILES} files"));
         }
-        if found.insert(path.clone(), content).is_some() {
-            return Err(format!("`{path}` is twice in the archive"));
+        if by_path.insert(path.clone(), content).is_some() {
+            return Err(format!("`{path}` appears twice in the archive"));
         }
     }
-    contents.entries = found
+    contents.entries = by_path
         .into_iter()
         .map(|(path, content)| ResourceEntry { path, content })
         .collect();
     Ok(contents)
 }
 
-fn ends_as_tar(archive: &Spool) -> io::Result<bool> {
-    if !archive.bytes.is_multiple_of(BLOCK) || archive.bytes < END {
+fn has_end_marker(archive: &Spool) -> io::Result<bool> {
+    if !archive.bytes.is_multiple_of(BLOCK_BYTES) || archive.bytes < END_MARKER_BYTES {
         return Ok(false);
     }
     let mut end = Vec::new();
     archive
-        .part(archive.bytes.saturating_sub(END), END)
+        .part(
+            archive.bytes.saturating_sub(END_MARKER_BYTES),
+            END_MARKER_BYTES,
+        )
         .read_to_end(&mut end)?;
     Ok(end.iter().all(|byte| *byte == 0))
 }

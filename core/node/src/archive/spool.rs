@@ -1,10 +1,9 @@
-//! Archives too large for memory: a temporary file without a name, which is gone with whoever holds it last. Must not know
-//! what an archive says.
+//! Archives stored in anonymous temporary files, which are deleted on drop.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
 
-/// An archive that is complete.
+/// A fully written archive.
 #[derive(Debug)]
 pub struct Spool {
     file: File,
@@ -51,7 +50,7 @@ impl Write for SpoolWriter {
 }
 
 impl Spool {
-    /// Reads a part of the archive from its first byte on. Several readers do not disturb each other.
+    /// Returns an independent reader for a byte range.
     pub fn part(&self, at: u64, bytes: u64) -> SpoolReader<'_> {
         SpoolReader {
             file: &self.file,

@@ -1,4 +1,4 @@
-//! What archives do to the cluster: uploads that become versions of a resource. Must not know how an archive arrives.
+//! Installing uploads as resource versions.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use crate::cluster::executions::is_reference;
 use crate::graph::ResourceVersion;
 use crate::server::archive_calls::upload_failed;
 
-/// The largest archive that is taken.
+/// The maximum archive size in bytes.
 pub(super) const ARCHIVE_LIMIT: u64 = 4 * 1024 * 1024 * 1024;
 
 type Uploaded = (UploadDisposition, String);
 
-/// What the start of an upload alone decides.
+/// Returns a refusal if the start frame alone warrants one.
 fn refuse(state: &State, node: usize, start: &UploadStart) -> Option<Uploaded> {
     let identity = start.upload_identity.as_str();
     let refused =
@@ -53,7 +53,7 @@ impl Cluster {
         refuse(&self.state.lock(), node, start)
     }
 
-    /// Makes an archive that arrived as a whole the newest version of its resource, once for each upload identity.
+    /// Installs an archive as its resource's newest version, at most once per upload identity.
     pub fn install_upload(
         self: &Arc<Self>,
         node: usize,
@@ -81,18 +81,18 @@ impl Cluster {
                     origin,
                 })
             };
-            if let Some((domain, resource, made)) = state.world.uploaded(identity) {
+            if let Some((domain, resource, earlier)) = state.world.uploaded(identity) {
                 let same = domain == start.domain
                     && resource == start.resource
-                    && made.archive.digest == archive.digest;
+                    && earlier.archive.digest == archive.digest;
                 return if same {
-                    let message = format!("version {} was installed before", made.number);
-                    (installed(made.number, OutcomeOrigin::Recovered), message)
+                    let message = format!("version {} was installed before", earlier.number);
+                    (installed(earlier.number, OutcomeOrigin::Recovered), message)
                 } else {
                     let failed = UploadFailed {
                         upload_identity: Some(identity.to_owned()),
                         failure: UploadFailure::IdentityConflict,
-                        assigned_version: Some(made.number),
+                        assigned_version: Some(earlier.number),
                     };
                     let message = "the upload identity stands for another archive".to_owned();
                     (UploadDisposition::UploadFailed(failed), message)

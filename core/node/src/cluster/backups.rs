@@ -1,4 +1,4 @@
-//! Backups: taking them and keeping their archives for a download. Must not know how an archive travels.
+//! Taking backups and retaining their archives for download.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use crate::plexus::lex::without_strings;
 use crate::plexus::parse::parse;
 use crate::plexus::split;
 
-/// An archive that waits for its download.
-pub(super) struct KeptBackup {
+/// An archive awaiting download.
+pub(super) struct RetainedBackup {
     pub node: usize,
     owner: String,
     archive: Arc<Spool>,
@@ -39,7 +39,7 @@ pub(super) fn number(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-fn summary_of(domain: &DomainBackup, revision: u64, cut: Cut, now: i64) -> BackupDomainSummary {
+fn summarize(domain: &DomainBackup, revision: u64, cut: Cut, now: i64) -> BackupDomainSummary {
     let kind = match cut {
         Cut::WithoutState => BackupCutKind::ConfigurationOnly,
         _ if !domain.running => BackupCutKind::Stopped,
@@ -68,7 +68,7 @@ fn summary_of(domain: &DomainBackup, revision: u64, cut: Cut, now: i64) -> Backu
 impl Cluster {
     // ---- backups
 
-    /// Carries BACKUP out. None for what is no BACKUP on its own, and where a transaction is in the way.
+    /// Executes a lone BACKUP. Returns `None` for other commands, or during a transaction.
     pub(super) fn backup(
         &self,
         session: &Session,
@@ -99,7 +99,7 @@ impl Cluster {
         let _one = self.archiving.lock();
         let reference = request.execution_reference.as_str();
         let content = Content {
-            // A repetition may name another file.
+            // A retry may name a different file.
             query: without_strings(&statement.to_string()),
             domain: request.domain.clone(),
             owner: session.user.clone(),
@@ -118,7 +118,7 @@ impl Cluster {
             }
             self.capture(&state, request.domain.as_deref(), statement)
         };
-        // Resources may be large: nobody else waits while they are copied.
+        // Resources may be large, so copy them outside the state lock.
         let written = captured.and_then(|(backup, summary)| {
             let archive = backup.write().map_err(|error| error.to_string())?;
             Ok((archive, summary))
@@ -137,12 +137,12 @@ impl Cluster {
                     records, backups, ..
                 } = &mut *state;
                 backups.retain(|reference, _| !records.is_expired(now, reference));
-                let kept = KeptBackup {
+                let retained = RetainedBackup {
                     node: session.node,
                     owner: session.user.clone(),
                     archive: Arc::new(archive),
                 };
-                backups.insert(reference.to_owned(), kept);
+                backups.insert(reference.to_owned(), retained);
                 let message = format!("the backup has {} bytes", summary.total_bytes);
                 CommandOutcome {
                     backup: Some(summary),
@@ -169,7 +169,7 @@ impl Cluster {
             ..
         } = statement
         else {
-            return Err("this is no BACKUP".to_owned());
+            return Err("expected a BACKUP statement".to_owned());
         };
         let (names, users) = match scope {
             BackupScope::Cluster => {
@@ -191,7 +191,7 @@ impl Cluster {
                 .world
                 .capture(&name, *resources)
                 .ok_or_else(|| state.world.no_domain(&name))?;
-            summaries.push(summary_of(&domain, revision, *cut, now));
+            summaries.push(summarize(&domain, revision, *cut, now));
             domains.push(domain);
         }
         let summary = BackupArchiveSummary {
@@ -215,16 +215,16 @@ impl Cluster {
         Ok((backup, summary))
     }
 
-    /// The archive that was made under a reference, or what answers its download instead.
-    pub fn kept_backup(
+    /// Returns the archive for a reference, or the reply that refuses its download.
+    pub fn retained_backup(
         &self,
         (node, protocol): (usize, ProtocolVersion),
         user: &str,
         reference: &str,
     ) -> Result<Arc<Spool>, BackupDownloadPart> {
         let state = self.state.lock();
-        // Older servers know no other holder than the leader.
-        let holder = state.backups.get(reference).map(|kept| kept.node);
+        // Older servers always serve backups from the leader.
+        let holder = state.backups.get(reference).map(|retained| retained.node);
         let holder = holder.filter(|_| protocol != ProtocolVersion::Nxsm);
         if let Some(holder) = holder.filter(|holder| *holder != node) {
             if let Some(holder) = state.nodes.get(holder).map(endpoints) {
@@ -238,7 +238,7 @@ impl Cluster {
         let (failure, message) = if !is_reference(reference) {
             (
                 BackupDownloadFailure::InvalidRequest,
-                "this is no execution reference",
+                "the execution reference is malformed",
             )
         } else if state.records.is_expired(state.clock.now(), reference) {
             (
@@ -247,7 +247,7 @@ impl Cluster {
             )
         } else {
             match state.backups.get(reference) {
-                Some(kept) if kept.owner == user => return Ok(kept.archive.clone()),
+                Some(retained) if retained.owner == user => return Ok(retained.archive.clone()),
                 Some(_) => (
                     BackupDownloadFailure::NotOwner,
                     "another user made this backup",
@@ -266,16 +266,16 @@ impl Cluster {
         ))
     }
 
-    /// Has another node keep every archive that was not downloaded, and says how many there are.
+    /// Moves all retained archives to `node` and returns their count.
     pub fn move_backups(&self, node: usize) -> usize {
         let mut state = self.state.lock();
-        for kept in state.backups.values_mut() {
-            kept.node = node;
+        for retained in state.backups.values_mut() {
+            retained.node = node;
         }
         state.backups.len()
     }
 
-    /// One download got all of an archive, which is not kept any longer.
+    /// Discards an archive after a complete download.
     pub fn forget_backup(&self, reference: &str) {
         self.state.lock().backups.remove(reference);
     }

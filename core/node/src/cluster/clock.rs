@@ -1,8 +1,8 @@
-//! The node's own reading of UTC, which tests can stop and move. Must not know what depends on it.
+//! The node's wall clock, which tests can freeze and advance.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A clock that follows the machine's, at a distance that can be changed, or stands still.
+/// System time plus an adjustable offset, or a frozen time.
 #[derive(Debug, Default)]
 pub struct Clock {
     offset: i64,
@@ -27,7 +27,7 @@ impl Clock {
         self.frozen_at = Some(self.now());
     }
 
-    /// Goes on from where the clock stands.
+    /// Resumes from the frozen time.
     pub fn unfreeze(&mut self) {
         if let Some(at) = self.frozen_at.take() {
             self.offset = at.saturating_sub(machine_nanos());
@@ -46,7 +46,7 @@ impl Clock {
     }
 }
 
-/// The machine's UTC in nanoseconds since the Unix epoch.
+/// Returns the system time in nanoseconds since the Unix epoch.
 pub fn machine_nanos() -> i64 {
     match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => i64::try_from(since.as_nanos()).unwrap_or(i64::MAX),
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frozen_clock_moves_only_when_told() {
+    fn frozen_clock_advances_manually() {
         let mut clock = Clock::new(true);
         let start = clock.now();
         assert_eq!(clock.now(), start);

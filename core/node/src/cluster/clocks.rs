@@ -1,4 +1,4 @@
-//! Which sessions follow which domain's clock, and what they are told of it. Must not know how a clock is computed.
+//! Domain clock attachments and their events.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::graph::Now;
 use crate::transport::outbox::Opens;
 
 impl Cluster {
-    /// Makes a session follow a domain's clock, and says what may flow once the reply was written.
+    /// Attaches a domain's clock. Also returns the lane to open once the reply is written.
     pub fn attach_clock(
         self: &Arc<Self>,
         session: &Session,
@@ -92,7 +92,7 @@ impl Cluster {
         })
     }
 
-    /// Takes a session from those who follow a clock; false when it is none of them.
+    /// Detaches a session from a clock. Returns false if it was not attached.
     pub fn unfollow(&self, session: &Session, domain: &str) -> bool {
         let mut state = self.state.lock();
         let followed = state
@@ -154,7 +154,7 @@ impl Cluster {
         self.state.lock().world.clock(domain)
     }
 
-    /// Lets a domain's clock read as not installed, as on a node that is behind; false when there is no such domain.
+    /// Simulates a lagging node whose clock is not installed. Returns false for an unknown domain.
     pub fn set_clock_installed(self: &Arc<Self>, domain: &str, installed: bool) -> bool {
         self.change(|state| state.world.set_clock_installed(domain, installed))
     }

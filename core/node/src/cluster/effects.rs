@@ -1,5 +1,4 @@
-//! What follows from a change of the graph: telling sessions what concerns them, in order, and waking up when time alone
-//! has something to change. Must not know what an effect means to a client beyond whom it concerns.
+//! Ordered dispatch of the graph's effects to sessions, and the timer that drives the graph.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,35 +6,35 @@ use std::time::Duration;
 use nervix_wire::types::{NoticeError, NoticeKind, NoticeLevel, ServerBody, ServerNotice};
 use nervix_wire::ProtocolVersion;
 
-use super::{parts_of, Cluster, Parts, Route, RowsPart, State};
+use super::{encode_delivery, Cluster, Parts, Route, RowsPart, State};
 use crate::cluster::clock::Clock;
 use crate::graph::{Delivery, Effect, Now, SubscriptionId};
 
-/// A clock that was moved lets the graph see each deadline on the way, up to this many.
-const STEPS: usize = 100_000;
-/// What the driver sleeps at least, so that a deadline that does not pass keeps no processor busy.
-const SHORTEST_SLEEP: Duration = Duration::from_millis(1);
+/// The most intermediate deadlines processed when the clock jumps.
+const MAX_CLOCK_STEPS: usize = 100_000;
+/// Prevents a busy loop on a deadline that never passes.
+const MIN_SLEEP: Duration = Duration::from_millis(1);
 
 impl Cluster {
-    /// Does something with the cluster's state, and sees to all that follows from it.
-    pub(super) fn change<Done>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> Done) -> Done {
+    /// Mutates the cluster state, then dispatches the resulting effects.
+    pub(super) fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         let done = change(&mut state);
         self.collect(&mut state);
         drop(state);
-        self.tell();
+        self.dispatch();
         done
     }
 
-    /// Takes the effects of the graph. Those that concern clocks are told at once, since an attachment that is made
-    /// afterwards must not hear of them; the others wait until the state can be let go.
+    /// Queues the graph's effects for dispatch after the state is unlocked. Clock effects are sent
+    /// immediately, so that a later attachment cannot receive them.
     fn collect(&self, state: &mut State) {
         let mut effects = self.effects.lock();
         for effect in state.world.take_effects() {
             match effect {
                 Effect::Clock { domain, clock } => self.clock_changed(state, domain, clock),
                 Effect::Tick(tick) => self.clock_ticked(state, &tick),
-                Effect::Stopped => self.tell_domains(state),
+                Effect::Stopped => self.broadcast_domains(state),
                 other => effects.push_back(other),
             }
         }
@@ -51,19 +50,19 @@ impl Cluster {
         }
     }
 
-    /// Tells sessions what is to tell. Whoever comes meanwhile waits, so that nothing is told out of its order.
-    fn tell(self: &Arc<Self>) {
+    /// Dispatches queued effects. Concurrent callers block, which preserves the order.
+    fn dispatch(self: &Arc<Self>) {
         let mut full = Vec::new();
         {
-            let _telling = self.telling.lock();
+            let _telling = self.dispatching.lock();
             loop {
                 let Some(effect) = self.effects.lock().pop_front() else {
                     break;
                 };
                 match effect {
-                    Effect::Rows(delivery) => full.extend(self.tell_rows(delivery)),
-                    Effect::Logged { error, message } => self.tell_error(error, message),
-                    other => self.tell_endpoint(other),
+                    Effect::Rows(delivery) => full.extend(self.dispatch_rows(delivery)),
+                    Effect::Logged { error, message } => self.dispatch_error(error, message),
+                    other => self.dispatch_endpoint(other),
                 }
             }
         }
@@ -72,8 +71,8 @@ impl Cluster {
         }
     }
 
-    /// Says that rows failed to those who can tell what is said of it.
-    fn tell_error(&self, error: NoticeError, message: String) {
+    /// Reports failed rows to the sessions whose protocol version supports it.
+    fn dispatch_error(&self, error: NoticeError, message: String) {
         let notice = ServerBody::ServerNotice(ServerNotice {
             level: NoticeLevel::Error,
             message,
@@ -82,28 +81,28 @@ impl Cluster {
         });
         for session in self.state.lock().sessions.values() {
             if session.outbox.dialect.protocol != ProtocolVersion::Nxsm {
-                session.outbox.say(notice.clone());
+                session.outbox.send_message(notice.clone());
             }
         }
     }
 
-    /// Gives rows to the lane of a subscription. What a BLOCKING one has no room for comes back.
-    fn tell_rows(&self, delivery: Delivery) -> Option<(SubscriptionId, Route, Parts)> {
+    /// Queues rows on a subscription's lane. Returns the overflow of a BLOCKING subscription.
+    fn dispatch_rows(&self, delivery: Delivery) -> Option<(SubscriptionId, Route, Parts)> {
         let subscription = delivery.subscription;
         let route = self.state.lock().routes.get(&subscription).cloned()?;
         let generation = route.handle.generation;
-        let mut parts = parts_of(&route, delivery);
-        let mut held = route.held.lock();
-        if held.moving {
-            held.parts.push_back(parts);
+        let mut parts = encode_delivery(&route, delivery);
+        let mut backlog = route.backlog.lock();
+        if backlog.moving {
+            backlog.parts.push_back(parts);
             return None;
         }
         while let Some(part) = parts.next() {
             match part {
                 RowsPart::Rows(frame, rows) => {
                     if !route.outbox.offer(generation, route.mode, &frame, rows) {
-                        held.moving = true;
-                        drop(held);
+                        backlog.moving = true;
+                        drop(backlog);
                         let first = std::iter::once(RowsPart::Rows(frame, rows));
                         return Some((subscription, route, Box::new(first.chain(parts))));
                     }
@@ -116,7 +115,7 @@ impl Cluster {
         None
     }
 
-    /// Holds a relay back until the rows that its BLOCKING subscription has no room for are on their way.
+    /// Applies backpressure to a relay until its BLOCKING subscription's backlog is queued.
     fn hold_back(self: &Arc<Self>, subscription: SubscriptionId, route: Route, parts: Parts) {
         self.change(|state| {
             let now = Now(state.clock.now());
@@ -127,9 +126,9 @@ impl Cluster {
             let mut next = Some(parts);
             while let Some(parts) = next {
                 cluster.deliver_parts(&route, parts).await;
-                let mut held = route.held.lock();
-                next = held.parts.pop_front();
-                held.moving = next.is_some();
+                let mut backlog = route.backlog.lock();
+                next = backlog.parts.pop_front();
+                backlog.moving = next.is_some();
             }
             cluster.change(|state| {
                 let now = Now(state.clock.now());
@@ -140,14 +139,13 @@ impl Cluster {
 
     // ---- time
 
-    /// Changes the node's clock and says what it reads afterwards, and whether it stands still. The graph sees every
-    /// deadline that was passed, in its order.
+    /// Adjusts the clock and processes elapsed deadlines in order. Returns `(now, frozen)`.
     pub fn with_clock(self: &Arc<Self>, change: impl FnOnce(&mut Clock)) -> (i64, bool) {
         self.change(|state| {
             let mut at = Now(state.clock.now());
             change(&mut state.clock);
             let end = Now(state.clock.now());
-            for _ in 0..STEPS {
+            for _ in 0..MAX_CLOCK_STEPS {
                 let Some(due) = state.world.next_deadline(at).filter(|due| *due <= end) else {
                     break;
                 };
@@ -160,7 +158,7 @@ impl Cluster {
         })
     }
 
-    /// Lets happen what is due, for as long as the process lives.
+    /// Processes the graph's deadlines forever.
     pub async fn drive(self: Arc<Self>) {
         loop {
             let sleep = self.advance();
@@ -177,13 +175,13 @@ impl Cluster {
         }
     }
 
-    /// Lets happen what is due, and says how long until something else is.
+    /// Processes elapsed deadlines and returns the time until the next one.
     fn advance(self: &Arc<Self>) -> Option<Duration> {
         self.change(|state| state.world.advance(Now(state.clock.now())));
         let state = self.state.lock();
         let deadline = state.deadline?;
         let nanos = deadline.0.saturating_sub(state.clock.now());
         let sleep = Duration::from_nanos(u64::try_from(nanos).unwrap_or(0));
-        Some(sleep.max(SHORTEST_SLEEP))
+        Some(sleep.max(MIN_SLEEP))
     }
 }

@@ -1,5 +1,4 @@
-//! Which session opened which producer and consumer, under which identity, and which requests wait for one of them. Must
-//! not know what becomes of a batch: the graph does, and it counts limits and credit.
+//! Routing between sessions and the graph's producers and consumers. The graph enforces credit.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use nervix_wire::types::{
     SubmissionNotAdmitted, SubmissionOutcome, SubmissionRefusal, SubmitBatchRequest,
 };
 
-use super::replies::{conclude, Told};
+use super::replies::{conclude, ReplyStatus};
 use super::{check_domain, invalid, rejected, Cluster, State};
 use crate::cluster::session::Session;
 use crate::faults::trace::Event;
@@ -22,11 +21,10 @@ use crate::faults::Scope;
 use crate::graph::{ConsumerId, Effect, Now, Opener, ProducerId, Tag};
 use crate::transport::outbox::Opens;
 
-/// An endpoint of a session goes by the request that opened it.
+/// The session id and the id of the request that opened the endpoint.
 type Identity = (u64, u64);
 
-/// Tells the contents of batches apart.
-fn content_of(batch: &[u8]) -> u64 {
+fn hash_batch(batch: &[u8]) -> u64 {
     ahash::RandomState::with_seeds(1, 2, 3, 4).hash_one(batch)
 }
 
@@ -41,14 +39,14 @@ pub struct Endpoints {
 struct Producer {
     session: Arc<Session>,
     identity: u64,
-    /// The content of each batch without an outcome, by its request.
+    /// Hashes of the batches in flight, by request id.
     outstanding: BTreeMap<u64, u64>,
-    /// Outcomes that a test keeps back. The end of the producer must not overtake them.
-    withheld: usize,
+    /// Outcomes delayed by a fault. The producer's end must not overtake them.
+    delayed: usize,
     closing: Option<u64>,
     finished: Option<Finished>,
-    /// Its end was told; what reached the graph behind it still gets its outcome.
-    over: bool,
+    /// The end was sent. Batches that reached the graph later still get outcomes.
+    end_sent: bool,
 }
 
 enum Finished {
@@ -64,10 +62,10 @@ struct Consumer {
 }
 
 impl Endpoints {
-    /// Forgets a consumer that is closed, once its reads are answered.
+    /// Removes a closed consumer once its reads are answered.
     fn drop_answered(&mut self, id: ConsumerId) {
-        let over = |consumer: &Consumer| consumer.closed && consumer.reads.is_empty();
-        if self.consumers.get(&id).is_some_and(over) {
+        let end_sent = |consumer: &Consumer| consumer.closed && consumer.reads.is_empty();
+        if self.consumers.get(&id).is_some_and(end_sent) {
             self.consumers.remove(&id);
         }
     }
@@ -79,10 +77,10 @@ impl Endpoints {
         Some(producer)
     }
 
-    /// Forgets a producer whose end was told, once every outcome was too.
+    /// Removes an ended producer once all its outcomes are sent.
     fn drop_concluded(&mut self, id: ProducerId) {
         let concluded = |producer: &Producer| {
-            producer.over && producer.outstanding.is_empty() && producer.withheld == 0
+            producer.end_sent && producer.outstanding.is_empty() && producer.delayed == 0
         };
         if self.producers.get(&id).is_some_and(concluded) {
             self.producers.remove(&id);
@@ -90,7 +88,7 @@ impl Endpoints {
     }
 }
 
-/// What a test wants an endpoint to answer.
+/// An injected endpoint reply.
 pub enum ForcedAt {
     OpenIngestor(ProducerRefusal),
     OpenEmitter(EmitterOpenRefusal),
@@ -98,7 +96,7 @@ pub enum ForcedAt {
     Settlement(EmitterSettlement),
 }
 
-/// A request that is answered when the graph has something to say, or at once.
+/// An immediate reply, or one deferred until the graph produces it.
 pub enum Answered<Outcome> {
     Now(Outcome),
     Later,
@@ -144,11 +142,11 @@ fn read_outcome(disposition: ReadEmitterDisposition) -> ReadEmitterBatchOutcome 
     }
 }
 
-fn taken(request_id: u64) -> RequestRejected {
+fn identity_in_use(request_id: u64) -> RequestRejected {
     rejected(
         RequestRejection::DuplicateRequestId,
         Some("request_id"),
-        format!("request {request_id} is the identity of what it opened, which is open still"),
+        format!("request {request_id} still identifies an open producer or consumer"),
     )
 }
 
@@ -177,7 +175,7 @@ impl Cluster {
         }
         let name = (session.id, request_id);
         if self.endpoints.lock().producer_names.contains_key(&name) {
-            return Err(taken(request_id));
+            return Err(identity_in_use(request_id));
         }
         let opened = self.change(|state| {
             let now = Now(state.clock.now());
@@ -194,10 +192,10 @@ impl Cluster {
                         session: session.clone(),
                         identity: request_id,
                         outstanding: BTreeMap::new(),
-                        withheld: 0,
+                        delayed: 0,
                         closing: None,
                         finished: None,
-                        over: false,
+                        end_sent: false,
                     },
                 );
                 self.count_endpoints(&endpoints);
@@ -224,9 +222,9 @@ impl Cluster {
         })
     }
 
-    /// Counts a batch that a test has answered in the graph's place.
+    /// Counts a batch whose outcome was injected, bypassing the graph.
     pub fn ignore_batch(&self, batch: &[u8], disposition: &SubmissionDisposition) {
-        let content = content_of(batch);
+        let content = hash_batch(batch);
         self.counts.batch_received(content, batch.len());
         self.counts.batch_concluded(content, disposition);
     }
@@ -237,7 +235,7 @@ impl Cluster {
         request_id: u64,
         request: &SubmitBatchRequest,
     ) -> Answered<SubmissionOutcome> {
-        let content = content_of(&request.batch);
+        let content = hash_batch(&request.batch);
         self.counts.batch_received(content, request.batch.len());
         let submitted = self.change(|state| {
             let mut endpoints = self.endpoints.lock();
@@ -316,7 +314,7 @@ impl Cluster {
         }
         let name = (session.id, request_id);
         if self.endpoints.lock().consumer_names.contains_key(&name) {
-            return Err(taken(request_id));
+            return Err(identity_in_use(request_id));
         }
         let opened = self.change(|state| {
             let now = Now(state.clock.now());
@@ -368,7 +366,10 @@ impl Cluster {
             };
             if let Some(consumer) = endpoints.consumers.get_mut(&id) {
                 if !consumer.reads.is_empty() {
-                    return Err(invalid("consumer", "a read of this consumer waits already"));
+                    return Err(invalid(
+                        "consumer",
+                        "this consumer already has a pending read",
+                    ));
                 }
                 consumer.reads.push(request_id);
                 self.counts.parked_reads(1);
@@ -385,7 +386,7 @@ impl Cluster {
         })
     }
 
-    /// Takes back a read that is still parked; false when it was answered or is none.
+    /// Withdraws a parked read. Returns false if there is none.
     pub fn withdraw_read(self: &Arc<Self>, session: &Session, request_id: u64) -> bool {
         self.change(|state| {
             let mut endpoints = self.endpoints.lock();
@@ -453,7 +454,7 @@ impl Cluster {
             if let Some(id) = id.filter(|_| closed) {
                 let mut endpoints = self.endpoints.lock();
                 endpoints.consumer_names.remove(&name);
-                // The reads that this close ends are still to be answered.
+                // Pending reads still need replies.
                 if let Some(consumer) = endpoints.consumers.get_mut(&id) {
                     consumer.closed = true;
                 }
@@ -476,17 +477,17 @@ impl Cluster {
         }
     }
 
-    // ---- what the graph says
+    // ---- graph effects
 
-    /// Answers who waits for this, or tells who should know.
-    pub(super) fn tell_endpoint(self: &Arc<Self>, effect: Effect) {
+    /// Turns an endpoint effect into a reply or an event.
+    pub(super) fn dispatch_endpoint(self: &Arc<Self>, effect: Effect) {
         match effect {
             Effect::Submission {
                 producer,
                 tag,
                 disposition,
                 message,
-            } => self.tell_outcome(
+            } => self.dispatch_outcome(
                 producer,
                 tag.0,
                 SubmissionOutcome {
@@ -520,7 +521,7 @@ impl Cluster {
                     ReadEmitterDisposition::EmitterConsumerEnded,
                     ReadEmitterDisposition::EmitterBatchReceived,
                 );
-                self.tell_read(consumer, tag.0, disposition);
+                self.dispatch_read(consumer, tag.0, disposition);
             }
             Effect::ConsumerEnded { consumer } => {
                 let mut endpoints = self.endpoints.lock();
@@ -532,7 +533,7 @@ impl Cluster {
                     self.count_endpoints(&endpoints);
                 }
             }
-            // Whoever takes the graph's effects deals with these.
+            // Handled in `effects.rs`.
             Effect::Clock { .. }
             | Effect::Tick(_)
             | Effect::Stopped
@@ -541,7 +542,12 @@ impl Cluster {
         }
     }
 
-    fn tell_outcome(self: &Arc<Self>, id: ProducerId, request_id: u64, outcome: SubmissionOutcome) {
+    fn dispatch_outcome(
+        self: &Arc<Self>,
+        id: ProducerId,
+        request_id: u64,
+        outcome: SubmissionOutcome,
+    ) {
         let session = {
             let mut endpoints = self.endpoints.lock();
             let Some(producer) = endpoints.producers.get_mut(&id) else {
@@ -550,8 +556,8 @@ impl Cluster {
             let Some(content) = producer.outstanding.remove(&request_id) else {
                 return;
             };
-            // Told before it is known to be withheld, so that nobody finishes the producer in between.
-            producer.withheld += 1;
+            // Count it as delayed up front, so that the producer cannot finish in between.
+            producer.delayed += 1;
             let session = producer.session.clone();
             let seen = match session.forced(request_id) {
                 Some(ReplyBody::SubmissionOutcome(forced)) => forced.disposition,
@@ -567,27 +573,27 @@ impl Cluster {
             session
         };
         let body = ReplyBody::SubmissionOutcome(outcome);
-        let told = conclude(
+        let sent = conclude(
             self,
             &session,
             request_id,
             "SubmitBatchRequest",
             body,
-            move |cluster| cluster.outcome_told(id),
+            move |cluster| cluster.on_outcome_sent(id),
         );
-        if told == Told::Now {
-            self.outcome_told(id);
+        if sent == ReplyStatus::Now {
+            self.on_outcome_sent(id);
         }
     }
 
-    /// An outcome is on its way; what waited for the last of them follows.
-    fn outcome_told(self: &Arc<Self>, id: ProducerId) {
+    /// Records a sent outcome. After the last one, sends the producer's deferred end.
+    fn on_outcome_sent(self: &Arc<Self>, id: ProducerId) {
         let finished = {
             let mut endpoints = self.endpoints.lock();
             let Some(producer) = endpoints.producers.get_mut(&id) else {
                 return;
             };
-            producer.withheld = producer.withheld.saturating_sub(1);
+            producer.delayed = producer.delayed.saturating_sub(1);
             let finished = producer.finished.take();
             endpoints.drop_concluded(id);
             finished
@@ -597,27 +603,29 @@ impl Cluster {
         }
     }
 
-    /// Tells that a producer is over, or remembers to, while outcomes of it are withheld.
+    /// Sends the producer's end, or defers it while outcomes are delayed.
     fn finish_producer(self: &Arc<Self>, id: ProducerId, finished: Finished) {
         let (session, identity, closing) = {
             let mut endpoints = self.endpoints.lock();
             let Some(producer) = endpoints.producers.get_mut(&id) else {
                 return;
             };
-            if producer.withheld > 0 {
+            if producer.delayed > 0 {
                 producer.finished = Some(finished);
                 return;
             }
-            producer.over = true;
-            let told = (
+            producer.end_sent = true;
+            let recipient = (
                 producer.session.clone(),
                 producer.identity,
                 producer.closing.take(),
             );
-            endpoints.producer_names.remove(&(told.0.id, told.1));
+            endpoints
+                .producer_names
+                .remove(&(recipient.0.id, recipient.1));
             endpoints.drop_concluded(id);
             self.count_endpoints(&endpoints);
-            told
+            recipient
         };
         let disposition = match finished {
             Finished::Closed => {
@@ -642,7 +650,7 @@ impl Cluster {
         }
     }
 
-    fn tell_read(
+    fn dispatch_read(
         self: &Arc<Self>,
         id: ConsumerId,
         request_id: u64,
@@ -677,7 +685,7 @@ impl Cluster {
         );
     }
 
-    /// Lets go of everything a session has open, when it is over.
+    /// Releases the endpoints of a closed session.
     pub(super) fn forget_endpoints(&self, state: &mut State, session: &Session) {
         let now = Now(state.clock.now());
         let mut endpoints = self.endpoints.lock();
@@ -720,7 +728,7 @@ impl Cluster {
 
     // ---- for tests
 
-    /// Suspends an ingestor's producers or lets them go on; false when there is no such ingestor.
+    /// Suspends or resumes an ingestor's producers. Returns false for an unknown ingestor.
     pub fn suspend_ingestor(
         self: &Arc<Self>,
         domain: &str,
@@ -737,7 +745,7 @@ impl Cluster {
         })
     }
 
-    /// Ends producers in the scope, or the one of this identity, and says how many.
+    /// Ends the producers in scope, optionally filtered by identity, and returns their count.
     pub fn end_producers(
         self: &Arc<Self>,
         scope: &Scope,
@@ -752,7 +760,7 @@ impl Cluster {
                 .producers
                 .iter()
                 .filter(|(_, producer)| {
-                    scope.covers(producer.session.place())
+                    scope.covers(producer.session.fault_site())
                         && identity.is_none_or(|identity| identity == producer.identity)
                 })
                 .map(|(id, _)| *id)
@@ -771,7 +779,7 @@ impl Cluster {
                 .consumers
                 .iter()
                 .filter(|(_, consumer)| {
-                    scope.covers(consumer.session.place())
+                    scope.covers(consumer.session.fault_site())
                         && identity.is_none_or(|identity| identity == consumer.identity)
                 })
                 .map(|(id, _)| *id)
@@ -781,12 +789,12 @@ impl Cluster {
         })
     }
 
-    /// Forgets what endpoints were to answer.
+    /// Clears injected endpoint replies.
     pub fn forget_answers(self: &Arc<Self>) {
         self.change(|state| state.world.forget_forced());
     }
 
-    /// Makes an endpoint answer the next request of a kind so.
+    /// Injects the reply to an endpoint's next request of one kind.
     pub fn force_at(self: &Arc<Self>, domain: &str, endpoint: &str, forced: &ForcedAt) {
         self.change(|state| match forced {
             ForcedAt::OpenIngestor(refusal) => {

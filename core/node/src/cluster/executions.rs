@@ -1,5 +1,4 @@
-//! Execution records: which commands were admitted under which reference, and what came of them. Must not know how a
-//! command runs or who asks.
+//! Execution records, which map a reference to its command and outcome.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,13 +6,13 @@ use nervix_wire::types::{
     CommandOutcome, ExecutionReferenceConflictKind, TransactionPreviewIdentity,
 };
 
-/// A client's clock may be ahead of the cluster's by this much.
+/// How far a client's clock may be ahead of the cluster's.
 const FUTURE_TOLERANCE_MILLIS: i64 = 5 * 60 * 1000;
-/// Records are swept each time this many were added.
+/// Insertions between sweeps of expired records.
 const SWEEP_EVERY: usize = 1024;
 const REFERENCE_LIMIT: usize = 128;
 
-/// Everything that a repetition of a command must repeat.
+/// The parts of a command that must be identical in a retry.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Content {
     pub query: String,
@@ -39,7 +38,7 @@ impl Content {
     }
 }
 
-/// What a reference means for the command that brings it.
+/// The result of looking up a reference.
 #[derive(Debug)]
 pub enum Admission {
     New,
@@ -48,7 +47,7 @@ pub enum Admission {
     Expired,
 }
 
-/// Why a reference cannot stand for a command.
+/// The reason that a reference is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadReference(pub String);
 
@@ -59,7 +58,6 @@ struct Record {
     outcome: CommandOutcome,
 }
 
-/// The cluster's records.
 #[derive(Debug)]
 pub struct Records {
     validity_nanos: i64,
@@ -78,8 +76,8 @@ impl Records {
         }
     }
 
-    /// Looks a reference up. `now` is the node's clock, which ages records; `machine_now` the machine's, against which a
-    /// reference nobody recorded is judged, because the client made it by that one.
+    /// Looks up a reference. Records age by `now`, the node's clock. A new reference is checked
+    /// against `machine_now`, because the client created it from system time.
     pub fn admit(
         &mut self,
         now: i64,
@@ -130,7 +128,7 @@ impl Records {
         );
     }
 
-    /// Whether a reference that was recorded stands for nothing any more.
+    /// Whether a recorded reference has expired.
     pub fn is_expired(&self, now: i64, reference: &str) -> bool {
         self.reclaimed.contains(reference)
             || self
@@ -143,13 +141,13 @@ impl Records {
         self.validity_nanos
     }
 
-    /// Reclaims one record as if its validity had passed; false when there is none.
+    /// Expires a record early. Returns false if there is none.
     pub fn expire(&mut self, reference: &str) -> bool {
-        let found = self.records.remove(reference).is_some();
-        if found {
+        let existed = self.records.remove(reference).is_some();
+        if existed {
             self.reclaimed.insert(reference.to_owned());
         }
-        found
+        existed
     }
 
     pub fn expire_all(&mut self) -> usize {
@@ -173,7 +171,7 @@ impl Records {
     }
 }
 
-/// Whether a reference has the form that every command's must have.
+/// Whether a reference is well formed.
 pub fn is_reference(reference: &str) -> bool {
     (1..=REFERENCE_LIMIT).contains(&reference.len())
         && reference
@@ -181,14 +179,14 @@ pub fn is_reference(reference: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
 }
 
-/// The creation time a UUIDv7 carries, in milliseconds since the Unix epoch; `None` for anything else.
+/// Returns a UUIDv7's timestamp in Unix milliseconds, or `None` for any other string.
 fn uuid_v7_millis(reference: &str) -> Option<i64> {
     if reference.len() != 36 {
         return None;
     }
     let mut digits = 0_u128;
-    for (place, byte) in reference.bytes().enumerate() {
-        if matches!(place, 8 | 13 | 18 | 23) {
+    for (index, byte) in reference.bytes().enumerate() {
+        if matches!(index, 8 | 13 | 18 | 23) {
             if byte != b'-' {
                 return None;
             }
@@ -253,7 +251,7 @@ mod tests {
 
     // rule: E-1
     #[test]
-    fn the_form_of_a_reference_is_checked_exactly() {
+    fn validates_reference_syntax() {
         assert!(is_reference("a-Z_0."));
         assert!(is_reference(&"x".repeat(128)));
         for bad in ["", "a b", "é", "a/b", &"x".repeat(129)] {
@@ -263,7 +261,7 @@ mod tests {
 
     // rule: E-1
     #[test]
-    fn only_a_uuid_of_version_seven_stands_for_a_command() {
+    fn requires_uuid_v7() {
         let mut records = Records::new(15 * MINUTE);
         for bad in [
             "read-1".to_owned(),
@@ -282,7 +280,7 @@ mod tests {
 
     // rule: E-3, E-8
     #[test]
-    fn the_same_command_under_its_reference_recovers_its_outcome() {
+    fn retry_recovers_outcome() {
         let (mut records, reference) = records();
         match records
             .admit(NOW + 14 * MINUTE, NOW, &reference, &content())
@@ -295,7 +293,7 @@ mod tests {
 
     // rule: E-2, E-6
     #[test]
-    fn other_content_under_a_used_reference_is_a_conflict_of_its_kind() {
+    fn changed_content_conflicts() {
         let (mut records, reference) = records();
         let cases = [
             (
@@ -337,7 +335,7 @@ mod tests {
 
     // rule: E-4
     #[test]
-    fn a_reference_past_its_validity_is_expired_whether_recorded_or_not() {
+    fn old_references_expire() {
         let (mut records, recorded) = records();
         let later = NOW + 16 * MINUTE;
         assert!(matches!(

@@ -1,5 +1,4 @@
-//! What a transaction changes, as its impact report says it: models, resources and the domain's state. The rest of a report
-//! is about pauses and moves between nodes, which this node has not.
+//! Transaction impact reports. Pauses and moves between nodes are not simulated.
 
 use nervix_wire::types::{
     ActualStepImpact, AffectedTopology, ConfigurationChanged, ConfigurationCreated,
@@ -13,7 +12,7 @@ use nervix_wire::types::{
 
 use crate::cluster::transaction_store::{steps, Operation};
 
-/// The report of these operations. `committed` is whether they took effect.
+/// Builds the report for `operations`. `committed` is whether they took effect.
 pub fn report(
     domain: &str,
     preview: TransactionPreviewIdentity,
@@ -143,7 +142,7 @@ fn words(operation: &TransactionOperation) -> (&'static str, String, Option<&'st
     }
 }
 
-/// What an operation changes, or nothing.
+/// Returns an operation's effects, which are empty for `None`.
 fn effects(operation: Option<(u64, &TransactionOperation)>) -> ImpactEffects {
     let nothing = || ImpactTopology {
         nodes: Vec::new(),

@@ -1,4 +1,4 @@
-//! Running a file of statements before serving. Must not know how a statement runs.
+//! The `--load` option: running a script before serving.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::graph::Disposition;
 use crate::plexus::split;
 
-/// Runs a file's statements one by one, USE setting the domain of those after it.
+/// Runs a file's statements in order, honoring USE.
 pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
     let file = path.to_owned();
     let text = tokio::task::spawn_blocking(move || std::fs::read_to_string(file))
@@ -20,12 +20,12 @@ pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
         if let Some(selected) = split::use_domain(statement.text) {
             if !cluster.has_domain(&selected) {
                 let message = cluster.no_domain(&selected);
-                return Err(complaint(path, &text, statement.start, &message));
+                return Err(format_error(path, &text, statement.start, &message));
             }
             domain = Some(selected);
             continue;
         }
-        let result = match split::request_of_its_own(statement.text) {
+        let result = match split::dedicated_request(statement.text) {
             Some(request) => {
                 let message = format!("a client sends {request} for this; it cannot be loaded");
                 Err((0, message))
@@ -44,13 +44,13 @@ pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
             }
         };
         result.map_err(|(at, message)| {
-            complaint(path, &text, statement.start.saturating_add(at), &message)
+            format_error(path, &text, statement.start.saturating_add(at), &message)
         })?;
     }
     Ok(())
 }
 
-fn complaint(path: &Path, text: &str, at: usize, message: &str) -> String {
+fn format_error(path: &Path, text: &str, at: usize, message: &str) -> String {
     let line = text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
     format!("{}:{line}: {message}", path.display())
 }

@@ -1,5 +1,4 @@
-//! What all nodes share: the graph, execution records, leadership, the sessions and who subscribes to what. Must not
-//! know sockets or how frames are written.
+//! State shared by all nodes: the graph, execution records, leadership, sessions and subscriptions.
 
 mod archives;
 mod backups;
@@ -35,7 +34,7 @@ use nervix_wire::{Dialect, EncodeError, ProtocolVersion};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::backups::KeptBackup;
+use self::backups::RetainedBackup;
 use self::endpoints::Endpoints;
 use crate::cluster::clock::{machine_nanos, Clock};
 use crate::cluster::executions::{is_reference, Admission, BadReference, Content, Records};
@@ -43,7 +42,7 @@ use crate::cluster::session::Session;
 use crate::cluster::transaction_store::Transactions;
 use crate::config::Account;
 use crate::faults::metrics::{Counts, SessionEnd};
-use crate::faults::trace::Journal;
+use crate::faults::trace::Trace;
 use crate::faults::{Faults, Scope};
 use crate::graph::{
     ClusterStatus, DeliveryMode, Effect, NodeStatus, Now, Published, RowsPayload, StatementResult,
@@ -56,7 +55,7 @@ use crate::transport::outbox::{Finish, Flood, Opens, OutFrame, Outbox};
 
 pub use self::endpoints::{Answered, ForcedAt};
 
-/// How long what nobody asks for is kept.
+/// Retention periods for execution records and idle transactions.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lifetimes {
     pub retry_validity_nanos: i64,
@@ -69,13 +68,13 @@ struct Route {
     outbox: Arc<Outbox>,
     handle: SubscriptionHandle,
     mode: DeliveryMode,
-    held: Arc<Mutex<Held>>,
+    backlog: Arc<Mutex<Backlog>>,
 }
 
-/// What a BLOCKING subscription has had no room for yet.
+/// Rows that did not fit the lane of a BLOCKING subscription.
 #[derive(Default)]
-struct Held {
-    /// Whether a task moves it into the lane.
+struct Backlog {
+    /// Whether a task is draining the backlog into the lane.
     moving: bool,
     parts: VecDeque<Parts>,
 }
@@ -85,7 +84,7 @@ struct Node {
     name: String,
     uri: String,
     running: bool,
-    /// What it speaks with those who call from now on.
+    /// The dialect for new calls.
     dialect: Dialect,
 }
 
@@ -93,18 +92,18 @@ struct State {
     world: World,
     records: Records,
     transactions: Transactions,
-    /// Backups that nobody downloaded, by execution reference.
-    backups: HashMap<String, KeptBackup>,
+    /// Backups awaiting download, by execution reference.
+    backups: HashMap<String, RetainedBackup>,
     clock: Clock,
     nodes: Vec<Node>,
     leader: Option<usize>,
-    /// The node that led when it was stopped, and leads again when it comes back to a cluster without a leader.
+    /// A stopped leader. It regains leadership if there is no leader when it restarts.
     stopped_leader: Option<usize>,
     sessions: BTreeMap<u64, Arc<Session>>,
     routes: HashMap<SubscriptionId, Route>,
     /// The sessions that follow the clock of each domain.
     followers: BTreeMap<String, BTreeSet<u64>>,
-    /// When the graph next has something to do, as the driver knows it.
+    /// The deadline that the driver is sleeping until.
     deadline: Option<Now>,
 }
 
@@ -115,32 +114,32 @@ pub struct Cluster {
     state: Mutex<State>,
     pub faults: Faults,
     pub counts: Counts,
-    pub journal: Journal,
-    /// Whether everybody is let in under the name they bring.
+    pub journal: Trace,
+    /// Whether any credentials are accepted.
     open: bool,
     accounts: Mutex<Vec<Account>>,
-    /// Held by whoever takes a backup or restores one, so that a repetition waits for the outcome.
+    /// Serializes backups and restores, so that a retry waits for the original's outcome.
     archiving: Mutex<()>,
     next_session: AtomicU64,
     turns: Mutex<HashMap<(String, String), Turn>>,
     endpoints: Mutex<Endpoints>,
-    /// What the graph did and sessions have not been told.
+    /// Effects awaiting dispatch.
     effects: Mutex<VecDeque<Effect>>,
-    /// Held by whoever tells them, so that all is told in order.
-    telling: Mutex<()>,
-    /// Wakes the driver when the deadline is another one.
+    /// Serializes dispatch to keep effects in order.
+    dispatching: Mutex<()>,
+    /// Wakes the driver when the deadline changes.
     wake: Notify,
-    /// Wakes those who wait for a domain to stop, whenever something about domains is another.
+    /// Notified on every domain change, for requests that wait for a STOP.
     stops: Notify,
 }
 
-/// Rows to publish, in either form.
+/// Rows to publish.
 pub enum Rows<'a> {
     Json(&'a serde_json::Value),
     Ipc(&'a [u8]),
 }
 
-/// What a session needs to send for a subscription it asked for.
+/// The result of a subscribe request.
 pub struct Subscribed {
     pub outcome: SubscribeOutcome,
     /// The generation whose rows may follow the reply.
@@ -164,7 +163,7 @@ fn invalid(field: &str, message: impl Into<String>) -> RequestRejected {
 }
 
 impl Cluster {
-    /// A cluster whose nodes have these names and addresses, and serve these forms; the first of them leads.
+    /// Creates a cluster from each node's name, address and protocol. The first node leads.
     pub fn new(
         nodes: Vec<(String, String, ProtocolVersion)>,
         accounts: Vec<Account>,
@@ -199,7 +198,7 @@ impl Cluster {
             }),
             faults: Faults::default(),
             counts: Counts::default(),
-            journal: Journal::default(),
+            journal: Trace::default(),
             open: accounts.is_empty(),
             accounts: Mutex::new(accounts),
             archiving: Mutex::default(),
@@ -207,15 +206,15 @@ impl Cluster {
             turns: Mutex::new(HashMap::new()),
             endpoints: Mutex::default(),
             effects: Mutex::default(),
-            telling: Mutex::default(),
+            dispatching: Mutex::default(),
             wake: Notify::new(),
             stops: Notify::new(),
         }
     }
 
-    /// The user these Basic credentials belong to; `None` when they are refused. Without accounts everybody is let in
-    /// under the name they bring.
-    pub fn user_of(&self, credentials: Option<(String, String)>) -> Option<String> {
+    /// Returns the user for Basic credentials, or `None` if they are refused. A cluster without
+    /// accounts accepts any user.
+    pub fn authenticate(&self, credentials: Option<(String, String)>) -> Option<String> {
         if self.open {
             return Some(
                 credentials
@@ -240,8 +239,8 @@ impl Cluster {
         let mut state = self.state.lock();
         let name = state.nodes.get(node).map_or("", |node| node.name.as_str());
         self.counts.session_opened(id, name, &session.user);
-        session.outbox.say(leadership(&state, node));
-        session.outbox.say(domains_observed(&state));
+        session.outbox.send_message(leadership(&state, node));
+        session.outbox.send_message(domains_observed(&state));
         state.sessions.insert(id, session.clone());
         session
     }
@@ -277,12 +276,12 @@ impl Cluster {
         state
             .sessions
             .values()
-            .filter(|session| scope.covers(session.place()))
+            .filter(|session| scope.covers(session.fault_site()))
             .cloned()
             .collect()
     }
 
-    /// Sends a frame to every session in the scope, and says to how many.
+    /// Sends a frame to the sessions in scope and returns their count.
     pub fn broadcast(&self, scope: &Scope, frame: &OutFrame) -> usize {
         let sessions = self.sessions_in(scope);
         for session in &sessions {
@@ -291,16 +290,16 @@ impl Cluster {
         sessions.len()
     }
 
-    /// Says the same to every session in the scope, each in its dialect, and says to how many.
-    pub fn say(&self, scope: &Scope, body: &ServerBody) -> usize {
+    /// Like `broadcast`, but encodes the message in each session's dialect.
+    pub fn broadcast_message(&self, scope: &Scope, body: &ServerBody) -> usize {
         let sessions = self.sessions_in(scope);
         for session in &sessions {
-            session.outbox.say(body.clone());
+            session.outbox.send_message(body.clone());
         }
         sessions.len()
     }
 
-    /// Begins to flood a session, or ends that; says how often each frame of the flood before was sent, and last the tick.
+    /// Starts or stops flooding a session. Returns the previous flood's `Flood::sent`.
     pub fn flood(&self, session: u64, flood: Option<Flood>) -> Result<Option<Vec<u64>>, String> {
         let scope = Scope {
             session: Some(session),
@@ -313,14 +312,16 @@ impl Cluster {
         }
     }
 
-    /// Ends every session in the scope, and says how many; `last` goes out before.
+    /// Ends the sessions in scope, announcing `last` first, and returns their count.
     pub fn finish(&self, scope: &Scope, last: Option<SessionEndReason>, finish: &Finish) -> usize {
         let sessions = self.sessions_in(scope);
         for session in &sessions {
             if let Some(reason) = &last {
-                session.outbox.say(ServerBody::SessionEnding(SessionEnding {
-                    reason: reason.clone(),
-                }));
+                session
+                    .outbox
+                    .send_message(ServerBody::SessionEnding(SessionEnding {
+                        reason: reason.clone(),
+                    }));
             }
             let drain = last.is_some() || matches!(finish, Finish::Status { .. });
             session.outbox.finish(finish.clone(), drain);
@@ -342,14 +343,14 @@ impl Cluster {
             .position(|node| node.name == name)
     }
 
-    /// What a node speaks with those who call now.
+    /// Returns a node's dialect for new calls.
     pub fn dialect(&self, node: usize) -> Dialect {
         let state = self.state.lock();
         let node = state.nodes.get(node);
         node.map_or_else(Dialect::default, |node| node.dialect)
     }
 
-    /// Sessions that are open go on as they began.
+    /// Open sessions keep their dialect.
     pub fn set_dialect(&self, node: usize, dialect: Dialect) {
         if let Some(node) = self.state.lock().nodes.get_mut(node) {
             node.dialect = dialect;
@@ -384,11 +385,11 @@ impl Cluster {
         state.leader = leader;
         state.transactions.detach_all();
         for session in state.sessions.values() {
-            session.outbox.say(leadership(state, session.node));
+            session.outbox.send_message(leadership(state, session.node));
         }
     }
 
-    /// Notes that a node stopped or runs again; a leader that stops leaves the cluster without one.
+    /// Marks a node as running or stopped. Stopping the leader leaves the cluster leaderless.
     pub fn set_running(&self, node: usize, running: bool) {
         let mut state = self.state.lock();
         if let Some(entry) = state.nodes.get_mut(node) {
@@ -406,8 +407,6 @@ impl Cluster {
         }
     }
 
-    // ---- time
-
     // ---- records
 
     pub fn expire(&self, reference: &str) -> bool {
@@ -420,7 +419,7 @@ impl Cluster {
 
     // ---- requests
 
-    /// What a CommandRequest comes to on this node, or why it is none.
+    /// Validates and executes a `CommandRequest`.
     pub fn command(
         self: &Arc<Self>,
         session: &Session,
@@ -437,7 +436,7 @@ impl Cluster {
             return Err(invalid("query", "the query is empty"));
         }
         check_domain(request.domain.as_deref())?;
-        let answer = self.faults.answer(session.place());
+        let answer = self.faults.answer(session.fault_site());
         let mut outcome = match &answer {
             Some(answer) if !answer.execute => CommandOutcome::plain(
                 reference,
@@ -472,10 +471,10 @@ impl Cluster {
         let statements = split::split(&request.query);
         let own_request = statements
             .iter()
-            .find_map(|statement| Some((statement, split::request_of_its_own(statement.text)?)));
+            .find_map(|statement| Some((statement, split::dedicated_request(statement.text)?)));
         if let Some((statement, request)) = own_request {
             let message = format!(
-                "`{}` is no command; a client sends {request} for it",
+                "`{}` is not a command; a client sends {request} for it",
                 statement.brief()
             );
             return Ok(misplaced(reference, statement, message));
@@ -496,7 +495,7 @@ impl Cluster {
         let reference = request.execution_reference.as_str();
         let now = state.clock.now();
         state.transactions.settle(now);
-        if let Some(refusal) = self.ill_combined(state, session, request, statements) {
+        if let Some(refusal) = self.check_combination(state, session, request, statements) {
             return Ok(refusal);
         }
         if statements.len() <= 1 && World::served_by_any_node(&request.query) {
@@ -530,7 +529,7 @@ impl Cluster {
         Ok(decision.outcome)
     }
 
-    /// Runs a statement for nobody in particular, as a file to load or the control endpoint does.
+    /// Runs a statement without a session, for `--load` and the control endpoint.
     pub fn run_statement(
         self: &Arc<Self>,
         domain: Option<&str>,
@@ -539,8 +538,7 @@ impl Cluster {
         self.change(|state| self.run(state, None, domain, statement))
     }
 
-    /// Runs a statement as a server of this form does for its session. Nobody in particular waits for nothing: STOP ends
-    /// everything at once.
+    /// Runs a statement under a session's protocol version. Without one, STOP does not drain.
     fn run(
         &self,
         state: &mut State,
@@ -566,7 +564,7 @@ impl Cluster {
         })
     }
 
-    /// Tells sessions what a change means for them.
+    /// Notifies sessions of a change.
     fn announce(&self, state: &mut State, now: Now, result: StatementResult) -> StatementResult {
         for (id, reason, message) in &result.ended {
             if let Some(route) = state.routes.remove(id) {
@@ -577,17 +575,17 @@ impl Cluster {
         }
         self.counts.subscriptions(state.routes.len());
         if result.domains_changed {
-            self.tell_domains(state);
+            self.broadcast_domains(state);
         }
-        // A domain that stops was seen to be stopping by now.
+        // Sessions have now seen the stopping state, so the stop can complete.
         state.world.advance(now);
         result
     }
 
-    fn tell_domains(&self, state: &State) {
+    fn broadcast_domains(&self, state: &State) {
         let observed = domains_observed(state);
         for session in state.sessions.values() {
-            session.outbox.say(observed.clone());
+            session.outbox.send_message(observed.clone());
         }
         self.stops.notify_waiters();
     }
@@ -596,7 +594,7 @@ impl Cluster {
         self.state.lock().world.domains()
     }
 
-    /// Waits until a domain is not stopping, or is gone.
+    /// Waits until a domain has finished stopping or was removed.
     pub async fn stopped(&self, domain: &str) {
         loop {
             let stopped = self.stops.notified();
@@ -623,12 +621,12 @@ impl Cluster {
         self.state.lock().world.no_domain(domain)
     }
 
-    /// The fields of a relay's rows, as CREATE SCHEMA has them.
+    /// Returns a relay's fields in CREATE SCHEMA syntax.
     pub fn relay_fields(&self, domain: &str, relay: &str) -> Result<String, String> {
         self.state.lock().world.relay_fields(domain, relay)
     }
 
-    /// The numbers a console shows of the whole cluster.
+    /// Returns the cluster-wide counts for a console.
     pub fn observed(&self) -> ClusterObserved {
         let domains = self.domains();
         let running = domains
@@ -656,12 +654,13 @@ impl Cluster {
         if !request.input.is_char_boundary(cursor) {
             return Err(invalid(
                 "cursor",
-                "the cursor is no character boundary of the input",
+                "the cursor is not at a character boundary of the input",
             ));
         }
         let state = self.state.lock();
-        let held = state.transactions.held(session.id);
-        let staged = held.and_then(|held| transactions::staged(&state, held, false).ok());
+        let transaction = state.transactions.current(session.id);
+        let staged = transaction
+            .and_then(|transaction| transactions::staged(&state, transaction, false).ok());
         Ok(staged.as_ref().unwrap_or(&state.world).suggest(
             session.outbox.dialect.protocol,
             request.domain.as_deref(),
@@ -678,7 +677,7 @@ impl Cluster {
         request: &SubscribeRequest,
     ) -> Result<Subscribed, RequestRejected> {
         check_domain(Some(&request.domain))?;
-        if let Some((refusal, message)) = self.faults.refused_subscription(session.place()) {
+        if let Some((refusal, message)) = self.faults.refused_subscription(session.fault_site()) {
             return Ok(refused(refusal, message, Vec::new()));
         }
         Ok(self.change(|state| self.open_subscription(state, session, request)))
@@ -707,7 +706,7 @@ impl Cluster {
             state.world.unsubscribe(opened.id);
             return refused(
                 SubscriptionRefusal::RelayChanged,
-                format!("the rows of the relay `{}` are others now", opened.relay),
+                format!("the schema of relay `{}` has changed", opened.relay),
                 Vec::new(),
             );
         }
@@ -734,7 +733,7 @@ impl Cluster {
                 outbox: session.outbox.clone(),
                 handle: handle.clone(),
                 mode: opened.delivery,
-                held: Arc::default(),
+                backlog: Arc::default(),
             },
         );
         self.counts.subscriptions(state.routes.len());
@@ -765,7 +764,7 @@ impl Cluster {
         let released = self.change(|state| {
             let (id, generation) = session.release_name(name)?;
             state.world.unsubscribe(id);
-            // A relay that it held back goes on.
+            // Resume a relay that the subscription was blocking.
             state.world.advance(Now(state.clock.now()));
             state.routes.remove(&id);
             session.outbox.close_lane(generation);
@@ -820,7 +819,7 @@ impl Cluster {
                 .collect();
             Ok::<_, String>((published, routes))
         })?;
-        // Subscriptions that can wait come last, so that they hold back the relay and not each other's neighbours.
+        // Deliver to BLOCKING subscriptions last, so that they do not delay the others.
         let mut blocking = Vec::new();
         for (delivery, route) in published.deliveries.into_iter().zip(routes.drain(..)) {
             let Some(route) = route else { continue };
@@ -837,7 +836,8 @@ impl Cluster {
     }
 
     async fn deliver(&self, route: Route, delivery: crate::graph::Delivery) {
-        self.deliver_parts(&route, parts_of(&route, delivery)).await;
+        self.deliver_parts(&route, encode_delivery(&route, delivery))
+            .await;
     }
 
     async fn deliver_parts(&self, route: &Route, parts: Parts) {
@@ -859,16 +859,16 @@ impl Cluster {
     }
 }
 
-/// What a subscription gets of one batch, frame by frame.
+/// One frame of a batch for a subscription.
 enum RowsPart {
     Rows(Bytes, u64),
     Skipped(RowsSkippedCause, u64, String),
 }
 
-/// Frames are encoded as they are taken, so that a large batch is not held twice.
+/// Encodes lazily, to avoid a second copy of a large batch.
 type Parts = Box<dyn Iterator<Item = RowsPart> + Send>;
 
-fn parts_of(route: &Route, delivery: crate::graph::Delivery) -> Parts {
+fn encode_delivery(route: &Route, delivery: crate::graph::Delivery) -> Parts {
     let handle = route.handle.clone();
     let dialect = route.outbox.dialect;
     let frames = delivery.frames.into_iter().flat_map(move |payload| {
@@ -883,7 +883,7 @@ fn parts_of(route: &Route, delivery: crate::graph::Delivery) -> Parts {
     Box::new(frames.chain(skipped))
 }
 
-/// Rows as one frame, or as several where the session's frames are small.
+/// Encodes rows, splitting them to fit the session's frame limit.
 fn encode_rows(
     payload: &RowsPayload,
     handle: &SubscriptionHandle,
@@ -931,7 +931,7 @@ fn refused(
     }
 }
 
-/// The failure of a request because of a statement that does not belong there.
+/// Builds the outcome for a statement that is not allowed in this request.
 fn misplaced(reference: &str, statement: &Statement<'_>, message: String) -> CommandOutcome {
     let offset = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
     let span = SourceSpan {
@@ -955,7 +955,7 @@ fn endpoints(node: &Node) -> LeaderEndpoints {
     }
 }
 
-/// What a reference stands for already, if it does.
+/// Returns the outcome for a recorded, conflicting or expired reference.
 fn known(
     state: &mut State,
     reference: &str,

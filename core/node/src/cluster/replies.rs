@@ -1,4 +1,4 @@
-//! Answers on their way to a session: what a test does to them, and their frames.
+//! Encoding and sending replies, with fault injection.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use crate::transport::compat;
 use crate::transport::frame_names;
 use crate::transport::outbox::{Opens, OutFrame};
 
-/// A reply above the frame limit goes out in parts of this many bytes.
+/// The part size for replies above the frame limit.
 const PART_BYTES: usize = 1024 * 1024;
 
-/// What answers a request, and what is sent right after it.
+/// A reply and the frames that follow it.
 pub struct Answer {
     pub body: ReplyBody,
     pub opens: Option<Opens>,
@@ -53,37 +53,36 @@ impl From<RequestRejected> for Answer {
     }
 }
 
-/// Whether an answer is on its way, or a test keeps it back.
+/// Whether a reply was queued or delayed by a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
+pub enum ReplyStatus {
     Now,
-    Withheld,
+    Delayed,
 }
 
-/// Answers a request that was answered neither when it was taken nor since. `told` is called when a test kept the answer
-/// back, once it no longer does.
+/// Answers a deferred request. If a fault delays the reply, `on_sent` runs after the delay.
 pub fn conclude(
     cluster: &Arc<Cluster>,
     session: &Arc<Session>,
     request_id: u64,
     kind: &'static str,
     body: ReplyBody,
-    told: impl FnOnce(&Arc<Cluster>) + Send + 'static,
-) -> Told {
+    on_sent: impl FnOnce(&Arc<Cluster>) + Send + 'static,
+) -> ReplyStatus {
     let Some(hold) = begin_hold(cluster, session, request_id, When::After, kind) else {
         finish_request(cluster, session, request_id, kind, body.into());
-        return Told::Now;
+        return ReplyStatus::Now;
     };
     let (cluster, session) = (cluster.clone(), session.clone());
     tokio::spawn(async move {
         hold.wait(&cluster).await;
         finish_request(&cluster, &session, request_id, kind, body.into());
-        told(&cluster);
+        on_sent(&cluster);
     });
-    Told::Withheld
+    ReplyStatus::Delayed
 }
 
-/// Sends the answer, unless the request was cancelled or a test wants it lost.
+/// Sends the reply, unless the request was cancelled or a fault drops it.
 pub fn finish_request(
     cluster: &Cluster,
     session: &Session,
@@ -91,8 +90,8 @@ pub fn finish_request(
     kind: &'static str,
     mut answer: Answer,
 ) {
-    let dropped = cluster.faults.drops_reply(session.place(), kind);
-    let flight = session.land(request_id);
+    let dropped = cluster.faults.drops_reply(session.fault_site(), kind);
+    let flight = session.take_in_flight(request_id);
     let cancelled = flight.is_none();
     if let Some(forced) = flight.and_then(|flight| flight.forced) {
         answer.body = forced;
@@ -102,17 +101,17 @@ pub fn finish_request(
         return;
     }
     match answer.opens {
-        // An attach that was cancelled attaches nothing.
+        // Undo a cancelled attach.
         Some(Opens::Clock(domain)) if cancelled => {
             cluster.unfollow(session, &domain);
         }
-        // Nobody is told of it, but it is open all the same.
-        Some(opened) => session.outbox.let_flow(&opened),
+        // The reply is lost, but the lane still opens.
+        Some(opened) => session.outbox.resume_lane(&opened),
         None => {}
     }
 }
 
-/// A wait that a test wants of a request.
+/// An injected delay of a request.
 pub struct Hold {
     waiter: Waiter,
     cancelled: Arc<Notify>,
@@ -128,7 +127,7 @@ impl Hold {
     }
 }
 
-/// Begins to wait where a test wants a request to wait. It ends early when the request is cancelled.
+/// Starts an injected delay, if one applies. Cancelling the request ends it early.
 pub fn begin_hold(
     cluster: &Cluster,
     session: &Session,
@@ -136,9 +135,9 @@ pub fn begin_hold(
     when: When,
     kind: &str,
 ) -> Option<Hold> {
-    // A request that was cancelled meanwhile takes no delay from another.
+    // A cancelled request must not consume a delay meant for another.
     let cancelled = session.cancellation(request_id)?;
-    let delay = cluster.faults.delay(session.place(), when, kind)?;
+    let delay = cluster.faults.delay(session.fault_site(), when, kind)?;
     Some(Hold {
         waiter: cluster.faults.waiter(&delay),
         cancelled,
@@ -160,7 +159,7 @@ pub fn send_reply(cluster: &Cluster, session: &Session, request_id: u64, answer:
         session.outbox.send(frame);
     }
     for body in answer.after {
-        session.outbox.say(body);
+        session.outbox.send_message(body);
     }
 }
 
@@ -172,7 +171,7 @@ fn reply_frames(
     message: &ServerMessage,
 ) -> Vec<OutFrame> {
     let dialect = &session.outbox.dialect;
-    let whole = match cluster.faults.split(session.place(), kind) {
+    let whole = match cluster.faults.split(session.fault_site(), kind) {
         None => nervix_wire::encode_server_in(message, dialect),
         Some(Split::Bad(defect)) => match nervix_wire::encode_server_in(message, dialect) {
             Ok(reply) => return parts(corrupt::bad_parts(request_id, &reply, defect, dialect)),
@@ -281,7 +280,7 @@ mod tests {
 
     // rule: F-6, F-7
     #[test]
-    fn a_reply_above_the_frame_limit_goes_out_in_parts() {
+    fn splits_reply_above_frame_limit() {
         for dialect in ProtocolVersion::ALL.map(Dialect::of) {
             let message = reply("x".repeat(FRAME_LIMIT));
             let mut reassembler = Reassembler::new(9, dialect);
@@ -307,7 +306,7 @@ mod tests {
 
     // rule: C-8
     #[test]
-    fn a_reply_above_the_transfer_limit_is_rejected_as_too_large() {
+    fn rejects_reply_above_transfer_limit() {
         let reply = reply("x".repeat(nervix_wire::TRANSFER_LIMIT));
         let frames = frames(&reply, Dialect::default());
         let [frame] = frames.as_slice() else {
@@ -320,7 +319,8 @@ mod tests {
         assert_eq!(reply.request_id, 9);
         assert!(matches!(
             reply.body,
-            ReplyBody::RequestRejected(rejected) if rejected.rejection == RequestRejection::ReplyTooLarge
+            ReplyBody::RequestRejected(rejected)
+                if rejected.rejection == RequestRejection::ReplyTooLarge
         ));
     }
 }

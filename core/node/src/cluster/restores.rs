@@ -1,4 +1,4 @@
-//! Restores: planning one and carrying its steps out. Must not know how an archive travels.
+//! Planning and applying restores.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use crate::cluster::executions::{is_reference, Content};
 use crate::cluster::transaction_store::{plan, Operation};
 use crate::config::Account;
 use crate::graph::backup_format::{Backup, DomainBackup};
-use crate::graph::{Act, Disposition};
+use crate::graph::{Disposition, TransactionEffect};
 use crate::plexus::ast::{ExistingUser, RestoreScope, Statement};
 use crate::plexus::lex::without_strings;
 use crate::plexus::parse::parse;
 use crate::plexus::print::print_domain;
 
-/// One step of a restore with what it brings.
+/// One step of a restore, with its data.
 #[derive(Clone, Copy)]
 enum Step<'a> {
     Users(&'a [Account]),
@@ -48,7 +48,7 @@ impl Step<'_> {
     }
 }
 
-fn content_of(user: &str, start: &RestoreStart) -> Content {
+fn execution_content(user: &str, start: &RestoreStart) -> Content {
     let digest = blake3::Hash::from_bytes(start.digest.bytes).to_hex();
     Content {
         query: format!("{} {} {digest}", start.statement, start.total_bytes),
@@ -59,11 +59,11 @@ fn content_of(user: &str, start: &RestoreStart) -> Content {
     }
 }
 
-/// The statement of a restore, which is sent in its canonical form.
-fn restore_of(text: &str) -> Result<Statement, String> {
+/// Parses a RESTORE statement, which must be in canonical form.
+fn parse_restore(text: &str) -> Result<Statement, String> {
     let statement = parse(text).map_err(|error| error.to_string())?;
     if !matches!(statement, Statement::Restore { .. }) {
-        return Err("this is no RESTORE".to_owned());
+        return Err("expected a RESTORE statement".to_owned());
     }
     let canonical = format!("{statement};");
     if without_strings(text) != without_strings(&canonical) {
@@ -72,7 +72,7 @@ fn restore_of(text: &str) -> Result<Statement, String> {
     Ok(statement)
 }
 
-/// Leaves in a backup what is to be restored, under its new name, and says what each domain was called.
+/// Filters and renames the backup's domains to match `scope`. Returns their original names.
 fn narrow(backup: &mut Backup, scope: &RestoreScope) -> Result<Vec<String>, String> {
     if let RestoreScope::Domain { name, .. } = scope {
         backup.users = None;
@@ -100,10 +100,12 @@ fn narrow(backup: &mut Backup, scope: &RestoreScope) -> Result<Vec<String>, Stri
     Ok(sources)
 }
 
-/// What the models of a domain would do as a transaction.
+/// Converts a domain's models to transaction operations.
 fn operations(domain: &DomainBackup) -> Vec<Operation> {
     let operations = domain.models.iter().filter_map(|statement| {
-        let Act::Operation(operation) = Act::of(Some(&domain.name), statement) else {
+        let TransactionEffect::Operation(operation) =
+            TransactionEffect::of(Some(&domain.name), statement)
+        else {
             return None;
         };
         Some(Operation {
@@ -116,7 +118,7 @@ fn operations(domain: &DomainBackup) -> Vec<Operation> {
     operations.collect()
 }
 
-/// What a restore says at its end: which domains are to be started now.
+/// Builds the final message, which lists the domains that need a START.
 fn restored(report: &RestoreReport) -> String {
     let domains = report.domains.iter();
     let stopped = domains.filter(|domain| domain.status == DomainStatus::Stopped);
@@ -124,7 +126,8 @@ fn restored(report: &RestoreReport) -> String {
     match names.first() {
         _ if report.mode == RestoreMode::DryRun => "this was a dry run: nothing changed".to_owned(),
         Some(first) => format!(
-            "the restore is complete. Stopped domains: {}. To start one, run USE {first}; and START;",
+            "the restore is complete. Stopped domains: {}. \
+             To start one, run USE {first}; and START;",
             names.join(", ")
         ),
         None => "the restore is complete".to_owned(),
@@ -132,7 +135,7 @@ fn restored(report: &RestoreReport) -> String {
 }
 
 impl Cluster {
-    /// What the start of a restore alone decides.
+    /// Returns a refusal if the start frame alone warrants one.
     pub fn refuse_restore(
         &self,
         node: usize,
@@ -153,10 +156,10 @@ impl Cluster {
             let outcome = redirect(&state, reference);
             return Some(RestoreDisposition::CommandOutcome(outcome));
         }
-        if let Err(message) = restore_of(&start.statement) {
+        if let Err(message) = parse_restore(&start.statement) {
             return refused(RestoreUploadFailure::InvalidStatement, message);
         }
-        match known(&mut state, reference, &content_of(user, start)) {
+        match known(&mut state, reference, &execution_content(user, start)) {
             Ok(Some(outcome)) => return Some(RestoreDisposition::CommandOutcome(outcome)),
             Ok(None) => {}
             Err(bad) => return refused(RestoreUploadFailure::InvalidStream, bad.0),
@@ -168,7 +171,7 @@ impl Cluster {
         None
     }
 
-    /// Restores an archive that arrived as a whole. A test may have one of the steps fail, counted from 1.
+    /// Restores an archive. A fault may fail one step, counted from 1.
     pub fn restore(
         self: &Arc<Self>,
         node: usize,
@@ -204,7 +207,7 @@ impl Cluster {
                 ..CommandOutcome::plain(reference, disposition, message)
             };
             let now = state.clock.now();
-            let content = content_of(user, start);
+            let content = execution_content(user, start);
             let recorded = outcome.clone();
             state.records.record(now, reference, content, recorded);
             outcome
@@ -213,7 +216,7 @@ impl Cluster {
         RestoreDisposition::CommandOutcome(outcome)
     }
 
-    /// Reports what became of each step, and says why the restore failed if it did. An error comes before any plan.
+    /// Returns the report and the failure message, if any. `Err` means that planning never began.
     fn restore_backup(
         &self,
         state: &mut State,
@@ -228,9 +231,9 @@ impl Cluster {
             existing_user,
             dry_run,
             ..
-        } = restore_of(statement)?
+        } = parse_restore(statement)?
         else {
-            return Err("this is no RESTORE".to_owned());
+            return Err("expected a RESTORE statement".to_owned());
         };
         let sources = narrow(&mut backup, &scope)?;
         let users = backup.users.as_deref().map(Step::Users);
@@ -253,7 +256,7 @@ impl Cluster {
                 replaced: if replaced { existing } else { 0 },
             }
         });
-        // Nothing is applied when it is clear beforehand that a step cannot be.
+        // Apply nothing if any step is known to fail.
         let refused = steps.iter().enumerate().find_map(|(at, step)| {
             let obstacle = self.obstacle(state, *step, existing_user)?;
             Some((at, obstacle))
@@ -270,7 +273,7 @@ impl Cluster {
                 RestoreStepOutcome::Planned
             } else {
                 done = if failing == Some(number(at + 1)) {
-                    Err("the control endpoint has this step fail".to_owned())
+                    Err("failure injected by the control endpoint".to_owned())
                 } else {
                     self.apply(state, *step, existing_user)
                 };
@@ -288,7 +291,7 @@ impl Cluster {
             }
         }
         if !dry_run {
-            self.tell_domains(state);
+            self.broadcast_domains(state);
         }
         let domains = backup.domains.iter().zip(sources).map(|(domain, source)| {
             let versions = domain.resources.iter().map(|(_, versions)| versions.len());
@@ -331,11 +334,11 @@ impl Cluster {
         users.iter().filter(exists).count()
     }
 
-    /// What stands in the way of a step before the first is applied.
+    /// Returns the reason that a step would fail, checked before any step is applied.
     fn obstacle(&self, state: &State, step: Step<'_>, existing: ExistingUser) -> Option<String> {
         match step {
             Step::Users(users) if existing == ExistingUser::Fail && self.existing(users) > 0 => {
-                Some("a user of the backup exists: say ON EXISTING USER SKIP or REPLACE".to_owned())
+                Some("a user of the backup exists: add ON EXISTING USER SKIP or REPLACE".to_owned())
             }
             Step::Create(domain) if state.world.has_domain(&domain.name) => {
                 Some(format!("the domain `{}` exists already", domain.name))
@@ -367,14 +370,14 @@ impl Cluster {
                 }
             }
             Step::Create(domain) => {
-                self.must(state, None, &domain.create)?;
+                self.run_checked(state, None, &domain.create)?;
                 let start_version = domain.start_version;
                 state.world.set_start_version(&domain.name, start_version);
             }
             Step::Resources(domain) => {
                 for (resource, versions) in &domain.resources {
                     let declared = format!("CREATE RESOURCE {resource};");
-                    self.must(state, Some(&domain.name), &declared)?;
+                    self.run_checked(state, Some(&domain.name), &declared)?;
                     let versions = versions.clone();
                     state.world.import(&domain.name, resource, versions);
                 }
@@ -391,14 +394,14 @@ impl Cluster {
                         }
                         _ => archived.clone(),
                     };
-                    self.must(state, Some(&domain.name), &statement)?;
+                    self.run_checked(state, Some(&domain.name), &statement)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Starts a domain again in the generation that was archived.
+    /// Restarts a domain in its archived generation.
     fn resume(&self, state: &mut State, domain: &DomainBackup) -> Result<(), String> {
         let before = domain.start_version.saturating_sub(1);
         state.world.set_start_version(&domain.name, before);
@@ -406,10 +409,15 @@ impl Cluster {
             Some(rate) => format!("START AT NOW TIME RATE {rate};"),
             None => "START;".to_owned(),
         };
-        self.must(state, Some(&domain.name), &start)
+        self.run_checked(state, Some(&domain.name), &start)
     }
 
-    fn must(&self, state: &mut State, domain: Option<&str>, statement: &str) -> Result<(), String> {
+    fn run_checked(
+        &self,
+        state: &mut State,
+        domain: Option<&str>,
+        statement: &str,
+    ) -> Result<(), String> {
         let result = self.run(state, None, domain, statement);
         match result.disposition {
             Disposition::Completed { .. } => Ok(()),

@@ -1,4 +1,4 @@
-//! The state of one session: which requests are in flight, and what its subscriptions are called.
+//! Per-session state: requests in flight and subscription names.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,29 +10,29 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, Instant};
 
-use crate::faults::{LeaderMove, Place};
+use crate::faults::{FaultSite, LeaderMove};
 use crate::graph::SubscriptionId;
 use crate::transport::outbox::{Finish, Outbox};
 
-/// Requests that may be unanswered at once.
+/// The most requests in flight per session.
 pub const IN_FLIGHT_LIMIT: usize = 64;
 
 #[derive(Debug)]
-pub struct Flight {
+pub struct PendingRequest {
     pub admitted: bool,
-    /// How the session ends instead of answering, once the request was carried out.
+    /// A fault that ends the session after execution, instead of replying.
     pub cut: Option<Finish>,
-    /// Where leadership goes once the request was carried out.
+    /// A fault that moves leadership after execution.
     pub leader_move: Option<LeaderMove>,
     pub cancelled: Arc<Notify>,
     /// A batch is bounded by its producer's credit and does not count as a request in flight.
     pub submission: bool,
-    /// What a test wants answered, whatever comes out.
+    /// An injected reply, which replaces the real one.
     pub forced: Option<ReplyBody>,
     pub progress: Option<Progress>,
 }
 
-/// When a client is told next that its request is alive.
+/// The schedule of a request's progress reports.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
     interval: Duration,
@@ -41,7 +41,7 @@ pub struct Progress {
 
 impl Progress {
     pub fn every(millis: u64) -> Self {
-        let interval = Duration::from_millis(millis).min(LONGEST_INTERVAL);
+        let interval = Duration::from_millis(millis).min(MAX_PROGRESS_INTERVAL);
         Self {
             interval,
             due: Instant::now() + interval,
@@ -49,21 +49,21 @@ impl Progress {
     }
 }
 
-/// Nobody waits longer for a node of tests, and a sum with it always is a time.
-const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// Caps the interval, so that adding it to an `Instant` cannot overflow.
+const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Default)]
-pub struct Flights {
-    pub open: HashMap<u64, Flight>,
+pub struct PendingRequests {
+    pub open: HashMap<u64, PendingRequest>,
     submissions: usize,
-    /// When a client is to be told next that a request is alive, at the earliest.
+    /// The earliest time that a progress report is due.
     next_report: Option<Instant>,
-    /// That time is another one.
+    /// Notified when `next_report` changes.
     rescheduled: Arc<Notify>,
 }
 
-impl Flights {
-    pub fn insert(&mut self, request_id: u64, flight: Flight) {
+impl PendingRequests {
+    pub fn insert(&mut self, request_id: u64, flight: PendingRequest) {
         self.submissions += usize::from(flight.submission);
         if let Some(progress) = flight.progress {
             if self.next_report.is_none_or(|next| progress.due < next) {
@@ -74,7 +74,7 @@ impl Flights {
         self.open.insert(request_id, flight);
     }
 
-    /// The requests whose clients are to be told now that they are alive.
+    /// Returns the requests whose progress report is due.
     fn take_reports(&mut self) -> Vec<u64> {
         let now = Instant::now();
         let mut due = Vec::new();
@@ -93,7 +93,7 @@ impl Flights {
         due
     }
 
-    pub fn remove(&mut self, request_id: u64) -> Option<Flight> {
+    pub fn remove(&mut self, request_id: u64) -> Option<PendingRequest> {
         let flight = self.open.remove(&request_id)?;
         self.submissions -= usize::from(flight.submission);
         Some(flight)
@@ -106,7 +106,7 @@ impl Flights {
 
 #[derive(Debug, Default)]
 struct Names {
-    held: HashMap<String, (SubscriptionId, u64)>,
+    by_name: HashMap<String, (SubscriptionId, u64)>,
     last_generation: u64,
 }
 
@@ -116,7 +116,7 @@ pub struct Session {
     pub node: usize,
     pub user: String,
     pub outbox: Arc<Outbox>,
-    pub flights: Mutex<Flights>,
+    pub flights: Mutex<PendingRequests>,
     names: Mutex<Names>,
 }
 
@@ -132,14 +132,14 @@ impl Session {
         }
     }
 
-    pub fn place(&self) -> Place {
-        Place {
+    pub fn fault_site(&self) -> FaultSite {
+        FaultSite {
             session: self.id,
             node: self.node,
         }
     }
 
-    /// Gives a name to a subscription unless a live one has it, and says its generation.
+    /// Reserves a subscription name and returns its generation, unless the name is in use.
     pub fn take_name(
         &self,
         name: &str,
@@ -147,30 +147,30 @@ impl Session {
         live: impl Fn(SubscriptionId) -> bool,
     ) -> Option<u64> {
         let mut names = self.names.lock();
-        if names.held.get(name).is_some_and(|(id, _)| live(*id)) {
+        if names.by_name.get(name).is_some_and(|(id, _)| live(*id)) {
             return None;
         }
         // Each session counts from 1, so a restored subscription often gets its old number again.
         names.last_generation = names.last_generation.saturating_add(1);
         let generation = names.last_generation;
-        names.held.insert(name.to_owned(), (id, generation));
+        names.by_name.insert(name.to_owned(), (id, generation));
         Some(generation)
     }
 
     pub fn release_name(&self, name: &str) -> Option<(SubscriptionId, u64)> {
-        self.names.lock().held.remove(name)
+        self.names.lock().by_name.remove(name)
     }
 
     pub fn forget_subscriptions(&self) -> Vec<SubscriptionId> {
         self.names
             .lock()
-            .held
+            .by_name
             .drain()
             .map(|(_, (id, _))| id)
             .collect()
     }
 
-    /// Marks a request as being carried out; false when it was cancelled before.
+    /// Marks a request as executing. Returns false if it was already cancelled.
     pub fn admit(&self, request_id: u64) -> bool {
         match self.flights.lock().open.get_mut(&request_id) {
             Some(flight) => {
@@ -181,7 +181,7 @@ impl Session {
         }
     }
 
-    /// Waits until a client is to be told that requests are alive, and says which.
+    /// Waits until progress reports are due and returns their request ids.
     pub async fn next_reports(&self) -> Vec<u64> {
         loop {
             let (next, rescheduled) = {
@@ -201,7 +201,7 @@ impl Session {
         }
     }
 
-    pub fn land(&self, request_id: u64) -> Option<Flight> {
+    pub fn take_in_flight(&self, request_id: u64) -> Option<PendingRequest> {
         self.flights.lock().remove(request_id)
     }
 
@@ -213,7 +213,7 @@ impl Session {
             .map(|flight| flight.cancelled.clone())
     }
 
-    /// What a test wants answered to a request.
+    /// Returns the injected reply for a request.
     pub fn forced(&self, request_id: u64) -> Option<ReplyBody> {
         let flights = self.flights.lock();
         flights.open.get(&request_id)?.forced.clone()
@@ -225,8 +225,8 @@ impl Session {
         }
     }
 
-    /// What a test wants to happen once a request was carried out.
-    pub fn afterwards(&self, request_id: u64) -> (Option<LeaderMove>, Option<Finish>) {
+    /// Returns the faults to apply after a request executes.
+    pub fn post_execution_faults(&self, request_id: u64) -> (Option<LeaderMove>, Option<Finish>) {
         let flights = self.flights.lock();
         flights
             .open

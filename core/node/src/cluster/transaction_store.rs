@@ -1,5 +1,4 @@
-//! The cluster's transactions: what each holds, who may go on with it, and which session does. Must not know how an
-//! operation is carried out or how anything is sent.
+//! Transactions, their owners and their session bindings.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,13 +12,13 @@ use serde_json::{json, Value};
 
 use crate::cluster::impact::{self, report};
 
-/// What holds a transaction that a test took over: no session has this number.
+/// The holder after an injected takeover. No real session has this id.
 pub const HIDDEN_SESSION: u64 = 0;
 
 /// One accepted statement.
 #[derive(Debug, Clone)]
 pub struct Operation {
-    /// The command that brought it.
+    /// The reference of the command that appended it.
     pub reference: String,
     pub statement: String,
     pub operation: TransactionOperation,
@@ -70,7 +69,7 @@ pub struct Transaction {
     pub plan: Plan,
     state: TransactionState,
     applied: u64,
-    /// Since when nothing renewed it.
+    /// The time of the last activity.
     touched: i64,
     finished_at: Option<i64>,
 }
@@ -109,7 +108,7 @@ impl Transaction {
         }
     }
 
-    /// What a commit would carry out now.
+    /// Returns the identity of the current preview.
     pub fn preview(&self) -> TransactionPreviewIdentity {
         let mut basis = blake3::Hasher::new();
         basis.update(&self.plan.basis);
@@ -127,7 +126,7 @@ impl Transaction {
         }
     }
 
-    /// The newest operation and what a commit would carry out with it.
+    /// Returns the latest operation's number and the resulting preview.
     pub fn admission(&self) -> TransactionOperationAdmission {
         TransactionOperationAdmission {
             operation: self.position(),
@@ -205,7 +204,7 @@ impl Transaction {
     }
 }
 
-/// What a transaction of these operations would report before its commit.
+/// Returns the impact report of uncommitted operations.
 pub fn plan(domain: &str, operations: Vec<Operation>) -> TransactionImpactReport {
     let planned = Transaction {
         id: String::new(),
@@ -221,13 +220,13 @@ pub fn plan(domain: &str, operations: Vec<Operation>) -> TransactionImpactReport
     planned.report()
 }
 
-/// What a session is to a transaction. The session may not know yet.
+/// A session's binding to a transaction, which the client may not have learned yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Binding {
     Bound(String),
-    /// Its next command is told so, until it attaches the transaction again.
+    /// Reported to each command until the session reattaches.
     Detached(String),
-    /// Its next command is told so.
+    /// Reported to the session's next command.
     TakenOver(String),
 }
 
@@ -239,7 +238,7 @@ impl Binding {
     }
 }
 
-/// What came of an attach.
+/// The result of an attach.
 #[derive(Debug)]
 pub enum Attach {
     Attached(TransactionStatus),
@@ -250,25 +249,25 @@ pub enum Attach {
 #[derive(Debug)]
 pub struct Transactions {
     idle_nanos: i64,
-    /// How long the end of a transaction is remembered.
-    kept_nanos: i64,
+    /// How long a finished transaction is retained.
+    retention_nanos: i64,
     newest: u64,
     all: BTreeMap<String, Transaction>,
     bindings: HashMap<u64, Binding>,
 }
 
 impl Transactions {
-    pub fn new(idle_nanos: i64, kept_nanos: i64) -> Self {
+    pub fn new(idle_nanos: i64, retention_nanos: i64) -> Self {
         Self {
             idle_nanos,
-            kept_nanos,
+            retention_nanos,
             newest: 0,
             all: BTreeMap::new(),
             bindings: HashMap::new(),
         }
     }
 
-    /// Ends what was idle for too long, and forgets what ended long ago. Called before anything that asks.
+    /// Expires idle transactions and removes old finished ones. Call it before any lookup.
     pub fn settle(&mut self, now: i64) {
         for transaction in self.all.values_mut() {
             let due = transaction.touched.saturating_add(self.idle_nanos);
@@ -276,11 +275,11 @@ impl Transactions {
                 transaction.finish(due, TransactionState::TransactionExpired);
             }
         }
-        let kept = self.kept_nanos;
+        let retention = self.retention_nanos;
         self.all.retain(|_, transaction| {
             transaction
                 .finished_at
-                .is_none_or(|at| now.saturating_sub(at) <= kept)
+                .is_none_or(|at| now.saturating_sub(at) <= retention)
         });
     }
 
@@ -322,7 +321,7 @@ impl Transactions {
     }
 
     /// The open transaction that a session holds.
-    pub fn held(&self, session: u64) -> Option<&Transaction> {
+    pub fn current(&self, session: u64) -> Option<&Transaction> {
         match self.bindings.get(&session)? {
             Binding::Bound(id) => self.all.get(id).filter(|transaction| transaction.is_open()),
             Binding::Detached(_) | Binding::TakenOver(_) => None,
@@ -336,10 +335,10 @@ impl Transactions {
             .map(|(session, _)| *session)
     }
 
-    /// Makes a session hold a transaction, whoever held it before.
+    /// Attaches a transaction to a session, taking it over if necessary.
     pub fn attach(&mut self, now: i64, session: u64, owner: &str, id: &str) -> Attach {
-        if let Some(held) = self.held(session).filter(|held| held.id != id) {
-            return Attach::Refused(format!("the session holds {} already", held.id));
+        if let Some(current) = self.current(session).filter(|current| current.id != id) {
+            return Attach::Refused(format!("the session holds {} already", current.id));
         }
         let refusal = match self.all.get_mut(id) {
             None => Some(format!("there is no transaction `{id}`")),
@@ -367,7 +366,7 @@ impl Transactions {
         }
     }
 
-    /// Gives a transaction to a session; whoever held it, or could attach it again, learns that it was taken over.
+    /// Binds a transaction to a session and marks its other bindings as taken over.
     pub fn take(&mut self, session: u64, id: &str) {
         for (other, binding) in &mut self.bindings {
             if *other != session && binding.id() == id {
@@ -377,7 +376,7 @@ impl Transactions {
         self.bindings.insert(session, Binding::Bound(id.to_owned()));
     }
 
-    /// What a session learns that recovers a BEGIN of a session that is gone: the transaction is there, and not its own.
+    /// Records a detached binding for a session that recovered an earlier session's BEGIN.
     pub fn remember(&mut self, session: u64, id: &str) {
         let open = self.all.get(id).is_some_and(Transaction::is_open);
         if open && !self.bindings.contains_key(&session) && self.holder(id).is_none() {
@@ -386,7 +385,7 @@ impl Transactions {
         }
     }
 
-    /// Forgets a session. One that ended cleanly takes its open transaction with it.
+    /// Removes a session. A clean close reverts its open transaction.
     pub fn close(&mut self, now: i64, session: u64, cleanly: bool) {
         if let Some(Binding::Bound(id)) = self.bindings.remove(&session) {
             if let Some(transaction) = self.all.get_mut(&id) {
@@ -406,7 +405,7 @@ impl Transactions {
         true
     }
 
-    /// Whoever leads from now on knows of no session that holds anything.
+    /// Detaches all transactions, because bindings do not survive a leader change.
     pub fn detach_all(&mut self) {
         for binding in self.bindings.values_mut() {
             if let Binding::Bound(id) = binding {
@@ -433,7 +432,7 @@ impl Transactions {
         }
     }
 
-    /// One line a transaction.
+    /// Formats one line per transaction.
     pub fn show(&self) -> String {
         let lines: Vec<String> = self
             .all
@@ -453,7 +452,7 @@ impl Transactions {
         lines.join("\n")
     }
 
-    /// What tests ask about.
+    /// Lists the transactions for the control endpoint.
     pub fn list(&self) -> Vec<Value> {
         self.all
             .values()
@@ -461,7 +460,14 @@ impl Transactions {
                 let operations: Vec<Value> = it
                     .operations
                     .iter()
-                    .map(|operation| json!({ "reference": operation.reference, "statement": operation.statement }))
+                    .map(|operation| {
+                        let Operation {
+                            reference,
+                            statement,
+                            ..
+                        } = operation;
+                        json!({ "reference": reference, "statement": statement })
+                    })
                     .collect();
                 json!({
                     "id": it.id,

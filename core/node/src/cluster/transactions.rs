@@ -1,5 +1,4 @@
-//! Commands as transactions have them: which are appended, what commits and reverts do, and what is refused meanwhile.
-//! Must not know how a statement runs, or what a record is.
+//! Command execution in and around transactions: begin, append, commit, revert and inspect.
 
 use std::sync::Arc;
 
@@ -19,7 +18,9 @@ use crate::cluster::session::Session;
 use crate::cluster::transaction_store::{
     steps, Attach, Binding, Operation, Plan, Transaction, HIDDEN_SESSION,
 };
-use crate::graph::{Act, ClusterStatus, Disposition, Failure, Now, StatementResult, World};
+use crate::graph::{
+    ClusterStatus, Disposition, Failure, Now, StatementResult, TransactionEffect, World,
+};
 use crate::plexus::parse::parse_as;
 use crate::plexus::split::{words, Statement};
 use crate::transport::compat;
@@ -28,13 +29,13 @@ use crate::transport::compat;
 const MAX_OPERATIONS: usize = 256;
 const MAX_TEXT_BYTES: usize = 1 << 20;
 
-/// What a command came to, and whether its reference stands for that from now on.
+/// A command's outcome, and whether to record it under its reference.
 pub(super) struct Decision {
     pub outcome: CommandOutcome,
     pub recorded: bool,
 }
 
-/// What one statement of a command came to.
+/// The result of one statement.
 struct Step {
     disposition: CommandDisposition,
     message: String,
@@ -104,25 +105,25 @@ impl From<StatementResult> for Step {
     }
 }
 
-/// A command while it is carried out.
-struct Work<'a> {
+/// The context of an executing command.
+struct CommandContext<'a> {
     session: &'a Session,
     request: &'a CommandRequest,
     now: i64,
     /// The transaction whose status the outcome carries.
     concerns: Option<String>,
-    /// The position of the request was compared, or needs no comparison.
-    placed: bool,
+    /// Whether the expected position was checked or needs no check.
+    position_checked: bool,
 }
 
-/// What a statement needs of the position that its request expects.
+/// How to check a request's expected position.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
-    /// It is there, and right.
-    Stated,
-    /// It is right where it is there.
-    AsFound,
-    Anywhere,
+enum PositionCheck {
+    /// It must be present and match.
+    Required,
+    /// It must match if present.
+    IfPresent,
+    Skip,
 }
 
 pub(super) fn leader_redirect(state: &State) -> LeaderRedirect {
@@ -133,8 +134,8 @@ pub(super) fn leader_redirect(state: &State) -> LeaderRedirect {
     LeaderRedirect { leader }
 }
 
-/// Moves diagnostics to where their statement stands in the whole text.
-fn moved(diagnostics: Vec<Diagnostic>, start: usize) -> Vec<Diagnostic> {
+/// Makes a statement's diagnostic spans relative to the whole query.
+fn offset_spans(diagnostics: Vec<Diagnostic>, start: usize) -> Vec<Diagnostic> {
     let start = u32::try_from(start).unwrap_or(u32::MAX);
     diagnostics
         .into_iter()
@@ -149,8 +150,8 @@ fn moved(diagnostics: Vec<Diagnostic>, start: usize) -> Vec<Diagnostic> {
 }
 
 impl Cluster {
-    /// What is wrong with several statements in one command, before anything is asked about it.
-    pub(super) fn ill_combined(
+    /// Refuses statements that cannot be combined in one command.
+    pub(super) fn check_combination(
         &self,
         state: &State,
         session: &Session,
@@ -164,8 +165,8 @@ impl Cluster {
         let domain = request.domain.as_deref();
         let apart = statements.iter().find(|statement| {
             matches!(
-                Act::of(domain, statement.text),
-                Act::ShowTransactions | Act::DescribeTransaction { .. }
+                TransactionEffect::of(domain, statement.text),
+                TransactionEffect::ShowTransactions | TransactionEffect::DescribeTransaction { .. }
             )
         });
         if let Some(apart) = apart {
@@ -177,10 +178,11 @@ impl Cluster {
         }
         let outside = state.transactions.binding(session.id).is_none()
             && request.expected_transaction_position.is_none()
-            && Act::of(domain, first.text) != Act::Begin;
+            && TransactionEffect::of(domain, first.text) != TransactionEffect::Begin;
         outside.then(|| {
             let message = format!(
-                "`{}` is the second statement of {}, which run together only in a transaction: send them one by one, or BEGIN first",
+                "`{}` is the second statement of {}, which run together only in a \
+             transaction: send them one by one, or BEGIN first",
                 second.brief(),
                 statements.len()
             );
@@ -188,7 +190,7 @@ impl Cluster {
         })
     }
 
-    /// Carries a command out that was not carried out before.
+    /// Executes a command that has no recorded outcome.
     pub(super) fn transact(
         &self,
         state: &mut State,
@@ -198,23 +200,25 @@ impl Cluster {
     ) -> Decision {
         let reference = request.execution_reference.as_str();
         let domain = request.domain.as_deref();
-        // A single statement is judged with all that surrounds it, so that spans are those of the text that was sent.
+        // Pass a single statement with its surrounding text, so that spans match the query.
         let pieces: Vec<(&str, usize)> = match statements {
             [] | [_] => vec![(request.query.as_str(), 0)],
             several => several.iter().map(|it| (it.text, it.start)).collect(),
         };
-        let acts: Vec<Act> = pieces
+        let acts: Vec<TransactionEffect> = pieces
             .iter()
-            .map(|(text, _)| Act::of(domain, text))
+            .map(|(text, _)| TransactionEffect::of(domain, text))
             .collect();
         let reads = acts.iter().all(|act| {
             matches!(
                 act,
-                Act::Read | Act::ShowTransactions | Act::DescribeTransaction { .. }
+                TransactionEffect::Read
+                    | TransactionEffect::ShowTransactions
+                    | TransactionEffect::DescribeTransaction { .. }
             )
         });
         if !reads {
-            let told = match state.transactions.binding(session.id).cloned() {
+            let lost_binding = match state.transactions.binding(session.id).cloned() {
                 Some(Binding::TakenOver(transaction_id)) => {
                     state.transactions.unbind(session.id);
                     Some(CommandDisposition::TransactionTakenOver(
@@ -226,7 +230,7 @@ impl Cluster {
                 ),
                 Some(Binding::Bound(_)) | None => None,
             };
-            if let Some(disposition) = told {
+            if let Some(disposition) = lost_binding {
                 let message = match &disposition {
                     CommandDisposition::TransactionTakenOver(_) => {
                         "another session took the transaction over"
@@ -239,7 +243,7 @@ impl Cluster {
                 };
             }
         }
-        let mut work = Work {
+        let mut context = CommandContext {
             session,
             request,
             now: state.clock.now(),
@@ -247,14 +251,14 @@ impl Cluster {
                 Some(Binding::Bound(id)) => Some(id.clone()),
                 _ => None,
             },
-            placed: false,
+            position_checked: false,
         };
         let mut reports = Vec::new();
         let mut admission = None;
         let mut last = Step::failed("the query holds no statement");
         for ((text, start), act) in pieces.iter().zip(acts) {
-            let mut step = self.step(state, &mut work, text, act);
-            step.diagnostics = moved(step.diagnostics, *start);
+            let mut step = self.step(state, &mut context, text, act);
+            step.diagnostics = offset_spans(step.diagnostics, *start);
             admission = step.admission.take().or(admission);
             reports.push(step.report());
             last = step;
@@ -263,7 +267,7 @@ impl Cluster {
             }
         }
         self.counts.executed(reference);
-        let transaction = work
+        let transaction = context
             .concerns
             .as_deref()
             .and_then(|id| state.transactions.get(id));
@@ -292,24 +296,32 @@ impl Cluster {
         }
     }
 
-    fn step(&self, state: &mut State, work: &mut Work<'_>, text: &str, act: Act) -> Step {
+    fn step(
+        &self,
+        state: &mut State,
+        context: &mut CommandContext<'_>,
+        text: &str,
+        act: TransactionEffect,
+    ) -> Step {
         match act {
-            Act::Begin => begin(state, work),
-            Act::Commit => self.commit(state, work),
-            // Where it goes is no question for what takes everything back.
-            Act::Revert => match self.place(state, work, Place::Anywhere) {
-                Ok(id) => {
-                    if let Some(transaction) = state.transactions.get_mut(&id) {
-                        transaction.revert(work.now);
+            TransactionEffect::Begin => begin(state, context),
+            TransactionEffect::Commit => self.commit(state, context),
+            // REVERT is valid at any position.
+            TransactionEffect::Revert => {
+                match self.check_position(state, context, PositionCheck::Skip) {
+                    Ok(id) => {
+                        if let Some(transaction) = state.transactions.get_mut(&id) {
+                            transaction.revert(context.now);
+                        }
+                        Step::completed(format!("transaction {id} is reverted"))
                     }
-                    Step::completed(format!("transaction {id} is reverted"))
+                    Err(refusal) => Step::failed(refusal),
                 }
-                Err(refusal) => Step::failed(refusal),
-            },
-            Act::ShowTransactions => Step::completed(state.transactions.show()),
-            Act::DescribeTransaction { id, operation } => {
+            }
+            TransactionEffect::ShowTransactions => Step::completed(state.transactions.show()),
+            TransactionEffect::DescribeTransaction { id, operation } => {
                 let target = id.as_deref();
-                match inspect(state, work.session, target, operation) {
+                match inspect(state, context.session, target, operation) {
                     Ok(transaction) => Step {
                         inspection: Some(transaction.inspected(operation)),
                         ..Step::completed(transaction.describe(operation))
@@ -317,51 +329,61 @@ impl Cluster {
                     Err(rejected) => Step::failed(rejected.message),
                 }
             }
-            Act::Read if state.transactions.held(work.session.id).is_some() => {
-                not_queued(work, text)
+            TransactionEffect::Read if state.transactions.current(context.session.id).is_some() => {
+                not_queued(context, text)
             }
-            Act::Read => self.run_for(state, work, text),
-            Act::Operation(operation)
-                if state.transactions.held(work.session.id).is_some()
-                    && compat::has_operation(work.session.outbox.dialect.protocol, &operation) =>
+            TransactionEffect::Read => self.run_for(state, context, text),
+            TransactionEffect::Operation(operation)
+                if state.transactions.current(context.session.id).is_some()
+                    && compat::has_operation(
+                        context.session.outbox.dialect.protocol,
+                        &operation,
+                    ) =>
             {
-                self.append(state, work, text, operation)
+                self.append(state, context, text, operation)
             }
-            Act::Operation(_) | Act::Apart
-                if state.transactions.held(work.session.id).is_some() =>
+            TransactionEffect::Operation(_) | TransactionEffect::Apart
+                if state.transactions.current(context.session.id).is_some() =>
             {
-                match self.place(state, work, Place::Stated) {
-                    Ok(_) => not_queued(work, text),
+                match self.check_position(state, context, PositionCheck::Required) {
+                    Ok(_) => not_queued(context, text),
                     Err(refusal) => Step::failed(refusal),
                 }
             }
-            Act::Operation(_) | Act::Apart => self.outside(state, work, text),
+            TransactionEffect::Operation(_) | TransactionEffect::Apart => {
+                self.outside(state, context, text)
+            }
         }
     }
 
-    fn run_for(&self, state: &mut State, work: &Work<'_>, text: &str) -> Step {
-        let protocol = Some(work.session.outbox.dialect.protocol);
-        let domain = work.request.domain.as_deref();
+    fn run_for(&self, state: &mut State, context: &CommandContext<'_>, text: &str) -> Step {
+        let protocol = Some(context.session.outbox.dialect.protocol);
+        let domain = context.request.domain.as_deref();
         self.run(state, protocol, domain, text).into()
     }
 
-    /// Runs a statement that no transaction is held for.
-    fn outside(&self, state: &mut State, work: &Work<'_>, text: &str) -> Step {
-        if let Some(id) = work.concerns.as_deref() {
+    /// Runs a statement outside a transaction.
+    fn outside(&self, state: &mut State, context: &CommandContext<'_>, text: &str) -> Step {
+        if let Some(id) = context.concerns.as_deref() {
             if let Some(over) = state.transactions.get(id) {
                 return Step::failed(format!("transaction {id} is {}", over.state_name()));
             }
         }
-        if work.request.expected_transaction_position.is_some() {
+        if context.request.expected_transaction_position.is_some() {
             return Step::failed("the session holds no transaction");
         }
-        self.run_for(state, work, text)
+        self.run_for(state, context, text)
     }
 
-    /// The transaction that the session holds, once the request turned out to mean it as it is.
-    fn place(&self, state: &State, work: &mut Work<'_>, place: Place) -> Result<String, String> {
-        let Some(held) = state.transactions.held(work.session.id) else {
-            let over = work
+    /// Checks the request's domain and position, and returns the session's transaction id.
+    fn check_position(
+        &self,
+        state: &State,
+        context: &mut CommandContext<'_>,
+        check: PositionCheck,
+    ) -> Result<String, String> {
+        let Some(current) = state.transactions.current(context.session.id) else {
+            let over = context
                 .concerns
                 .as_deref()
                 .and_then(|id| state.transactions.get(id));
@@ -370,47 +392,47 @@ impl Cluster {
                 None => "the session holds no transaction".to_owned(),
             });
         };
-        if work.request.domain.as_deref() != Some(held.domain.as_str()) {
+        if context.request.domain.as_deref() != Some(current.domain.as_str()) {
             self.counts.forbidden("domain");
             return Err(format!(
-                "transaction {} is of the domain `{}`, which every request of it names",
-                held.id, held.domain
+                "transaction {} belongs to domain `{}`, which its requests must name",
+                current.id, current.domain
             ));
         }
-        if std::mem::replace(&mut work.placed, true) {
-            return Ok(held.id.clone());
+        if std::mem::replace(&mut context.position_checked, true) {
+            return Ok(current.id.clone());
         }
-        match work.request.expected_transaction_position {
-            _ if place == Place::Anywhere => Ok(held.id.clone()),
-            Some(expected) if expected != held.position() => {
-                if place == Place::Stated {
+        match context.request.expected_transaction_position {
+            _ if check == PositionCheck::Skip => Ok(current.id.clone()),
+            Some(expected) if expected != current.position() => {
+                if check == PositionCheck::Required {
                     self.counts.forbidden("position");
                 }
                 Err(format!(
                     "transaction {} is at position {}, and the command expects {expected}",
-                    held.id,
-                    held.position()
+                    current.id,
+                    current.position()
                 ))
             }
-            None if place == Place::Stated => {
+            None if check == PositionCheck::Required => {
                 self.counts.forbidden("position");
                 Err(format!(
-                    "a command that appends to transaction {} says at which position",
-                    held.id
+                    "a command that appends to transaction {} must state its position",
+                    current.id
                 ))
             }
-            _ => Ok(held.id.clone()),
+            _ => Ok(current.id.clone()),
         }
     }
 
     fn append(
         &self,
         state: &mut State,
-        work: &mut Work<'_>,
+        context: &mut CommandContext<'_>,
         text: &str,
         operation: TransactionOperation,
     ) -> Step {
-        let id = match self.place(state, work, Place::Stated) {
+        let id = match self.check_position(state, context, PositionCheck::Required) {
             Ok(id) => id,
             Err(refusal) => return Step::failed(refusal),
         };
@@ -425,10 +447,10 @@ impl Cluster {
             ));
         }
         let operation = Operation {
-            reference: work.request.execution_reference.clone(),
+            reference: context.request.execution_reference.clone(),
             statement: text.to_owned(),
             operation,
-            protocol: work.session.outbox.dialect.protocol,
+            protocol: context.session.outbox.dialect.protocol,
         };
         let mut world = match staged(state, transaction, !operation.changes_model()) {
             Ok(world) => world,
@@ -439,7 +461,7 @@ impl Cluster {
             return step;
         }
         if let Some(transaction) = state.transactions.get_mut(&id) {
-            transaction.append(work.now, operation);
+            transaction.append(context.now, operation);
         }
         if let Some(transaction) = replan(state, &id) {
             step.message = format!("queued as operation {} of {id}", transaction.position());
@@ -448,15 +470,15 @@ impl Cluster {
         step
     }
 
-    fn commit(&self, state: &mut State, work: &mut Work<'_>) -> Step {
-        let id = match self.place(state, work, Place::AsFound) {
+    fn commit(&self, state: &mut State, context: &mut CommandContext<'_>) -> Step {
+        let id = match self.check_position(state, context, PositionCheck::IfPresent) {
             Ok(id) => id,
             Err(refusal) => return Step::failed(refusal),
         };
         let Some(transaction) = replan(state, &id) else {
             return Step::failed("the session holds no transaction");
         };
-        if let Some(expected) = &work.request.expected_preview {
+        if let Some(expected) = &context.request.expected_preview {
             let current = transaction.preview();
             if *expected != current {
                 let stale = PreviewStale {
@@ -469,12 +491,12 @@ impl Cluster {
                 );
             }
         }
-        transaction.touch(work.now);
+        transaction.touch(context.now);
         let operations = transaction.operations.clone();
         if let Some(failure) = transaction.plan.failure.clone() {
             let (number, error) = (failure.failing_operation, &failure.error);
             let message = format!("operation {number} of transaction {id} failed: {error}");
-            transaction.fail(work.now, failure);
+            transaction.fail(context.now, failure);
             return Step::failed(message);
         }
         let domain = transaction.domain.clone();
@@ -493,7 +515,7 @@ impl Cluster {
             let _ = state.world.end_run(Now(state.clock.now()), &domain);
         }
         if let Some(transaction) = state.transactions.get_mut(&id) {
-            transaction.commit(work.now);
+            transaction.commit(context.now);
         }
         Step::completed(format!(
             "transaction {id} is committed: {} operations",
@@ -501,7 +523,7 @@ impl Cluster {
         ))
     }
 
-    /// Whether the session holds a transaction that forbids this request; noted if so.
+    /// Returns whether an open transaction forbids this request, and records the violation.
     pub(super) fn is_forbidden(
         &self,
         state: &mut State,
@@ -510,18 +532,18 @@ impl Cluster {
     ) -> bool {
         let now = state.clock.now();
         state.transactions.settle(now);
-        let held = state.transactions.held(session.id).is_some();
-        if held {
+        let in_transaction = state.transactions.current(session.id).is_some();
+        if in_transaction {
             self.counts.forbidden(kind);
         }
-        held
+        in_transaction
     }
 
-    /// Why a request that goes with no transaction is refused, if it is.
+    /// Returns the refusal message if an open transaction forbids this request.
     pub fn forbids(&self, session: &Session, kind: &'static str) -> Option<String> {
         let mut state = self.state.lock();
         self.is_forbidden(&mut state, session, kind)
-            .then(|| "the session holds a transaction, which this request does not go with".into())
+            .then(|| "the session holds a transaction, so this request is not allowed".into())
     }
 
     pub fn attach_transaction(
@@ -590,7 +612,7 @@ impl Cluster {
         InspectionOutcome { disposition }
     }
 
-    // ---- what tests do to transactions
+    // ---- fault injection
 
     pub fn transactions(&self) -> Vec<Value> {
         let mut state = self.state.lock();
@@ -599,7 +621,7 @@ impl Cluster {
         state.transactions.list()
     }
 
-    /// Does something to a transaction, the only open one unless it is named; an error says why not.
+    /// Applies a control action to a transaction, by default the only open one.
     pub fn with_transaction(&self, id: Option<String>, action: &str) -> Result<String, String> {
         let mut state = self.state.lock();
         let now = state.clock.now();
@@ -631,15 +653,15 @@ impl Cluster {
             Ok(id)
         } else {
             Err(format!(
-                "transaction `{id}` is not open, or nobody holds it"
+                "transaction `{id}` is not open, or not attached to a session"
             ))
         }
     }
 }
 
-/// Refuses a statement that no transaction can hold.
-fn not_queued(work: &Work<'_>, text: &str) -> Step {
-    if let Err(error) = parse_as(text, work.session.outbox.dialect.protocol) {
+/// Refuses a statement that is not allowed in a transaction.
+fn not_queued(context: &CommandContext<'_>, text: &str) -> Step {
+    if let Err(error) = parse_as(text, context.session.outbox.dialect.protocol) {
         let Failure {
             message,
             diagnostics,
@@ -703,7 +725,10 @@ pub(super) fn staged(
 
 /// Plans an open transaction against the current state of its domain, and returns it.
 fn replan<'a>(state: &'a mut State, id: &str) -> Option<&'a mut Transaction> {
-    let transaction = state.transactions.get(id).filter(|found| found.is_open())?;
+    let transaction = state
+        .transactions
+        .get(id)
+        .filter(|candidate| candidate.is_open())?;
     let plan = Plan {
         basis: state
             .world
@@ -715,47 +740,53 @@ fn replan<'a>(state: &'a mut State, id: &str) -> Option<&'a mut Transaction> {
     Some(transaction)
 }
 
-fn begin(state: &mut State, work: &mut Work<'_>) -> Step {
-    if let Some(held) = state.transactions.held(work.session.id) {
+fn begin(state: &mut State, context: &mut CommandContext<'_>) -> Step {
+    if let Some(current) = state.transactions.current(context.session.id) {
         return Step::failed(format!(
             "the session holds transaction {} already: COMMIT or REVERT it first",
-            held.id
+            current.id
         ));
     }
-    if !matches!(work.request.expected_transaction_position, None | Some(0)) {
+    if !matches!(
+        context.request.expected_transaction_position,
+        None | Some(0)
+    ) {
         return Step::failed("a transaction that begins is at position 0");
     }
-    let Some(domain) = work.request.domain.as_deref() else {
-        return Step::failed("a transaction is of a domain, and the request names none");
+    let Some(domain) = context.request.domain.as_deref() else {
+        return Step::failed("a transaction needs a domain, and none is selected");
     };
     if !state.world.has_domain(domain) {
         return Step::failed(state.world.no_domain(domain));
     }
-    let id = state
-        .transactions
-        .begin(work.now, work.session.id, &work.session.user, domain);
-    work.placed = true;
-    work.concerns = Some(id.clone());
+    let id = state.transactions.begin(
+        context.now,
+        context.session.id,
+        &context.session.user,
+        domain,
+    );
+    context.position_checked = true;
+    context.concerns = Some(id.clone());
     Step::completed(format!("transaction {id} is open"))
 }
 
-/// The transaction that an inspection is about.
+/// Resolves the target of an inspection.
 fn inspect<'a>(
     state: &'a mut State,
     session: &Session,
     target: Option<&str>,
     operation: Option<u64>,
 ) -> Result<&'a Transaction, InspectionRejected> {
-    let held = state
+    let current = state
         .transactions
-        .held(session.id)
-        .map(|held| held.id.clone());
-    if let Some(id) = target.or(held.as_deref()) {
+        .current(session.id)
+        .map(|current| current.id.clone());
+    if let Some(id) = target.or(current.as_deref()) {
         replan(state, id);
     }
     let reject = |rejection, message: String| InspectionRejected { rejection, message };
     let transaction = match target {
-        None => state.transactions.held(session.id).ok_or_else(|| {
+        None => state.transactions.current(session.id).ok_or_else(|| {
             reject(
                 InspectionRejection::NoAttachedTransaction,
                 "the session holds no transaction".to_owned(),

@@ -1,12 +1,12 @@
-//! What tests want of the next call that carries an archive.
+//! Control actions for upload, download and restore calls.
 
 use nervix_wire::types::{BackupDownloadFailure, RestoreUploadFailure, UploadFailure};
 
-use super::{finish, silently, Control, Fields, Problem, Read};
+use super::{finish, infallible, Control, ControlError, Fields, ParsedAction};
 use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, Moment, When};
 use crate::server::archive_calls;
 
-/// The member of a schema's enum that has this name.
+/// Looks up an enum variant by name.
 pub(super) fn member<Member: Copy + std::fmt::Debug>(all: &[Member], name: &str) -> Option<Member> {
     all.iter()
         .copied()
@@ -14,14 +14,14 @@ pub(super) fn member<Member: Copy + std::fmt::Debug>(all: &[Member], name: &str)
 }
 
 impl Control {
-    pub(super) fn call(&self, fields: &mut Fields) -> Read<'_> {
+    pub(super) fn call(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let kind = fields.required::<String>("kind")?;
         if !archive_calls::KINDS.contains(&kind.as_str()) {
             let message = format!(
-                "`kind` is one of {}, not `{kind}`",
+                "`kind` must be one of {}, not `{kind}`",
                 archive_calls::KINDS.join(", ")
             );
-            return Err(Problem::Bad(message));
+            return Err(ControlError::BadRequest(message));
         }
         let moment = match (
             fields.optional::<u64>("frames")?,
@@ -34,7 +34,7 @@ impl Control {
             }
             (None, None) => Moment::Execution(When::Before),
             _ => {
-                return Err(Problem::Bad(
+                return Err(ControlError::BadRequest(
                     "give `frames` or `bytes`, not both".to_owned(),
                 ))
             }
@@ -47,7 +47,7 @@ impl Control {
                 _ => CallChange::OF_REPLIES,
             };
             let change = member(known, &name)
-                .ok_or_else(|| format!("`change` is one of {known:?}, not `{name}`"))?;
+                .ok_or_else(|| format!("`change` must be one of {known:?}, not `{name}`"))?;
             CallEffect::Change(change)
         } else if let Some(step) = fields.optional::<u64>("failed_step")? {
             CallEffect::Change(CallChange::FailedStep(step))
@@ -61,7 +61,7 @@ impl Control {
             effect,
         };
         let rule = self.rule(fields, Some(kind), fault)?;
-        silently(move || self.cluster.faults.arm_call(rule))
+        infallible(move || self.cluster.faults.arm_call(rule))
     }
 
     fn call_answer(
@@ -69,7 +69,7 @@ impl Control {
         kind: &str,
         name: &str,
         fields: &mut Fields,
-    ) -> Result<CallAnswer, Problem> {
+    ) -> Result<CallAnswer, ControlError> {
         if kind == archive_calls::RESTORE {
             return Ok(match member(RestoreUploadFailure::ALL, name) {
                 Some(failure) => CallAnswer::Restore(failure),
@@ -81,7 +81,7 @@ impl Control {
         }
         if kind == archive_calls::DOWNLOAD && name == "BackupArchiveHolder" {
             let holder = self.redirect(fields)?.leader;
-            let holder = holder.ok_or_else(|| "a holder has a name: give `leader`".to_owned())?;
+            let holder = holder.ok_or_else(|| "pass the holder's name as `leader`".to_owned())?;
             return Ok(CallAnswer::Holder(holder));
         }
         let answer = if kind == archive_calls::UPLOAD {
@@ -90,6 +90,6 @@ impl Control {
         } else {
             member(BackupDownloadFailure::ALL, name).map(CallAnswer::Download)
         };
-        answer.ok_or_else(|| Problem::Bad(format!("`{name}` answers no {kind}")))
+        answer.ok_or_else(|| ControlError::BadRequest(format!("`{name}` answers no {kind}")))
     }
 }

@@ -1,4 +1,4 @@
-//! The control endpoint's actions on clocks, producers and consumers. Must not do anything itself beyond reading a body.
+//! Control actions for clocks, producers and consumers.
 
 use nervix_wire::types::{
     DomainClockAttachmentEndReason, DomainClockAttachmentEnded, DomainClockObservation,
@@ -8,12 +8,12 @@ use nervix_wire::types::{
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{deed, silently, Control, Fields, Problem, Read};
+use super::{deferred, infallible, Control, ControlError, Fields, ParsedAction};
 use crate::cluster::ForcedAt;
 use crate::faults::replies::{self, pick};
 use crate::faults::Forced;
 
-/// The pace of a clock made up for a frame, where a body says nothing else.
+/// The default period in an injected clock frame.
 const PERIOD_NANOS: u64 = 100_000_000;
 
 #[derive(Deserialize)]
@@ -31,42 +31,42 @@ struct ClockInstalledBody {
 }
 
 impl Control {
-    pub(super) fn suspend(&self, fields: &mut Fields, suspended: bool) -> Read<'_> {
+    pub(super) fn suspend(&self, fields: &mut Fields, suspended: bool) -> ParsedAction<'_> {
         let SuspendBody { domain, ingestor } = fields.parse()?;
-        deed(move || {
+        deferred(move || {
             if !self.cluster.suspend_ingestor(&domain, &ingestor, suspended) {
-                return Err(Problem::Bad(format!(
-                    "`{domain}` has no ingestor `{ingestor}` for clients that this can be done to"
+                return Err(ControlError::BadRequest(format!(
+                    "`{domain}` has no client ingestor `{ingestor}` that supports this action"
                 )));
             }
             Ok(json!({}))
         })
     }
 
-    pub(super) fn end_producer(&self, fields: &mut Fields) -> Read<'_> {
+    pub(super) fn end_producer(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let name = fields
             .optional::<String>("reason")?
             .unwrap_or_else(|| "OwnerLost".to_owned());
         let reason = pick(&name, replies::END_REASONS)?;
         let producer = fields.optional::<u64>("producer")?;
         let scope = self.scope(fields, None)?;
-        deed(move || {
+        deferred(move || {
             let ended = self.cluster.end_producers(&scope, producer, reason);
             Ok(json!({ "producers": ended }))
         })
     }
 
-    pub(super) fn end_consumer(&self, fields: &mut Fields) -> Read<'_> {
+    pub(super) fn end_consumer(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let consumer = fields.optional::<u64>("consumer")?;
         let scope = self.scope(fields, None)?;
-        deed(move || {
+        deferred(move || {
             let ended = self.cluster.end_consumers(&scope, consumer);
             Ok(json!({ "consumers": ended }))
         })
     }
 
-    /// Arms an answer for requests in a scope, or for those that reach one endpoint.
-    pub(super) fn answer_with(&self, fields: &mut Fields) -> Read<'_> {
+    /// Injects a reply for the requests in a scope, or for those to one endpoint.
+    pub(super) fn answer_with(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let kind = fields.required::<String>("kind")?;
         let name = fields.required::<String>("with")?;
         let message = fields
@@ -80,7 +80,7 @@ impl Control {
             (None, None) => None,
             (Some(endpoint), None) | (None, Some(endpoint)) => Some(endpoint),
             (Some(_), Some(_)) => {
-                return Err(Problem::Bad(
+                return Err(ControlError::BadRequest(
                     "an answer is for an `ingestor` or an `emitter`".to_owned(),
                 ))
             }
@@ -89,7 +89,7 @@ impl Control {
         let Some(endpoint) = endpoint else {
             let execute = fields.optional("execute")?.unwrap_or(false);
             let rule = self.rule(fields, Some(kind), Forced { body, execute })?;
-            return silently(move || self.cluster.faults.arm_forced(rule));
+            return infallible(move || self.cluster.faults.arm_forced(rule));
         };
         let domain = domain.ok_or_else(|| "the endpoint's `domain` is needed".to_owned())?;
         let count = fields.optional::<u64>("count")?.unwrap_or(1);
@@ -105,44 +105,46 @@ impl Control {
                 ForcedAt::Settlement(outcome.disposition)
             }
             _ => {
-                return Err(Problem::Bad(format!(
+                return Err(ControlError::BadRequest(format!(
                     "`{kind}` is not answered by an endpoint; leave it out"
                 )))
             }
         };
-        silently(move || {
+        infallible(move || {
             for _ in 0..count {
                 self.cluster.force_at(&domain, &endpoint, &forced);
             }
         })
     }
 
-    pub(super) fn describe_otherwise(&self, fields: &mut Fields) -> Read<'_> {
+    pub(super) fn describe_otherwise(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let change = pick(&fields.required::<String>("change")?, replies::CHANGES)?;
         let kind = match fields.required::<String>("kind")?.as_str() {
             kind @ ("OpenIngestorRequest" | "OpenEmitterRequest") => kind.to_owned(),
             other => {
-                return Err(Problem::Bad(format!(
+                return Err(ControlError::BadRequest(format!(
                     "`kind` is OpenIngestorRequest or OpenEmitterRequest, not `{other}`"
                 )))
             }
         };
         let rule = self.rule(fields, Some(kind), change)?;
-        silently(move || self.cluster.faults.arm_change(rule))
+        infallible(move || self.cluster.faults.arm_change(rule))
     }
 
-    pub(super) fn clock_installed(&self, fields: &mut Fields) -> Read<'_> {
+    pub(super) fn clock_installed(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let ClockInstalledBody { domain, installed } = fields.parse()?;
-        deed(move || {
+        deferred(move || {
             if !self.cluster.set_clock_installed(&domain, installed) {
-                return Err(Problem::Bad(format!("there is no domain `{domain}`")));
+                return Err(ControlError::BadRequest(format!(
+                    "there is no domain `{domain}`"
+                )));
             }
             Ok(json!({}))
         })
     }
 
-    /// Sends a frame about a clock, whether it is true or not.
-    pub(super) fn clock_frame(&self, fields: &mut Fields) -> Read<'_> {
+    /// Injects a clock frame, regardless of the clock's real state.
+    pub(super) fn clock_frame(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let domain = fields.required::<String>("domain")?;
         let installed = self.cluster.clock_of(&domain);
         let (installed_generation, paced) = match installed {
@@ -196,8 +198,8 @@ impl Control {
                         time_rate: fields.optional("rate")?.unwrap_or(1.0),
                     }),
                     other => {
-                        return Err(Problem::Bad(format!(
-                            "`state` is stopped, uninstalled, unpaced or paced, not `{other}`"
+                        return Err(ControlError::BadRequest(format!(
+                            "`state` must be stopped, uninstalled, unpaced or paced, not `{other}`"
                         )))
                     }
                 };
@@ -211,16 +213,16 @@ impl Control {
                 reason: DomainClockAttachmentEndReason::DomainRemoved,
             }),
             other => {
-                return Err(Problem::Bad(format!(
-                    "`what` is tick, state or ended, not `{other}`"
+                return Err(ControlError::BadRequest(format!(
+                    "`what` must be tick, state or ended, not `{other}`"
                 )))
             }
         };
         self.send_frame(fields, body)
     }
 
-    /// Sends a frame about a producer, whether there is one or not.
-    pub(super) fn producer_frame(&self, fields: &mut Fields) -> Read<'_> {
+    /// Injects a producer frame, even if the producer does not exist.
+    pub(super) fn producer_frame(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let producer = fields.required("producer")?;
         let admission = |admission| {
             ServerBody::ProducerAdmissionChanged(ProducerAdmissionChanged {
@@ -238,21 +240,21 @@ impl Control {
                 ServerBody::ProducerEnded(ProducerEnded {
                     producer,
                     reason: pick(&name, replies::END_REASONS)?,
-                    message: "said by the control endpoint".to_owned(),
+                    message: "injected by the control endpoint".to_owned(),
                 })
             }
             other => {
-                return Err(Problem::Bad(format!(
-                    "`what` is open, suspended or ended, not `{other}`"
+                return Err(ControlError::BadRequest(format!(
+                    "`what` must be open, suspended or ended, not `{other}`"
                 )))
             }
         };
         self.send_frame(fields, body)
     }
 
-    fn send_frame(&self, fields: &mut Fields, body: ServerBody) -> Read<'_> {
-        // What a client must refuse is encoded too, as far as the encoder goes.
+    fn send_frame(&self, fields: &mut Fields, body: ServerBody) -> ParsedAction<'_> {
+        // Invalid frames are sent too, if the encoder accepts them.
         let scope = self.scope(fields, None)?;
-        deed(move || Ok(json!({ "sessions": self.cluster.say(&scope, &body) })))
+        deferred(move || Ok(json!({ "sessions": self.cluster.broadcast_message(&scope, &body) })))
     }
 }

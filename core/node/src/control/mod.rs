@@ -1,9 +1,8 @@
-//! The control endpoint: JSON over HTTP on a port of its own, one action a path. Must not do anything itself beyond
-//! reading a body and saying what is wrong with it; the cluster, its faults and the server do the rest.
+//! The control endpoint: JSON over HTTP, with one path per action. See the crate's README.
 
 mod calls;
 mod endpoints;
-mod forms;
+mod versions;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,18 +32,18 @@ use crate::config::{self, duration_nanos};
 use crate::faults::corrupt::{BadParts, Corruption};
 use crate::faults::metrics::{Condition, Direction};
 use crate::faults::{
-    Answer, CallFailure, Cut, Delay, LeaderMove, Rejection, Rule, Scope, Split, Spoil, When,
+    Answer, CallFailure, Cut, Delay, FrameFault, LeaderMove, Rejection, Rule, Scope, Split, When,
 };
 use crate::graph::Disposition;
 use crate::server::{Listening, Server};
 use crate::transport::frame_names;
 use crate::transport::outbox::{Finish, Flood, OutFrame};
 
-/// How long the listener waits when it cannot accept, for want of descriptors most likely.
+/// The delay after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 const BODY_LIMIT: usize = 256 * 1024 * 1024;
 const DEFAULT_WAIT_MILLIS: u64 = 10_000;
-const LONGEST_WAIT_MILLIS: u64 = 600_000;
+const MAX_WAIT_MILLIS: u64 = 600_000;
 
 pub struct Control {
     /// Listeners that are bound but not served yet.
@@ -67,7 +66,7 @@ pub async fn serve(control: Arc<Control>, listener: TcpListener) {
                 let control = control.clone();
                 async move { Ok::<_, Infallible>(control.answer(request).await) }
             });
-            // A tester who hangs up in the middle is not our concern.
+            // Ignore clients that disconnect mid-request.
             let _ = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -85,38 +84,37 @@ fn respond(status: StatusCode, body: &Value) -> Response<Full<Bytes>> {
     response
 }
 
-/// Why an action was not done.
-enum Problem {
-    /// The body is not what the action takes.
-    Bad(String),
-    /// What it waited for did not come.
+enum ControlError {
+    /// The request body is invalid.
+    BadRequest(String),
+    /// A wait timed out.
     TimedOut(Value),
     /// The statement is outside the subset of Plexus that the node runs.
     Unsupported(String),
     NoSuchAction,
 }
 
-impl From<String> for Problem {
+impl From<String> for ControlError {
     fn from(message: String) -> Self {
-        Self::Bad(message)
+        Self::BadRequest(message)
     }
 }
 
-type Done = Result<Value, Problem>;
+type ActionResult = Result<Value, ControlError>;
 
-/// What an action does once its whole body was read, so that a body that is refused has done nothing.
-type Deed<'a> = Box<dyn FnOnce() -> Done + Send + 'a>;
+/// A deferred action. It runs after the whole body is validated, so a bad body has no effect.
+type Action<'a> = Box<dyn FnOnce() -> ActionResult + Send + 'a>;
 
-type Read<'a> = Result<Deed<'a>, Problem>;
+type ParsedAction<'a> = Result<Action<'a>, ControlError>;
 
-fn deed<'a>(does: impl FnOnce() -> Done + Send + 'a) -> Read<'a> {
-    Ok(Box::new(does))
+fn deferred<'a>(run: impl FnOnce() -> ActionResult + Send + 'a) -> ParsedAction<'a> {
+    Ok(Box::new(run))
 }
 
-/// A deed that has nothing to tell and cannot fail.
-fn silently<'a>(does: impl FnOnce() + Send + 'a) -> Read<'a> {
-    deed(move || {
-        does();
+/// Wraps an infallible action that returns no data.
+fn infallible<'a>(run: impl FnOnce() + Send + 'a) -> ParsedAction<'a> {
+    deferred(move || {
+        run();
         Ok(json!({}))
     })
 }
@@ -205,23 +203,23 @@ impl Control {
                 Ok(json!({ "transactions": self.cluster.transactions() }))
             }
             (Method::POST, _) => self.post(&path, request).await,
-            _ => Err(Problem::NoSuchAction),
+            _ => Err(ControlError::NoSuchAction),
         };
         match done {
             Ok(body) => respond(StatusCode::OK, &body),
-            Err(Problem::Bad(message)) => {
+            Err(ControlError::BadRequest(message)) => {
                 respond(StatusCode::BAD_REQUEST, &json!({ "error": message }))
             }
-            Err(Problem::TimedOut(counts)) => respond(
+            Err(ControlError::TimedOut(counts)) => respond(
                 StatusCode::REQUEST_TIMEOUT,
-                &json!({ "error": "what was waited for did not come", "counts": counts }),
+                &json!({ "error": "the wait timed out", "counts": counts }),
             ),
-            Err(Problem::Unsupported(message)) => {
+            Err(ControlError::Unsupported(message)) => {
                 respond(StatusCode::NOT_IMPLEMENTED, &json!({ "error": message }))
             }
-            Err(Problem::NoSuchAction) => respond(
+            Err(ControlError::NoSuchAction) => respond(
                 StatusCode::NOT_FOUND,
-                &json!({ "error": format!("there is no action `{path}`; actions are posted; health, counts, batches, journal and transactions are got") }),
+                &json!({ "error": format!("there is no action `{path}` for this HTTP method") }),
             ),
         }
     }
@@ -242,14 +240,14 @@ impl Control {
         })
     }
 
-    fn relay_fields(&self, query: Option<&str>) -> Done {
+    fn relay_fields(&self, query: Option<&str>) -> ActionResult {
         let query = query.unwrap_or_default();
         let (domain, relay) = (parameter(query, "domain")?, parameter(query, "relay")?);
         let fields = self.cluster.relay_fields(&domain, &relay)?;
         Ok(json!({ "fields": fields }))
     }
 
-    async fn post(&self, path: &str, request: Request<Incoming>) -> Done {
+    async fn post(&self, path: &str, request: Request<Incoming>) -> ActionResult {
         let raw = request
             .headers()
             .get("content-type")
@@ -275,7 +273,9 @@ impl Control {
                 .map_err(|error| format!("the body is not JSON: {error}"))?
         };
         let Value::Object(body) = body else {
-            return Err(Problem::Bad("the body is not a JSON object".to_owned()));
+            return Err(ControlError::BadRequest(
+                "the body is not a JSON object".to_owned(),
+            ));
         };
         let mut fields = Fields(body);
         match path {
@@ -285,18 +285,18 @@ impl Control {
             "node" => self.node(fields).await,
             "accept" => self.accept(fields).await,
             _ => {
-                let deed = self.read(path, &mut fields)?;
+                let action = self.read(path, &mut fields)?;
                 fields.end()?;
-                deed()
+                action()
             }
         }
     }
 
-    fn read(&self, path: &str, fields: &mut Fields) -> Read<'_> {
+    fn read(&self, path: &str, fields: &mut Fields) -> ParsedAction<'_> {
         match path {
             "counts" => self.counts(fields),
             "silence" => self.silence(fields),
-            "serve" => silently(|| self.serve_held()),
+            "serve" => infallible(|| self.serve_held()),
             "execute" => self.execute(fields),
             "remove_domain" => self.remove_domain(fields),
             "cut" => self.cut(fields),
@@ -304,24 +304,26 @@ impl Control {
             "end" => self.end(fields),
             "leader" => self.leader(fields),
             "delay" => self.delay(fields),
-            "release" => silently(|| self.cluster.faults.release()),
-            "clear" => silently(|| {
+            "release" => infallible(|| self.cluster.faults.release()),
+            "clear" => infallible(|| {
                 self.cluster.forget_answers();
                 self.cluster.faults.clear();
             }),
             "drop_reply" => {
                 let kind = self.request_kind(fields)?;
                 let rule = self.rule(fields, Some(kind), ())?;
-                silently(move || self.cluster.faults.arm_drop(rule))
+                infallible(move || self.cluster.faults.arm_drop(rule))
             }
             "parts" => self.parts(fields),
             "inject" => self.inject(fields),
             "flood_frames" => self.flood_frames(fields),
             "flood_end" => {
                 let session = fields.required("session")?;
-                deed(move || match self.cluster.flood(session, None)? {
+                deferred(move || match self.cluster.flood(session, None)? {
                     Some(sent) => Ok(sent_counts(&sent)),
-                    None => Err(Problem::Bad(format!("session {session} is not flooded"))),
+                    None => Err(ControlError::BadRequest(format!(
+                        "session {session} is not flooded"
+                    ))),
                 })
             }
             "corrupt" => self.corrupt(fields),
@@ -330,7 +332,7 @@ impl Control {
                     .optional::<String>("reference")?
                     .unwrap_or_else(|| "another-reference".to_owned());
                 let rule = self.rule(fields, None, reference)?;
-                silently(move || self.cluster.faults.arm_wrong_reference(rule))
+                infallible(move || self.cluster.faults.arm_wrong_reference(rule))
             }
             "reject" => self.reject(fields),
             "refuse_subscribe" => self.refuse_subscribe(fields),
@@ -338,7 +340,7 @@ impl Control {
             "expire" => self.expire(fields),
             "transaction" => {
                 let TransactionBody { id, action } = fields.parse()?;
-                deed(move || {
+                deferred(move || {
                     let id = self.cluster.with_transaction(id, &action)?;
                     Ok(json!({ "id": id }))
                 })
@@ -346,7 +348,7 @@ impl Control {
             "auth" => self.auth(fields),
             "holder" => {
                 let node = self.node_named(&fields.required::<String>("node")?)?;
-                deed(move || Ok(json!({ "archives": self.cluster.move_backups(node) })))
+                deferred(move || Ok(json!({ "archives": self.cluster.move_backups(node) })))
             }
             "limits" => self.limits(fields),
             "opening" => self.opening(fields),
@@ -361,13 +363,13 @@ impl Control {
             "clock_installed" => self.clock_installed(fields),
             "clock_frame" => self.clock_frame(fields),
             "producer_frame" => self.producer_frame(fields),
-            _ => Err(Problem::NoSuchAction),
+            _ => Err(ControlError::NoSuchAction),
         }
     }
 
     // ---- rows and statements
 
-    async fn publish(&self, mut fields: Fields) -> Done {
+    async fn publish(&self, mut fields: Fields) -> ActionResult {
         let rows = fields.needed("rows");
         let PublishBody { domain, relay } = fields.parse()?;
         let rows = rows?;
@@ -378,7 +380,7 @@ impl Control {
         Ok(json!({ "rows": rows }))
     }
 
-    async fn flood(&self, mut fields: Fields) -> Done {
+    async fn flood(&self, mut fields: Fields) -> ActionResult {
         let rows = fields.needed("rows");
         let FloodBody {
             domain,
@@ -397,9 +399,9 @@ impl Control {
         Ok(json!({ "rows": published }))
     }
 
-    fn execute(&self, fields: &mut Fields) -> Read<'_> {
+    fn execute(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let ExecuteBody { statement, domain } = fields.parse()?;
-        deed(move || {
+        deferred(move || {
             let result = self.cluster.run_statement(domain.as_deref(), &statement);
             match result.disposition {
                 Disposition::Completed { already_existed } => {
@@ -411,33 +413,33 @@ impl Control {
                     parts.extend(details.filter(|detail| *detail != result.message));
                     let message = parts.join(": ");
                     if message.contains("loopback node does not support") {
-                        Err(Problem::Unsupported(message))
+                        Err(ControlError::Unsupported(message))
                     } else {
-                        Err(Problem::Bad(message))
+                        Err(ControlError::BadRequest(message))
                     }
                 }
             }
         })
     }
 
-    fn remove_domain(&self, fields: &mut Fields) -> Read<'_> {
+    fn remove_domain(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let RemoveDomainBody { domain } = fields.parse()?;
-        deed(move || {
+        deferred(move || {
             let result = self.cluster.remove_domain(&domain);
             match result.disposition {
                 Disposition::Completed { .. } => Ok(json!({})),
-                Disposition::Failed => Err(Problem::Bad(result.message)),
+                Disposition::Failed => Err(ControlError::BadRequest(result.message)),
             }
         })
     }
 
     // ---- ending sessions
 
-    fn cut(&self, fields: &mut Fields) -> Read<'_> {
+    fn cut(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let finish = finish(fields)?;
         let Some(direction) = direction(fields)? else {
             let scope = self.scope(fields, None)?;
-            return deed(move || {
+            return deferred(move || {
                 let sessions = self.cluster.finish(&scope, None, &finish);
                 Ok(json!({ "sessions": sessions }))
             });
@@ -453,10 +455,10 @@ impl Control {
                 finish,
             },
         )?;
-        silently(move || self.cluster.faults.arm_cut(rule))
+        infallible(move || self.cluster.faults.arm_cut(rule))
     }
 
-    fn end(&self, fields: &mut Fields) -> Read<'_> {
+    fn end(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let reason = match fields.required::<String>("reason")?.as_str() {
             "ServerShuttingDown" => SessionEndReason::ServerShuttingDown,
             "ProtocolViolated" => SessionEndReason::ProtocolViolated(ProtocolViolated {
@@ -466,7 +468,7 @@ impl Control {
             }),
             "LeaderRedirect" => SessionEndReason::LeaderRedirect(self.redirect(fields)?),
             other => {
-                return Err(Problem::Bad(format!(
+                return Err(ControlError::BadRequest(format!(
                 "`reason` is ServerShuttingDown, ProtocolViolated or LeaderRedirect, not `{other}`"
             )))
             }
@@ -476,7 +478,7 @@ impl Control {
             code: status_code(fields.optional("code")?.unwrap_or(0))?,
             message: String::new(),
         };
-        deed(move || {
+        deferred(move || {
             let sessions = self.cluster.finish(&scope, Some(reason), &finish);
             Ok(json!({ "sessions": sessions }))
         })
@@ -484,7 +486,7 @@ impl Control {
 
     // ---- nodes
 
-    async fn node(&self, mut fields: Fields) -> Done {
+    async fn node(&self, mut fields: Fields) -> ActionResult {
         let NodeBody {
             node,
             state,
@@ -493,8 +495,8 @@ impl Control {
         let node = self.node_named(&node)?;
         let protocol = protocol.as_deref().map(config::protocol).transpose()?;
         if protocol.is_some() && state != "running" {
-            return Err(Problem::Bad(
-                "a node takes a `form` when it starts".to_owned(),
+            return Err(ControlError::BadRequest(
+                "`protocol` can only be set when a node starts".to_owned(),
             ));
         }
         match state.as_str() {
@@ -511,22 +513,22 @@ impl Control {
                 self.cluster.set_running(node, true);
             }
             other => {
-                return Err(Problem::Bad(format!(
-                    "`state` is stopped or running, not `{other}`"
+                return Err(ControlError::BadRequest(format!(
+                    "`state` must be stopped or running, not `{other}`"
                 )))
             }
         }
         Ok(self.health())
     }
 
-    async fn accept(&self, mut fields: Fields) -> Done {
+    async fn accept(&self, mut fields: Fields) -> ActionResult {
         let listening = match fields.required::<String>("mode")?.as_str() {
             "accept" => Listening::Serve,
             "refuse" => Listening::Refuse,
             "stall" => Listening::Stall,
             other => {
-                return Err(Problem::Bad(format!(
-                    "`mode` is accept, refuse or stall, not `{other}`"
+                return Err(ControlError::BadRequest(format!(
+                    "`mode` must be accept, refuse or stall, not `{other}`"
                 )))
             }
         };
@@ -550,23 +552,29 @@ impl Control {
         }
     }
 
-    fn silence(&self, fields: &mut Fields) -> Read<'_> {
+    fn silence(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let SilenceBody { silent, node } = fields.parse()?;
         let silent = silent.unwrap_or(true);
         let node = node.map(|name| self.node_named(&name)).transpose()?;
-        deed(move || Ok(json!({ "connections": self.server.silence(node, silent) })))
+        deferred(move || Ok(json!({ "connections": self.server.silence(node, silent) })))
     }
 
-    async fn listen(&self, node: usize, listening: Listening) -> Result<(), Problem> {
+    async fn listen(&self, node: usize, listening: Listening) -> Result<(), ControlError> {
         let listened = self.server.set_listening(node, listening).await;
-        listened.map_err(|error| Problem::Bad(format!("the node's port does not do that: {error}")))
+        listened.map_err(|error| {
+            ControlError::BadRequest(format!("cannot change the node's listener: {error}"))
+        })
     }
 
-    fn leader(&self, fields: &mut Fields) -> Read<'_> {
+    fn leader(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let leader = match fields.needed("leader")? {
             Value::Null => None,
             Value::String(name) => Some(self.node_named(&name)?),
-            _ => return Err(Problem::Bad("`leader` is a node's name or null".to_owned())),
+            _ => {
+                return Err(ControlError::BadRequest(
+                    "`leader` must be a node's name or null".to_owned(),
+                ))
+            }
         };
         if let Some(direction) = direction(fields)? {
             let when = when(fields, "when")?.unwrap_or(When::After);
@@ -577,30 +585,30 @@ impl Control {
                 leader,
             };
             let rule = self.rule(fields, kind, effect)?;
-            return silently(move || self.cluster.faults.arm_leader_move(rule));
+            return infallible(move || self.cluster.faults.arm_leader_move(rule));
         }
-        deed(move || {
+        deferred(move || {
             self.cluster.set_leader(leader);
             Ok(json!({ "leader": self.cluster.leader() }))
         })
     }
 
-    // ---- what requests meet
+    // ---- request faults
 
-    fn delay(&self, fields: &mut Fields) -> Read<'_> {
+    fn delay(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let effect = Delay {
             when: when(fields, "when")?.unwrap_or(When::After),
             millis: fields.optional::<u64>("millis")?,
         };
         let kind = self.request_kind(fields)?;
         let rule = self.rule(fields, Some(kind), effect)?;
-        silently(move || self.cluster.faults.arm_delay(rule))
+        infallible(move || self.cluster.faults.arm_delay(rule))
     }
 
-    fn reject(&self, fields: &mut Fields) -> Read<'_> {
+    fn reject(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let name = fields.required::<String>("reason")?;
         let rejection = calls::member(RequestRejection::ALL, &name)
-            .ok_or_else(|| format!("`{name}` is no reason to reject a request"))?;
+            .ok_or_else(|| format!("`{name}` is not a reason to reject a request"))?;
         let effect = Rejection {
             rejection,
             field: fields.optional::<String>("field")?,
@@ -610,10 +618,10 @@ impl Control {
         };
         let kind = self.request_kind(fields)?;
         let rule = self.rule(fields, Some(kind), effect)?;
-        silently(move || self.cluster.faults.arm_rejection(rule))
+        infallible(move || self.cluster.faults.arm_rejection(rule))
     }
 
-    fn disposition(&self, fields: &mut Fields) -> Read<'_> {
+    fn disposition(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let name = fields.required::<String>("disposition")?;
         let effect = Answer {
             disposition: self.command_disposition(&name, fields)?,
@@ -621,14 +629,14 @@ impl Control {
             execute: fields.optional("execute")?.unwrap_or(false),
         };
         let rule = self.rule(fields, None, effect)?;
-        silently(move || self.cluster.faults.arm_answer(rule))
+        infallible(move || self.cluster.faults.arm_answer(rule))
     }
 
     fn command_disposition(
         &self,
         name: &str,
         fields: &mut Fields,
-    ) -> Result<CommandDisposition, Problem> {
+    ) -> Result<CommandDisposition, ControlError> {
         Ok(match name {
             "CommandCompleted" => CommandDisposition::CommandCompleted(CommandCompleted {
                 already_existed: fields.optional("already_existed")?.unwrap_or(false),
@@ -649,8 +657,8 @@ impl Control {
                     Some("StillApplying") => UnknownOutcomeCause::StillApplying,
                     Some("NotYetAuthoritative") => UnknownOutcomeCause::NotYetAuthoritative,
                     Some(other) => {
-                        return Err(Problem::Bad(format!(
-                            "`{other}` is no cause of an unknown outcome"
+                        return Err(ControlError::BadRequest(format!(
+                            "`{other}` is not a cause of an unknown outcome"
                         )))
                     }
                 },
@@ -663,7 +671,9 @@ impl Control {
                         Some("Owner") => ExecutionReferenceConflictKind::Owner,
                         Some("Position") => ExecutionReferenceConflictKind::Position,
                         Some(other) => {
-                            return Err(Problem::Bad(format!("`{other}` is no kind of conflict")))
+                            return Err(ControlError::BadRequest(format!(
+                                "`{other}` is not a kind of conflict"
+                            )))
                         }
                     },
                 })
@@ -682,15 +692,15 @@ impl Control {
                 })
             }
             other => {
-                return Err(Problem::Bad(format!(
-                    "`{other}` is no disposition of a command"
+                return Err(ControlError::BadRequest(format!(
+                    "`{other}` is not a disposition of a command"
                 )))
             }
         })
     }
 
-    /// Where a redirect points: the node named by `leader`, or an address in `grpc_uri`, or nowhere.
-    fn redirect(&self, fields: &mut Fields) -> Result<LeaderRedirect, Problem> {
+    /// Parses a redirect's optional target from `leader` and `grpc_uri`.
+    fn redirect(&self, fields: &mut Fields) -> Result<LeaderRedirect, ControlError> {
         let leader = fields.optional::<String>("leader")?;
         let address = fields.optional::<String>("grpc_uri")?;
         let Some(name) = leader else {
@@ -706,7 +716,7 @@ impl Control {
             (Some(address), _) => Some(address),
             (None, Some((_, uri, _))) => Some(uri),
             (None, None) => {
-                return Err(Problem::Bad(format!(
+                return Err(ControlError::BadRequest(format!(
                     "there is no node `{name}`; give its `grpc_uri`"
                 )))
             }
@@ -720,34 +730,34 @@ impl Control {
         })
     }
 
-    fn expire(&self, fields: &mut Fields) -> Read<'_> {
+    fn expire(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let ExpireBody { reference } = fields.parse()?;
-        deed(move || match reference {
+        deferred(move || match reference {
             Some(reference) if self.cluster.expire(&reference) => Ok(json!({ "expired": 1 })),
-            Some(reference) => Err(Problem::Bad(format!(
+            Some(reference) => Err(ControlError::BadRequest(format!(
                 "no command is recorded under `{reference}`"
             ))),
             None => Ok(json!({ "expired": self.cluster.expire_all() })),
         })
     }
 
-    fn auth(&self, fields: &mut Fields) -> Read<'_> {
+    fn auth(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let effect = match fields.required::<String>("answer")?.as_str() {
             "unauthenticated" => CallFailure::Unauthenticated,
             "unavailable" => CallFailure::Unavailable,
             other => {
-                return Err(Problem::Bad(format!(
-                    "`answer` is unauthenticated or unavailable, not `{other}`"
+                return Err(ControlError::BadRequest(format!(
+                    "`answer` must be unauthenticated or unavailable, not `{other}`"
                 )))
             }
         };
         let rule = self.rule(fields, None, effect)?;
-        silently(move || self.cluster.faults.arm_call_failure(rule))
+        infallible(move || self.cluster.faults.arm_call_failure(rule))
     }
 
-    // ---- what frames become
+    // ---- frame faults
 
-    fn parts(&self, fields: &mut Fields) -> Read<'_> {
+    fn parts(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let effect =
             match (
                 fields.optional::<u64>("bytes")?,
@@ -758,9 +768,12 @@ impl Control {
                     notices: fields.optional("notices")?.unwrap_or(false),
                 },
                 (None, Some(name)) => Split::Bad(BadParts::parse(&name).ok_or_else(|| {
-                    format!("`bad` is one of {}, not `{name}`", names(BadParts::ALL))
+                    format!(
+                        "`bad` must be one of {}, not `{name}`",
+                        names(BadParts::ALL)
+                    )
                 })?),
-                _ => return Err(Problem::Bad(
+                _ => return Err(ControlError::BadRequest(
                     "give `bytes`, the positive size of a part, or `bad`, the defect of the parts"
                         .to_owned(),
                 )),
@@ -770,34 +783,36 @@ impl Control {
             Some(kind) if frame_names::matches(Some("Reply"), &kind) || kind == "Reply" => {
                 Some(kind)
             }
-            Some(kind) => return Err(Problem::Bad(format!("`{kind}` is no reply"))),
+            Some(kind) => return Err(ControlError::BadRequest(format!("`{kind}` is not a reply"))),
         };
         let rule = self.rule(fields, kind, effect)?;
-        silently(move || self.cluster.faults.arm_split(rule))
+        infallible(move || self.cluster.faults.arm_split(rule))
     }
 
-    fn corrupt(&self, fields: &mut Fields) -> Read<'_> {
+    fn corrupt(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let name = fields.required::<String>("what")?;
         let effect = match name.as_str() {
-            "compressed" => Spoil::Compressed,
-            name => Spoil::Corrupt(Corruption::parse(name).ok_or_else(|| {
+            "compressed" => FrameFault::Compressed,
+            name => FrameFault::Corrupt(Corruption::parse(name).ok_or_else(|| {
                 format!(
-                    "`what` is compressed or one of {}, not `{name}`",
+                    "`what` must be compressed or one of {}, not `{name}`",
                     names(Corruption::ALL)
                 )
             })?),
         };
         let kind = match fields.optional::<String>("kind")? {
             Some(kind) if !frame_names::is_server_frame(&kind) => {
-                return Err(Problem::Bad(format!("`{kind}` is no server frame")))
+                return Err(ControlError::BadRequest(format!(
+                    "`{kind}` is not a server frame"
+                )))
             }
             kind => kind,
         };
         let rule = self.rule(fields, kind, effect)?;
-        silently(move || self.cluster.faults.arm_spoil(rule))
+        infallible(move || self.cluster.faults.arm_spoil(rule))
     }
 
-    fn inject(&self, fields: &mut Fields) -> Read<'_> {
+    fn inject(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let bytes = base64::engine::general_purpose::STANDARD
             .decode(fields.required::<String>("frame")?)
             .map_err(|error| format!("`frame` is not base64: {error}"))?;
@@ -807,14 +822,14 @@ impl Control {
             bytes: Bytes::from(bytes),
             opens: None,
         };
-        deed(move || Ok(json!({ "sessions": self.cluster.broadcast(&scope, &frame) })))
+        deferred(move || Ok(json!({ "sessions": self.cluster.broadcast(&scope, &frame) })))
     }
 
-    fn flood_frames(&self, fields: &mut Fields) -> Read<'_> {
+    fn flood_frames(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let session = fields.required("session")?;
         let Value::Array(encoded) = fields.needed("frames")? else {
-            return Err(Problem::Bad(
-                "`frames` is a list of frames in base64".to_owned(),
+            return Err(ControlError::BadRequest(
+                "`frames` must be a list of frames in base64".to_owned(),
             ));
         };
         let mut frames = Vec::with_capacity(encoded.len());
@@ -842,21 +857,23 @@ impl Control {
                 serving_logical_unix_nanos: 0,
             }),
             _ => {
-                return Err(Problem::Bad(
+                return Err(ControlError::BadRequest(
                     "`tick` is the domain of a clock, and goes with its `generation`".to_owned(),
                 ))
             }
         };
         if tick.as_ref().is_some_and(|tick| tick.generation == 0) {
-            return Err(Problem::Bad(
+            return Err(ControlError::BadRequest(
                 "no clock ticks before its first generation".to_owned(),
             ));
         }
         if frames.is_empty() && tick.is_none() {
-            return Err(Problem::Bad("a flood needs a frame or a `tick`".to_owned()));
+            return Err(ControlError::BadRequest(
+                "a flood needs a frame or a `tick`".to_owned(),
+            ));
         }
         let flood = Flood::new(frames, tick, fields.optional::<u64>("rounds")?);
-        deed(move || {
+        deferred(move || {
             let before = self.cluster.flood(session, Some(flood))?;
             Ok(before.map_or_else(|| json!({}), |sent| sent_counts(&sent)))
         })
@@ -864,10 +881,10 @@ impl Control {
 
     // ---- time
 
-    fn clock(&self, fields: &mut Fields) -> Read<'_> {
+    fn clock(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let ClockBody { frozen, advance } = fields.parse()?;
         let advance = advance.as_deref().map_or(Ok(0), duration_nanos)?;
-        deed(move || {
+        deferred(move || {
             let (now, frozen) = self.cluster.with_clock(|clock| {
                 match frozen {
                     Some(true) => clock.freeze(),
@@ -880,52 +897,52 @@ impl Control {
         })
     }
 
-    fn counts(&self, fields: &mut Fields) -> Read<'_> {
+    fn counts(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let CountsBody { references } = fields.parse()?;
-        deed(move || {
+        deferred(move || {
             let counts = &self.cluster.counts;
             Ok(counts.report(references.as_deref()))
         })
     }
 
-    async fn wait(&self, mut fields: Fields) -> Done {
+    async fn wait(&self, mut fields: Fields) -> ActionResult {
         let millis = fields
             .optional::<u64>("timeout_ms")?
             .unwrap_or(DEFAULT_WAIT_MILLIS);
         let references: Option<Vec<String>> = fields.optional("references")?;
         let conditions = Condition::parse_all(&fields.0)?;
-        let bound = Duration::from_millis(millis.min(LONGEST_WAIT_MILLIS));
+        let bound = Duration::from_millis(millis.min(MAX_WAIT_MILLIS));
         let counts = &self.cluster.counts;
         match tokio::time::timeout(bound, counts.wait(&conditions)).await {
             Ok(()) => Ok(counts.report(references.as_deref())),
-            Err(_) => Err(Problem::TimedOut(counts.report(references.as_deref()))),
+            Err(_) => Err(ControlError::TimedOut(counts.report(references.as_deref()))),
         }
     }
 
-    // ---- what bodies have in common
+    // ---- common fields
 
-    fn node_named(&self, name: &str) -> Result<usize, Problem> {
+    fn node_named(&self, name: &str) -> Result<usize, ControlError> {
         self.cluster
             .node_named(name)
-            .ok_or_else(|| Problem::Bad(format!("there is no node `{name}`")))
+            .ok_or_else(|| ControlError::BadRequest(format!("there is no node `{name}`")))
     }
 
-    fn request_kind(&self, fields: &mut Fields) -> Result<String, Problem> {
+    fn request_kind(&self, fields: &mut Fields) -> Result<String, ControlError> {
         let kind = fields
             .optional::<String>("kind")?
             .unwrap_or_else(|| "CommandRequest".to_owned());
         match kind.as_str() {
-            "CancelRequest" => Err(Problem::Bad(
+            "CancelRequest" => Err(ControlError::BadRequest(
                 "a CancelRequest is answered on arrival, whatever is armed".to_owned(),
             )),
-            kind if !frame_names::is_request(kind) => {
-                Err(Problem::Bad(format!("`{kind}` is no request")))
-            }
+            kind if !frame_names::is_request(kind) => Err(ControlError::BadRequest(format!(
+                "`{kind}` is not a request"
+            ))),
             _ => Ok(kind),
         }
     }
 
-    fn scope(&self, fields: &mut Fields, kind: Option<String>) -> Result<Scope, Problem> {
+    fn scope(&self, fields: &mut Fields, kind: Option<String>) -> Result<Scope, ControlError> {
         let node = match fields.optional::<String>("node")? {
             Some(name) => Some(self.node_named(&name)?),
             None => None,
@@ -942,11 +959,13 @@ impl Control {
         fields: &mut Fields,
         kind: Option<String>,
         effect: T,
-    ) -> Result<Rule<T>, Problem> {
+    ) -> Result<Rule<T>, ControlError> {
         let nth = fields.optional::<u64>("nth")?.unwrap_or(1);
         let count = fields.optional::<u64>("count")?.unwrap_or(1);
         if nth == 0 || count == 0 {
-            return Err(Problem::Bad("`nth` and `count` begin at 1".to_owned()));
+            return Err(ControlError::BadRequest(
+                "`nth` and `count` begin at 1".to_owned(),
+            ));
         }
         Ok(Rule {
             scope: self.scope(fields, kind)?,
@@ -957,7 +976,7 @@ impl Control {
     }
 }
 
-/// How often each frame of a flood was sent, and its tick.
+/// Formats a flood's send counts.
 fn sent_counts(sent: &[u64]) -> Value {
     match sent.split_last() {
         Some((ticks, frames)) => json!({ "sent": frames, "ticks": ticks }),
@@ -970,19 +989,19 @@ fn names<T>(all: &[(&str, T)]) -> String {
     names.join(", ")
 }
 
-fn when(fields: &mut Fields, name: &str) -> Result<Option<When>, Problem> {
+fn when(fields: &mut Fields, name: &str) -> Result<Option<When>, ControlError> {
     match fields.optional::<String>(name)?.as_deref() {
         None => Ok(None),
         Some("before") => Ok(Some(When::Before)),
         Some("after") => Ok(Some(When::After)),
-        Some(other) => Err(Problem::Bad(format!(
-            "`{name}` is before or after, not `{other}`"
+        Some(other) => Err(ControlError::BadRequest(format!(
+            "`{name}` must be before or after, not `{other}`"
         ))),
     }
 }
 
-/// How something is ended.
-fn finish(fields: &mut Fields) -> Result<Finish, Problem> {
+/// Parses `how` and its details.
+fn finish(fields: &mut Fields) -> Result<Finish, ControlError> {
     Ok(match fields.optional::<String>("how")?.as_deref() {
         None | Some("close") => Finish::Close { abort: false },
         Some("abort") => Finish::Close { abort: true },
@@ -993,59 +1012,64 @@ fn finish(fields: &mut Fields) -> Result<Finish, Problem> {
             message: fields.optional::<String>("message")?.unwrap_or_default(),
         },
         Some(other) => {
-            return Err(Problem::Bad(format!(
-                "`how` is close, abort, reset, goaway or status, not `{other}`"
+            return Err(ControlError::BadRequest(format!(
+                "`how` must be close, abort, reset, goaway or status, not `{other}`"
             )))
         }
     })
 }
 
-/// Which way the frame goes that something is to happen at.
-fn direction(fields: &mut Fields) -> Result<Option<Direction>, Problem> {
+/// Parses the direction of a fault's trigger frame.
+fn direction(fields: &mut Fields) -> Result<Option<Direction>, ControlError> {
     match fields.optional::<String>("direction")?.as_deref() {
         None => Ok(None),
         Some("in") => Ok(Some(Direction::In)),
         Some("out") => Ok(Some(Direction::Out)),
-        Some(other) => Err(Problem::Bad(format!(
-            "`direction` is in or out, not `{other}`"
+        Some(other) => Err(ControlError::BadRequest(format!(
+            "`direction` must be in or out, not `{other}`"
         ))),
     }
 }
 
-/// Of which kind that frame is.
-fn frame_kind(fields: &mut Fields, direction: Direction) -> Result<Option<String>, Problem> {
+/// Parses the kind of a fault's trigger frame.
+fn frame_kind(fields: &mut Fields, direction: Direction) -> Result<Option<String>, ControlError> {
     match (fields.optional::<String>("kind")?, direction) {
         (None, _) => Ok(None),
         (Some(kind), Direction::In) if frame_names::is_request(&kind) => Ok(Some(kind)),
         (Some(kind), Direction::Out) if frame_names::is_server_frame(&kind) => Ok(Some(kind)),
-        (Some(kind), Direction::In) => Err(Problem::Bad(format!("`{kind}` is no request"))),
-        (Some(kind), Direction::Out) => Err(Problem::Bad(format!("`{kind}` is no server frame"))),
+        (Some(kind), Direction::In) => Err(ControlError::BadRequest(format!(
+            "`{kind}` is not a request"
+        ))),
+        (Some(kind), Direction::Out) => Err(ControlError::BadRequest(format!(
+            "`{kind}` is not a server frame"
+        ))),
     }
 }
 
-/// The number that a request for the journal begins at.
-fn journal_since(query: Option<&str>) -> Result<u64, Problem> {
+/// Parses the `since` query parameter.
+fn journal_since(query: Option<&str>) -> Result<u64, ControlError> {
     match query {
         None => Ok(0),
-        Some(query) => parameter(query, "since")?
-            .parse()
-            .map_err(|_| Problem::Bad("`since` is the number of an entry".to_owned())),
+        Some(query) => parameter(query, "since")?.parse().map_err(|_| {
+            ControlError::BadRequest("`since` must be the number of an entry".to_owned())
+        }),
     }
 }
 
-fn status_code(code: u32) -> Result<u16, Problem> {
-    u16::try_from(code).map_err(|_| Problem::Bad(format!("{code} is no grpc-status")))
+fn status_code(code: u32) -> Result<u16, ControlError> {
+    u16::try_from(code)
+        .map_err(|_| ControlError::BadRequest(format!("{code} is not a grpc-status")))
 }
 
 /// A parameter of a URL's query, percent-decoded.
-fn parameter(query: &str, name: &str) -> Result<String, Problem> {
+fn parameter(query: &str, name: &str) -> Result<String, ControlError> {
     let (_, value) = form_urlencoded::parse(query.as_bytes())
         .find(|(key, _)| key == name)
         .ok_or_else(|| format!("the query needs `{name}`"))?;
     Ok(value.into_owned())
 }
 
-/// The fields of a body, each taken once, so that what remains at the end was not meant to be there.
+/// A request body. Reading a field removes it, so any that remain are unknown.
 struct Fields(Map<String, Value>);
 
 impl Fields {
@@ -1054,32 +1078,35 @@ impl Fields {
     }
 
     /// Takes a field unchanged: deserializing it again would turn `-0` into `0`.
-    fn needed(&mut self, name: &str) -> Result<Value, Problem> {
+    fn needed(&mut self, name: &str) -> Result<Value, ControlError> {
         self.take(name)
-            .ok_or_else(|| Problem::Bad(format!("the body needs `{name}`")))
+            .ok_or_else(|| ControlError::BadRequest(format!("the body needs `{name}`")))
     }
 
     /// Deserializes all remaining fields, for actions whose body has a fixed shape.
-    fn parse<T: DeserializeOwned>(&mut self) -> Result<T, Problem> {
+    fn parse<T: DeserializeOwned>(&mut self) -> Result<T, ControlError> {
         let body = Value::Object(std::mem::take(&mut self.0));
-        serde_path_to_error::deserialize(body).map_err(|error| Problem::Bad(error.to_string()))
+        serde_path_to_error::deserialize(body)
+            .map_err(|error| ControlError::BadRequest(error.to_string()))
     }
 
     /// Deserializes one field, for actions where one field decides which others are allowed.
-    fn optional<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+    fn optional<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, ControlError> {
         serde_json::from_value(self.take(name).unwrap_or_default())
-            .map_err(|error| Problem::Bad(format!("`{name}`: {error}")))
+            .map_err(|error| ControlError::BadRequest(format!("`{name}`: {error}")))
     }
 
-    fn required<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Problem> {
+    fn required<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, ControlError> {
         self.optional(name)?
-            .ok_or_else(|| Problem::Bad(format!("the body needs `{name}`")))
+            .ok_or_else(|| ControlError::BadRequest(format!("the body needs `{name}`")))
     }
 
-    fn end(&self) -> Result<(), Problem> {
+    fn end(&self) -> Result<(), ControlError> {
         match self.0.keys().next() {
             None => Ok(()),
-            Some(name) => Err(Problem::Bad(format!("this action takes no `{name}`"))),
+            Some(name) => Err(ControlError::BadRequest(format!(
+                "this action takes no `{name}`"
+            ))),
         }
     }
 }
@@ -1102,7 +1129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documentation_names_every_defect() {
+    fn readme_lists_every_defect() {
         let documentation = include_str!("../../README.md");
         let corruptions = Corruption::ALL.iter().map(|(name, _)| *name);
         let parts = BadParts::ALL.iter().map(|(name, _)| *name);
@@ -1122,12 +1149,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_body_has_too_much_is_named() {
+    fn reports_unknown_fields() {
         let Value::Object(body) = json!({"message": "x", "extra": 1}) else {
             unreachable!()
         };
         let mut fields = Fields(body);
         assert!(matches!(fields.optional::<String>("message"), Ok(Some(_))));
-        assert!(matches!(fields.end(), Err(Problem::Bad(message)) if message.contains("extra")));
+        assert!(
+            matches!(fields.end(), Err(ControlError::BadRequest(message))
+                if message.contains("extra"))
+        );
     }
 }

@@ -1,8 +1,7 @@
-//! Frames that break the protocol, made on purpose: a good frame spoiled in one place, a bomb, or a reply cut into
-//! parts that do not fit. Must not know when they are sent.
+//! Deliberately invalid frames: single defects, resource bombs and inconsistent transfer parts.
 //!
-//! FlatBuffers are edited here by their layout: a table begins with the distance back to its vtable, and the vtable
-//! holds the distance from the table to each field, 0 for one that is absent.
+//! FlatBuffers are patched in place. A table starts with the offset back to its vtable, which holds
+//! each field's offset from the table, or 0 if the field is absent.
 
 use bytes::Bytes;
 use flatbuffers::{FlatBufferBuilder, TableFinishedWIPOffset, WIPOffset};
@@ -30,7 +29,7 @@ macro_rules! named {
 }
 
 named! {
-    /// One way to spoil a frame.
+    /// A defect in a frame.
     Corruption {
         Identifier = "identifier",
         RootOffset = "root_offset",
@@ -57,7 +56,7 @@ named! {
 }
 
 named! {
-    /// One way in which the parts of a reply do not make a reply.
+    /// A defect in a sequence of transfer parts.
     BadParts {
         OtherRequest = "other_request",
         OtherTotal = "other_total",
@@ -88,14 +87,14 @@ const UNDECLARED: u8 = 200;
 const BOMB_DEPTH: usize = 70;
 const BOMB_ENTRIES: usize = 100_000;
 
-/// The frame, spoiled. Where the frame has no place for that defect, another frame that has one takes its place.
+/// Corrupts a frame, or substitutes another if the defect does not apply to it.
 pub fn corrupt(kind: &str, frame: &Bytes, corruption: Corruption, dialect: &Dialect) -> Bytes {
     let mut bytes = frame.to_vec();
     let outcome = kind == "CommandOutcome";
     let done = match corruption {
         Corruption::Identifier => put(&mut bytes, 4, b"NXXX"),
         Corruption::RootOffset => put(&mut bytes, 0, &0xffff_fff0_u32.to_le_bytes()),
-        Corruption::InnerOffset => place(&bytes, &[], BODY)
+        Corruption::InnerOffset => locate(&bytes, &[], BODY)
             .and_then(|at| put(&mut bytes, at, &0x7fff_fff0_u32.to_le_bytes())),
         Corruption::Vtable => {
             root(&bytes).and_then(|at| put(&mut bytes, at, &i32::MAX.to_le_bytes()))
@@ -145,7 +144,7 @@ pub fn corrupt(kind: &str, frame: &Bytes, corruption: Corruption, dialect: &Dial
     }
 }
 
-/// A frame of its own with the defect.
+/// Builds a new frame with the defect.
 fn substitute(corruption: Corruption, dialect: &Dialect) -> Vec<u8> {
     let encode = |body| encode(body, dialect);
     let mut notice = encode(notice("notice"));
@@ -164,7 +163,7 @@ fn substitute(corruption: Corruption, dialect: &Dialect) -> Vec<u8> {
             remove(&mut notice, &[BODY], 0);
         }
         Corruption::Utf8 => {
-            if let Some(at) = place(&notice, &[BODY], message).and_then(|at| follow(&notice, at)) {
+            if let Some(at) = locate(&notice, &[BODY], message).and_then(|at| follow(&notice, at)) {
                 put(&mut notice, at + 4, &[0xff]);
             }
         }
@@ -248,7 +247,7 @@ fn root(bytes: &[u8]) -> Option<usize> {
     follow(bytes, 0)
 }
 
-/// Where the vtable keeps the distance of a table's field.
+/// Returns the position of a field's vtable entry.
 fn entry(bytes: &[u8], table: usize, slot: usize) -> Option<usize> {
     let back = i32::from_le_bytes(bytes.get(table..table.checked_add(4)?)?.try_into().ok()?);
     let vtable = table.checked_add_signed(isize::try_from(back).ok()?.checked_neg()?)?;
@@ -256,8 +255,8 @@ fn entry(bytes: &[u8], table: usize, slot: usize) -> Option<usize> {
     (distance < half(bytes, vtable)?).then_some(vtable.checked_add(distance)?)
 }
 
-/// Where a field's value is: through the tables at `path`, then at `slot`. `None` when it is absent.
-fn place(bytes: &[u8], path: &[usize], slot: usize) -> Option<usize> {
+/// Returns the position of field `slot` in the table at `path`, or `None` if it is absent.
+fn locate(bytes: &[u8], path: &[usize], slot: usize) -> Option<usize> {
     let mut table = root(bytes)?;
     for step in path {
         table = follow(bytes, field(bytes, table, *step)?)?;
@@ -280,7 +279,7 @@ fn put(bytes: &mut [u8], at: usize, value: &[u8]) -> Option<()> {
 }
 
 fn set_byte(bytes: &mut [u8], path: &[usize], slot: usize, value: u8) -> Option<()> {
-    let at = place(bytes, path, slot)?;
+    let at = locate(bytes, path, slot)?;
     put(bytes, at, &[value])
 }
 
@@ -288,7 +287,7 @@ fn set_byte(bytes: &mut [u8], path: &[usize], slot: usize, value: u8) -> Option<
 fn remove(bytes: &mut [u8], path: &[usize], slot: usize) -> Option<()> {
     let table = match path.split_last() {
         None => root(bytes)?,
-        Some((last, before)) => follow(bytes, place(bytes, before, *last)?)?,
+        Some((last, before)) => follow(bytes, locate(bytes, before, *last)?)?,
     };
     let at = entry(bytes, table, slot)?;
     put(bytes, at, &[0, 0])
@@ -314,12 +313,12 @@ fn vector<'b>(builder: &mut FlatBufferBuilder<'b>, tables: &[Table]) -> Value {
 fn table(builder: &mut FlatBufferBuilder<'_>, fields: &[(u16, Value)]) -> Table {
     let unfinished = builder.start_table();
     for (slot, value) in fields {
-        let place = 4 + 2 * slot;
+        let offset = 4 + 2 * slot;
         match value {
-            Value::Byte(value) => builder.push_slot_always(place, *value),
-            Value::Number(value) => builder.push_slot_always(place, *value),
-            Value::Table(value) => builder.push_slot_always(place, *value),
-            Value::Text(value) => builder.push_slot_always(place, *value),
+            Value::Byte(value) => builder.push_slot_always(offset, *value),
+            Value::Number(value) => builder.push_slot_always(offset, *value),
+            Value::Table(value) => builder.push_slot_always(offset, *value),
+            Value::Text(value) => builder.push_slot_always(offset, *value),
         }
     }
     builder.end_table(unfinished)
@@ -334,7 +333,7 @@ fn finish(mut builder: FlatBufferBuilder<'_>, tag: u8, body: Table, dialect: &Di
     builder.finished_data().to_vec()
 }
 
-/// DomainsObserved whose entries are all one and the same table.
+/// Builds a `DomainsObserved` whose entries all point to one table.
 fn shared_domains(name: &str, entries: usize, dialect: &Dialect) -> Vec<u8> {
     let mut builder = FlatBufferBuilder::new();
     let name = text(&mut builder, name);
@@ -409,7 +408,7 @@ fn nesting_bomb(depth: usize, dialect: &Dialect) -> Vec<u8> {
     finish(builder, 1, reply, dialect)
 }
 
-/// The parts of a reply, cut so that they break F-7 in one way.
+/// Splits a reply into parts that violate F-7.
 pub fn bad_parts(
     request_id: u64,
     reply: &[u8],
@@ -457,7 +456,7 @@ pub fn bad_parts(
         BadParts::NotAReply => whole(encode(notice("not a reply"))),
         BadParts::OtherReply => {
             let mut other = reply.to_vec();
-            if let Some(at) = place(&other, &[BODY], 0) {
+            if let Some(at) = locate(&other, &[BODY], 0) {
                 put(
                     &mut other,
                     at,
@@ -499,7 +498,7 @@ mod tests {
 
     // rule: F-3, F-4
     #[test]
-    fn every_spoiled_frame_is_a_violation_whatever_it_was_made_from() {
+    fn every_corruption_is_detected() {
         for dialect in ProtocolVersion::ALL.map(Dialect::of) {
             let received = |frame: &[u8]| Frame::copy_from(frame).in_dialect(dialect);
             let notice = Bytes::from(encode(notice("something"), &dialect));
@@ -509,8 +508,11 @@ mod tests {
             ] {
                 assert!(decode_server(&received(&frame)).is_ok());
                 for (name, corruption) in Corruption::ALL {
-                    let spoiled = corrupt(kind, &frame, *corruption, &dialect);
-                    assert!(decode_server(&received(&spoiled)).is_err(), "{kind} {name}");
+                    let corrupted = corrupt(kind, &frame, *corruption, &dialect);
+                    assert!(
+                        decode_server(&received(&corrupted)).is_err(),
+                        "{kind} {name}"
+                    );
                 }
             }
         }
@@ -518,7 +520,7 @@ mod tests {
 
     // rule: F-7
     #[test]
-    fn every_bad_sequence_of_parts_is_refused() {
+    fn rejects_bad_part_sequences() {
         for dialect in ProtocolVersion::ALL.map(Dialect::of) {
             let frame = outcome(&dialect);
             for (name, defect) in BadParts::ALL {

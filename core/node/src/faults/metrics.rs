@@ -1,5 +1,4 @@
-//! What tests ask about afterwards: connections, sessions and how each ended, frames by kind, commands by reference.
-//! Must not decide anything; whoever causes something tells it.
+//! Counters that tests can read and wait for.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -10,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{json, Map, Value};
 use tokio::sync::watch;
 
-/// Sessions, references and batches are remembered up to these numbers, the oldest forgotten first.
+/// History limits. The oldest entries are evicted first.
 const SESSIONS_KEPT: usize = 4096;
 const REFERENCES_KEPT: usize = 65_536;
 const BATCHES_KEPT: usize = 65_536;
@@ -29,7 +28,7 @@ pub enum SessionEnd {
     EndStream,
     /// The client reset the stream with this code.
     Reset(u32),
-    /// The connection went away.
+    /// The connection was lost.
     Lost(String),
     /// The node ended it.
     Server(String),
@@ -62,18 +61,18 @@ struct SessionEntry {
     end: Option<SessionEnd>,
 }
 
-/// What became of the batches of one content.
+/// The history of batches with identical content.
 #[derive(Debug, Default)]
 struct BatchEntry {
     bytes: usize,
     received: u64,
-    /// What each receipt came to, in the order in which that was told.
+    /// The outcomes, in the order sent.
     outcomes: Vec<&'static str>,
 }
 
 impl BatchEntry {
-    /// Whether each outcome so far lets a client send the batch again by itself, and none is missing.
-    fn may_come_again(&self) -> bool {
+    /// Whether every receipt so far has an outcome that permits an automatic resend.
+    fn allows_resend(&self) -> bool {
         self.received == u64::try_from(self.outcomes.len()).unwrap_or(u64::MAX)
             && self
                 .outcomes
@@ -91,7 +90,7 @@ struct Batches {
     forbidden: u64,
 }
 
-/// How often something happened under each reference, the newest of them.
+/// Counts for the most recent references.
 #[derive(Debug, Default)]
 struct References {
     counts: BTreeMap<String, u64>,
@@ -232,22 +231,22 @@ impl Counts {
         self.change(|totals| totals.executed.count(reference));
     }
 
-    /// A statement that a command appended to a transaction was carried out.
+    /// Counts a statement that a commit applied.
     pub fn applied(&self, reference: &str) {
         self.change(|totals| totals.applied.count(reference));
     }
 
-    /// A session asked for what the transaction that it holds forbids.
-    pub fn forbidden(&self, what: &'static str) {
-        self.change(|totals| *totals.forbidden.entry(what).or_default() += 1);
+    /// Counts a request that the session's open transaction forbids.
+    pub fn forbidden(&self, kind: &'static str) {
+        self.change(|totals| *totals.forbidden.entry(kind).or_default() += 1);
     }
 
-    /// A session did what no client may, whatever its transaction.
-    pub fn violation(&self, what: &'static str) {
-        self.change(|totals| *totals.violations.entry(what).or_default() += 1);
+    /// Counts a protocol violation by a client.
+    pub fn violation(&self, kind: &'static str) {
+        self.change(|totals| *totals.violations.entry(kind).or_default() += 1);
     }
 
-    /// A call that carries an archive begins.
+    /// Counts an archive call.
     pub fn call(&self, kind: &'static str) {
         self.change(|totals| *totals.calls.entry(kind).or_default() += 1);
     }
@@ -279,14 +278,14 @@ impl Counts {
         });
     }
 
-    /// More or fewer reads wait for a batch.
+    /// Adjusts the number of reads waiting for a batch.
     pub fn parked_reads(&self, change: i64) {
         self.change(|totals| {
             totals.parked_reads = totals.parked_reads.saturating_add_signed(change);
         });
     }
 
-    /// More or fewer batches wait for their outcome.
+    /// Adjusts the number of batches in flight.
     pub fn outstanding(&self, change: i64) {
         self.change(|totals| {
             totals.outstanding_batches = totals.outstanding_batches.saturating_add_signed(change);
@@ -302,7 +301,7 @@ impl Counts {
                 batches.order.push_back(content);
             } else {
                 batches.resent += 1;
-                batches.forbidden += u64::from(!entry.may_come_again());
+                batches.forbidden += u64::from(!entry.allows_resend());
             }
             entry.bytes = bytes;
             entry.received += 1;
@@ -322,7 +321,7 @@ impl Counts {
         });
     }
 
-    /// Counts a request that waits in the node until told, for as long as the guard lives.
+    /// Counts a delayed request until the guard is dropped.
     pub fn hold(&self) -> Gauge<'_> {
         Gauge::new(self, |totals| &mut totals.held)
     }
@@ -332,7 +331,7 @@ impl Counts {
         Gauge::new(self, |totals| &mut totals.blocked_publications)
     }
 
-    /// All counts; or, when references are named, those with only these and with only the sessions that are open.
+    /// Reports the counters. `references` limits the report to those and to open sessions.
     pub fn report(&self, references: Option<&[String]>) -> Value {
         let totals = self.totals.lock();
         let refused = [
@@ -399,7 +398,7 @@ impl Counts {
         })
     }
 
-    /// Each content of a batch in the order of its first receipt, with what became of it.
+    /// Reports each distinct batch and its outcomes, in order of first receipt.
     pub fn batches(&self) -> Value {
         let totals = self.totals.lock();
         let batches = &totals.batches;
@@ -453,7 +452,7 @@ impl Counts {
         }
     }
 
-    /// Returns once every condition holds at one moment. The caller bounds the wait.
+    /// Waits until all conditions hold at once. The caller applies the timeout.
     pub async fn wait(&self, conditions: &[Condition]) {
         let mut changed = self.changed.subscribe();
         loop {
@@ -471,7 +470,7 @@ impl Counts {
     }
 }
 
-/// What a test calls an outcome: a refusal, a failure or an uncertainty by its own name.
+/// Returns an outcome's name in the control API.
 fn outcome_name(disposition: &SubmissionDisposition) -> &'static str {
     match disposition {
         SubmissionDisposition::SubmissionCompleted => "Completed",
@@ -501,29 +500,29 @@ fn outcome_name(disposition: &SubmissionDisposition) -> &'static str {
     }
 }
 
-/// Keeps one count raised while it lives.
+/// A guard that increments a counter until it is dropped.
 pub struct Gauge<'a> {
     counts: &'a Counts,
-    place: fn(&mut Totals) -> &mut u64,
+    counter: fn(&mut Totals) -> &mut u64,
 }
 
 impl<'a> Gauge<'a> {
-    fn new(counts: &'a Counts, place: fn(&mut Totals) -> &mut u64) -> Self {
-        counts.change(|totals| *place(totals) += 1);
-        Self { counts, place }
+    fn new(counts: &'a Counts, counter: fn(&mut Totals) -> &mut u64) -> Self {
+        counts.change(|totals| *counter(totals) += 1);
+        Self { counts, counter }
     }
 }
 
 impl Drop for Gauge<'_> {
     fn drop(&mut self) {
         self.counts.change(|totals| {
-            let count = (self.place)(totals);
+            let count = (self.counter)(totals);
             *count = count.saturating_sub(1);
         });
     }
 }
 
-/// A number that can be waited for.
+/// A counter that can be waited for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     Sessions,
@@ -545,11 +544,11 @@ pub enum Subject {
     Batches,
     Frames(Direction, String),
     Ended(String),
-    /// Whether the session of this number is over.
+    /// Whether the session with this id has ended.
     SessionOver(u64),
 }
 
-/// A number reached, or met exactly.
+/// A minimum or exact value of a counter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
     pub subject: Subject,
@@ -566,8 +565,8 @@ impl Condition {
         }
     }
 
-    /// Reads the body of a wait: names of counts, each with a number to reach (0 means exactly none) or
-    /// `{"exactly": n}`; `frames` and `ended` hold such counts by kind.
+    /// Parses the body of `/wait`. Each counter maps to a minimum, to 0 for exactly none, or to
+    /// `{"exactly": n}`. `frames` and `ended` nest counters by kind.
     pub fn parse_all(body: &Map<String, Value>) -> Result<Vec<Self>, String> {
         let mut conditions = Vec::new();
         for (name, value) in body {
@@ -611,7 +610,7 @@ impl Condition {
                 "session_over" => {
                     let id = value
                         .as_u64()
-                        .ok_or("`session_over` is the number of a session")?;
+                        .ok_or("`session_over` must be the number of a session")?;
                     conditions.push(Self {
                         subject: Subject::SessionOver(id),
                         count: 1,
@@ -636,7 +635,7 @@ impl Condition {
     }
 
     fn parse(subject: Subject, name: &str, value: &Value) -> Result<Self, String> {
-        let complaint = || format!("`{name}` is a count or {{\"exactly\": count}}");
+        let invalid = || format!("`{name}` must be a count or {{\"exactly\": count}}");
         if let Some(count) = value.as_u64() {
             return Ok(Self {
                 subject,
@@ -647,7 +646,7 @@ impl Condition {
         let count = value
             .get("exactly")
             .and_then(Value::as_u64)
-            .ok_or_else(complaint)?;
+            .ok_or_else(invalid)?;
         Ok(Self {
             subject,
             count,
@@ -659,7 +658,7 @@ impl Condition {
 fn object<'a>(name: &str, value: &'a Value) -> Result<&'a Map<String, Value>, String> {
     value
         .as_object()
-        .ok_or_else(|| format!("`{name}` is an object of counts by kind"))
+        .ok_or_else(|| format!("`{name}` must be an object of counts by kind"))
 }
 
 #[cfg(test)]
@@ -672,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_references_are_counted_however_many_there_were() {
+    fn keeps_newest_references() {
         let counts = Counts::default();
         for number in 0..REFERENCES_KEPT + 10 {
             let reference = format!("{number:08}");
@@ -681,22 +680,22 @@ mod tests {
             counts.applied(&reference);
         }
         let newest = format!("{:08}", REFERENCES_KEPT + 9);
-        let whole = counts.report(None);
+        let report = counts.report(None);
         let some = counts.report(Some(&[newest.clone(), "00000009".to_owned()]));
-        for (what, times) in [("executed", 1), ("applied", 2)] {
-            let found = whole.get(what).and_then(Value::as_object).unwrap();
-            assert_eq!(found.len(), REFERENCES_KEPT);
-            assert!(!found.contains_key("00000009"));
-            assert_eq!(found.get(&newest).unwrap(), times);
-            assert_eq!(some.get(what).unwrap(), &json!({&newest: times}));
+        for (kind, times) in [("executed", 1), ("applied", 2)] {
+            let by_reference = report.get(kind).and_then(Value::as_object).unwrap();
+            assert_eq!(by_reference.len(), REFERENCES_KEPT);
+            assert!(!by_reference.contains_key("00000009"));
+            assert_eq!(by_reference.get(&newest).unwrap(), times);
+            assert_eq!(some.get(kind).unwrap(), &json!({&newest: times}));
         }
     }
 
     #[test]
-    fn counts_of_some_references_list_the_sessions_that_are_open() {
+    fn filtered_report_lists_open_sessions() {
         let counts = Counts::default();
         for id in 1..=3 {
-            counts.session_opened(id, "node-1", "somebody");
+            counts.session_opened(id, "node-1", "ann");
         }
         counts.session_ended(2, SessionEnd::EndStream);
         let listed = |report: Value| -> Vec<u64> {
@@ -711,7 +710,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_read_or_refused_by_name() {
+    fn parses_conditions() {
         assert_eq!(
             conditions(json!({"sessions": 2, "frames": {"in": {"CommandRequest": 1}}}))
                 .unwrap()
@@ -745,7 +744,7 @@ mod tests {
 
     // rule: X-7
     #[test]
-    fn each_way_a_session_ends_is_counted_apart() {
+    fn counts_session_ends_by_kind() {
         let counts = Counts::default();
         for (id, end) in [
             (1, SessionEnd::EndStream),
@@ -766,7 +765,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wait_ends_when_its_count_is_reached() {
+    async fn wait_returns_at_count() {
         let counts = std::sync::Arc::new(Counts::default());
         let waiting = tokio::spawn({
             let counts = counts.clone();

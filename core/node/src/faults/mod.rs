@@ -1,5 +1,4 @@
-//! What tests have armed: which frame is cut, spoiled, withheld or answered otherwise, and how often. Must not carry
-//! anything out; whoever asks acts on the answer.
+//! Fault injection rules. Callers look up the matching fault and apply it themselves.
 
 pub(crate) mod corrupt;
 pub(crate) mod metrics;
@@ -20,9 +19,9 @@ use crate::transport::frame_names;
 use crate::transport::limits::Damage;
 use crate::transport::outbox::Finish;
 
-/// Where something happens; a rule's unset parts match everywhere.
+/// The node and session that a rule's scope is matched against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct FaultSite {
     pub session: u64,
     pub node: usize,
 }
@@ -35,24 +34,24 @@ pub struct Scope {
 }
 
 impl Scope {
-    pub fn covers(&self, place: Place) -> bool {
-        self.session.is_none_or(|session| session == place.session)
-            && self.node.is_none_or(|node| node == place.node)
+    pub fn covers(&self, site: FaultSite) -> bool {
+        self.session.is_none_or(|session| session == site.session)
+            && self.node.is_none_or(|node| node == site.node)
     }
 
-    fn matches(&self, place: Place, kind: &str) -> bool {
-        self.covers(place) && frame_names::matches(self.kind.as_deref(), kind)
+    fn matches(&self, site: FaultSite, kind: &str) -> bool {
+        self.covers(site) && frame_names::matches(self.kind.as_deref(), kind)
     }
 }
 
-/// Before or after the frame it concerns, or before or after a request is carried out.
+/// Whether a fault fires before or after its frame or request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
     Before,
     After,
 }
 
-/// A rule for some of the frames or requests its scope matches: it lets `skip` pass, then holds for `count`.
+/// A fault that ignores the first `skip` matches of its scope, then fires `count` times.
 #[derive(Debug, Clone)]
 pub struct Rule<T> {
     pub scope: Scope,
@@ -68,7 +67,7 @@ pub struct Cut {
     pub finish: Finish,
 }
 
-/// Leadership goes to another node, or to none, around a frame.
+/// A leadership change that a frame triggers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderMove {
     pub direction: Direction,
@@ -77,15 +76,15 @@ pub struct LeaderMove {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Spoil {
+pub enum FrameFault {
     Corrupt(Corruption),
-    /// The frame is sent as a compressed message, which nobody agreed on.
+    /// Set the compression flag, although compression was not negotiated.
     Compressed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Split {
-    /// Parts of this many bytes, with a notice between every two if so told.
+    /// Parts of a fixed size, optionally interleaved with notices.
     Parts {
         bytes: usize,
         notices: bool,
@@ -93,7 +92,7 @@ pub enum Split {
     Bad(BadParts),
 }
 
-/// How long a request is kept waiting; without a time, until the next release.
+/// A request delay. Without a duration, it lasts until the next release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delay {
     pub when: When,
@@ -107,20 +106,20 @@ pub struct Rejection {
     pub message: String,
 }
 
-/// A command's answer in place of its own.
+/// An injected command outcome.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answer {
     pub disposition: CommandDisposition,
     pub message: String,
-    /// Whether the command is carried out and recorded all the same.
+    /// Whether to execute and record the command anyway.
     pub execute: bool,
 }
 
-/// A reply in place of a request's own.
+/// An injected reply.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Forced {
     pub body: ReplyBody,
-    /// Whether the request is carried out all the same.
+    /// Whether to execute the request anyway.
     pub execute: bool,
 }
 
@@ -130,13 +129,13 @@ pub enum CallFailure {
     Unavailable,
 }
 
-/// When something happens to a call that carries an archive.
+/// The trigger of a fault in an archive call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// So many frames of the side that brings the archive have passed, or so many bytes of it.
+    /// After this many frames of the archive stream.
     Frames(u64),
     Bytes(u64),
-    /// Before the call is carried out, or after.
+    /// Before or after the call executes.
     Execution(When),
 }
 
@@ -150,7 +149,7 @@ pub enum CallAnswer {
     Command(CommandDisposition),
 }
 
-/// What is wrong with an answer.
+/// A defect in the reply to an archive call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallChange {
     OtherRequest,
@@ -187,7 +186,7 @@ impl CallChange {
 pub enum CallEffect {
     Answer(CallAnswer),
     Finish(Finish),
-    /// Nothing passes until the next release.
+    /// Stall until the next release.
     Hold,
     Change(CallChange),
 }
@@ -202,7 +201,7 @@ pub struct CallFault {
 struct Armed {
     cuts: Vec<Rule<Cut>>,
     leader_moves: Vec<Rule<LeaderMove>>,
-    spoils: Vec<Rule<Spoil>>,
+    frame_faults: Vec<Rule<FrameFault>>,
     splits: Vec<Rule<Split>>,
     delays: Vec<Rule<Delay>>,
     drops: Vec<Rule<()>>,
@@ -217,7 +216,7 @@ struct Armed {
     openings: Vec<Rule<Damage>>,
 }
 
-/// All armed rules, and the signal that lets held requests go.
+/// The armed rules, and the signal that releases delayed requests.
 #[derive(Debug)]
 pub struct Faults {
     armed: Mutex<Armed>,
@@ -233,8 +232,8 @@ impl Default for Faults {
     }
 }
 
-/// The effect of the first rule that holds here. Every matching rule counts what it sees, so that two rules for the
-/// second and the fourth frame mean just that.
+/// Returns the effect of the first rule that fires. Every matching rule counts the event, so rules
+/// for the second and fourth frames fire on exactly those.
 fn fire<T: Clone>(rules: &mut Vec<Rule<T>>, matches: impl Fn(&Rule<T>) -> bool) -> Option<T> {
     let mut effect = None;
     for rule in rules.iter_mut() {
@@ -264,7 +263,7 @@ impl Faults {
     arm!(
         arm_cut(cuts: Cut),
         arm_leader_move(leader_moves: LeaderMove),
-        arm_spoil(spoils: Spoil),
+        arm_spoil(frame_faults: FrameFault),
         arm_split(splits: Split),
         arm_delay(delays: Delay),
         arm_drop(drops: ()),
@@ -279,92 +278,92 @@ impl Faults {
         arm_opening(openings: Damage),
     );
 
-    /// Disarms everything and lets go what is held.
+    /// Disarms all rules and releases delayed requests.
     pub fn clear(&self) {
         *self.armed.lock() = Armed::default();
         self.release();
     }
 
-    /// A frame passes; the answer says whether the session ends before or after it.
-    pub fn cut(&self, place: Place, direction: Direction, kind: &str) -> Option<(When, Finish)> {
+    /// Returns the cut that this frame triggers, if any.
+    pub fn cut(&self, site: FaultSite, direction: Direction, kind: &str) -> Option<(When, Finish)> {
         fire(&mut self.armed.lock().cuts, |rule| {
-            rule.effect.direction == direction && rule.scope.matches(place, kind)
+            rule.effect.direction == direction && rule.scope.matches(site, kind)
         })
         .map(|cut| (cut.when, cut.finish))
     }
 
-    /// A frame passes; the answer says whether leadership moves before or after it, and where to.
+    /// Returns the leadership change that this frame triggers, if any.
     pub fn leader_move(
         &self,
-        place: Place,
+        site: FaultSite,
         direction: Direction,
         kind: &str,
     ) -> Option<LeaderMove> {
         fire(&mut self.armed.lock().leader_moves, |rule| {
-            rule.effect.direction == direction && rule.scope.matches(place, kind)
+            rule.effect.direction == direction && rule.scope.matches(site, kind)
         })
     }
 
-    pub fn spoil(&self, place: Place, kind: &str) -> Option<Spoil> {
-        fire(&mut self.armed.lock().spoils, |rule| {
-            rule.scope.matches(place, kind)
+    pub fn frame_fault(&self, site: FaultSite, kind: &str) -> Option<FrameFault> {
+        fire(&mut self.armed.lock().frame_faults, |rule| {
+            rule.scope.matches(site, kind)
         })
     }
 
-    pub fn split(&self, place: Place, kind: &str) -> Option<Split> {
+    pub fn split(&self, site: FaultSite, kind: &str) -> Option<Split> {
         fire(&mut self.armed.lock().splits, |rule| {
-            rule.scope.matches(place, kind)
+            rule.scope.matches(site, kind)
         })
     }
 
-    pub fn delay(&self, place: Place, when: When, kind: &str) -> Option<Delay> {
+    pub fn delay(&self, site: FaultSite, when: When, kind: &str) -> Option<Delay> {
         fire(&mut self.armed.lock().delays, |rule| {
-            rule.effect.when == when && rule.scope.matches(place, kind)
+            rule.effect.when == when && rule.scope.matches(site, kind)
         })
     }
 
-    /// Whether the reply to this request is kept back for good.
-    pub fn drops_reply(&self, place: Place, kind: &str) -> bool {
+    /// Whether to drop the reply to this request.
+    pub fn drops_reply(&self, site: FaultSite, kind: &str) -> bool {
         fire(&mut self.armed.lock().drops, |rule| {
-            rule.scope.matches(place, kind)
+            rule.scope.matches(site, kind)
         })
         .is_some()
     }
 
-    pub fn rejection(&self, place: Place, kind: &str) -> Option<Rejection> {
+    pub fn rejection(&self, site: FaultSite, kind: &str) -> Option<Rejection> {
         fire(&mut self.armed.lock().rejections, |rule| {
-            rule.scope.matches(place, kind)
+            rule.scope.matches(site, kind)
         })
     }
 
-    pub fn answer(&self, place: Place) -> Option<Answer> {
+    pub fn answer(&self, site: FaultSite) -> Option<Answer> {
         fire(&mut self.armed.lock().answers, |rule| {
-            rule.scope.covers(place)
+            rule.scope.covers(site)
         })
     }
 
-    pub fn forced(&self, place: Place, kind: &str) -> Option<Forced> {
+    pub fn forced(&self, site: FaultSite, kind: &str) -> Option<Forced> {
         fire(&mut self.armed.lock().forced, |rule| {
-            rule.scope.matches(place, kind)
+            rule.scope.matches(site, kind)
         })
     }
 
-    /// What an endpoint's description says that is not so.
-    pub fn change(&self, place: Place, kind: &str) -> Option<Change> {
+    /// Returns the change to make to an opened endpoint's description.
+    pub fn change(&self, site: FaultSite, kind: &str) -> Option<Change> {
         fire(&mut self.armed.lock().changes, |rule| {
-            rule.scope.matches(place, kind)
+            rule.scope.matches(site, kind)
         })
     }
 
-    pub fn wrong_reference(&self, place: Place) -> Option<String> {
+    pub fn wrong_reference(&self, site: FaultSite) -> Option<String> {
         fire(&mut self.armed.lock().wrong_references, |rule| {
-            rule.scope.covers(place)
+            rule.scope.covers(site)
         })
     }
 
-    pub fn refused_subscription(&self, place: Place) -> Option<(SubscriptionRefusal, String)> {
+    pub fn refused_subscription(&self, site: FaultSite) -> Option<(SubscriptionRefusal, String)> {
         fire(&mut self.armed.lock().refused_subscriptions, |rule| {
-            rule.scope.covers(place)
+            rule.scope.covers(site)
         })
     }
 
@@ -374,17 +373,17 @@ impl Faults {
         })
     }
 
-    /// What happens to a call that begins now.
+    /// Returns the fault for a new archive call.
     pub fn call(&self, node: usize, kind: &str) -> Option<CallFault> {
         fire(&mut self.armed.lock().calls, |rule| {
-            rule.scope.matches(Place { session: 0, node }, kind)
+            rule.scope.matches(FaultSite { session: 0, node }, kind)
         })
     }
 
-    /// What is wrong with the limits that a call begins with.
+    /// Returns the defect for a new call's announced limits.
     pub fn opening(&self, node: usize, kind: &str) -> Option<Damage> {
         fire(&mut self.armed.lock().openings, |rule| {
-            rule.scope.matches(Place { session: 0, node }, kind)
+            rule.scope.matches(FaultSite { session: 0, node }, kind)
         })
     }
 
@@ -393,7 +392,7 @@ impl Faults {
             .send_modify(|release| *release = release.wrapping_add(1));
     }
 
-    /// Begins to wait as a delay says; a release from now on is seen.
+    /// Starts a delay. Any later release ends it.
     pub fn waiter(&self, delay: &Delay) -> Waiter {
         Waiter {
             releases: self.releases.subscribe(),
@@ -402,7 +401,7 @@ impl Faults {
     }
 }
 
-/// A wait that has begun.
+/// A delay in progress.
 pub struct Waiter {
     releases: watch::Receiver<u64>,
     millis: Option<u64>,
@@ -423,7 +422,7 @@ impl Waiter {
 mod tests {
     use super::*;
 
-    const HERE: Place = Place {
+    const HERE: FaultSite = FaultSite {
         session: 7,
         node: 0,
     };
@@ -446,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_waits_for_its_frame_and_then_is_spent() {
+    fn rule_fires_once_after_skip() {
         let faults = Faults::default();
         faults.arm_cut(cut(1, Some("SubscriptionRows"), None));
         assert_eq!(faults.cut(HERE, Direction::Out, "SubscriptionRows"), None);
@@ -471,11 +470,11 @@ mod tests {
     }
 
     #[test]
-    fn a_scope_keeps_a_rule_from_other_sessions_and_kinds() {
+    fn scope_filters_sessions_and_kinds() {
         let faults = Faults::default();
         faults.arm_cut(cut(0, Some("Reply"), Some(8)));
         assert_eq!(faults.cut(HERE, Direction::Out, "CommandOutcome"), None);
-        let there = Place {
+        let there = FaultSite {
             session: 8,
             node: 2,
         };

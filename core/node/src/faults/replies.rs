@@ -1,5 +1,4 @@
-//! Answers that tests want in place of the node's own: for clocks and endpoints, by the name that the schema gives them.
-//! Must not know when they are given.
+//! Injected replies to clock and endpoint requests, selected by their names in the schema.
 
 use nervix_wire::types::{
     CloseEmitterOutcome, CloseIngestorDisposition, CloseIngestorOutcome, ConsumerWindow,
@@ -15,7 +14,7 @@ use nervix_wire::types::{
     SubmissionRefusal,
 };
 
-/// Members of an enum by the schema's names.
+/// Defines a table of enum variants by name.
 macro_rules! named {
     ($names:ident: $type:ident { $($member:ident),+ $(,)? }) => {
         pub const $names: &[(&str, $type)] = &[$((stringify!($member), $type::$member)),+];
@@ -23,25 +22,30 @@ macro_rules! named {
 }
 
 named!(PRODUCER_REFUSALS: ProducerRefusal {
-    DomainNotFound, DomainStopped, IngestorNotFound, NotClientIngestor, EndpointUnavailable, SchemaMismatch,
-    TooManyProducers, SessionCapacityExhausted, NodeCapacityExhausted, InvalidLimits, InTransaction,
+    DomainNotFound, DomainStopped, IngestorNotFound, NotClientIngestor, EndpointUnavailable,
+    SchemaMismatch, TooManyProducers, SessionCapacityExhausted, NodeCapacityExhausted,
+    InvalidLimits, InTransaction,
 });
 named!(EMITTER_REFUSALS: EmitterOpenRefusal {
-    DomainNotFound, DomainStopped, EmitterNotFound, NotClientEmitter, EndpointUnavailable, SchemaMismatch,
-    TooManyConsumers, SessionCapacityExhausted, NodeCapacityExhausted, InvalidLimits, InTransaction,
+    DomainNotFound, DomainStopped, EmitterNotFound, NotClientEmitter, EndpointUnavailable,
+    SchemaMismatch, TooManyConsumers, SessionCapacityExhausted, NodeCapacityExhausted,
+    InvalidLimits, InTransaction,
 });
 named!(SUBMISSION_REFUSALS: SubmissionRefusal {
-    MalformedBatch, UnexpectedMessage, CompressedBatch, SchemaMismatch, NotOneBatch, TooManyRows, BatchTooLarge,
-    InvalidData, Suspended, Busy, Draining, ProducerEnded, CreditExceeded,
+    MalformedBatch, UnexpectedMessage, CompressedBatch, SchemaMismatch, NotOneBatch, TooManyRows,
+    BatchTooLarge, InvalidData, Suspended, Busy, Draining, ProducerEnded, CreditExceeded,
 });
 named!(FAILURES: ProcessingFailure { AckTimedOut, Rejected });
 named!(UNCERTAINTIES: OutcomeUncertainty { Interrupted, OwnerLost });
-named!(SETTLEMENTS: EmitterSettlement { Confirmed, StaleReference, WrongConsumer, InvalidReason, ConsumerEnded });
+named!(SETTLEMENTS: EmitterSettlement {
+    Confirmed, StaleReference, WrongConsumer, InvalidReason, ConsumerEnded
+});
 named!(END_REASONS: ProducerEndReason {
-    EndpointChanged, EndpointRemoved, DomainStopped, Relocated, ShuttingDown, OwnerLost, ProtocolViolated,
+    EndpointChanged, EndpointRemoved, DomainStopped, Relocated, ShuttingDown, OwnerLost,
+    ProtocolViolated,
 });
 
-/// The member of this name, or which names there are.
+/// Looks up a variant. The error lists the valid names.
 pub fn pick<Member: Copy>(name: &str, members: &[(&str, Member)]) -> Result<Member, String> {
     members
         .iter()
@@ -49,7 +53,7 @@ pub fn pick<Member: Copy>(name: &str, members: &[(&str, Member)]) -> Result<Memb
         .map(|(_, member)| *member)
         .ok_or_else(|| {
             let names: Vec<&str> = members.iter().map(|(known, _)| *known).collect();
-            format!("`{name}` is none of {}", names.join(", "))
+            format!("`{name}` is not one of {}", names.join(", "))
         })
 }
 
@@ -75,7 +79,7 @@ fn submission(name: &str) -> Result<SubmissionDisposition, String> {
     ))
 }
 
-/// The answer of this name to a request of this kind; `domain` is what an answer about a clock names.
+/// Builds the reply `name` for a request kind. Clock replies use `domain`.
 pub fn answer(
     kind: &str,
     name: &str,
@@ -86,7 +90,7 @@ pub fn answer(
     Ok(match kind {
         "AttachDomainClockRequest" => {
             let disposition = match name {
-                // An older form has no other name for a refusal.
+                // `nxsm` has no more specific refusal.
                 "RequestFailed" | "InTransaction" => {
                     DomainClockAttachDisposition::DomainClockAttachRefused(
                         DomainClockAttachRefused {
@@ -178,13 +182,13 @@ pub fn answer(
         }),
         other => {
             return Err(format!(
-                "`kind` is a request about a clock, a producer or a consumer, not `{other}`"
+                "`kind` must be a request about a clock, a producer or a consumer, not `{other}`"
             ))
         }
     })
 }
 
-/// A part of an opened endpoint's description that differs from what it is.
+/// The part of an opened endpoint's description to falsify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     Generation,
@@ -200,11 +204,11 @@ pub enum Change {
 }
 
 named!(CHANGES: Change {
-    Generation, Contract, Fields, Window, AckTimeout, Retry, GrantedBatches, GrantedBytes, MaxBatchBytes,
-    MaxBatchRows,
+    Generation, Contract, Fields, Window, AckTimeout, Retry, GrantedBatches, GrantedBytes,
+    MaxBatchBytes, MaxBatchRows,
 });
 
-/// What a change does to either description, whose fields have the same names.
+/// Applies a change to a producer's or consumer's description, which share field names.
 macro_rules! differ {
     ($opened:ident, $change:expr, $window:expr) => {
         match $change {
@@ -237,7 +241,7 @@ macro_rules! differ {
 }
 
 impl Change {
-    /// Changes the description in an answer, if there is one in it.
+    /// Changes the endpoint description in a reply, if it has one.
     pub fn apply(self, body: &mut ReplyBody) {
         match body {
             ReplyBody::OpenIngestorOutcome(OpenIngestorOutcome {

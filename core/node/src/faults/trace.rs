@@ -1,5 +1,4 @@
-//! What passed, in order: every frame with what it is about, the faults that a test had happen at one, and what became of
-//! deliveries. Must not decide anything; whoever causes something tells it.
+//! An ordered trace of frames, injected faults, deliveries and settlements.
 
 use std::collections::VecDeque;
 
@@ -10,14 +9,14 @@ use serde_json::{json, Map, Value};
 use crate::faults::metrics::Direction;
 use crate::faults::When;
 
-/// Entries are remembered up to this number, the oldest forgotten first.
+/// The oldest entries are evicted beyond this number.
 const ENTRIES_KEPT: usize = 65_536;
 
-/// What tells a request from others of its kind.
+/// The details that identify a request in the trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum About {
+pub enum RequestDetails {
     Nothing,
-    /// The domain, the transaction, the endpoint or the subscription it is about.
+    /// The name of a domain, transaction, endpoint or subscription.
     Name(String),
     Command {
         reference: String,
@@ -25,7 +24,7 @@ pub enum About {
     },
 }
 
-impl About {
+impl RequestDetails {
     pub fn request(request: &ClientRequest) -> Self {
         let name = match request {
             ClientRequest::CommandRequest(command) => {
@@ -47,28 +46,28 @@ impl About {
     }
 }
 
-/// A fault that a test had happen at a frame.
+/// A fault that a frame triggered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Made {
+pub enum FaultKind {
     Cut,
     LeaderMoved,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A frame was received and understood, or written.
+    /// A frame was decoded or written.
     Frame {
         direction: Direction,
         kind: &'static str,
-        about: About,
+        about: RequestDetails,
     },
     Fault {
-        made: Made,
+        fault: FaultKind,
         direction: Direction,
         kind: &'static str,
         when: When,
     },
-    /// A batch was given to a read of a consumer.
+    /// A batch was delivered to a consumer.
     Delivered {
         identity: [u8; 16],
         reference: [u8; 16],
@@ -82,37 +81,36 @@ pub enum Event {
 
 #[derive(Debug, Default)]
 struct Entries {
-    /// How many entries were forgotten, which is the number of the oldest one kept.
-    forgotten: u64,
-    kept: VecDeque<(u64, Event)>,
+    /// The count of evicted entries, which is also the number of the oldest remaining one.
+    evicted: u64,
+    events: VecDeque<(u64, Event)>,
 }
 
 #[derive(Debug, Default)]
-pub struct Journal {
+pub struct Trace {
     entries: Mutex<Entries>,
 }
 
-impl Journal {
-    /// Something happened on a session.
+impl Trace {
+    /// Records an event.
     pub fn note(&self, session: u64, event: Event) {
         let mut entries = self.entries.lock();
-        if entries.kept.len() >= ENTRIES_KEPT {
-            entries.kept.pop_front();
-            entries.forgotten = entries.forgotten.saturating_add(1);
+        if entries.events.len() >= ENTRIES_KEPT {
+            entries.events.pop_front();
+            entries.evicted = entries.evicted.saturating_add(1);
         }
-        entries.kept.push_back((session, event));
+        entries.events.push_back((session, event));
     }
 
-    /// The entries from this number on, and the number that the next one will have.
+    /// Reports the entries from `since` onward, and the next entry's number.
     pub fn report(&self, since: u64) -> Value {
         let entries = self.entries.lock();
-        let skipped =
-            usize::try_from(since.saturating_sub(entries.forgotten)).unwrap_or(usize::MAX);
-        let mut number = entries.forgotten;
+        let skipped = usize::try_from(since.saturating_sub(entries.evicted)).unwrap_or(usize::MAX);
+        let mut number = entries.evicted;
         let mut reported = Vec::new();
-        for (at, (session, event)) in entries.kept.iter().enumerate() {
+        for (at, (session, event)) in entries.events.iter().enumerate() {
             if at >= skipped {
-                reported.push(described(number, *session, event));
+                reported.push(entry_to_json(number, *session, event));
             }
             number = number.saturating_add(1);
         }
@@ -131,7 +129,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn described(number: u64, session: u64, event: &Event) -> Value {
+fn entry_to_json(number: u64, session: u64, event: &Event) -> Value {
     let mut entry = Map::new();
     let mut put = |name: &str, value: Value| {
         entry.insert(name.to_owned(), value);
@@ -148,9 +146,9 @@ fn described(number: u64, session: u64, event: &Event) -> Value {
             put("direction", json!(direction_name(*direction)));
             put("kind", json!(kind));
             match about {
-                About::Nothing => {}
-                About::Name(name) => put("name", json!(name)),
-                About::Command {
+                RequestDetails::Nothing => {}
+                RequestDetails::Name(name) => put("name", json!(name)),
+                RequestDetails::Command {
                     reference,
                     position,
                 } => {
@@ -160,20 +158,20 @@ fn described(number: u64, session: u64, event: &Event) -> Value {
             }
         }
         Event::Fault {
-            made,
+            fault,
             direction,
             kind,
             when,
         } => {
-            let what = match made {
-                Made::Cut => "cut",
-                Made::LeaderMoved => "leader",
+            let label = match fault {
+                FaultKind::Cut => "cut",
+                FaultKind::LeaderMoved => "leader",
             };
             let when = match when {
                 When::Before => "before",
                 When::After => "after",
             };
-            put("what", json!(what));
+            put("what", json!(label));
             put("direction", json!(direction_name(*direction)));
             put("kind", json!(kind));
             put("when", json!(when));
@@ -209,13 +207,13 @@ mod tests {
         Event::Frame {
             direction: Direction::Out,
             kind,
-            about: About::Nothing,
+            about: RequestDetails::Nothing,
         }
     }
 
     #[test]
-    fn entries_are_reported_from_a_number_on() {
-        let journal = Journal::default();
+    fn reports_entries_since() {
+        let journal = Trace::default();
         for kind in ["LeadershipObserved", "DomainsObserved", "CommandOutcome"] {
             journal.note(4, frame(kind));
         }
@@ -224,15 +222,16 @@ mod tests {
         assert_eq!(
             report["entries"],
             json!([{
-                "number": 2, "session": 4, "what": "frame", "direction": "out", "kind": "CommandOutcome"
+                "number": 2, "session": 4, "what": "frame",
+                "direction": "out", "kind": "CommandOutcome"
             }])
         );
         assert_eq!(journal.report(7)["entries"], json!([]));
     }
 
     #[test]
-    fn the_oldest_entries_are_forgotten_and_keep_their_numbers() {
-        let journal = Journal::default();
+    fn eviction_preserves_numbers() {
+        let journal = Trace::default();
         for _ in 0..=ENTRIES_KEPT {
             journal.note(1, frame("DomainsObserved"));
         }

@@ -1,4 +1,4 @@
-//! Arrays made from nothing, from values, and from other arrays, and how much data they hold.
+//! Helpers for building, selecting and measuring Arrow arrays.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use super::eval::Value;
 use super::fields::{arrow_type, fixed_size, item_field, UTC};
 use crate::plexus::ast::{FieldType, Scalar};
 
-/// A column of nulls. The elements of a null fixed list are there and mean nothing: they are defaults, never nulls.
+/// Returns a column of nulls. Null fixed lists are padded with non-null default elements.
 pub fn nulls(field_type: &FieldType, rows: usize) -> Result<ArrayRef, ArrowError> {
     let nulls = || Some(NullBuffer::new_null(rows));
     Ok(match field_type {
@@ -48,7 +48,7 @@ fn elements(length: u32, rows: usize) -> Result<usize, ArrowError> {
         .ok_or_else(|| ArrowError::ComputeError("a list of too many elements".to_string()))
 }
 
-/// A column of zeros, empty texts and empty lists.
+/// Returns a column of zeros, empty strings or empty lists.
 fn defaults(field_type: &FieldType, rows: usize) -> Result<ArrayRef, ArrowError> {
     Ok(match field_type {
         FieldType::Scalar(scalar) => {
@@ -110,7 +110,7 @@ where
     true
 }
 
-/// More text than this in one column and Arrow's 31-bit offsets, whose builders end the process past them, come near.
+/// Stays well below Arrow's 31-bit offset limit, at which its builders panic.
 const MAX_TEXT_BYTES: usize = 1 << 30;
 
 impl ScalarBuilder {
@@ -134,7 +134,7 @@ impl ScalarBuilder {
         }
     }
 
-    /// False, and nothing appended, when the value is of another type or there is no room for it.
+    /// Returns false, appending nothing, if the value has the wrong type or does not fit.
     pub fn append(&mut self, value: &Value<'_>) -> bool {
         if *value == Value::Null {
             self.append_null();
@@ -192,7 +192,7 @@ impl ScalarBuilder {
         }
     }
 
-    /// Something for a row that will not be looked at.
+    /// Appends a placeholder for a failed row.
     pub fn append_default(&mut self) {
         match self {
             Self::U8(builder) => builder.append_value(0),
@@ -234,7 +234,6 @@ impl ScalarBuilder {
     }
 }
 
-/// These columns as a batch of so many rows.
 pub fn batch(
     schema: &SchemaRef,
     columns: Vec<ArrayRef>,
@@ -244,13 +243,13 @@ pub fn batch(
     RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)
 }
 
-/// The rows at these places of a batch; the same batch when they are all of them.
+/// Selects rows by index. Selecting every row returns the batch unchanged.
 pub fn select(batch: &RecordBatch, rows: &[usize]) -> Result<RecordBatch, ArrowError> {
     if rows.len() == batch.num_rows() {
         return Ok(batch.clone());
     }
     if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
-        // Rows are ascending and each is named once, so this is a run.
+        // Indices are ascending and unique, so the range is contiguous.
         if last - first + 1 == rows.len() {
             return Ok(batch.slice(*first, rows.len()));
         }
@@ -267,7 +266,7 @@ pub fn select(batch: &RecordBatch, rows: &[usize]) -> Result<RecordBatch, ArrowE
     self::batch(&batch.schema(), columns, rows.len())
 }
 
-/// Batches of one schema as one.
+/// Concatenates batches of one schema.
 pub fn join(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
     match batches {
         [only] => Ok(only.clone()),
@@ -275,7 +274,7 @@ pub fn join(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<RecordBatch, 
     }
 }
 
-/// How many bytes of data the rows of a batch hold, whatever the buffers behind them do.
+/// Returns the size of a batch's rows, regardless of the size of the underlying buffers.
 pub fn data_bytes(batch: &RecordBatch) -> usize {
     batch
         .columns()

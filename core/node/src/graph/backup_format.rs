@@ -1,5 +1,4 @@
-//! The node's own format of backups: a tar whose first entry says what the others are. Must not know how a backup is taken
-//! or restored.
+//! The loopback node's backup format: a tar archive whose first entry is a manifest.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -14,11 +13,10 @@ use crate::graph::ResourceVersion;
 const FORMAT: &str = "nervix-loopback backup 1";
 const MANIFEST: &str = "manifest.json";
 
-/// What a backup holds.
 #[derive(Debug)]
 pub struct Backup {
     pub captured_at: i64,
-    /// Only of a whole cluster.
+    /// Present only in cluster backups.
     pub users: Option<Vec<Account>>,
     pub domains: Vec<DomainBackup>,
 }
@@ -26,17 +24,17 @@ pub struct Backup {
 #[derive(Debug, Clone)]
 pub struct DomainBackup {
     pub name: String,
-    /// The statement that makes the domain.
+    /// The CREATE DOMAIN statement.
     pub create: String,
     pub running: bool,
     pub start_version: u64,
     pub time_rate: Option<f64>,
-    /// The statements that make its models, in an order that loads.
+    /// The CREATE statements of its models, in dependency order.
     pub models: Vec<String>,
     pub resources: Vec<(String, Vec<Arc<ResourceVersion>>)>,
 }
 
-/// How much of an archive a domain takes.
+/// The size of a domain's sections in an archive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sections {
     pub count: u64,
@@ -161,10 +159,8 @@ impl Backup {
         Ok(tar.into_inner()?.finish())
     }
 
-    /// Reads an archive; an error says why this node cannot.
     pub fn read(archive: &Spool) -> Result<Self, String> {
-        let foreign =
-            || "the archive is no backup of nervix-loopback, which reads no other".to_owned();
+        let foreign = || "the archive is not a nervix-loopback backup".to_owned();
         let mut tar = tar::Archive::new(archive.reader());
         let mut entries = tar.entries().map_err(|_| foreign())?;
         let mut next = || -> Option<Spool> {
@@ -173,7 +169,9 @@ impl Backup {
             io::copy(&mut entry, &mut part).ok()?;
             Some(part.finish())
         };
-        let manifest = &next().and_then(|part| json_of(&part)).ok_or_else(foreign)?;
+        let manifest = &next()
+            .and_then(|part| parse_json(&part))
+            .ok_or_else(foreign)?;
         if manifest["format"] != FORMAT {
             return Err(foreign());
         }
@@ -186,15 +184,15 @@ impl Backup {
         let mut domains = Vec::new();
         for _ in 0..manifest["domains"].as_u64().ok_or_else(broken)? {
             let described = checked()
-                .and_then(|part| json_of(&part))
+                .and_then(|part| parse_json(&part))
                 .ok_or_else(broken)?;
-            domains.push(domain_of(&described, &mut checked).ok_or_else(broken)?);
+            domains.push(parse_domain(&described, &mut checked).ok_or_else(broken)?);
         }
         let users = match manifest["users"].as_array() {
             Some(users) => Some(
                 users
                     .iter()
-                    .map(account_of)
+                    .map(parse_account)
                     .collect::<Option<_>>()
                     .ok_or_else(broken)?,
             ),
@@ -208,18 +206,21 @@ impl Backup {
     }
 }
 
-fn json_of(part: &Spool) -> Option<Value> {
+fn parse_json(part: &Spool) -> Option<Value> {
     serde_json::from_reader(io::BufReader::new(part.reader())).ok()
 }
 
-fn account_of(account: &Value) -> Option<Account> {
+fn parse_account(account: &Value) -> Option<Account> {
     Some(Account {
         user: account["user"].as_str()?.to_owned(),
         password: blake3::Hash::from_hex(account["password"].as_str()?).ok()?,
     })
 }
 
-fn domain_of(described: &Value, part: &mut impl FnMut() -> Option<Spool>) -> Option<DomainBackup> {
+fn parse_domain(
+    described: &Value,
+    part: &mut impl FnMut() -> Option<Spool>,
+) -> Option<DomainBackup> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let mut resources = Vec::new();
     for resource in described["resources"].as_array()? {
@@ -228,7 +229,7 @@ fn domain_of(described: &Value, part: &mut impl FnMut() -> Option<Spool>) -> Opt
             let archive = part()?;
             versions.push(Arc::new(ResourceVersion {
                 number: version["version"].as_u64()?,
-                // An identity is of one upload to one cluster.
+                // Upload identities are specific to a cluster.
                 upload_identity: String::new(),
                 contents: contents::read(&archive).ok()?,
                 archive,

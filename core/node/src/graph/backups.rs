@@ -1,4 +1,4 @@
-//! What a backup holds of a domain, and what only a restore may set. Must not know how a backup is written.
+//! Graph operations for backup and restore.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::plexus::ast::{Kind, Model};
 use crate::plexus::print::print_domain;
 
 impl World {
-    /// What a backup holds of a domain, and how often its models changed.
+    /// Returns a domain's backup and its catalog revision.
     pub fn capture(&self, domain: &str, with_versions: bool) -> Option<(DomainBackup, u64)> {
         let domain = self.domains.get(domain)?;
         let models = domain

@@ -1,4 +1,4 @@
-//! Branches of a relay: their keys, and rows told apart by them. A key's fields are scalars.
+//! Groups a relay's rows by branch key. Key fields are scalars.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use crate::plexus::ast::Field;
 /// The key of a concrete branch.
 #[derive(Debug, Clone)]
 pub struct BranchKey {
-    /// What readers see, sensitive values withheld.
+    /// The key's cells, with sensitive values redacted.
     pub cells: Arc<[CellValue]>,
-    /// Equal exactly for equal keys.
+    /// A byte encoding of the key, for equality tests.
     pub identity: Vec<u8>,
-    /// What those who must not see the key's values get instead.
+    /// Identifies the branch without revealing the key.
     pub fingerprint: [u8; 32],
 }
 
@@ -26,7 +26,7 @@ pub struct Group {
     pub rows: Vec<usize>,
 }
 
-/// Tells rows apart by the columns of their key, in the order of each branch's first row.
+/// Groups rows by key, in order of first appearance.
 pub fn split(
     key: &[(&Field, &Column<'_>)],
     rows: impl Iterator<Item = usize>,

@@ -1,4 +1,4 @@
-//! The models of one domain, and finding them.
+//! Model lookup within a domain.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub struct Catalog {
     /// The name of the domain, for messages.
     pub domain: String,
     pub(super) models: BTreeMap<(Kind, String), Model>,
-    /// How often they changed.
+    /// Incremented on every change.
     pub revision: u64,
     /// Whether the domain is paced, so that every ingestor needs TIMESTAMP.
     pub paced: bool,
@@ -64,8 +64,7 @@ impl Catalog {
         }
     }
 
-    /// The relay with its fields and its branch. Everything in a catalog refers to what is there, so None means that the
-    /// relay itself is not.
+    /// Returns a relay with its fields and branch, or `None` if it does not exist.
     pub fn relay_view(&self, name: &str) -> Option<RelayView<'_>> {
         let relay = self.relay(name)?;
         let fields = &self.schema(&relay.schema.text)?.fields;
@@ -83,7 +82,7 @@ impl Catalog {
         })
     }
 
-    /// The model a statement names, or the refusal that points at the name.
+    /// Looks up a model. The error's span covers the name.
     pub fn find(&self, kind: Kind, name: &Name) -> Result<&Model, Failure> {
         self.get(kind, &name.text)
             .ok_or_else(|| self.unknown(kind, name))
@@ -108,7 +107,7 @@ impl Catalog {
         Failure::name(self.missing(kind, &name.text), name)
     }
 
-    /// What is said of a model that does not exist.
+    /// Returns the error message for a missing model.
     pub fn missing(&self, kind: Kind, name: &str) -> String {
         format!(
             "{} '{name}' does not exist in domain '{}'",
@@ -117,7 +116,7 @@ impl Catalog {
         )
     }
 
-    /// The relays whose rows look different after a change of this schema.
+    /// Returns the relays whose row schema depends on this schema.
     pub fn relays_of_schema(&self, schema: &str) -> Vec<String> {
         let uses_it = |relay: &Relay| {
             relay.schema.text == schema

@@ -16,11 +16,11 @@ use crate::plexus::ast::{
 /// More fields than this would make replies that list them too large for any reader.
 const MAX_FIELDS: usize = 1_024;
 
-/// A frame has no room for a cell with more elements, and a null fixed list takes up its whole length in Arrow.
+/// The most that fits in a frame. In Arrow, even a null fixed list occupies its full length.
 const MAX_FIXED_ELEMENTS: u64 = 262_144;
 
 impl Catalog {
-    /// Adds a model that is not there yet, once it fits.
+    /// Validates and adds a new model.
     pub fn create(&mut self, model: Model) -> Result<(), Failure> {
         let kind = model.kind();
         let name = model.name();
@@ -41,7 +41,7 @@ impl Catalog {
     /// The models that refer to this one.
     pub fn users<'a>(&'a self, kind: Kind, name: &'a str) -> impl Iterator<Item = &'a Model> {
         let models = self.models.values();
-        models.filter(move |model| uses(model).contains(&(kind, name)))
+        models.filter(move |model| dependencies(model).contains(&(kind, name)))
     }
 
     /// Removes a model that nothing uses.
@@ -68,7 +68,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Changes a relay; true when its rows look different from now on.
+    /// Alters a relay. Returns whether its row schema changed.
     pub fn alter_relay(&mut self, name: &Name, changes: &[RelayChange]) -> Result<bool, Failure> {
         let before = self
             .relay(&name.text)
@@ -112,7 +112,7 @@ impl Catalog {
         self.replace(Model::Schema(after))
     }
 
-    /// Puts a changed model in, if every model still fits afterwards.
+    /// Replaces a model, provided the graph remains valid.
     fn replace(&mut self, model: Model) -> Result<(), Failure> {
         let mut after = self.clone();
         let key = (model.kind(), model.name().text.clone());
@@ -129,7 +129,7 @@ impl Catalog {
     pub fn check_all(&self) -> Result<(), Failure> {
         for model in self.models.values() {
             let context = format!("model '{}' in domain '{}'", model.name(), self.domain);
-            let mut used = uses(model).into_iter();
+            let mut used = dependencies(model).into_iter();
             if let Some((kind, name)) = used.find(|(kind, name)| self.get(*kind, name).is_none()) {
                 let kind = kind.word();
                 return Err(Failure::new(format!(
@@ -142,7 +142,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Whether a model fits to the others.
+    /// Validates a model against the catalog.
     fn check(&self, model: &Model) -> Result<(), Failure> {
         match model {
             Model::Schema(schema) => check_schema(schema),
@@ -236,7 +236,8 @@ fn check_schema(schema: &Schema) -> Result<(), Failure> {
         if fixed_elements(&field.field_type).is_none_or(|elements| elements > MAX_FIXED_ELEMENTS) {
             return Err(Failure::name(
                 format!(
-                    "the fixed list `{}` has more than {MAX_FIXED_ELEMENTS} elements, which no frame can carry",
+                    "the fixed list `{}` has more than {MAX_FIXED_ELEMENTS} elements, which no \
+                     frame can carry",
                     field.name.text
                 ),
                 &field.name,
@@ -246,7 +247,7 @@ fn check_schema(schema: &Schema) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How many elements the fixed lists of a type come to; None past 64 bits.
+/// Returns the total element count of a type's fixed lists, or `None` on overflow.
 fn fixed_elements(field_type: &FieldType) -> Option<u64> {
     match field_type {
         FieldType::Scalar(_) => Some(1),
@@ -257,8 +258,7 @@ fn fixed_elements(field_type: &FieldType) -> Option<u64> {
     }
 }
 
-/// What a model refers to.
-fn uses(model: &Model) -> Vec<(Kind, &str)> {
+fn dependencies(model: &Model) -> Vec<(Kind, &str)> {
     fn error_relay(error: &MessageError) -> Option<(Kind, &str)> {
         match error {
             MessageError::SendTo { relay, .. } => Some((Kind::Relay, relay.text.as_str())),

@@ -1,5 +1,4 @@
-//! The time of a domain, computed from what its START fixed and the caller's reading of UTC: logical time, waits, the
-//! window of admission, ticks.
+//! Domain clock arithmetic: logical time, waits, admission windows and ticks.
 
 use super::ids::Now;
 
@@ -18,7 +17,7 @@ pub struct PacedClock {
     pub rate: f64,
 }
 
-/// Which events are admitted at one instant: those near one of its centers.
+/// Admits events whose timestamp is near one of its centers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AdmissionWindow {
     origin: i128,
@@ -29,9 +28,9 @@ pub struct AdmissionWindow {
 }
 
 impl AdmissionWindow {
-    /// Whether an instant is at most the skew away from a kept center.
-    pub fn admits(&self, instant: i64) -> bool {
-        let distance = i128::from(instant) - self.origin;
+    /// Returns whether the timestamp is within the skew of a retained center.
+    pub fn admits(&self, timestamp: i64) -> bool {
+        let distance = i128::from(timestamp) - self.origin;
         let below = distance.div_euclid(self.period);
         [below, below + 1]
             .into_iter()
@@ -46,15 +45,15 @@ pub enum Admission {
     /// The domain is unpaced.
     Every,
     Near(AdmissionWindow),
-    /// The domain's time cannot be said.
+    /// The domain's time is out of range.
     Nothing,
 }
 
 impl Admission {
-    pub fn admits(&self, instant: i64) -> bool {
+    pub fn admits(&self, timestamp: i64) -> bool {
         match self {
             Admission::Every => true,
-            Admission::Near(window) => window.admits(instant),
+            Admission::Near(window) => window.admits(timestamp),
             Admission::Nothing => false,
         }
     }
@@ -66,13 +65,13 @@ impl PacedClock {
         self.rate == 1.0
     }
 
-    /// The logical time at an instant; None past the end of 64 bits.
+    /// Returns the logical time at `now`, or `None` on overflow.
     pub fn logical_time_at(&self, now: Now) -> Option<i64> {
         let elapsed = (i128::from(now.0) - i128::from(self.utc_anchor)).max(0);
         let logical = if self.is_exact() {
             elapsed
         } else {
-            // Double arithmetic is part of the contract. The cast saturates, and the sum below then does not fit.
+            // The contract specifies f64 arithmetic. A saturated cast overflows the sum below.
             #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation)]
             let logical = (elapsed as f64 * self.rate).floor() as i128;
             logical
@@ -80,7 +79,7 @@ impl PacedClock {
         i64::try_from(i128::from(self.logical_origin).saturating_add(logical)).ok()
     }
 
-    /// How long to wait from an instant until logical time is `target`; None when that cannot be said in 64 bits.
+    /// Returns the wall time until logical time reaches `target`, or `None` on overflow.
     pub fn wall_duration_until(&self, now: Now, target: i64) -> Option<u64> {
         let delta = i128::from(target) - i128::from(self.logical_time_at(now)?);
         if delta <= 0 {
@@ -94,7 +93,7 @@ impl PacedClock {
         u64::try_from(wall.max(1)).ok()
     }
 
-    /// The window at an instant; None when it has no logical time.
+    /// Returns the window at `now`, or `None` if logical time overflows.
     pub fn admission_window(&self, now: Now) -> Option<AdmissionWindow> {
         let newest = self.newest_index(now)?;
         Some(AdmissionWindow {
@@ -111,12 +110,12 @@ impl PacedClock {
         Some(since.div_euclid(i128::from(self.period_nanos.max(1))))
     }
 
-    /// The newest tick that is due: its one-based number.
+    /// Returns the one-based number of the latest due tick.
     pub fn newest_tick(&self, now: Now) -> Option<u64> {
         u64::try_from(self.newest_index(now)? + 1).ok()
     }
 
-    /// When a tick is due in logical time; None past the end of 64 bits.
+    /// Returns a tick's logical time, or `None` on overflow.
     pub fn boundary(&self, tick: u64) -> Option<i64> {
         let since = (i128::from(tick) - 1).checked_mul(i128::from(self.period_nanos))?;
         i64::try_from(i128::from(self.logical_origin).checked_add(since)?).ok()

@@ -1,4 +1,4 @@
-//! Typed reading of batches: each column is looked at once, and its cells are then read without another look at its type.
+//! Typed column access. Each array is downcast once rather than per cell.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
@@ -38,8 +38,8 @@ pub enum Column<'a> {
     FixedList(&'a FixedSizeListArray, Box<Column<'a>>),
 }
 
-/// At most what a cell takes up in a frame beside its text or elements: the cell's table and the value's with their
-/// vtables, an offset each, a length and padding.
+/// Upper bound on a cell's frame overhead: two tables with vtables and offsets, a length and
+/// padding.
 pub const CELL_BYTES: usize = 64;
 
 impl<'a> Column<'a> {
@@ -100,7 +100,7 @@ impl<'a> Column<'a> {
         self.array().is_null(row)
     }
 
-    /// The rows of the child that a list's row stands for.
+    /// Returns the range of a list's elements in the child array.
     fn elements(&self, row: usize) -> std::ops::Range<usize> {
         match self {
             Column::List(list, _) => {
@@ -180,7 +180,7 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// At most how many bytes the cell of a row adds to a frame.
+    /// Returns an upper bound on the cell's encoded size.
     pub fn frame_bytes(&self, row: usize) -> usize {
         if self.is_null(row) {
             return CELL_BYTES;
@@ -221,7 +221,7 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Appends bytes that are equal for two rows exactly when their cells are, floats by their bits. For scalars.
+    /// Appends a scalar cell's encoding for equality tests. Floats compare bitwise.
     pub fn append_identity(&self, row: usize, into: &mut Vec<u8>) {
         if self.is_null(row) {
             into.push(0);

@@ -1,4 +1,4 @@
-//! What statements that are commands do.
+//! Executes command statements.
 
 use nervix_wire::types::{
     DomainStatus, ProducerEndReason, ResourceDescription, StateInspection, SubscriptionEndReason,
@@ -16,11 +16,11 @@ use crate::plexus::ast::{Kind, Model, Name, Pace, RelayChange, SchemaChange, Sta
 use crate::plexus::lex::{tokenize, TokenKind};
 use crate::plexus::parse::parse_as;
 
-/// What a completed statement leaves.
-struct Done {
+/// The result of a completed statement.
+struct Completion {
     message: String,
     resource: Option<ResourceDescription>,
-    /// What was asked for is refused, and this says why.
+    /// The request was refused, and the message gives the reason.
     refused: bool,
     state: Option<StateInspection>,
     already_existed: bool,
@@ -28,8 +28,8 @@ struct Done {
     ended: Vec<(SubscriptionId, SubscriptionEndReason, String)>,
 }
 
-impl Done {
-    fn says(message: impl Into<String>) -> Self {
+impl Completion {
+    fn with_message(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
             resource: None,
@@ -44,7 +44,7 @@ impl Done {
     fn already_existed(kind: Kind, name: &Name) -> Self {
         Self {
             already_existed: true,
-            ..Self::says(format!(
+            ..Self::with_message(format!(
                 "the {} `{}` already exists",
                 kind.word(),
                 name.text
@@ -55,7 +55,7 @@ impl Done {
     fn domains_changed(message: String) -> Self {
         Self {
             domains_changed: true,
-            ..Self::says(message)
+            ..Self::with_message(message)
         }
     }
 
@@ -63,12 +63,12 @@ impl Done {
         mut self,
         subscriptions: Vec<SubscriptionId>,
         reason: SubscriptionEndReason,
-        why: &str,
+        detail: &str,
     ) -> Self {
         self.ended.extend(
             subscriptions
                 .into_iter()
-                .map(|id| (id, reason, why.to_string())),
+                .map(|id| (id, reason, detail.to_string())),
         );
         self
     }
@@ -84,7 +84,7 @@ pub fn execute(
     finish(run(world, now, cluster, domain, query))
 }
 
-fn finish(result: Result<Done, Failure>) -> StatementResult {
+fn finish(result: Result<Completion, Failure>) -> StatementResult {
     match result {
         Ok(done) => StatementResult {
             disposition: match done.refused {
@@ -113,7 +113,7 @@ fn finish(result: Result<Done, Failure>) -> StatementResult {
 }
 
 fn other_request(statement: &str, request: &str) -> Failure {
-    Failure::new(format!("{statement} is no command: send {request}"))
+    Failure::new(format!("{statement} is not a command: send {request}"))
 }
 
 fn unsupported(statement: &str) -> Failure {
@@ -126,10 +126,10 @@ fn run(
     cluster: &ClusterStatus,
     selected: Option<&str>,
     query: &str,
-) -> Result<Done, Failure> {
+) -> Result<Completion, Failure> {
     match parse_as(query, cluster.protocol)? {
         Statement::Use { .. } => Err(Failure::new(
-            "USE is no command: put the domain into the requests that need it",
+            "USE is not a command: put the domain into the requests that need it",
         )),
         Statement::ListDomains => Err(other_request("LIST DOMAINS", "ListDomainsRequest")),
         Statement::CreateSubscription(_) => {
@@ -157,10 +157,10 @@ fn run(
         | Statement::Commit
         | Statement::Revert
         | Statement::ShowTransactions
-        | Statement::DescribeTransaction { .. } => Err(Failure::new(
-            "a transaction is a session's matter, and this statement comes without one",
-        )),
-        Statement::ShowClusterStatus => Ok(Done::says(describe::cluster(cluster))),
+        | Statement::DescribeTransaction { .. } => {
+            Err(Failure::new("a transaction statement requires a session"))
+        }
+        Statement::ShowClusterStatus => Ok(Completion::with_message(describe::cluster(cluster))),
         Statement::CreateDomain {
             if_not_exists,
             name,
@@ -202,10 +202,10 @@ fn create_domain(
     if_not_exists: bool,
     name: &Name,
     pace: Pace,
-) -> Result<Done, Failure> {
+) -> Result<Completion, Failure> {
     if world.domains.contains_key(&name.text) {
         return if if_not_exists {
-            Ok(Done::already_existed(Kind::Domain, name))
+            Ok(Completion::already_existed(Kind::Domain, name))
         } else {
             Err(Failure::name(
                 format!("the domain `{}` already exists", name.text),
@@ -216,7 +216,7 @@ fn create_domain(
     world
         .domains
         .insert(name.text.clone(), Domain::new(name.text.clone(), pace));
-    Ok(Done::domains_changed(format!(
+    Ok(Completion::domains_changed(format!(
         "created domain '{}'",
         name.text
     )))
@@ -228,8 +228,8 @@ impl World {
         let Some(mut domain) = self.domains.remove(name) else {
             return finish(Err(Failure::new(self.no_domain(name))));
         };
-        let why = "the domain was removed";
-        for effect in domain.stop(ProducerEndReason::EndpointRemoved, why) {
+        let detail = "the domain was removed";
+        for effect in domain.stop(ProducerEndReason::EndpointRemoved, detail) {
             self.endpoints.push(effect);
         }
         self.endpoints.push(Effect::Clock {
@@ -238,11 +238,11 @@ impl World {
         });
         let readers = domain.readers.into_values().flatten();
         let ended = readers.map(|reader| reader.id).collect();
-        let done = Done::domains_changed(format!("removed domain '{name}'"));
+        let done = Completion::domains_changed(format!("removed domain '{name}'"));
         finish(Ok(done.ending(
             ended,
             SubscriptionEndReason::RelayRemoved,
-            why,
+            detail,
         )))
     }
 }
@@ -254,7 +254,7 @@ fn in_domain(
     cluster: &ClusterStatus,
     statement: Statement,
     effects: &mut Vec<Effect>,
-) -> Result<Done, Failure> {
+) -> Result<Completion, Failure> {
     match statement {
         Statement::CreateModel {
             if_not_exists,
@@ -271,74 +271,86 @@ fn in_domain(
                     domain.name
                 )));
             };
-            // Several stops are one.
+            // STOP is idempotent while the domain is stopping.
             if cluster.finishes {
                 if !flow.stopping {
                     flow.begin_stop();
                 }
-                return Ok(Done::domains_changed(format!(
+                return Ok(Completion::domains_changed(format!(
                     "stopped domain '{}'",
                     domain.name
                 )));
             }
             effects.extend(domain.stop(ProducerEndReason::DomainStopped, "the domain was stopped"));
-            Ok(Done::domains_changed(format!(
+            Ok(Completion::domains_changed(format!(
                 "stopped domain '{}'",
                 domain.name
             )))
         }
         Statement::ShowCreate { kind, name } => {
             let model = domain.catalog.find(kind, &name)?;
-            Ok(Done::says(match cluster.protocol {
+            Ok(Completion::with_message(match cluster.protocol {
                 ProtocolVersion::Nxsm => format!("CREATE {model:2};"),
                 ProtocolVersion::Nxel => format!("CREATE {model:#2};"),
             }))
         }
         Statement::ShowState(show) => {
             let shown = state::show(domain, cluster, &show);
-            Ok(Done {
+            Ok(Completion {
                 refused: shown.refused,
                 state: Some(shown.state),
-                ..Done::says(shown.message)
+                ..Completion::with_message(shown.message)
             })
         }
-        Statement::DescribeDomain => Ok(Done::says(describe::domain(domain, now))),
-        Statement::ShowIngestors => Ok(Done::says(describe::list(domain, Kind::Ingestor, cluster))),
-        Statement::ShowEmitters => Ok(Done::says(describe::list(domain, Kind::Emitter, cluster))),
+        Statement::DescribeDomain => Ok(Completion::with_message(describe::domain(domain, now))),
+        Statement::ShowIngestors => Ok(Completion::with_message(describe::list(
+            domain,
+            Kind::Ingestor,
+            cluster,
+        ))),
+        Statement::ShowEmitters => Ok(Completion::with_message(describe::list(
+            domain,
+            Kind::Emitter,
+            cluster,
+        ))),
         Statement::Describe { kind, name } => {
             let model = domain.catalog.find(kind, &name)?;
-            Ok(Done {
+            Ok(Completion {
                 resource: (kind == Kind::Resource).then(|| resources::describe(domain, &name.text)),
-                ..Done::says(describe::model(domain, model, cluster))
+                ..Completion::with_message(describe::model(domain, model, cluster))
             })
         }
         other => Err(unsupported(&other.to_string())),
     }
 }
 
-fn create_model(domain: &mut Domain, if_not_exists: bool, model: Model) -> Result<Done, Failure> {
+fn create_model(
+    domain: &mut Domain,
+    if_not_exists: bool,
+    model: Model,
+) -> Result<Completion, Failure> {
     let kind = model.kind();
     let name = model.name().clone();
     if if_not_exists && domain.catalog.get(kind, &name.text).is_some() {
-        return Ok(Done::already_existed(kind, &name));
+        return Ok(Completion::already_existed(kind, &name));
     }
     domain.catalog.create(model)?;
     domain.sync()?;
-    Ok(Done::says(format!(
+    Ok(Completion::with_message(format!(
         "stored model '{name}' in domain '{}'",
         domain.name
     )))
 }
 
-fn drop_model(domain: &mut Domain, kind: Kind, name: &Name) -> Result<Done, Failure> {
+fn drop_model(domain: &mut Domain, kind: Kind, name: &Name) -> Result<Completion, Failure> {
     domain.catalog.drop_model(kind, name)?;
     let name = name.text.as_str();
-    let why = format!("the {} was dropped", kind.word());
+    let detail = format!("the {} was dropped", kind.word());
     match (&mut domain.flow, kind) {
         (Some(flow), Kind::Ingestor) => {
-            flow.end_ingestor(name, ProducerEndReason::EndpointRemoved, &why)
+            flow.end_ingestor(name, ProducerEndReason::EndpointRemoved, &detail)
         }
-        (Some(flow), Kind::Emitter) => flow.end_emitter(name, &why),
+        (Some(flow), Kind::Emitter) => flow.end_emitter(name, &detail),
         _ => (),
     }
     // A transaction may drop a model that is in use and create it again: its users are rebuilt.
@@ -352,7 +364,7 @@ fn drop_model(domain: &mut Domain, kind: Kind, name: &Name) -> Result<Done, Fail
             .map(|relay| relay.name().text.clone())
             .collect(),
     };
-    domain.end_changed(&relays, (kind == Kind::Schema).then_some(name), &why);
+    domain.end_changed(&relays, (kind == Kind::Schema).then_some(name), &detail);
     let ended = relays
         .iter()
         .flat_map(|relay| domain.end_readers(relay))
@@ -362,10 +374,14 @@ fn drop_model(domain: &mut Domain, kind: Kind, name: &Name) -> Result<Done, Fail
         _ => SubscriptionEndReason::RelayChanged,
     };
     let message = format!("dropped model '{name}' from domain '{}'", domain.name);
-    Ok(Done::says(message).ending(ended, reason, &why))
+    Ok(Completion::with_message(message).ending(ended, reason, &detail))
 }
 
-fn alter_relay(domain: &mut Domain, name: &Name, changes: &[RelayChange]) -> Result<Done, Failure> {
+fn alter_relay(
+    domain: &mut Domain,
+    name: &Name,
+    changes: &[RelayChange],
+) -> Result<Completion, Failure> {
     let rows_change = domain.catalog.alter_relay(name, changes)?;
     if changes.contains(&RelayChange::Materialized(false)) {
         domain.states.remove(&name.text);
@@ -375,8 +391,8 @@ fn alter_relay(domain: &mut Domain, name: &Name, changes: &[RelayChange]) -> Res
         domain.end_changed(&relays, None, "the relay was altered");
     }
     domain.sync()?;
-    let done = Done::says(format!("altered relay '{}'", name.text));
-    // A subscription reads rows against its schema: another capacity concerns none.
+    let done = Completion::with_message(format!("altered relay '{}'", name.text));
+    // Only a change of row schema ends subscriptions; a capacity change does not.
     Ok(if rows_change {
         done.ending(
             domain.end_readers(&name.text),
@@ -392,7 +408,7 @@ fn alter_schema(
     domain: &mut Domain,
     name: &Name,
     changes: &[SchemaChange],
-) -> Result<Done, Failure> {
+) -> Result<Completion, Failure> {
     domain.catalog.alter_schema(name, changes)?;
     let relays = domain.catalog.relays_of_schema(&name.text);
     domain.end_changed(&relays, Some(&name.text), "the schema was altered");
@@ -402,7 +418,7 @@ fn alter_schema(
         .flat_map(|relay| domain.end_readers(relay))
         .collect();
     Ok(
-        Done::says(format!("altered schema '{}'", name.text)).ending(
+        Completion::with_message(format!("altered schema '{}'", name.text)).ending(
             ended,
             SubscriptionEndReason::RelayChanged,
             "the schema of the relay was altered",
@@ -415,7 +431,7 @@ fn start(
     now: Now,
     at: Option<StartAt>,
     rate: Option<f64>,
-) -> Result<Done, Failure> {
+) -> Result<Completion, Failure> {
     if domain.running() {
         let (name, doing) = (&domain.name, domain.status());
         if doing == DomainStatus::Stopping {
@@ -435,13 +451,13 @@ fn start(
         )));
     }
     domain.start(now, at.unwrap_or(StartAt::Now), rate.unwrap_or(1.0))?;
-    Ok(Done::domains_changed(format!(
+    Ok(Completion::domains_changed(format!(
         "started domain '{}', generation {}",
         domain.name, domain.start_version
     )))
 }
 
-/// What follows DESCRIBE in the reads that any node serves.
+/// The DESCRIBE targets that followers can serve.
 const DESCRIBED_BY_ANY: [&str; 14] = [
     "DOMAIN",
     "RESOURCE",
@@ -459,8 +475,8 @@ const DESCRIBED_BY_ANY: [&str; 14] = [
     "WASM",
 ];
 
-/// Whether a query is a read that any node answers. Decided by its first words, so that a read with a mistake further on
-/// is answered here too.
+/// Returns whether a follower can serve the query. Only the leading words count, so malformed reads
+/// are served too.
 pub fn served_by_any_node(query: &str) -> bool {
     let Ok(tokens) = tokenize(query) else {
         return false;

@@ -129,13 +129,13 @@ fn compile_key(
         (_, Some((branch, _))) => format!("BRANCHED BY {}", branch.name),
         (_, None) => "UNBRANCHED".to_owned(),
     };
-    let place = route
+    let location = route
         .branching
         .as_ref()
         .map_or(&route.relay, |branching| &branching.branch);
     Err(Failure::name(
         format!("a route to the relay `{}` must be {needed}", route.relay),
-        place,
+        location,
     ))
 }
 

@@ -1,7 +1,5 @@
-//! From a published batch to what each subscription gets of it: branches told apart, rows sampled and filtered, sensitive
-//! values withheld, cut into payloads that each make one frame.
-//!
-//! Must not know sessions: how many frames wait for a reader, and what is dropped, is decided by those who send them.
+//! Turns a published batch into frame-sized payloads for each subscription: groups by branch,
+//! samples, filters and redacts.
 
 use std::sync::Arc;
 
@@ -20,24 +18,23 @@ use super::ids::SubscriptionId;
 use super::program;
 use crate::plexus::ast::Field;
 
-/// The most rows of one frame.
 pub const MAX_FRAME_ROWS: usize = 256;
 
-/// How full a frame gets by the estimate, which errs upwards: half of what a peer accepts.
+/// The target size of a frame, by a conservative estimate: half the peer's limit.
 const FRAME_BUDGET: usize = nervix_wire::FRAME_LIMIT / 2;
 
-/// What a frame takes up beside its rows and the subscription's name.
+/// Per-frame overhead, excluding the subscription name.
 const FRAME_BYTES: usize = 512;
 
-/// What a row takes up beside its cells.
+/// Per-row overhead.
 const ROW_BYTES: usize = 32;
 
-/// What one publication gave rise to.
+/// The result of publishing a batch.
 #[derive(Debug, Default)]
 pub struct Published {
     /// Rows that entered the relay.
     pub rows: u64,
-    /// At most one entry a subscription, in the order the subscriptions were opened.
+    /// At most one entry per subscription, oldest subscription first.
     pub deliveries: Vec<Delivery>,
 }
 
@@ -46,11 +43,11 @@ pub struct Delivery {
     pub subscription: SubscriptionId,
     /// In relay order within each branch; each payload is one frame.
     pub frames: Vec<RowsPayload>,
-    /// Rows withheld because something failed on them: at most one entry a cause, each of at least one row.
+    /// Rows skipped because of errors. At most one entry per cause, never with a zero count.
     pub skipped: Vec<(RowsSkippedCause, u64, String)>,
 }
 
-/// One frame's rows. Cheap to hold and to clone, since it shares the published batch: cells are made when it is encoded.
+/// One frame's rows. Cheap to clone: it shares the batch and builds cells only when encoded.
 #[derive(Debug, Clone)]
 pub struct RowsPayload {
     source: Arc<Source>,
@@ -58,7 +55,7 @@ pub struct RowsPayload {
     rows: Vec<usize>,
 }
 
-/// A batch with the declaration it was made under.
+/// A batch and its declared fields.
 #[derive(Debug)]
 pub struct Source {
     pub batch: RecordBatch,
@@ -105,7 +102,7 @@ impl RowsPayload {
             .collect()
     }
 
-    /// The same rows in two payloads; None for one row.
+    /// Splits the payload in two. Returns `None` for a single row.
     pub fn halves(&self) -> Option<[Self; 2]> {
         let (first, second) = self.rows.split_at(self.rows.len() / 2);
         let half = |rows: &[usize]| Self {
@@ -125,7 +122,7 @@ impl RowsPayload {
     }
 }
 
-/// What publishing into a relay needs of its declaration.
+/// The parts of a relay's declaration needed for publishing.
 #[derive(Debug)]
 pub struct RelayShape {
     pub fields: Arc<[Field]>,
@@ -141,7 +138,7 @@ struct KeyField {
 }
 
 impl RelayShape {
-    /// Published rows carry no key of their own: it is read from the fields of the key's names, which must be there.
+    /// Fails unless the relay has a matching field for each field of the branch key.
     pub fn new(view: &RelayView<'_>) -> Result<Self, String> {
         let key = match view.branch {
             None => None,
@@ -151,13 +148,14 @@ impl RelayShape {
                         let column = view.fields.iter().position(|field| {
                             field.name == declared.name
                                 && field.field_type == declared.field_type
-                                // What is withheld in the row must not come out in the key.
+                                // The key must not leak a value that is redacted in the row.
                                 && (declared.sensitive || !field.sensitive)
                         });
                         column.map_or_else(
                             || {
                                 Err(format!(
-                                    "rows of the relay `{}` have no field `{} {}` as sensitive as the key of the branch `{}` to take it from",
+                                    "rows of the relay `{}` have no field `{} {}` as sensitive \
+                                     as the key of the branch `{}` to take it from",
                                     view.relay.name.text,
                                     declared.name.text,
                                     declared.field_type,
@@ -183,7 +181,7 @@ impl RelayShape {
     }
 }
 
-/// How a subscription to this relay reads its rows.
+/// Returns the row schema that subscribers see.
 pub fn row_schema(view: &RelayView<'_>) -> RowSchema {
     RowSchema {
         fields: wire_fields(view.fields),
@@ -194,18 +192,18 @@ pub fn row_schema(view: &RelayView<'_>) -> RowSchema {
     }
 }
 
-/// What a subscription takes of a relay.
+/// A subscription to a relay.
 #[derive(Debug, Clone)]
 pub struct Reader {
     pub id: SubscriptionId,
     pub name: String,
     pub filter: Option<Checked>,
     sampler: Option<Sampler>,
-    /// Whether it takes rows now; one that does not holds its relay back.
+    /// If false, the subscription applies backpressure to its relay.
     pub room: bool,
 }
 
-/// Takes an even share of batches. Which ones does not depend on chance, so that a test can tell.
+/// Samples batches evenly and deterministically, so that tests can predict the result.
 #[derive(Debug, Clone)]
 struct Sampler {
     rate: f64,
@@ -239,7 +237,7 @@ impl Reader {
     }
 }
 
-/// Tells the branches of a batch apart by the relay's own columns, in the order of their first rows.
+/// Groups a batch by the relay's key columns, in order of first appearance.
 pub fn groups(
     shape: &RelayShape,
     columns: &[Column<'_>],
@@ -275,7 +273,7 @@ impl Row for BatchRow<'_> {
     }
 }
 
-/// Rows withheld, a count and the first reason for each cause.
+/// The count and first message of skipped rows, per cause.
 #[derive(Default)]
 struct Skipped(Vec<(RowsSkippedCause, u64, String)>);
 
@@ -289,7 +287,7 @@ impl Skipped {
 }
 
 /// The rows of a group that a filter keeps.
-fn kept(
+fn filter_rows(
     filter: Option<&Checked>,
     columns: &[Column<'_>],
     rows: &[usize],
@@ -299,10 +297,10 @@ fn kept(
     let Some(filter) = filter else {
         return rows.to_vec();
     };
-    let mut kept = Vec::new();
+    let mut filter_rows = Vec::new();
     for row in rows {
         match filter.keeps(&BatchRow { columns, row: *row }, now) {
-            Ok(true) => kept.push(*row),
+            Ok(true) => filter_rows.push(*row),
             Ok(false) => (),
             Err(error @ EvalError::NoDomainTime) => {
                 skipped.add(RowsSkippedCause::DomainTimeUnavailable, error);
@@ -313,17 +311,17 @@ fn kept(
             ),
         }
     }
-    kept
+    filter_rows
 }
 
 /// Cuts rows of one branch into payloads that fit frames.
-struct Cutter<'a> {
+struct FrameSplitter<'a> {
     source: &'a Arc<Source>,
     columns: &'a [Column<'a>],
     subscription: &'a str,
 }
 
-impl Cutter<'_> {
+impl FrameSplitter<'_> {
     fn row_bytes(&self, row: usize) -> usize {
         self.source
             .fields
@@ -347,7 +345,7 @@ impl Cutter<'_> {
         }
     }
 
-    /// Whether a row that the estimate finds too large for a frame really is.
+    /// Checks whether a row fits in a frame although its estimated size does not.
     fn fits_alone(&self, payload: &RowsPayload) -> Result<(), EncodeError> {
         let widest = SubscriptionHandle {
             name: self.subscription.to_string(),
@@ -428,14 +426,14 @@ pub fn publish<'r>(
             if !reader.samples() {
                 continue;
             }
-            let rows = kept(
+            let rows = filter_rows(
                 reader.filter.as_ref(),
                 columns,
                 &group.rows,
                 now,
                 &mut skipped,
             );
-            let cutter = Cutter {
+            let cutter = FrameSplitter {
                 source,
                 columns,
                 subscription: &reader.name,

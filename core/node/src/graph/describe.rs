@@ -1,4 +1,4 @@
-//! The texts that SHOW and DESCRIBE answer with: one `key: value` a line.
+//! Formats the output of SHOW and DESCRIBE, one `key: value` per line.
 
 use std::fmt::{Display, Write};
 
@@ -320,7 +320,7 @@ pub fn list(domain: &Domain, kind: Kind, cluster: &ClusterStatus) -> String {
     }
 }
 
-/// One node a line.
+/// Formats one line per node.
 pub fn cluster(cluster: &ClusterStatus) -> String {
     let lines: Vec<String> = cluster
         .nodes

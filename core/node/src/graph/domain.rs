@@ -1,4 +1,4 @@
-//! A domain: its pace, its generations of time, its models, and who reads its relays.
+//! A domain's clock, models and subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,22 +27,22 @@ use crate::plexus::ast::{Pace, StartAt};
 pub struct Domain {
     pub name: String,
     pub pace: Pace,
-    /// How often the domain was started: the generation of everything that runs in it. Zero before the first START.
+    /// The current generation, which is the number of STARTs so far.
     pub start_version: u64,
     /// The clock of the running generation of a paced domain.
     pub clock: Option<PacedClock>,
-    /// What runs in the running generation; None while the domain is stopped.
+    /// The running graph, or `None` while stopped.
     pub flow: Option<Flow>,
-    /// The newest tick of this generation that was told.
+    /// The last tick reported in this generation.
     pub ticked: u64,
-    /// Set by tests: whoever asks is told that the clock is not installed.
+    /// Test hook: report the clock as not installed.
     pub uninstalled: bool,
     pub catalog: Catalog,
     /// Subscriptions by relay, oldest first.
     pub readers: BTreeMap<String, Vec<Reader>>,
-    /// What relays keep that do.
+    /// Materialized state, by relay.
     pub states: BTreeMap<String, Materialized>,
-    /// What was uploaded for each resource, oldest first.
+    /// The uploaded versions of each resource, oldest first.
     pub resources: BTreeMap<String, Vec<Arc<ResourceVersion>>>,
 }
 
@@ -120,7 +120,7 @@ impl Domain {
                 rate,
             }),
         };
-        // Identities of batches must not come again in another process: the moment of the start tells them apart.
+        // Hash the start time so that batch identities are unique across processes.
         let mut hasher = blake3::Hasher::new();
         hasher.update(&now.0.to_le_bytes());
         hasher.update(&generation.to_le_bytes());
@@ -142,7 +142,7 @@ impl Domain {
         }
     }
 
-    /// Sets up what was declared since.
+    /// Starts newly declared models.
     pub fn sync(&mut self) -> Result<(), Failure> {
         match &mut self.flow {
             Some(flow) if !self.catalog.deferred => flow.sync(&self.catalog),
@@ -150,14 +150,14 @@ impl Domain {
         }
     }
 
-    /// Ends what runs on relays that changed, or with a schema that did.
+    /// Ends the endpoints that depend on the changed relays or schema.
     pub fn end_changed(&mut self, relays: &[String], schema: Option<&str>, message: &str) {
         if let Some(flow) = &mut self.flow {
             flow.end_changed(&self.catalog, relays, schema, message);
         }
     }
 
-    /// The clock as those who follow it learn it.
+    /// Returns the clock state reported to attached clients.
     pub fn observation(&self) -> DomainClockObservation {
         let state = match (&self.clock, self.running()) {
             (_, false) => DomainClockObservedState::StoppedDomainClock,
@@ -177,7 +177,7 @@ impl Domain {
         }
     }
 
-    /// The newest tick, if it is due and was not told yet.
+    /// Returns the latest due tick, unless it was already reported.
     pub fn tick(&mut self, now: Now) -> Option<DomainClockTicked> {
         let tick = self
             .newest_tick(now)
@@ -186,7 +186,7 @@ impl Domain {
         Some(tick)
     }
 
-    /// The newest tick that is due, told or not.
+    /// Returns the latest due tick, even if already reported.
     pub fn newest_tick(&self, now: Now) -> Option<DomainClockTicked> {
         let clock = self.clock.filter(|_| !self.uninstalled)?;
         let tick_id = clock.newest_tick(now)?;
@@ -249,7 +249,7 @@ impl Domain {
         Ok(())
     }
 
-    /// What now() is: nothing while the domain is stopped.
+    /// Returns the value of `now()`, or `None` while stopped.
     pub fn time(&self, now: Now) -> Option<i64> {
         match (&self.clock, self.running()) {
             (_, false) => None,
@@ -258,7 +258,7 @@ impl Domain {
         }
     }
 
-    /// Ends every subscription to a relay whose rows are no more what they were, and forgets its state.
+    /// Ends a changed relay's subscriptions and discards its materialized state.
     pub fn end_readers(&mut self, relay: &str) -> Vec<SubscriptionId> {
         self.states.remove(relay);
         self.readers

@@ -1,4 +1,4 @@
-//! What happens in the graph by itself, for the caller to deliver.
+//! Events produced by the graph.
 
 use nervix_wire::types::{
     DomainClockObservation, DomainClockTicked, EmitterBatchReceived, NoticeError,
@@ -8,7 +8,7 @@ use nervix_wire::types::{
 use super::delivery::Delivery;
 use super::ids::{ConsumerId, ProducerId, Tag};
 
-/// What happened, for the caller to deliver. Effects of one producer or consumer are in the order they must be seen.
+/// An event for the caller to deliver. The order must be preserved per producer and consumer.
 #[derive(Debug, Clone)]
 pub enum Effect {
     /// The outcome of a submission: exactly one for each call of `submit`.
@@ -23,13 +23,13 @@ pub enum Effect {
         producer: ProducerId,
         admission: ProducerAdmission,
     },
-    /// The graph ended a producer; every outcome came before.
+    /// The graph ended a producer. Follows all of its outcomes.
     ProducerEnded {
         producer: ProducerId,
         reason: ProducerEndReason,
         message: String,
     },
-    /// A close that `close_producer` accepted is through; every outcome came before.
+    /// `close_producer` completed. Follows all of the producer's outcomes.
     ProducerClosed { producer: ProducerId },
     /// A read is answered: with a batch, or with None because the consumer ended.
     Read {
@@ -39,7 +39,7 @@ pub enum Effect {
     },
     /// The graph ended a consumer: its reads were answered, and further calls answer ConsumerEnded.
     ConsumerEnded { consumer: ConsumerId },
-    /// The clock of a domain is another one; None when the domain is gone, and its attachments with it.
+    /// A domain's clock changed. `None` means the domain was removed, which ends its attachments.
     Clock {
         domain: String,
         clock: Option<DomainClockObservation>,
@@ -48,7 +48,7 @@ pub enum Effect {
     Tick(DomainClockTicked),
     /// A domain that was stopping is stopped.
     Stopped,
-    /// Rows failed, and nothing but this is said of them.
+    /// Rows failed under ON MESSAGE ERROR LOG.
     Logged { error: NoticeError, message: String },
     /// Rows for a subscription.
     Rows(Delivery),

@@ -1,7 +1,5 @@
-//! A client emitter at work: rows of its relays, of one branch each, are collected into batches, which are kept until a
-//! consumer settled them.
-//!
-//! Must not know consumers: what is given to whom is the flow's matter.
+//! A running client emitter. It batches rows per relay and branch, and retains each batch until it
+//! is settled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,28 +23,28 @@ use super::program::{self, Failures, Program, Reads, RowFailure};
 use super::relay::{fail_rows, ErrorPolicy, Failed, Outbox, RelayBatch, RelayState};
 use crate::plexus::ast::{AckMode, Emitter, Field, Flush, Window};
 
-/// Batches kept beside those that the window lets out.
+/// Batches retained in addition to the ACK window.
 const RETAINED_BATCHES: usize = 32;
 
-/// Past so much data in batches, no more are made.
+/// Batching pauses above this many retained bytes.
 const RETAINED_BYTES: usize = 32 << 20;
 
-/// The most rows of a batch.
+/// Maximum rows per batch.
 pub const MAX_ROWS: usize = 65_536;
 
-/// Confirmed acknowledgements that are remembered, so that saying one again is confirmed again.
-const REMEMBERED: usize = 1_024;
+/// The number of confirmed ACKs remembered, so that repeating one is idempotent.
+const ACK_HISTORY_LEN: usize = 1_024;
 
-/// The code of a row that no batch has room for.
+/// The error code for a row that exceeds the batch size limit.
 pub const TOO_LARGE: &str = "too_large";
 
 /// The code of a row that a consumer rejected.
 pub const REJECTED: &str = "rejected";
 
-/// Which relay, and which branch of it.
-type Place = (usize, Option<Vec<u8>>);
+/// An inlet index and a branch identity.
+type CollectorKey = (usize, Option<Vec<u8>>);
 
-/// A relay that is read.
+/// An input relay.
 #[derive(Debug, Clone)]
 pub struct Inlet {
     pub relay: String,
@@ -55,7 +53,7 @@ pub struct Inlet {
     program: Program,
     filter: Option<Checked>,
     errors: ErrorPolicy,
-    /// The relay's batch to read next, and its first row not read.
+    /// The batch number and row to read next.
     pub position: (u64, usize),
 }
 
@@ -80,7 +78,7 @@ pub struct OutBatch {
     pub members: u32,
     pub execution_now: i64,
     pub origins: Vec<Origin>,
-    /// What it was made of, where a rejection needs that.
+    /// The source rows, if the error policy needs them after a rejection.
     rows: Option<RecordBatch>,
     pub state: OutState,
     backoff_nanos: u64,
@@ -108,12 +106,12 @@ pub struct EmitterState {
     schema: SchemaRef,
     pub max_rows: usize,
     pub max_bytes: usize,
-    /// So much data closes a batch.
+    /// The size at which a batch is flushed.
     close_bytes: usize,
     flush: Flush,
     pub inlets: Vec<Inlet>,
-    collectors: BTreeMap<Place, Collector>,
-    due: BTreeSet<(i64, Place)>,
+    collectors: BTreeMap<CollectorKey, Collector>,
+    due: BTreeSet<(i64, CollectorKey)>,
     next: u64,
     retained: BTreeMap<u64, OutBatch>,
     retained_bytes: usize,
@@ -122,12 +120,12 @@ pub struct EmitterState {
     out: BTreeSet<(Now, u64)>,
     references: BTreeMap<[u8; 16], u64>,
     confirmed: std::collections::VecDeque<([u8; 16], ConsumerId)>,
-    /// Makes identities and references that no other emitter makes.
+    /// Keeps identities and references unique across emitters.
     seed: [u8; 32],
     attempts: u64,
 }
 
-/// What a reference stands for.
+/// The result of looking up a delivery reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reference {
     Current { batch: u64, consumer: ConsumerId },
@@ -217,22 +215,21 @@ impl EmitterState {
         batches < RETAINED_BATCHES && self.retained_bytes < RETAINED_BYTES
     }
 
-    /// Collects no longer than it has to, so that what there is goes out.
-    pub fn hurry(&mut self) {
+    /// Makes every collector due for flushing immediately.
+    pub fn flush_now(&mut self) {
         self.flush = Flush::Immediate;
         self.due.clear();
-        for (place, collector) in &mut self.collectors {
+        for (collector_key, collector) in &mut self.collectors {
             collector.deadline = i64::MIN;
-            self.due.insert((i64::MIN, place.clone()));
+            self.due.insert((i64::MIN, collector_key.clone()));
         }
     }
 
-    /// Whether no row waits here.
     pub fn is_empty(&self) -> bool {
         self.collectors.is_empty() && self.retained.is_empty()
     }
 
-    /// Batches that are made and not settled.
+    /// Returns the number of unsettled batches.
     pub fn retained(&self) -> usize {
         self.retained.len()
     }
@@ -248,7 +245,7 @@ impl EmitterState {
 
     // ---- collecting
 
-    /// Takes what there is room for out of the relays; whether anything happened.
+    /// Reads from the relays while there is capacity. Returns whether it made progress.
     pub fn collect(
         &mut self,
         relays: &BTreeMap<String, RelayState>,
@@ -279,7 +276,8 @@ impl EmitterState {
         Some((Arc::clone(batch), row))
     }
 
-    /// Takes the next rows of a relay batch into their collector; false when it is full and cannot be closed.
+    /// Moves rows from a relay batch to their collector. Returns false if the collector is full and
+    /// cannot be flushed.
     fn take(
         &mut self,
         index: usize,
@@ -289,16 +287,17 @@ impl EmitterState {
         ledger: &mut Ledger,
         outbox: &mut Outbox,
     ) -> bool {
-        let place: Place = (index, batch.key.as_ref().map(|key| key.identity.clone()));
-        if self.is_full(&place) {
+        let collector_key: CollectorKey =
+            (index, batch.key.as_ref().map(|key| key.identity.clone()));
+        if self.is_full(&collector_key) {
             if !self.has_room() {
                 return false;
             }
-            self.close(&place, moment, ledger, outbox);
+            self.close(&collector_key, moment, ledger, outbox);
         }
         let (rows, bytes) = self
             .collectors
-            .get(&place)
+            .get(&collector_key)
             .map_or((0, 0), |collector| (collector.rows, collector.bytes));
         let left = batch.rows().saturating_sub(row);
         let row_bytes = (batch.bytes / batch.rows().max(1)).max(1);
@@ -315,20 +314,23 @@ impl EmitterState {
                 .saturating_add_unsigned(every_nanos),
         };
         let due = &mut self.due;
-        let collector = self.collectors.entry(place.clone()).or_insert_with(|| {
-            due.insert((deadline, place.clone()));
-            Collector {
-                key: batch.key.clone(),
-                batches: Vec::new(),
-                origins: Vec::new(),
-                rows: 0,
-                bytes: 0,
-                deadline,
-            }
-        });
+        let collector = self
+            .collectors
+            .entry(collector_key.clone())
+            .or_insert_with(|| {
+                due.insert((deadline, collector_key.clone()));
+                Collector {
+                    key: batch.key.clone(),
+                    batches: Vec::new(),
+                    origins: Vec::new(),
+                    rows: 0,
+                    bytes: 0,
+                    deadline,
+                }
+            });
         if full && collector.deadline != i64::MIN {
-            due.remove(&(collector.deadline, place.clone()));
-            due.insert((i64::MIN, place.clone()));
+            due.remove(&(collector.deadline, collector_key.clone()));
+            due.insert((i64::MIN, collector_key.clone()));
             collector.deadline = i64::MIN;
         }
         collector.batches.push(batch.source.batch.slice(row, taken));
@@ -358,8 +360,8 @@ impl EmitterState {
         true
     }
 
-    fn is_full(&self, place: &Place) -> bool {
-        self.collectors.get(place).is_some_and(|collector| {
+    fn is_full(&self, collector_key: &CollectorKey) -> bool {
+        self.collectors.get(collector_key).is_some_and(|collector| {
             collector.rows >= self.max_rows || collector.bytes >= self.close_bytes
         })
     }
@@ -368,38 +370,53 @@ impl EmitterState {
         let time = moment.time.unwrap_or(i64::MAX);
         let mut happened = false;
         while self.has_room() {
-            let Some((deadline, place)) = self.due.first() else {
+            let Some((deadline, collector_key)) = self.due.first() else {
                 break;
             };
             if *deadline > time {
                 break;
             }
-            let place = place.clone();
-            self.close(&place, moment, ledger, outbox);
+            let collector_key = collector_key.clone();
+            self.close(&collector_key, moment, ledger, outbox);
             happened = true;
         }
         happened
     }
 
-    fn close(&mut self, place: &Place, moment: Moment, ledger: &mut Ledger, outbox: &mut Outbox) {
-        let Some(collector) = self.collectors.remove(place) else {
+    fn close(
+        &mut self,
+        collector_key: &CollectorKey,
+        moment: Moment,
+        ledger: &mut Ledger,
+        outbox: &mut Outbox,
+    ) {
+        let Some(collector) = self.collectors.remove(collector_key) else {
             return;
         };
-        self.due.remove(&(collector.deadline, place.clone()));
+        self.due
+            .remove(&(collector.deadline, collector_key.clone()));
         let Collector {
             key,
             batches,
             origins,
             ..
         } = collector;
-        let made = self.make(place.0, &batches, &key, &origins, moment, ledger, outbox);
-        if let Err(message) = made {
+        let result = self.build_batches(
+            collector_key.0,
+            &batches,
+            &key,
+            &origins,
+            moment,
+            ledger,
+            outbox,
+        );
+        if let Err(message) = result {
             ledger.reject(&origins, &message);
         }
     }
 
     #[allow(clippy::too_many_arguments)]
-    fn make(
+    fn build_batches(
         &mut self,
         index: usize,
         batches: &[RecordBatch],
@@ -424,10 +441,10 @@ impl EmitterState {
             now: moment.time,
         };
         let mut failures = Failures::new();
-        let made = inlet.program.run(&reads, &mut failures)?;
-        let made = arrays::batch(&self.schema, made, input.num_rows()).map_err(text)?;
+        let output = inlet.program.run(&reads, &mut failures)?;
+        let output = arrays::batch(&self.schema, output, input.num_rows()).map_err(text)?;
         let message =
-            program::columns(&self.fields, made.columns()).ok_or("a column has another type")?;
+            program::columns(&self.fields, output.columns()).ok_or("a column has another type")?;
         let kept = program::kept(inlet.filter.as_ref(), &reads, &message, &mut failures);
         if kept.len() + failures.len() < input.num_rows() {
             let mut passed = kept.iter().copied().peekable();
@@ -438,7 +455,7 @@ impl EmitterState {
             ledger.acknowledge(moment.now, &select_origins(origins, left_out));
         }
         let mut written = Vec::new();
-        write(&made, &kept, self.max_bytes, &mut written, &mut failures)?;
+        write(&output, &kept, self.max_bytes, &mut written, &mut failures)?;
         let keeps_rows = matches!(inlet.errors, ErrorPolicy::SendTo { .. });
         let batches = written
             .into_iter()
@@ -487,7 +504,7 @@ impl EmitterState {
 
     // ---- delivering
 
-    /// The batch to deliver next, if the window lets one out.
+    /// Returns the next batch to deliver, if the window allows.
     pub fn next_ready(&self) -> Option<(u64, &OutBatch)> {
         if self.out.len() >= self.window() {
             return None;
@@ -545,8 +562,8 @@ impl EmitterState {
             })
     }
 
-    /// Takes a batch back from its consumer: the reference is stale from now on. Says how many bytes it was.
-    fn take_back(&mut self, number: u64) -> Option<(ConsumerId, u64)> {
+    /// Invalidates a batch's reference. Returns its consumer and its size in bytes.
+    fn reclaim(&mut self, number: u64) -> Option<(ConsumerId, u64)> {
         let batch = self.retained.get_mut(&number)?;
         let OutState::Out {
             reference,
@@ -567,7 +584,7 @@ impl EmitterState {
     }
 
     fn remove(&mut self, number: u64) -> Option<OutBatch> {
-        self.take_back(number);
+        self.reclaim(number);
         self.ready.remove(&number);
         let batch = self.retained.remove(&number)?;
         self.retained_bytes = self.retained_bytes.saturating_sub(batch.stream.len());
@@ -583,7 +600,7 @@ impl EmitterState {
         ledger: &mut Ledger,
     ) {
         if let Some(batch) = self.remove(number) {
-            if self.confirmed.len() == REMEMBERED {
+            if self.confirmed.len() == ACK_HISTORY_LEN {
                 self.confirmed.pop_front();
             }
             self.confirmed.push_back((reference, consumer));
@@ -591,9 +608,9 @@ impl EmitterState {
         }
     }
 
-    /// Delivers a batch again after its backoff, which doubles.
+    /// Schedules redelivery with exponential backoff.
     pub fn retry(&mut self, number: u64, now: Now) {
-        self.take_back(number);
+        self.reclaim(number);
         let Some(batch) = self.retained.get_mut(&number) else {
             return;
         };
@@ -607,7 +624,7 @@ impl EmitterState {
         self.backing_off.insert((until, number));
     }
 
-    /// Gives a batch up: its rows follow ON MESSAGE ERROR.
+    /// Rejects a batch and applies ON MESSAGE ERROR to its rows.
     pub fn reject(
         &mut self,
         number: u64,
@@ -651,14 +668,14 @@ impl EmitterState {
         }
     }
 
-    /// Takes back what was not settled in time: who had it, and how many bytes it was.
+    /// Reclaims timed-out deliveries. Returns the consumer and size of each.
     pub fn expire(&mut self, now: Now) -> Vec<(ConsumerId, u64)> {
         let mut late = Vec::new();
         while let Some((deadline, number)) = self.out.first().copied() {
             if deadline > now {
                 break;
             }
-            match self.take_back(number) {
+            match self.reclaim(number) {
                 Some(taken) => late.push(taken),
                 None => {
                     self.out.remove(&(deadline, number));
@@ -678,9 +695,9 @@ impl EmitterState {
         late
     }
 
-    /// Takes back everything a consumer has.
+    /// Reclaims all of a consumer's deliveries.
     pub fn revoke(&mut self, consumer: ConsumerId) {
-        let held: Vec<u64> = self
+        let outstanding: Vec<u64> = self
             .retained
             .iter()
             .filter(|(_, batch)| {
@@ -688,8 +705,8 @@ impl EmitterState {
             })
             .map(|(number, _)| *number)
             .collect();
-        for number in held {
-            self.take_back(number);
+        for number in outstanding {
+            self.reclaim(number);
         }
     }
 
@@ -710,7 +727,7 @@ impl EmitterState {
             .map(|(deadline, _)| *deadline)
     }
 
-    /// Everything it holds, when it ends.
+    /// Returns the origins of all remaining rows.
     pub fn into_origins(self) -> Vec<Origin> {
         let collected = self
             .collectors
@@ -721,7 +738,7 @@ impl EmitterState {
     }
 
     #[cfg(test)]
-    pub fn held(&self) -> (u64, u64, u64) {
+    pub fn row_counts(&self) -> (u64, u64, u64) {
         let rows =
             |origins: &[Origin]| -> u64 { origins.iter().map(|origin| origin.rows as u64).sum() };
         let collected = self.collectors.values().map(|it| rows(&it.origins)).sum();
@@ -737,7 +754,7 @@ impl EmitterState {
     }
 }
 
-/// Writes these rows of a batch as streams of at most so many bytes, each with its rows; a row that is too large by itself
+/// Encodes rows as IPC streams of at most `max_bytes` each. A row that exceeds the limit on its own
 /// fails.
 fn write(
     batch: &RecordBatch,

@@ -1,8 +1,5 @@
-//! The endpoints as a session uses them: producers feed client ingestors, consumers read client emitters, and everything
-//! else that happens on its own comes out as effects.
-//!
-//! Owns the interface and the limits of sessions and nodes. Must not know frames, request identities or leaders: whoever
-//! calls gives time and tags, and delivers the effects in their order.
+//! The producer and consumer API used by sessions, with per-session and per-node limits. The caller
+//! supplies the time and delivers the resulting effects in order.
 
 use nervix_wire::types::{
     ConsumerWindow, DomainClockObservation, DomainClockTicked, EmitterBatchDecision,
@@ -24,24 +21,23 @@ use super::World;
 use crate::plexus::ast::{Kind, Window};
 use crate::plexus::print::Listed;
 
-/// The most producers, and the most consumers, of a session.
+/// Applies to producers and consumers separately.
 const MAX_PER_SESSION: usize = 32;
 
-/// The most batches of credit that can be asked for.
 const MAX_CREDIT_BATCHES: u32 = 1_024;
 
-/// The most bytes of credit of one handle, and of a session's producers or consumers together.
+/// Credit limit for one handle, and for all producers or all consumers of a session.
 const MAX_SESSION_BYTES: u64 = 32 << 20;
 
-/// The most bytes of credit of a node's producers or consumers together.
+/// Credit limit for all producers or all consumers of a node.
 const MAX_NODE_BYTES: u64 = 128 << 20;
 
-/// What a frame needs beside a batch.
+/// Frame bytes in addition to the batch.
 const FRAME_OVERHEAD: u64 = 256;
 
 type Named<T> = BTreeMap<(String, String), VecDeque<T>>;
 
-/// Endpoints by number, what happened to them, and what tests decided beforehand.
+/// Endpoint ids, pending effects and injected faults.
 #[derive(Debug, Clone, Default)]
 pub struct Endpoints {
     newest: u64,
@@ -89,7 +85,7 @@ enum NoCredit {
     Node,
 }
 
-/// Whether another handle fits beside those that are open: who opened each, and its bytes.
+/// Checks the limits for a new handle, given the opener and credit of each existing one.
 fn check_credit(
     opener: Opener,
     bytes: u64,
@@ -140,13 +136,13 @@ impl World {
         Some((domain, flow))
     }
 
-    /// Lets everything move that can, and gathers what happened.
-    pub(super) fn settle_down(&mut self, now: Now) {
-        self.move_all(now);
+    /// Runs the graph until it is idle and collects its effects.
+    pub(super) fn run_until_idle(&mut self, now: Now) {
+        self.pump_all(now);
         self.finish_stops();
     }
 
-    /// Stops the domains in which nothing moves any more since their STOP.
+    /// Completes the STOP of each drained domain.
     fn finish_stops(&mut self) {
         for domain in self.domains.values_mut() {
             if !domain.flow.as_ref().is_some_and(Flow::is_drained) {
@@ -163,8 +159,8 @@ impl World {
         }
     }
 
-    /// Lets everything move that can, without an end to any stop.
-    pub(super) fn move_all(&mut self, now: Now) {
+    /// Runs the graph until it is idle, without completing any STOP.
+    pub(super) fn pump_all(&mut self, now: Now) {
         for domain in self.domains.values_mut() {
             let Domain {
                 flow,
@@ -186,24 +182,24 @@ impl World {
 
     // ---- clocks
 
-    /// The clock of a domain, as an attachment learns it; None when there is no such domain.
+    /// Returns a domain's clock state, or `None` for an unknown domain.
     pub fn clock(&self, domain: &str) -> Option<DomainClockObservation> {
         self.domains.get(domain).map(Domain::observation)
     }
 
-    /// The newest due tick of a domain, told or not, with this node's reading of its time; None where there are no ticks.
+    /// Returns a domain's latest due tick, even if already reported.
     pub fn newest_tick(&self, now: Now, domain: &str) -> Option<DomainClockTicked> {
         self.domains.get(domain)?.newest_tick(now)
     }
 
     /// For tests: the domain's clock reads as not installed until it is installed again.
     pub fn set_clock_installed(&mut self, domain: &str, installed: bool) -> bool {
-        let Some(found) = self.domains.get_mut(domain) else {
+        let Some(entry) = self.domains.get_mut(domain) else {
             return false;
         };
-        if found.uninstalled == installed {
-            found.uninstalled = !installed;
-            let clock = Some(found.observation());
+        if entry.uninstalled == installed {
+            entry.uninstalled = !installed;
+            let clock = Some(entry.observation());
             self.endpoints.push(Effect::Clock {
                 domain: domain.to_string(),
                 clock,
@@ -214,12 +210,12 @@ impl World {
 
     // ---- time
 
-    /// Lets happen what is due: ticks, flushes, timeouts, retries. Every other call that takes the time does so too.
+    /// Processes due ticks, flushes, timeouts and retries, as does every method that takes `now`.
     pub fn advance(&mut self, now: Now) {
-        self.settle_down(now);
+        self.run_until_idle(now);
     }
 
-    /// When `advance` has something to do next, if nothing else happens.
+    /// Returns when `advance` should next be called.
     pub fn next_deadline(&self, now: Now) -> Option<Now> {
         let ticks = self
             .domains
@@ -231,7 +227,7 @@ impl World {
             .min()
     }
 
-    /// What happened since the last call, in order.
+    /// Drains the pending effects, in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.endpoints.effects)
     }
@@ -271,16 +267,16 @@ impl World {
                 "the ingestor's owner cannot be reached".to_string(),
             );
         }
-        let Some(found) = self.domains.get(domain) else {
+        let Some(entry) = self.domains.get(domain) else {
             return refuse(ProducerRefusal::DomainNotFound, self.no_domain(domain));
         };
-        if found.catalog.get(Kind::Ingestor, ingestor).is_none() {
+        if entry.catalog.get(Kind::Ingestor, ingestor).is_none() {
             return refuse(
                 ProducerRefusal::IngestorNotFound,
-                found.catalog.missing(Kind::Ingestor, ingestor),
+                entry.catalog.missing(Kind::Ingestor, ingestor),
             );
         }
-        let running = found
+        let running = entry
             .flow
             .as_ref()
             .filter(|flow| !flow.stopping)
@@ -304,7 +300,10 @@ impl World {
         if !limits_are_valid(*batches, *bytes) {
             return refuse(
                 ProducerRefusal::InvalidLimits,
-                format!("credit is 1 to {MAX_CREDIT_BATCHES} batches and 1 to {MAX_SESSION_BYTES} bytes"),
+                format!(
+                    "credit is 1 to {MAX_CREDIT_BATCHES} batches and 1 to \
+                         {MAX_SESSION_BYTES} bytes"
+                ),
             );
         }
         let open = self.flows().flat_map(|flow| {
@@ -392,16 +391,16 @@ impl World {
 
     /// Submits one batch; its outcome is an `Effect::Submission` with this tag, now or later.
     pub fn submit(&mut self, now: Now, producer: ProducerId, tag: Tag, batch: &[u8]) {
-        // What ends with time ends before it could take the batch.
-        self.settle_down(now);
-        let place = self.flow_of_producer(producer).and_then(|(domain, flow)| {
+        // Apply timeouts first: they may end the producer.
+        self.run_until_idle(now);
+        let target = self.flow_of_producer(producer).and_then(|(domain, flow)| {
             let ingestor = &flow.ledger.producer(producer)?.ingestor;
             Some((domain.to_string(), ingestor.clone()))
         });
-        let forced = place.as_ref().and_then(|(domain, ingestor)| {
+        let forced = target.as_ref().and_then(|(domain, ingestor)| {
             take_forced(&mut self.endpoints.forced_submissions, domain, ingestor)
         });
-        let decided = match (place, forced) {
+        let decided = match (target, forced) {
             (None, _) => Some((
                 not_admitted(SubmissionRefusal::ProducerEnded),
                 "the producer has ended",
@@ -422,26 +421,26 @@ impl World {
         } else if let Some((_, flow)) = self.flow_of_producer(producer) {
             flow.submit(now, producer, tag, batch);
         }
-        self.settle_down(now);
+        self.run_until_idle(now);
     }
 
-    /// Closes a producer, for CloseIngestorRequest: `Effect::ProducerClosed` follows its last outcome. False when it is not
-    /// open.
+    /// Closes a producer. `Effect::ProducerClosed` follows its last outcome. Returns false if it is
+    /// not open.
     pub fn close_producer(&mut self, now: Now, producer: ProducerId) -> bool {
         let closing = self
             .flow_of_producer(producer)
             .is_some_and(|(_, flow)| flow.ledger.close_producer(producer));
-        self.settle_down(now);
+        self.run_until_idle(now);
         closing
     }
 
-    /// Forgets a producer whose session is gone: nothing more is said about it. What it submitted goes on.
+    /// Drops the producer of a lost session. Its batches are still processed, without outcomes.
     pub fn abandon_producer(&mut self, now: Now, producer: ProducerId) {
         if let Some((_, flow)) = self.flow_of_producer(producer) {
             flow.ledger.abandon_producer(producer);
         }
         self.endpoints.producers.remove(&producer);
-        self.settle_down(now);
+        self.run_until_idle(now);
     }
 
     // ---- consumers
@@ -479,16 +478,16 @@ impl World {
                 "the emitter's owner cannot be reached".to_string(),
             );
         }
-        let Some(found) = self.domains.get(domain) else {
+        let Some(entry) = self.domains.get(domain) else {
             return refuse(EmitterOpenRefusal::DomainNotFound, self.no_domain(domain));
         };
-        if found.catalog.get(Kind::Emitter, emitter).is_none() {
+        if entry.catalog.get(Kind::Emitter, emitter).is_none() {
             return refuse(
                 EmitterOpenRefusal::EmitterNotFound,
-                found.catalog.missing(Kind::Emitter, emitter),
+                entry.catalog.missing(Kind::Emitter, emitter),
             );
         }
-        let running = found
+        let running = entry
             .flow
             .as_ref()
             .and_then(|flow| Some((flow, flow.emitter(emitter)?)));
@@ -513,7 +512,8 @@ impl World {
             return refuse(
                 EmitterOpenRefusal::InvalidLimits,
                 format!(
-                    "credit is 1 to {MAX_CREDIT_BATCHES} batches and {max_batch_bytes} to {MAX_SESSION_BYTES} bytes: one batch must fit"
+                    "credit is 1 to {MAX_CREDIT_BATCHES} batches and {max_batch_bytes} to \
+                     {MAX_SESSION_BYTES} bytes: one batch must fit"
                 ),
             );
         }
@@ -575,11 +575,11 @@ impl World {
         {
             flow.add_consumer(id, consumer);
         }
-        self.settle_down(now);
+        self.run_until_idle(now);
         Ok((id, opened))
     }
 
-    /// Parks a read; it is answered by an `Effect::Read` with this tag, now or later. Several are answered in order.
+    /// Queues a read. Reads are answered in order, each by an `Effect::Read` with its tag.
     pub fn read(&mut self, now: Now, consumer: ConsumerId, tag: Tag) {
         let parked = self
             .flow_of_consumer(consumer)
@@ -591,10 +591,10 @@ impl World {
                 received: None,
             });
         }
-        self.settle_down(now);
+        self.run_until_idle(now);
     }
 
-    /// Takes a parked read back; false when it was answered.
+    /// Cancels a queued read. Returns false if it was already answered.
     pub fn cancel_read(&mut self, consumer: ConsumerId, tag: Tag) -> bool {
         self.flow_of_consumer(consumer)
             .is_some_and(|(_, flow)| flow.cancel_read(consumer, tag))
@@ -608,16 +608,16 @@ impl World {
         decision: EmitterBatchDecision,
         reason: &str,
     ) -> (EmitterSettlement, String) {
-        // What timed out by now must not be settled.
-        self.settle_down(now);
+        // Apply timeouts first, so that an expired delivery cannot be settled.
+        self.run_until_idle(now);
         let ended = (
             EmitterSettlement::ConsumerEnded,
             "the consumer has ended".to_string(),
         );
-        let place = self.flow_of_consumer(consumer).and_then(|(domain, flow)| {
+        let target = self.flow_of_consumer(consumer).and_then(|(domain, flow)| {
             Some((domain.to_string(), flow.emitter_of(consumer)?.to_string()))
         });
-        let Some((domain, emitter)) = place else {
+        let Some((domain, emitter)) = target else {
             return ended;
         };
         if let Some(settlement) =
@@ -629,24 +629,24 @@ impl World {
             return ended;
         };
         let (settlement, message) = flow.settle(now, consumer, reference, decision, reason);
-        self.settle_down(now);
+        self.run_until_idle(now);
         (settlement, message.to_string())
     }
 
-    /// Closes a consumer, for CloseEmitterRequest and for a session that is gone: its references are revoked, its parked
-    /// reads answered. False when it is not open.
+    /// Closes a consumer, revoking its references and answering its reads. Returns false if it is
+    /// not open.
     pub fn close_consumer(&mut self, now: Now, consumer: ConsumerId) -> bool {
         let closed = self
             .flow_of_consumer(consumer)
             .is_some_and(|(_, flow)| flow.drop_consumer(consumer));
-        self.settle_down(now);
+        self.run_until_idle(now);
         self.endpoints.consumers.remove(&consumer);
         closed
     }
 
-    // ---- subscriptions that hold their relay back
+    // ---- backpressure
 
-    /// Says whether a BLOCKING subscription has room: while one has none, its relay takes no rows.
+    /// Sets whether a BLOCKING subscription has capacity. Without it, its relay accepts no rows.
     pub fn set_reader_room(&mut self, now: Now, subscription: SubscriptionId, room: bool) {
         for domain in self.domains.values_mut() {
             for reader in domain.readers.values_mut().flatten() {
@@ -655,12 +655,12 @@ impl World {
                 }
             }
         }
-        self.settle_down(now);
+        self.run_until_idle(now);
     }
 
-    // ---- faults, for tests; false when there is nothing of that name
+    // ---- fault injection; these return false for an unknown target
 
-    /// Quiesces an ingestor: its producers read Suspended, and submissions are refused so.
+    /// Quiesces an ingestor. Its admission becomes Suspended and submissions are refused.
     pub fn suspend_ingestor(&mut self, now: Now, domain: &str, ingestor: &str) -> bool {
         self.set_suspended(now, domain, ingestor, true)
     }
@@ -675,11 +675,11 @@ impl World {
             .get_mut(domain)
             .and_then(|domain| domain.flow.as_mut())
             .is_some_and(|flow| flow.suspend(ingestor, suspended));
-        self.settle_down(now);
+        self.run_until_idle(now);
         found
     }
 
-    /// The next open of this ingestor is refused so.
+    /// Injects a refusal for the next open of this ingestor.
     pub fn force_producer_refusal(
         &mut self,
         domain: &str,
@@ -690,7 +690,7 @@ impl World {
         force(forced, domain, ingestor, refusal);
     }
 
-    /// The next open of this emitter is refused so.
+    /// Injects a refusal for the next open of this emitter.
     pub fn force_consumer_refusal(
         &mut self,
         domain: &str,
@@ -701,7 +701,7 @@ impl World {
         force(forced, domain, emitter, refusal);
     }
 
-    /// The next submission to this ingestor ends so and is otherwise ignored; Busy n times is n calls of this.
+    /// Queues a disposition for one submission to this ingestor. The batch is discarded.
     pub fn force_submission(
         &mut self,
         domain: &str,
@@ -712,13 +712,13 @@ impl World {
         force(forced, domain, ingestor, disposition);
     }
 
-    /// The next settlement at this emitter is answered so and otherwise ignored.
+    /// Queues a reply for one settlement at this emitter. The settlement is not applied.
     pub fn force_settlement(&mut self, domain: &str, emitter: &str, settlement: EmitterSettlement) {
         let forced = &mut self.endpoints.forced_settlements;
         force(forced, domain, emitter, settlement);
     }
 
-    /// Whatever was decided beforehand is decided no longer.
+    /// Clears all injected results.
     pub fn forget_forced(&mut self) {
         let endpoints = &mut self.endpoints;
         endpoints.forced_producer_refusals.clear();
@@ -739,7 +739,7 @@ impl World {
         };
         flow.ledger
             .end_producer(producer, reason, "ended by the control endpoint");
-        self.settle_down(now);
+        self.run_until_idle(now);
         true
     }
 
@@ -748,7 +748,7 @@ impl World {
         let ended = self
             .flow_of_consumer(consumer)
             .is_some_and(|(_, flow)| flow.drop_consumer(consumer));
-        self.settle_down(now);
+        self.run_until_idle(now);
         if ended {
             self.endpoints.push(Effect::ConsumerEnded { consumer });
         }

@@ -1,4 +1,4 @@
-//! Why a statement was refused: a message for people, and the places in the statement's text it concerns.
+//! Statement errors and their diagnostics.
 
 use nervix_wire::types::{Diagnostic, SourceSpan};
 
@@ -13,7 +13,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Refused for a reason that stands nowhere in the text.
+    /// Creates a failure without a span.
     pub fn new(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -21,7 +21,6 @@ impl Failure {
         }
     }
 
-    /// Refused for what stands at `span`.
     pub fn at(message: impl Into<String>, span: Span) -> Self {
         let message = message.into();
         Self {
@@ -34,7 +33,7 @@ impl Failure {
         Self::at(message, name.span)
     }
 
-    /// The same refusal, when what it concerns is not in the statement's text: the spans would point elsewhere.
+    /// Adds context and drops the spans, for an error that originates in another statement.
     pub fn elsewhere(self, context: &str) -> Self {
         Self::new(format!("{context}: {}", self.message))
     }
@@ -56,7 +55,7 @@ impl From<SyntaxError> for Failure {
 }
 
 fn diagnostic(message: String, span: Span) -> Diagnostic {
-    // A statement fits into a frame, so its offsets fit into 32 bits; one that does not gets no span.
+    // Offsets fit in 32 bits for any statement that fits in a frame.
     let span = u32::try_from(span.start)
         .ok()
         .zip(u32::try_from(span.end).ok())

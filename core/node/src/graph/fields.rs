@@ -1,4 +1,4 @@
-//! Declared fields as the protocol describes them and as Arrow holds them.
+//! Converts declared fields to protocol and Arrow types.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ pub fn wire_fields(fields: &[Field]) -> Vec<wire::RowField> {
         .collect()
 }
 
-/// The end of a sentence about a field that is not there.
+/// Returns the hint to append to an unknown-field error.
 pub fn field_hint(name: &str, fields: &[Field]) -> String {
     let names = fields.iter().map(|field| field.name.text.as_str());
     hint(name, "the fields are", names)

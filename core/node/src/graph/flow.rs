@@ -1,7 +1,6 @@
-//! The running generation of a domain: its relays, ingestors and emitters at work, with their producers and consumers.
+//! The runtime of one domain generation: relays, ingestors, emitters and their clients.
 //!
-//! Owns when what moves. Each call that takes the time ends with everything moved that can move; between calls only time
-//! itself makes a difference, and `next_deadline` says when.
+//! The graph runs until idle after each event. `next_deadline` returns the next timer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +25,7 @@ use super::state::Materialized;
 use crate::plexus::ast::{Kind, Model, Window};
 use nervix_wire::types::SubmissionRefusal;
 
-/// The most rows of a submitted batch.
+/// Maximum rows per submitted batch.
 pub const MAX_BATCH_ROWS: usize = 65_536;
 
 #[derive(Debug, Clone)]
@@ -38,7 +37,7 @@ pub struct Consumer {
     outstanding_batches: u64,
     outstanding_bytes: u64,
     reads: VecDeque<Tag>,
-    /// When it was last given a batch, counted in batches.
+    /// The sequence number of its last delivery.
     served: u64,
 }
 
@@ -56,7 +55,7 @@ impl Consumer {
         }
     }
 
-    fn gives_back(&mut self, bytes: u64) {
+    fn return_credit(&mut self, bytes: u64) {
         self.outstanding_batches = self.outstanding_batches.saturating_sub(1);
         self.outstanding_bytes = self.outstanding_bytes.saturating_sub(bytes);
     }
@@ -75,13 +74,13 @@ pub struct Flow {
     /// Batches handed out so far.
     served: u64,
     /// Emitters set up so far.
-    made: u64,
-    /// Nothing more is taken in, and the domain stops once what is in motion came to its end.
+    emitters_started: u64,
+    /// Admission is closed, and the domain stops once it has drained.
     pub stopping: bool,
     pub ledger: Ledger,
 }
 
-/// What an endpoint promises those who open it, as one digest: its text, and every declaration it rests on.
+/// Hashes an endpoint's declaration and those of its dependencies.
 fn contract(catalog: &Catalog, model: &Model) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     let mut add = |model: Option<&Model>| {
@@ -117,7 +116,7 @@ fn contract(catalog: &Catalog, model: &Model) -> [u8; 32] {
 }
 
 impl Flow {
-    /// `seed` is another one for each generation of each domain of each process.
+    /// `seed` must be unique per process, domain and generation.
     pub fn new(
         generation: u64,
         clock: Option<PacedClock>,
@@ -133,7 +132,7 @@ impl Flow {
             emitters: BTreeMap::new(),
             consumers: BTreeMap::new(),
             served: 0,
-            made: 0,
+            emitters_started: 0,
             stopping: false,
             ledger: Ledger::default(),
         };
@@ -166,7 +165,7 @@ impl Flow {
 
     // ---- models
 
-    /// Sets up what the catalog holds and does not run yet.
+    /// Starts the catalog's models that are not yet running.
     pub fn sync(&mut self, catalog: &Catalog) -> Result<(), Failure> {
         for model in catalog.iter() {
             let name = &model.name().text;
@@ -191,8 +190,8 @@ impl Flow {
             let name = &model.name().text;
             if let Model::Emitter(emitter) = model {
                 if !self.emitters.contains_key(name) {
-                    self.made += 1;
-                    let seed = blake3::keyed_hash(&self.seed, &self.made.to_le_bytes());
+                    self.emitters_started += 1;
+                    let seed = blake3::keyed_hash(&self.seed, &self.emitters_started.to_le_bytes());
                     let mut state = EmitterState::new(
                         catalog,
                         emitter,
@@ -228,7 +227,7 @@ impl Flow {
         self.trim();
     }
 
-    /// Forgets relay batches that every emitter took.
+    /// Drops relay batches that every emitter has read.
     fn trim(&mut self) {
         for (name, relay) in &mut self.relays {
             if relay.entered.is_empty() {
@@ -310,7 +309,7 @@ impl Flow {
         }
     }
 
-    /// Ends what rests on one of these relays or on this schema, for `sync` to set it up anew.
+    /// Ends the models that depend on these relays or this schema. `sync` restarts them.
     pub fn end_changed(
         &mut self,
         catalog: &Catalog,
@@ -357,7 +356,7 @@ impl Flow {
         }
     }
 
-    /// Takes nothing more in, and lets what there is come to its end.
+    /// Closes admission and starts draining.
     pub fn begin_stop(&mut self) {
         self.stopping = true;
         let names: Vec<String> = self.ingestors.keys().cloned().collect();
@@ -370,11 +369,10 @@ impl Flow {
         }
         self.forward(outbox);
         for emitter in self.emitters.values_mut() {
-            emitter.hurry();
+            emitter.flush_now();
         }
     }
 
-    /// Whether a stop has nothing more to wait for.
     pub fn is_drained(&self) -> bool {
         let mut relays = self.relays.values();
         self.stopping
@@ -383,7 +381,7 @@ impl Flow {
             && self.emitters.values().all(EmitterState::is_empty)
     }
 
-    /// Ends everything, as STOP does: nothing of a generation outlives it.
+    /// Ends the generation and all its endpoints.
     pub fn end(mut self, reason: ProducerEndReason, message: &str) -> Vec<Effect> {
         let names: Vec<String> = self.ingestors.keys().cloned().collect();
         for name in names {
@@ -484,7 +482,7 @@ impl Flow {
                 "as many batches are outstanding as the ingestor's window lets in",
             );
         }
-        // Rows of batches that timed out are still there: without this they would pile up before a relay that is full.
+        // Rows of timed-out batches stay queued, and would pile up in front of a full relay.
         let held_back = ingestor
             .relays()
             .filter_map(|relay| self.relays.get(relay))
@@ -646,7 +644,7 @@ impl Flow {
             }
         };
         let bytes = emitter.batch(batch).map_or(0, |batch| batch.stream.len());
-        consumer.gives_back(u64::try_from(bytes).unwrap_or(u64::MAX));
+        consumer.return_credit(u64::try_from(bytes).unwrap_or(u64::MAX));
         let mut outbox = Outbox::new();
         match decision {
             EmitterBatchDecision::Ack => {
@@ -661,9 +659,9 @@ impl Flow {
         (EmitterSettlement::Confirmed, "")
     }
 
-    // ---- movement
+    // ---- data flow
 
-    /// Rows that enter a relay past every endpoint; its subscriptions were served already.
+    /// Injects rows directly into a relay. Its subscriptions have already received them.
     pub fn publish(&mut self, relay: &str, batches: Vec<RelayBatch>) {
         if let Some(relay) = self
             .relays
@@ -676,7 +674,7 @@ impl Flow {
         }
     }
 
-    /// Moves everything that can move.
+    /// Runs until no more progress is possible.
     pub fn pump(
         &mut self,
         now: Now,
@@ -688,7 +686,7 @@ impl Flow {
         for emitter in self.emitters.values_mut() {
             for (consumer, bytes) in emitter.expire(now) {
                 if let Some(consumer) = self.consumers.get_mut(&consumer) {
-                    consumer.gives_back(bytes);
+                    consumer.return_credit(bytes);
                 }
             }
         }
@@ -732,7 +730,7 @@ impl Flow {
                     break;
                 };
                 moved = true;
-                self.ledger.owe(&batch.origins, relay.attached);
+                self.ledger.add_shares(&batch.origins, relay.attached);
                 self.ledger.acknowledge(moment.now, &batch.origins);
                 if let Some(last) = batch.rows().checked_sub(1).filter(|_| relay.materialized) {
                     let time = moment.time.unwrap_or(moment.now.0);
@@ -740,7 +738,7 @@ impl Flow {
                     state.keep(&batch.source, batch.key.as_ref(), last, time);
                 }
                 if let Some(readers) = readers.as_deref_mut() {
-                    let deliveries = inform(&batch, moment.time, readers);
+                    let deliveries = deliver_to_readers(&batch, moment.time, readers);
                     self.ledger
                         .effects
                         .extend(deliveries.into_iter().map(Effect::Rows));
@@ -803,7 +801,7 @@ impl Flow {
         moved
     }
 
-    /// When `pump` has something to do next, if nothing else happens.
+    /// Returns when `pump` should next be called.
     pub fn next_deadline(&self, now: Now) -> Option<Now> {
         let flushes = self
             .ingestors
@@ -819,7 +817,7 @@ impl Flow {
             .min()
     }
 
-    /// Rows by where they are: buffered, waiting, in relays, collected, retained, out.
+    /// Counts rows by stage: buffered, waiting, in relays, collected, retained, delivered.
     #[cfg(test)]
     #[allow(clippy::indexing_slicing, clippy::unwrap_used)]
     pub fn census(&self) -> Vec<u64> {
@@ -838,7 +836,7 @@ impl Flow {
             .map(|batch| rows(&batch.origins))
             .sum();
         let mut entered = 0;
-        let mut held = [0, 0, 0];
+        let mut totals = [0, 0, 0];
         for emitter in self.emitters.values() {
             for inlet in &emitter.inlets {
                 let relay = &self.relays[&inlet.relay];
@@ -847,13 +845,13 @@ impl Flow {
                 }
                 entered -= inlet.position.1 as u64;
             }
-            let (collected, kept, out) = emitter.held();
-            held[0] += collected;
-            held[1] += kept;
-            held[2] += out;
+            let (collected, kept, out) = emitter.row_counts();
+            totals[0] += collected;
+            totals[1] += kept;
+            totals[2] += out;
         }
         let mut census = vec![buffered, waiting, entered];
-        census.extend(held);
+        census.extend(totals);
         census
     }
 }
@@ -870,8 +868,11 @@ fn refusal_for(defect: DefectKind) -> SubmissionRefusal {
     }
 }
 
-/// What a relay's readers get of a batch that entered.
-fn inform(batch: &RelayBatch, time: Option<i64>, readers: &mut [Reader]) -> Vec<Delivery> {
+fn deliver_to_readers(
+    batch: &RelayBatch,
+    time: Option<i64>,
+    readers: &mut [Reader],
+) -> Vec<Delivery> {
     let Some(columns) = batch.source.columns() else {
         return Vec::new();
     };

@@ -1,4 +1,4 @@
-//! Time and identities, which every part of the graph and its callers name.
+//! Time and identifier types.
 
 /// The caller's reading of UTC, in nanoseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,23 +10,23 @@ impl Now {
     }
 }
 
-/// One subscription for the life of the process: never zero, never reused, so that it also serves as its generation.
+/// Nonzero and unique within the process, so it doubles as the subscription's generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriptionId(pub u64);
 
-/// One producer for the life of the process: never zero, never reused.
+/// Nonzero and unique within the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerId(pub u64);
 
-/// One consumer for the life of the process: never zero, never reused.
+/// Nonzero and unique within the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u64);
 
-/// The caller's name for a submission or a read, such as its request identity. Comes back with the answer.
+/// A caller-chosen correlation id for a submission or read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tag(pub u64);
 
-/// Who opens an endpoint, and what of its situation decides whether it may.
+/// The session that opens an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct Opener {
     /// Sessions share limits: 32 producers, 32 consumers, 32 MiB of credit each.
@@ -34,7 +34,7 @@ pub struct Opener {
     /// Nodes share a limit: 128 MiB of credit for producers and for consumers.
     pub node: u64,
     pub in_transaction: bool,
-    /// Whether the serving node reaches whoever owns the endpoint.
+    /// Whether the serving node can reach the endpoint's owner.
     pub available: bool,
     /// The largest frame that the session takes.
     pub frame_bytes: u64,

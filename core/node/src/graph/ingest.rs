@@ -58,7 +58,7 @@ struct RouteState {
     due: BTreeSet<(i64, BufferKey)>,
 }
 
-/// The moment at which an endpoint works, in both times.
+/// The current wall time and domain time.
 #[derive(Debug, Clone, Copy)]
 pub struct Moment {
     pub now: Now,
@@ -114,8 +114,8 @@ impl IngestorState {
             .flatten()
     }
 
-    /// Takes the rows of an admitted batch, whose submission owes one share so far. `admission` is of their
-    /// times.
+    /// Routes the rows of an admitted batch, checking their timestamps against `admission`. The
+    /// submission starts with one pending share.
     pub fn take(
         &mut self,
         batch: &RecordBatch,
@@ -152,7 +152,8 @@ impl IngestorState {
                         code: VALIDATION,
                         operation: "timestamp",
                         message: format!(
-                            "the time in `{name}` is further from every kept center of the domain's clock than its skew"
+                            "the time in `{name}` is further from every kept center of the \
+                             domain's clock than its skew"
                         ),
                     },
                 );
@@ -170,7 +171,7 @@ impl IngestorState {
         self.flush_due(None, outbox);
     }
 
-    /// When something is to be flushed, in logical time.
+    /// Returns the logical time of the next flush.
     pub fn next_flush(&self) -> Option<i64> {
         self.routes
             .iter()
@@ -208,10 +209,10 @@ impl RouteState {
             errors: &[],
             now: moment.time,
         };
-        let made = self.compiled.program.run(&reads, &mut failures)?;
-        let made = arrays::batch(self.compiled.program.schema(), made, rows)
+        let output = self.compiled.program.run(&reads, &mut failures)?;
+        let output = arrays::batch(self.compiled.program.schema(), output, rows)
             .map_err(|error| error.to_string())?;
-        let message = program::columns(self.compiled.program.fields(), made.columns())
+        let message = program::columns(self.compiled.program.fields(), output.columns())
             .ok_or("a column has another type")?;
         let mut kept = program::kept(
             self.compiled.filter.as_ref(),
@@ -248,8 +249,8 @@ impl RouteState {
                 submission: Some(submission),
                 rows: group.rows.len(),
             };
-            let rows = arrays::select(&made, &group.rows).map_err(|error| error.to_string())?;
-            ledger.owe(&[origin], 1);
+            let rows = arrays::select(&output, &group.rows).map_err(|error| error.to_string())?;
+            ledger.add_shares(&[origin], 1);
             self.buffer(rows, group.key, origin, moment, outbox);
         }
         let failed = Failed {
@@ -263,7 +264,7 @@ impl RouteState {
             submission: Some(submission),
             rows: failed.failures.len(),
         }];
-        ledger.owe(&owed, 1);
+        ledger.add_shares(&owed, 1);
         fail_rows(&self.compiled.errors, failed, moment.now, ledger, outbox);
         Ok(())
     }
@@ -285,13 +286,13 @@ impl RouteState {
         if rows.num_rows() == 0 {
             return;
         }
-        let place: BufferKey = key.as_ref().map(|key| key.identity.clone());
+        let buffer_key: BufferKey = key.as_ref().map(|key| key.identity.clone());
         let deadline = moment
             .time
             .unwrap_or(i64::MAX)
             .saturating_add_unsigned(every_nanos);
-        let buffer = self.buffers.entry(place.clone()).or_insert_with(|| {
-            self.due.insert((deadline, place.clone()));
+        let buffer = self.buffers.entry(buffer_key.clone()).or_insert_with(|| {
+            self.due.insert((deadline, buffer_key.clone()));
             Buffer {
                 key,
                 batches: Vec::new(),
@@ -304,7 +305,7 @@ impl RouteState {
         buffer.batches.push(rows);
         push_origin(&mut buffer.origins, origin);
         if buffer.bytes >= max_bytes {
-            self.flush_one(&place, outbox);
+            self.flush_one(&buffer_key, outbox);
         }
     }
 
@@ -317,11 +318,11 @@ impl RouteState {
         }
     }
 
-    fn flush_one(&mut self, place: &BufferKey, outbox: &mut Outbox) {
-        let Some(buffer) = self.buffers.remove(place) else {
+    fn flush_one(&mut self, buffer_key: &BufferKey, outbox: &mut Outbox) {
+        let Some(buffer) = self.buffers.remove(buffer_key) else {
             return;
         };
-        self.due.remove(&(buffer.deadline, place.clone()));
+        self.due.remove(&(buffer.deadline, buffer_key.clone()));
         let batches = match arrays::join(self.compiled.program.schema(), &buffer.batches) {
             Ok(joined) => vec![joined],
             // Too much text for one batch.
@@ -346,15 +347,14 @@ impl RouteState {
         }
     }
 
-    /// Flushes the branches whose time has come.
     fn flush_due(&mut self, time: Option<i64>, outbox: &mut Outbox) {
         let time = time.unwrap_or(i64::MAX);
-        while let Some((deadline, place)) = self.due.first() {
+        while let Some((deadline, buffer_key)) = self.due.first() {
             if *deadline > time {
                 return;
             }
-            let place = place.clone();
-            self.flush_one(&place, outbox);
+            let buffer_key = buffer_key.clone();
+            self.flush_one(&buffer_key, outbox);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! One canonical Arrow IPC stream as a batch: a schema message, one record batch, the end of the stream, and nothing else.
+//! Reads and writes canonical Arrow IPC streams: a schema, one record batch and the end-of-stream
+//! marker.
 
 use std::sync::Arc;
 
@@ -24,7 +25,6 @@ use arrow_schema::{ArrowError, Schema, SchemaRef};
 use super::fields::{fixed_size, item_field, UTC};
 use crate::plexus::ast::{Field, FieldType, Scalar};
 
-/// What is wrong with a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DefectKind {
     MalformedBatch,
@@ -59,7 +59,7 @@ fn malformed(message: &str) -> Defect {
     Defect::new(DefectKind::MalformedBatch, message)
 }
 
-/// Four bytes of ones in front of every message.
+/// The marker that precedes every message.
 const CONTINUATION: [u8; 4] = [0xff; 4];
 
 /// Splits off the next message's metadata; None for the end of the stream.
@@ -89,14 +89,13 @@ fn body<'a>(message: &Message<'_>, rest: &'a [u8]) -> Result<(&'a [u8], &'a [u8]
         .ok_or_else(|| malformed("a message's body reaches past the end of the stream"))
 }
 
-/// What a stream is made of: its schema, and its one record batch with the batch's body.
+/// The schema, record batch and body of a stream.
 struct Parts<'a> {
     schema: IpcSchema<'a>,
     batch: IpcBatch<'a>,
     body: &'a [u8],
 }
 
-/// Splits a stream into the messages that it must be made of.
 fn parts(stream: &[u8]) -> Result<Parts<'_>, Defect> {
     let mut rest = stream;
     let mut schema = None;
@@ -151,48 +150,48 @@ pub fn stream(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     writer.into_inner()
 }
 
-/// Names the first difference between what came and what was expected.
-fn schema_difference(found: &Schema, expected: &Schema) -> Option<String> {
-    if !found.metadata().is_empty() {
+/// Describes the first difference between two schemas.
+fn schema_difference(actual: &Schema, expected: &Schema) -> Option<String> {
+    if !actual.metadata().is_empty() {
         return Some("the schema carries metadata".to_string());
     }
     for (index, expected) in expected.fields().iter().enumerate() {
-        let Some(found) = found.fields().get(index) else {
+        let Some(actual) = actual.fields().get(index) else {
             return Some(format!("the field `{}` is missing", expected.name()));
         };
-        if found.name() != expected.name() {
+        if actual.name() != expected.name() {
             return Some(format!(
                 "field {index} is `{}` and should be `{}`",
-                found.name(),
+                actual.name(),
                 expected.name()
             ));
         }
-        if found.data_type() != expected.data_type() {
+        if actual.data_type() != expected.data_type() {
             return Some(format!(
                 "the field `{}` is {} and should be {}",
-                found.name(),
-                found.data_type(),
+                actual.name(),
+                actual.data_type(),
                 expected.data_type()
             ));
         }
-        if found.is_nullable() != expected.is_nullable() {
+        if actual.is_nullable() != expected.is_nullable() {
             return Some(format!(
                 "the field `{}` must {}be nullable",
-                found.name(),
+                actual.name(),
                 if expected.is_nullable() { "" } else { "not " }
             ));
         }
-        if !found.metadata().is_empty() {
-            return Some(format!("the field `{}` carries metadata", found.name()));
+        if !actual.metadata().is_empty() {
+            return Some(format!("the field `{}` carries metadata", actual.name()));
         }
     }
-    found
+    actual
         .fields()
         .get(expected.fields().len())
         .map(|extra| format!("there is no field `{}`", extra.name()))
 }
 
-/// Reads a stream whose batch must have exactly these fields and at most so many rows; `schema` is how Arrow holds them.
+/// Reads a stream with exactly these fields and at most `max_rows` rows.
 pub fn batch(
     fields: &[Field],
     schema: &SchemaRef,
@@ -200,9 +199,9 @@ pub fn batch(
     stream: &[u8],
 ) -> Result<RecordBatch, Defect> {
     let parts = parts(stream)?;
-    let found = try_fb_to_schema(parts.schema)
+    let actual = try_fb_to_schema(parts.schema)
         .map_err(|error| Defect::new(DefectKind::SchemaMismatch, error.to_string()))?;
-    if let Some(difference) = schema_difference(&found, schema) {
+    if let Some(difference) = schema_difference(&actual, schema) {
         return Err(Defect::new(DefectKind::SchemaMismatch, difference));
     }
     if parts.batch.compression().is_some() {
@@ -258,8 +257,8 @@ fn count(length: i64) -> Result<usize, Defect> {
         .ok_or_else(|| malformed("a row count is out of range"))
 }
 
-/// Reads arrays off a record batch, in the order of its fields. Arrow's own reader trusts what it is given in places and
-/// ends the process over the rest, so every length is checked here first.
+/// Reads a record batch's arrays in field order. Arrow's own reader can panic on malformed input,
+/// so every length is checked here.
 struct Reader<N, B> {
     nodes: N,
     buffers: B,
@@ -328,14 +327,14 @@ where
         }
     }
 
-    /// The validity of an array. Where `nothing` is null, the values are of fixed lists that are null as a whole: they mean
-    /// nothing, writers make them null, and they are read as not null here, so that the same rows are always the same.
+    /// Reads a validity bitmap. Elements of null fixed lists (null in `parent_nulls`) are padding,
+    /// and are normalized to non-null so that equal rows compare equal.
     fn validity(
         &mut self,
         node: &FieldNode,
         length: usize,
         nullable: bool,
-        nothing: Option<&NullBuffer>,
+        parent_nulls: Option<&NullBuffer>,
     ) -> Result<Option<NullBuffer>, Defect> {
         let buffer = self.buffer()?;
         let declared = count(node.null_count())?;
@@ -344,18 +343,20 @@ where
         } else {
             Some(NullBuffer::new(Self::bits(buffer, length)?))
         };
-        let found = nulls.as_ref().map_or(0, NullBuffer::null_count);
-        if found != declared {
+        let actual = nulls.as_ref().map_or(0, NullBuffer::null_count);
+        if actual != declared {
             return Err(invalid(&"the number of nulls is not what was declared"));
         }
-        let Some(nulls) = nulls.filter(|_| found > 0) else {
+        let Some(nulls) = nulls.filter(|_| actual > 0) else {
             return Ok(None);
         };
         if nullable {
             return Ok(Some(nulls));
         }
-        let means_nothing =
-            |row: usize| nothing.is_some_and(|nothing| row < nothing.len() && nothing.is_null(row));
+        let means_nothing = |row: usize| {
+            parent_nulls
+                .is_some_and(|parent_nulls| row < parent_nulls.len() && parent_nulls.is_null(row))
+        };
         let row = nulls
             .iter()
             .enumerate()
@@ -380,14 +381,14 @@ where
         &mut self,
         field_type: &FieldType,
         nullable: bool,
-        nothing: Option<&NullBuffer>,
+        parent_nulls: Option<&NullBuffer>,
     ) -> Result<ArrayRef, Defect> {
         let node = self
             .nodes
             .next()
             .ok_or_else(|| malformed("a field is missing"))?;
         let length = count(node.length())?;
-        let nulls = self.validity(node, length, nullable, nothing)?;
+        let nulls = self.validity(node, length, nullable, parent_nulls)?;
         let scalar = match field_type {
             FieldType::Scalar(scalar) => *scalar,
             FieldType::List(element) => {
@@ -403,14 +404,14 @@ where
             } => {
                 let size_of_one = usize::try_from(*size).unwrap_or(usize::MAX);
                 let wanted = size_of_one.checked_mul(length);
-                let nothing = NullBuffer::union(nulls.as_ref(), nothing);
-                // What would be longer than the body can hold is refused before it is made.
+                let parent_nulls = NullBuffer::union(nulls.as_ref(), parent_nulls);
+                // Check the length against the body before allocating.
                 let fits = wanted.is_some_and(|wanted| wanted / 8 <= self.body.len());
-                let nothing = match nothing {
-                    Some(nothing) if fits => Some(nothing.expand(size_of_one)),
+                let parent_nulls = match parent_nulls {
+                    Some(parent_nulls) if fits => Some(parent_nulls.expand(size_of_one)),
                     _ => None,
                 };
-                let child = self.array(element, false, nothing.as_ref())?;
+                let child = self.array(element, false, parent_nulls.as_ref())?;
                 if wanted != Some(child.len()) {
                     return Err(malformed("a fixed list has another number of elements"));
                 }

@@ -1,4 +1,4 @@
-//! JSON rows as a batch, exactly: nothing is rounded, guessed or left out, and what does not fit names its row and field.
+//! Converts JSON rows to a batch without coercion. Errors name the row and field.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use serde_json::{Map, Number, Value};
 use super::fields::{field_hint, fixed_size, item_field, UTC};
 use crate::plexus::ast::{Field, FieldType, Scalar};
 
-/// A place to fill: which row it belongs to, and with what.
+/// A cell or list element, with its row number.
 #[derive(Debug, Clone, Copy)]
 struct Slot<'a> {
     row: usize,
@@ -29,7 +29,7 @@ struct Slot<'a> {
 enum Content<'a> {
     Value(&'a Value),
     Null,
-    /// An element of a fixed list that is null as a whole: it is there and means nothing.
+    /// An element of a null fixed list.
     Padding,
 }
 
@@ -105,7 +105,7 @@ fn array(name: &str, field_type: &FieldType, slots: &[Slot<'_>]) -> Result<Array
     }
 }
 
-fn misfit(name: &str, slot: Slot<'_>, wanted: &str, found: &Value) -> String {
+fn type_mismatch(name: &str, slot: Slot<'_>, wanted: &str, found: &Value) -> String {
     let mut text = found.to_string();
     if text.chars().count() > 60 {
         text = text.chars().take(60).collect::<String>() + "…";
@@ -141,7 +141,7 @@ fn read<'a, T: Default>(
             Content::Padding => Ok(Some(T::default())),
             Content::Value(value) => match parse(value) {
                 Some(parsed) => Ok(Some(parsed)),
-                None => Err(misfit(name, *slot, wanted, value)),
+                None => Err(type_mismatch(name, *slot, wanted, value)),
             },
         })
         .collect()
@@ -156,7 +156,7 @@ fn primitive<T: ArrowPrimitiveType>(
     Ok(read(name, slots, wanted, parse)?.into_iter().collect())
 }
 
-/// A number written as an integer that its type holds.
+/// Parses an integer literal within the range of `T`.
 fn integer<T: std::str::FromStr>(value: &Value) -> Option<T> {
     match value {
         Value::Number(number) => number.to_string().parse().ok(),
@@ -168,7 +168,7 @@ fn finite<T: std::str::FromStr>(number: &Number, is_finite: impl Fn(&T) -> bool)
     number.to_string().parse().ok().filter(is_finite)
 }
 
-/// The one text of an object with only this key.
+/// Returns the string value of an object whose only key is `key`.
 fn only<'a>(object: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
     match object.get(key) {
         Some(Value::String(text)) if object.len() == 1 => Some(text),
@@ -290,7 +290,7 @@ fn scalars(name: &str, scalar: Scalar, slots: &[Slot<'_>]) -> Result<ArrayRef, S
     })
 }
 
-/// Null fixed lists take up their whole length in Arrow, so that a few words of JSON could fill the memory with nothing.
+/// Null fixed lists occupy their full length in Arrow, so a small input could exhaust memory.
 const MAX_ELEMENTS: usize = 1 << 24;
 
 fn within_elements(name: &str, total: usize) -> Result<(), String> {
@@ -303,7 +303,7 @@ fn within_elements(name: &str, total: usize) -> Result<(), String> {
     }
 }
 
-/// Arrow's offsets have 31 bits, and its builders end the process past them.
+/// Arrow's builders panic when their 31-bit offsets overflow.
 fn within_offsets(name: &str, total: usize) -> Result<(), String> {
     match i32::try_from(total) {
         Ok(_) => Ok(()),
@@ -323,11 +323,16 @@ fn elements<'a>(
         return Ok(None);
     };
     let Value::Array(elements) = value else {
-        return Err(misfit(name, *slot, "an array", value));
+        return Err(type_mismatch(name, *slot, "an array", value));
     };
     for element in elements {
         if element.is_null() {
-            return Err(misfit(name, *slot, "elements that are not null", value));
+            return Err(type_mismatch(
+                name,
+                *slot,
+                "elements that are not null",
+                value,
+            ));
         }
         into.push(Slot {
             row: slot.row,

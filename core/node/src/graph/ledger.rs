@@ -1,7 +1,6 @@
-//! Who owes what for submitted rows: each admitted row is a share of its submission until everything attached behind it
-//! settled it, and each submission has exactly one outcome.
-//!
-//! Owns producers and their outstanding submissions. Must not know where rows are.
+//! Tracks producers and their outstanding submissions. Each admitted row holds a share of its
+//! submission until every attached emitter has settled it. Each submission gets exactly one
+//! outcome.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,7 @@ use super::ingest::VALIDATION;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubmissionId(u64);
 
-/// A run of rows and the submission they came with; None when nobody waits for them.
+/// A run of rows and their submission, or `None` if they are untracked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     pub submission: Option<SubmissionId>,
@@ -35,7 +34,7 @@ pub fn push_origin(origins: &mut Vec<Origin>, origin: Origin) {
     }
 }
 
-/// The origins of so many rows from `start`.
+/// Returns the origins of `rows` rows starting at `start`.
 pub fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Vec<Origin> {
     let mut sliced = Vec::new();
     let (mut at, end) = (0, start + rows);
@@ -55,7 +54,7 @@ pub fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Vec<Origi
     sliced
 }
 
-/// The origins of these rows, which ascend.
+/// Returns the origins of the given ascending row indices.
 pub fn select_origins(origins: &[Origin], rows: impl IntoIterator<Item = usize>) -> Vec<Origin> {
     let mut selected = Vec::new();
     let mut runs = origins.iter();
@@ -78,7 +77,7 @@ pub fn select_origins(origins: &[Origin], rows: impl IntoIterator<Item = usize>)
     selected
 }
 
-/// What an ingestor has going.
+/// An ingestor's outstanding work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SourceCounts {
     pub outstanding_batches: u64,
@@ -117,7 +116,7 @@ impl Submission {
     }
 }
 
-/// Producers, submissions, and what is to be said about them.
+/// Producers, submissions and their pending effects.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     newest: u64,
@@ -196,7 +195,7 @@ impl Ledger {
         self.producers.remove(&id);
     }
 
-    /// Ends a producer, after giving everything it has outstanding an outcome.
+    /// Resolves a producer's outstanding submissions, then ends it.
     pub fn end_producer(&mut self, id: ProducerId, reason: ProducerEndReason, message: &str) {
         let cause = match reason {
             ProducerEndReason::OwnerLost => OutcomeUncertainty::OwnerLost,
@@ -237,7 +236,7 @@ impl Ledger {
         });
     }
 
-    /// Takes a submission in, owing one share: the caller's, who gives it back once every row's shares are added.
+    /// Admits a submission with one share, which the caller releases after adding the rows' shares.
     pub fn admit(
         &mut self,
         now: Now,
@@ -272,8 +271,8 @@ impl Ledger {
         id
     }
 
-    /// Every one of these rows is owed `times` more.
-    pub fn owe(&mut self, origins: &[Origin], times: u64) {
+    /// Adds `times` shares for each row.
+    pub fn add_shares(&mut self, origins: &[Origin], times: u64) {
         for origin in origins {
             if let Some(submission) = origin
                 .submission
@@ -284,7 +283,7 @@ impl Ledger {
         }
     }
 
-    /// One share of each of these rows is settled well.
+    /// Releases one share for each row.
     pub fn acknowledge(&mut self, now: Now, origins: &[Origin]) {
         for origin in origins {
             let Some(id) = origin.submission else {
@@ -301,14 +300,14 @@ impl Ledger {
         }
     }
 
-    /// These rows were refused for good, and their submissions fail with them.
+    /// Fails the submissions of these rows.
     pub fn reject(&mut self, origins: &[Origin], message: &str) {
         for id in origins.iter().filter_map(|origin| origin.submission) {
             self.resolve(id, failed(ProcessingFailure::Rejected), message);
         }
     }
 
-    /// Says that rows failed at an endpoint whose errors are logged.
+    /// Logs failed rows (ON MESSAGE ERROR LOG).
     pub fn log(&mut self, node: &NodeRef, code: &str, rows: usize, message: &str) {
         let class = match code {
             VALIDATION => ErrorClass::Validation,
@@ -325,14 +324,14 @@ impl Ledger {
         });
     }
 
-    /// These rows are gone, and nobody can tell what became of them.
+    /// Resolves the submissions of lost rows with an unknown outcome.
     pub fn lose(&mut self, origins: &[Origin], message: &str) {
         for id in origins.iter().filter_map(|origin| origin.submission) {
             self.resolve(id, unknown(OutcomeUncertainty::Interrupted), message);
         }
     }
 
-    /// Fails what made no progress for too long.
+    /// Fails submissions that made no progress within the ACK timeout.
     pub fn expire(&mut self, now: Now) {
         let late: Vec<SubmissionId> = self
             .submissions
@@ -344,7 +343,8 @@ impl Ledger {
             self.resolve(
                 id,
                 failed(ProcessingFailure::AckTimedOut),
-                "nobody acknowledged the rows within the ACK TIMEOUT: check that a consumer reads the emitter",
+                "the rows were not acknowledged within the ACK TIMEOUT: check that a consumer \
+                 reads the emitter",
             );
         }
     }
@@ -370,12 +370,12 @@ impl Ledger {
         self.finish_drained(submission.producer);
     }
 
-    /// Gives everything of an ingestor that ends an outcome, and ends its producers.
+    /// Resolves an ingestor's submissions and ends its producers.
     pub fn end_source(&mut self, ingestor: &str, reason: ProducerEndReason, message: &str) {
         for producer in self.producers_of(ingestor) {
             self.end_producer(producer, reason, message);
         }
-        // What abandoned producers left.
+        // Submissions of abandoned producers.
         let left: Vec<SubmissionId> = self
             .submissions
             .iter()
@@ -393,7 +393,7 @@ impl Ledger {
         self.submissions.is_empty()
     }
 
-    /// Shares owed in all, for tests that count.
+    /// Returns the total number of pending shares.
     #[cfg(test)]
     pub fn pending(&self) -> u64 {
         self.submissions

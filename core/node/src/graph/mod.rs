@@ -1,7 +1,6 @@
-//! The graph: domains, schemas, branches, relays, endpoints and the subscriptions that read them.
+//! The graph: domains, schemas, branches, relays, endpoints and subscriptions.
 //!
-//! Owns every model, what statements do to them, and the way from published rows to subscription frames. Must not
-//! know sockets, threads, sessions or the machine's clock: the caller says what time it is and delivers what comes out.
+//! It uses no sockets, threads or clocks. The caller supplies the time and delivers the effects.
 
 mod arrays;
 pub(crate) mod backup_format;
@@ -54,7 +53,7 @@ pub use effects::Effect;
 pub use failure::Failure;
 pub use ids::{ConsumerId, Now, Opener, ProducerId, SubscriptionId, Tag};
 pub use resources::ResourceVersion;
-pub use staging::Act;
+pub use staging::TransactionEffect;
 
 use crate::plexus::ast::{Kind, Statement, Subscription};
 use crate::plexus::did_you_mean::hint;
@@ -65,12 +64,12 @@ use domain::Domain;
 use endpoints::Endpoints;
 use expr::{Context, Scope};
 
-/// Where a statement is run: the graph knows nothing of nodes by itself.
+/// The cluster context in which a statement runs.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterStatus {
-    /// Whose types there are, and whose words SHOW CREATE answers in.
+    /// Selects the available types and the syntax of SHOW CREATE.
     pub protocol: ProtocolVersion,
-    /// Whether a domain that stops finishes what is in motion.
+    /// Whether STOP drains in-flight rows.
     pub finishes: bool,
     pub nodes: Vec<NodeStatus>,
 }
@@ -89,19 +88,18 @@ pub enum Disposition {
     Failed,
 }
 
-/// What one command came to.
 #[derive(Debug, Clone)]
 pub struct StatementResult {
     pub disposition: Disposition,
     pub message: String,
     pub diagnostics: Vec<Diagnostic>,
-    /// Only of DESCRIBE RESOURCE.
+    /// Set by DESCRIBE RESOURCE.
     pub resource: Option<ResourceDescription>,
-    /// Only of SHOW RELAY … MATERIALIZED STATE.
+    /// Set by SHOW RELAY … MATERIALIZED STATE.
     pub state: Option<StateInspection>,
-    /// The list of domains, or something a DomainInfo says, is no longer what it was.
+    /// The domain list or a DomainInfo changed.
     pub domains_changed: bool,
-    /// Subscriptions this command ended, with the reason and words for a person.
+    /// Subscriptions ended by this command, each with a reason and a message.
     pub ended: Vec<(SubscriptionId, SubscriptionEndReason, String)>,
 }
 
@@ -150,7 +148,6 @@ pub struct World {
     domains: BTreeMap<String, Domain>,
     /// The newest subscription's number.
     subscriptions: u64,
-    /// Producers, consumers and what happened to them.
     endpoints: Endpoints,
 }
 
@@ -169,12 +166,12 @@ impl World {
     ) -> StatementResult {
         self.advance(now);
         let result = command::execute(self, now, cluster, domain, query);
-        // A domain that stops is seen to be stopping first: the next call that takes the time ends that.
-        self.move_all(now);
+        // Leave the STOP for the next call to complete, so that the stopping state is observable.
+        self.pump_all(now);
         result
     }
 
-    /// Whether a follower may serve this query by itself; whatever cannot be told is the leader's.
+    /// Returns whether a follower can serve this query. Unrecognized queries go to the leader.
     pub fn served_by_any_node(query: &str) -> bool {
         command::served_by_any_node(query)
     }
@@ -188,7 +185,8 @@ impl World {
         self.domains.contains_key(domain)
     }
 
-    /// What is said of a domain that does not exist. A client may have selected it: no server is asked about USE.
+    /// Returns the error message for an unknown domain. USE is client-side, so a client can select
+    /// one.
     pub fn no_domain(&self, name: &str) -> String {
         let known = self.domains.keys().map(String::as_str);
         format!(
@@ -199,26 +197,25 @@ impl World {
 
     /// The fields of a relay's rows, as CREATE SCHEMA has them.
     pub fn relay_fields(&self, domain: &str, relay: &str) -> Result<String, String> {
-        let found = self
+        let entry = self
             .domains
             .get(domain)
             .ok_or_else(|| self.no_domain(domain))?;
-        match found.catalog.relay_view(relay) {
+        match entry.catalog.relay_view(relay) {
             Some(view) => Ok(Listed(view.fields).to_string()),
-            None => Err(found.catalog.missing(Kind::Relay, relay)),
+            None => Err(entry.catalog.missing(Kind::Relay, relay)),
         }
     }
 
-    /// Opens what exactly one CREATE SUBSCRIPTION statement says. Names are the session's matter: the same name twice is
-    /// two subscriptions here.
+    /// Runs a single CREATE SUBSCRIPTION statement. The session must enforce unique names.
     pub fn subscribe(
         &mut self,
         domain: &str,
         statement: &str,
     ) -> Result<OpenedSubscription, NotSubscribed> {
         let refused = |refusal| move |failure| NotSubscribed::new(refusal, failure);
-        let declared =
-            declaration(statement).map_err(refused(SubscriptionRefusal::InvalidStatement))?;
+        let declared = parse_subscription(statement)
+            .map_err(refused(SubscriptionRefusal::InvalidStatement))?;
         let Some(domain) = self.domains.get_mut(domain) else {
             let missing = Failure::new(self.no_domain(domain));
             return Err(refused(SubscriptionRefusal::DomainNotFound)(missing));
@@ -265,8 +262,8 @@ impl World {
             .any(|domain| domain.remove_reader(id))
     }
 
-    /// Publishes an array of row objects, or one row object, as one batch. The domain need not run: what is published so
-    /// enters the relay past every endpoint.
+    /// Publishes a JSON row or array of rows as one batch. This bypasses the ingestors, so the
+    /// domain need not be running.
     pub fn publish_json(
         &mut self,
         now: Now,
@@ -321,7 +318,7 @@ impl World {
         let readers = domain.readers.get_mut(relay).into_iter().flatten();
         let deliveries = delivery::publish(&source, &columns, &groups, time, readers);
         domain.publish(now, relay, &source, &groups)?;
-        self.settle_down(now);
+        self.run_until_idle(now);
         Ok(Published {
             rows: u64::try_from(rows).unwrap_or(u64::MAX),
             deliveries,
@@ -350,8 +347,8 @@ impl World {
     }
 }
 
-/// What a text declares that is exactly one CREATE SUBSCRIPTION.
-fn declaration(statement: &str) -> Result<Subscription, Failure> {
+/// Parses exactly one CREATE SUBSCRIPTION statement.
+fn parse_subscription(statement: &str) -> Result<Subscription, Failure> {
     let mut statements = parse_script(statement)?.into_iter();
     match (statements.next(), statements.next()) {
         (Some(only), None) => match only.statement {

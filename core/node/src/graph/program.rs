@@ -1,7 +1,4 @@
-//! Compiled constructions: how the columns of new rows come from those of others, with the rows for which they have no
-//! value told apart. A column that is only passed on is shared, not copied.
-//!
-//! Must not know where rows come from or go to, and what becomes of those that fail.
+//! Compiled row constructions. Errors are tracked per row, and pass-through columns are not copied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +13,6 @@ use super::expr::Checked;
 use super::fields::arrow_schema;
 use crate::plexus::ast::{Field, FieldType};
 
-/// Why there is no row made of this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowFailure {
     pub code: &'static str,
@@ -25,18 +21,17 @@ pub struct RowFailure {
     pub message: String,
 }
 
-/// Rows that failed, each for the first reason found.
+/// The first failure of each row, by row index.
 pub type Failures = BTreeMap<usize, RowFailure>;
 
-/// The code of a row that an expression has no value for.
+/// The error code for a failed expression.
 pub const EVALUATION: &str = "evaluation";
 
-/// A construction.
 #[derive(Debug, Clone)]
 pub struct Program {
     fields: Arc<[Field]>,
     schema: SchemaRef,
-    /// In order; a later one of the same column wins.
+    /// Assignments in order. The last one to a column wins.
     steps: Vec<(usize, Checked)>,
 }
 
@@ -47,13 +42,13 @@ pub struct Reads<'a> {
     pub input_columns: &'a [Column<'a>],
     /// The route's finished rows, while their branch keys are computed.
     pub message: Option<&'a [Column<'a>]>,
-    /// What `error.` reads, row by row.
+    /// The `error.` values of each row.
     pub errors: &'a [RowFailure],
     /// The domain's time.
     pub now: Option<i64>,
 }
 
-/// One row of them.
+/// One row of [`Reads`].
 pub struct ReadRow<'a> {
     pub input: &'a [Column<'a>],
     pub target: &'a [Column<'a>],
@@ -104,10 +99,10 @@ impl Program {
         &self.fields
     }
 
-    /// Makes a row of each; those in `failures`, before and after, hold anything.
+    /// Builds one output row per input row. The values of rows in `failures` are unspecified.
     pub fn run(&self, reads: &Reads<'_>, failures: &mut Failures) -> Result<Vec<ArrayRef>, String> {
         let rows = reads.input.num_rows();
-        let mut made = self
+        let mut output = self
             .fields
             .iter()
             .enumerate()
@@ -123,12 +118,12 @@ impl Program {
             let Some(field) = self.fields.get(*column) else {
                 continue;
             };
-            let array = self.evaluate(field, value, reads, &made, failures)?;
-            if let Some(place) = made.get_mut(*column) {
-                *place = array;
+            let array = self.evaluate(field, value, reads, &output, failures)?;
+            if let Some(destination) = output.get_mut(*column) {
+                *destination = array;
             }
         }
-        Ok(made)
+        Ok(output)
     }
 
     fn evaluate(
@@ -136,24 +131,24 @@ impl Program {
         field: &Field,
         value: &Checked,
         reads: &Reads<'_>,
-        made: &[ArrayRef],
+        output: &[ArrayRef],
         failures: &mut Failures,
     ) -> Result<ArrayRef, String> {
         let rows = reads.input.num_rows();
         match value.slot() {
             Some(Slot::Input(column)) => return Ok(Arc::clone(reads.input.column(column))),
             Some(Slot::Target(column)) => {
-                if let Some(array) = made.get(column) {
+                if let Some(array) = output.get(column) {
                     return Ok(Arc::clone(array));
                 }
             }
             _ => (),
         }
         let FieldType::Scalar(scalar) = field.field_type else {
-            // A list is read from somewhere, or it is NULL.
+            // A list expression that is not a field reference can only be NULL.
             return arrays::nulls(&field.field_type, rows).map_err(|error| error.to_string());
         };
-        let target = columns(&self.fields, made).ok_or("a column has another type")?;
+        let target = columns(&self.fields, output).ok_or("a column has another type")?;
         let mut builder = ScalarBuilder::new(scalar, rows);
         for row in 0..rows {
             if failures.contains_key(&row) {

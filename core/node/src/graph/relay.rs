@@ -1,5 +1,5 @@
-//! A relay at work: batches wait to enter it, enter it while it has room, and leave it once every emitter took them.
-//! And what becomes of rows for which an endpoint has no use: ON MESSAGE ERROR.
+//! A running relay, which is a bounded queue that retains batches until every emitter has read
+//! them, and ON MESSAGE ERROR handling.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::ledger::{push_origin, select_origins, Ledger, Origin};
 use super::program::{self, Failures, Program, Reads, RowFailure};
 use crate::plexus::ast::{Field, Relay};
 
-/// Past so much data waiting to enter a relay, no more is admitted that could go there.
+/// Admission pauses when more than this is waiting to enter a relay.
 pub const MAX_WAITING_BYTES: usize = 32 << 20;
 
 /// Rows of one branch on their way through a relay.
@@ -50,7 +50,7 @@ impl RelayBatch {
     }
 }
 
-/// Batches on the way to relays that are named.
+/// Batches with the names of their destination relays.
 pub type Outbox = Vec<(String, RelayBatch)>;
 
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ pub struct RelayState {
     pub entered: VecDeque<Arc<RelayBatch>>,
     /// The number of the first batch in `entered`.
     pub first: u64,
-    /// Emitters that read it, and those among them whose consumers' acknowledgement is waited for.
+    /// The number of emitters that read this relay.
     pub emitters: usize,
     pub attached: u64,
 }
@@ -99,17 +99,17 @@ impl RelayState {
         Some(batch)
     }
 
-    /// The number that the next batch to enter gets.
+    /// Returns the next batch number.
     pub fn end(&self) -> u64 {
         self.first + u64::try_from(self.entered.len()).unwrap_or(u64::MAX)
     }
 
     pub fn batch(&self, number: u64) -> Option<&Arc<RelayBatch>> {
-        let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        self.entered.get(place)
+        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        self.entered.get(index)
     }
 
-    /// Forgets what lies before a number.
+    /// Drops the batches before `number`.
     pub fn trim(&mut self, number: u64) {
         while self.first < number && self.entered.pop_front().is_some() {
             self.first += 1;
@@ -121,10 +121,10 @@ impl RelayState {
     }
 }
 
-/// What becomes of rows that fail.
+/// The ON MESSAGE ERROR policy.
 #[derive(Debug, Clone)]
 pub enum ErrorPolicy {
-    /// Whoever looks at the notices learns of it, and which endpoint it was.
+    /// Emit a notice that names the endpoint.
     Log(NodeRef),
     Ignore,
     SendTo {
@@ -147,13 +147,13 @@ pub struct Failed<'a> {
     pub fields: &'a [Field],
     pub batch: &'a RecordBatch,
     pub failures: Failures,
-    /// Of the whole batch.
+    /// The origins of the whole batch.
     pub origins: &'a [Origin],
     /// The domain's time.
     pub time: Option<i64>,
 }
 
-/// Does to failed rows what the policy says.
+/// Applies the error policy to failed rows.
 pub fn fail_rows(
     policy: &ErrorPolicy,
     failed: Failed<'_>,
@@ -177,11 +177,11 @@ pub fn fail_rows(
                     submission: None,
                     rows: batch.num_rows(),
                 }];
-                // A row that no error could be made of is refused, the others are done with.
+                // Reject rows whose error row could not be built, and acknowledge the rest.
                 let (mut refused, mut done) = (Vec::new(), Vec::new());
-                for (place, row) in failed.failures.keys().enumerate() {
+                for (index, row) in failed.failures.keys().enumerate() {
                     let origin = select_origins(failed.origins, [*row]);
-                    let into = if lost.contains_key(&place) {
+                    let into = if lost.contains_key(&index) {
                         &mut refused
                     } else {
                         &mut done
@@ -204,7 +204,7 @@ pub fn fail_rows(
     }
 }
 
-/// The rows of the errors, and which of them, counted among the failed, have none.
+/// Builds the error rows. The returned failures are indexed by position among the failed rows.
 fn send_to(program: &Program, failed: &Failed<'_>) -> Result<(RecordBatch, Failures), String> {
     let rows: Vec<usize> = failed.failures.keys().copied().collect();
     let errors: Vec<RowFailure> = failed.failures.values().cloned().collect();
@@ -219,8 +219,8 @@ fn send_to(program: &Program, failed: &Failed<'_>) -> Result<(RecordBatch, Failu
         now: failed.time,
     };
     let mut lost = Failures::new();
-    let made = program.run(&reads, &mut lost)?;
-    let batch = arrays::batch(program.schema(), made, input.num_rows())
+    let output = program.run(&reads, &mut lost)?;
+    let batch = arrays::batch(program.schema(), output, input.num_rows())
         .map_err(|error| error.to_string())?;
     let kept = program::kept(None, &reads, &[], &mut lost);
     let batch = arrays::select(&batch, &kept).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! The versions of a resource. Must not know how an upload arrives.
+//! Resource versions.
 
 use nervix_wire::types::{
     ResourceDescription, ResourceEntriesListed, ResourceEntriesUnavailable,
@@ -12,7 +12,7 @@ use crate::archive::spool::Spool;
 use crate::plexus::ast::Kind;
 
 /// More entries would make a description too large for a reply.
-const MOST_LISTED: usize = 100_000;
+const MAX_LISTED_ENTRIES: usize = 100_000;
 
 /// One upload that was installed.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl ResourceVersion {
             total_bytes: self.contents.bytes,
             created_at: self.created_at,
             created_by_node: self.created_by.clone(),
-            entries: if entries.len() > MOST_LISTED {
+            entries: if entries.len() > MAX_LISTED_ENTRIES {
                 ResourceVersionEntries::ResourceEntriesUnavailable(ResourceEntriesUnavailable {
                     reason: format!("the version has {} entries", entries.len()),
                 })
@@ -74,19 +74,19 @@ impl World {
             .is_some_and(|domain| domain.catalog.get(Kind::Resource, resource).is_some())
     }
 
-    /// The version that an upload of this identity made, with its domain and resource.
+    /// Finds a version, with its domain and resource, by upload identity.
     pub fn uploaded(&self, identity: &str) -> Option<(&str, &str, &ResourceVersion)> {
         self.domains.values().find_map(|domain| {
             domain.resources.iter().find_map(|(resource, versions)| {
-                let made = versions
+                let installed = versions
                     .iter()
                     .find(|version| version.upload_identity == identity)?;
-                Some((domain.name.as_str(), resource.as_str(), made.as_ref()))
+                Some((domain.name.as_str(), resource.as_str(), installed.as_ref()))
             })
         })
     }
 
-    /// Adds a version to a declared resource and says its number.
+    /// Adds a version to a declared resource and returns its number.
     pub fn install(&mut self, domain: &str, resource: &str, mut version: ResourceVersion) -> u64 {
         let Some(domain) = self.domains.get_mut(domain) else {
             return 0;

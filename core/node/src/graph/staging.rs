@@ -10,9 +10,9 @@ use super::{ClusterStatus, Failure, Now, World};
 use crate::plexus::ast::{Kind, Statement};
 use crate::plexus::parse::parse;
 
-/// What a statement does to the transaction that a session may hold.
+/// A statement's effect on the session's transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Act {
+pub enum TransactionEffect {
     Begin,
     Commit,
     Revert,
@@ -23,9 +23,9 @@ pub enum Act {
         id: Option<String>,
         operation: Option<u64>,
     },
-    /// Appended where a transaction is held.
+    /// Appended to the open transaction, if any.
     Operation(TransactionOperation),
-    /// Never part of a transaction, or no statement at all.
+    /// Not transactional, or not a valid statement.
     Apart,
 }
 
@@ -40,8 +40,8 @@ pub(super) fn model_kind(kind: Kind) -> Option<ModelKind> {
     })
 }
 
-impl Act {
-    /// What a text is; `domain` is the one that the request names.
+impl TransactionEffect {
+    /// Classifies a statement. `domain` is the request's domain.
     pub fn of(domain: Option<&str>, text: &str) -> Self {
         let Ok(statement) = parse(text) else {
             return Self::Apart;
@@ -132,7 +132,7 @@ impl World {
             domain.catalog.check_all()?;
             domain.sync()?;
         }
-        self.move_all(now);
+        self.pump_all(now);
         Ok(())
     }
 
@@ -156,16 +156,16 @@ mod tests {
 
     // rule: X-2
     #[test]
-    fn statements_are_appended_or_not_by_what_they_are() {
-        let of = |text| Act::of(Some("d"), text);
-        assert_eq!(of("begin;"), Act::Begin);
-        assert_eq!(of("COMMIT"), Act::Commit);
-        assert_eq!(of("REVERT;"), Act::Revert);
-        assert_eq!(of("SHOW INGESTORS;"), Act::Read);
-        assert_eq!(of("DESCRIBE RELAY r;"), Act::Read);
-        assert_eq!(of("CREATE UNPACED DOMAIN e;"), Act::Apart);
+    fn classifies_statements() {
+        let of = |text| TransactionEffect::of(Some("d"), text);
+        assert_eq!(of("begin;"), TransactionEffect::Begin);
+        assert_eq!(of("COMMIT"), TransactionEffect::Commit);
+        assert_eq!(of("REVERT;"), TransactionEffect::Revert);
+        assert_eq!(of("SHOW INGESTORS;"), TransactionEffect::Read);
+        assert_eq!(of("DESCRIBE RELAY r;"), TransactionEffect::Read);
+        assert_eq!(of("CREATE UNPACED DOMAIN e;"), TransactionEffect::Apart);
 
-        assert_eq!(of("nonsense"), Act::Apart);
+        assert_eq!(of("nonsense"), TransactionEffect::Apart);
         for operation in [
             "CREATE SCHEMA s (n U8);",
             "DROP RELAY r;",
@@ -173,7 +173,10 @@ mod tests {
             "START;",
             "STOP;",
         ] {
-            assert!(matches!(of(operation), Act::Operation(_)), "{operation}");
+            assert!(
+                matches!(of(operation), TransactionEffect::Operation(_)),
+                "{operation}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Relays WITH MATERIALIZED STATE: the last row of each branch, and the answer to those who ask for it. Must not know how rows flow.
+//! Materialized relay state: stores and reports the last row of each branch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,25 +28,24 @@ use super::ClusterStatus;
 use crate::plexus::ast::{Assignment, Branches, Field, FieldType as Declared, ShowState};
 use crate::plexus::units;
 
-/// The most rows of a page, and how many it has when nobody says.
+/// The maximum and default page sizes.
 const MAX_ROWS: u64 = 10_000;
-const ROWS: u64 = 1_000;
+const DEFAULT_ROWS: u64 = 1_000;
 
-/// What a relay keeps.
 #[derive(Debug, Clone, Default)]
 pub struct Materialized {
     /// By the identity of the branch, which is empty for an unbranched relay.
-    branches: BTreeMap<Vec<u8>, Kept>,
-    /// Another one after each row.
+    branches: BTreeMap<Vec<u8>, StoredRow>,
+    /// Changes with every row.
     revision: u64,
 }
 
 #[derive(Debug, Clone)]
-struct Kept {
+struct StoredRow {
     key: Option<Arc<BranchKey>>,
     source: Arc<Source>,
     row: usize,
-    /// When it came, in the domain's time.
+    /// The arrival time, in domain time.
     time: i64,
 }
 
@@ -60,25 +59,25 @@ impl Materialized {
         time: i64,
     ) {
         let branch = key.map_or_else(Vec::new, |key| key.identity.clone());
-        let kept = Kept {
+        let stored = StoredRow {
             key: key.cloned(),
             source: Arc::clone(source),
             row,
             time,
         };
-        self.branches.insert(branch, kept);
+        self.branches.insert(branch, stored);
         self.revision += 1;
     }
 }
 
-/// What SHOW RELAY … MATERIALIZED STATE comes to.
+/// The result of SHOW RELAY … MATERIALIZED STATE.
 pub struct Shown {
     pub message: String,
     pub refused: bool,
     pub state: StateInspection,
 }
 
-/// A row that is shown: its finished frame, and as text.
+/// A row as an encoded frame and as text.
 struct ShownRow {
     frame: Vec<u8>,
     text: String,
@@ -86,7 +85,13 @@ struct ShownRow {
 
 pub fn show(domain: &Domain, cluster: &ClusterStatus, show: &ShowState) -> Shown {
     let page = page(domain, cluster, show);
-    let counts = |counts: &StateInspectionCounts| json!({ "branches": counts.branches, "rows": counts.rows, "bytes": counts.bytes });
+    let counts = |counts: &StateInspectionCounts| {
+        json!({
+            "branches": counts.branches,
+            "rows": counts.rows,
+            "bytes": counts.bytes
+        })
+    };
     let entity = json!({ "name": show.relay.text });
     let (message, result) = match page {
         Ok((page, rows)) => {
@@ -111,8 +116,13 @@ pub fn show(domain: &Domain, cluster: &ClusterStatus, show: &ShowState) -> Shown
                 bytes: 0,
             };
             let message = if show.json {
-                json!({ "entity": entity, "counts": counts(&none), "outcome": "rejected", "rejection": rejection })
-                    .to_string()
+                json!({
+                    "entity": entity,
+                    "counts": counts(&none),
+                    "outcome": "rejected",
+                    "rejection": rejection
+                })
+                .to_string()
             } else {
                 format!(
                     "the state of the relay `{}` is not shown: {rejection}",
@@ -165,7 +175,7 @@ fn page(
         return Err(Rejection::NotMaterialized);
     }
     let wanted = selection(&view, &show.branches).ok_or(Rejection::InvalidSelection)?;
-    let limit = show.limit.unwrap_or(ROWS);
+    let limit = show.limit.unwrap_or(DEFAULT_ROWS);
     if limit > MAX_ROWS {
         return Err(Rejection::InvalidLimit);
     }
@@ -174,21 +184,21 @@ fn page(
     let start = match &show.after {
         None => 0,
         Some(token) => {
-            let place = token.split_once('-').and_then(|(revision, place)| {
-                (revision.parse() == Ok(state.revision)).then(|| place.parse().ok())?
+            let offset = token.split_once('-').and_then(|(revision, offset)| {
+                (revision.parse() == Ok(state.revision)).then(|| offset.parse().ok())?
             });
-            place.ok_or(Rejection::StaleContinuation)?
+            offset.ok_or(Rejection::StaleContinuation)?
         }
     };
     let selected = state
         .branches
         .values()
-        .filter(|kept| match (&wanted, &kept.key) {
+        .filter(|stored| match (&wanted, &stored.key) {
             (Some(wanted), Some(key)) => *wanted == key.cells.as_ref(),
             _ => true,
         });
     let rows: Vec<ShownRow> = selected
-        .map(|kept| shown_row(&view, kept).ok_or(Rejection::NotReady))
+        .map(|stored| shown_row(&view, stored).ok_or(Rejection::NotReady))
         .collect::<Result<_, _>>()?;
     let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let counts = StateInspectionCounts {
@@ -248,7 +258,7 @@ fn page(
     Ok((page, rows))
 }
 
-/// The fields of a relay with those for the first and the last time that a row came.
+/// Returns the relay's schema with the watermark columns added.
 fn schema(view: &RelayView<'_>) -> (RowSchema, StateWatermarkColumns) {
     let mut schema = row_schema(view);
     let low = u32::try_from(schema.fields.len()).unwrap_or(u32::MAX);
@@ -276,7 +286,8 @@ impl ExprRow for NoRow {
     }
 }
 
-/// The key that is asked for, if one is; None for what the relay has not.
+/// Returns the requested branch key, if any. The outer `None` means the selection is invalid for
+/// this relay.
 #[allow(clippy::option_option)]
 fn selection(view: &RelayView<'_>, branches: &Branches) -> Option<Option<Vec<CellValue>>> {
     let wanted = match (branches, view.branch) {
@@ -304,26 +315,28 @@ fn selection(view: &RelayView<'_>, branches: &Branches) -> Option<Option<Vec<Cel
     key.iter().map(cell).collect::<Option<_>>().map(Some)
 }
 
-fn shown_row(view: &RelayView<'_>, kept: &Kept) -> Option<ShownRow> {
-    let columns = kept.source.columns()?;
+fn shown_row(view: &RelayView<'_>, stored: &StoredRow) -> Option<ShownRow> {
+    let columns = stored.source.columns()?;
     let cells = view.fields.iter().zip(&columns).map(|(field, column)| {
         if field.sensitive {
             CellValue::RedactedCell
         } else {
-            column.cell(kept.row)
+            column.cell(stored.row)
         }
     });
     let cells: Vec<CellValue> = cells.collect();
-    let fields = told(view.fields, &cells);
-    let key = kept.key.as_ref().zip(view.branch);
-    let branch = key.map_or(Value::Null, |(key, (_, fields))| told(fields, &key.cells));
+    let fields = row_to_json(view.fields, &cells);
+    let key = stored.key.as_ref().zip(view.branch);
+    let branch = key.map_or(Value::Null, |(key, (_, fields))| {
+        row_to_json(fields, &key.cells)
+    });
     let time = CellValue::DatetimeCell(DatetimeCell {
-        unix_nanos: kept.time,
+        unix_nanos: stored.time,
     });
     let of =
         |cells: &mut dyn Iterator<Item = CellValue>| cells.map(|value| Cell { value }).collect();
     let batch = RowBatch {
-        branch_key: kept.key.as_ref().map(|key| WireKey {
+        branch_key: stored.key.as_ref().map(|key| WireKey {
             cells: of(&mut key.cells.iter().cloned()),
         }),
         rows: vec![Row {
@@ -336,14 +349,14 @@ fn shown_row(view: &RelayView<'_>, kept: &Kept) -> Option<ShownRow> {
     Some(ShownRow { frame, text })
 }
 
-fn told(fields: &[Field], cells: &[CellValue]) -> Value {
+fn row_to_json(fields: &[Field], cells: &[CellValue]) -> Value {
     let named = fields.iter().zip(cells);
-    let named = named.map(|(field, cell)| (field.name.text.clone(), told_cell(cell)));
+    let named = named.map(|(field, cell)| (field.name.text.clone(), cell_to_json(cell)));
     Value::Object(named.collect::<Map<_, _>>())
 }
 
-fn told_cell(cell: &CellValue) -> Value {
-    // What JSON has no number for is null.
+fn cell_to_json(cell: &CellValue) -> Value {
+    // NaN and infinities become null.
     let float = |text: String| serde_json::from_str(&text).unwrap_or(Value::Null);
     match cell {
         CellValue::NullCell => Value::Null,
@@ -373,7 +386,7 @@ fn told_cell(cell: &CellValue) -> Value {
             let elements = cell
                 .elements
                 .iter()
-                .map(|element| told_cell(&element.value));
+                .map(|element| cell_to_json(&element.value));
             Value::Array(elements.collect())
         }
     }

@@ -19,7 +19,7 @@ fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// One page of completions; a continuation is the number of suggestions before it and what they were made of.
+/// Returns a page of completions. A continuation holds an offset and a fingerprint.
 pub fn suggest(
     world: &World,
     protocol: ProtocolVersion,
@@ -32,7 +32,7 @@ pub fn suggest(
     let Some((before, after)) = input.split_at_checked(cursor) else {
         return outcome(SuggestionStatus::LookupFailed);
     };
-    // The word the cursor stands in is being typed: it chooses among what may stand there, and is replaced.
+    // The word at the cursor filters the candidates and is replaced by the edit.
     let start = before.trim_end_matches(is_word).len();
     let end = cursor + after.len() - after.trim_start_matches(is_word).len();
     let (Some(settled), Some(typed)) = (before.get(..start), before.get(start..)) else {
@@ -100,7 +100,7 @@ pub fn suggest(
     }
 }
 
-/// Stands for what a page was cut from, so that a continuation over something else is noticed.
+/// Hashes the input and candidates, to detect stale continuations.
 fn fingerprint(input: &str, cursor: usize, values: &[String]) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&cursor.to_le_bytes());

@@ -1,4 +1,4 @@
-//! What statements are. Equality ignores where in a text something stood, so that a printed statement read again is equal.
+//! The syntax tree. Equality ignores spans, so a statement equals its printed and reparsed form.
 
 use super::Span;
 
@@ -137,7 +137,7 @@ pub struct Relay {
     /// None: unbranched.
     pub branch: Option<Name>,
     pub capacity: Option<u64>,
-    /// Whether the last row of each branch is kept, for those who ask.
+    /// Whether the last row of each branch is stored.
     pub materialized: bool,
 }
 
@@ -238,7 +238,7 @@ pub struct Emitter {
     pub general_error: GeneralError,
 }
 
-/// What a domain holds.
+/// An object declared in a domain.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Model {
     Schema(Schema),
@@ -249,7 +249,7 @@ pub enum Model {
     Resource(Name),
 }
 
-/// What a name can be of. Models live in a domain; each kind has names of its own.
+/// The kind of a named object. Each kind has its own namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     Domain,
@@ -281,7 +281,7 @@ impl Kind {
         }
     }
 
-    /// The word for a sentence.
+    /// Returns the name used in messages.
     pub fn word(self) -> &'static str {
         match self {
             Kind::Domain => "domain",
@@ -364,7 +364,7 @@ pub struct ShowState {
     pub relay: Name,
     pub branches: Branches,
     pub limit: Option<u64>,
-    /// The continuation of the answer before. It comes with a limit only.
+    /// The previous page's continuation. Requires a limit.
     pub after: Option<String>,
     pub json: bool,
 }
@@ -392,7 +392,7 @@ pub enum BackupScope {
     Domain(Option<Name>),
 }
 
-/// How a backup sees a domain that runs.
+/// How a backup captures a running domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
     Paused { timeout: Option<u64> },
@@ -413,9 +413,9 @@ pub enum ExistingUser {
     Replace,
 }
 
-/// What a restore leaves out.
+/// The data that a restore omits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeftOut {
+pub enum Omitted {
     State,
     SourceOffsets,
 }
@@ -461,7 +461,7 @@ pub enum Statement {
     ShowEmitters,
     ShowState(ShowState),
     ShowTransactions,
-    /// A domain may be left out, for the selected one.
+    /// The domain defaults to the selected one.
     DescribeDomain,
     Describe {
         kind: Kind,
@@ -496,7 +496,7 @@ pub enum Statement {
         resume: bool,
         existing_user: ExistingUser,
         dry_run: bool,
-        without: Option<LeftOut>,
+        without: Option<Omitted>,
     },
 }
 

@@ -1,6 +1,6 @@
-//! Which word was meant by one that nobody knows.
+//! Spelling suggestions for unknown names.
 
-/// The most names that a message lists.
+/// Maximum names listed in a message.
 const MAX_NAMES: usize = 10;
 
 /// The known word that is nearest to a misspelt one, if it is near enough.
@@ -15,7 +15,7 @@ pub fn closest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
         .map(|(_, known)| known)
 }
 
-/// The end of a sentence about a name that nobody knows: the name that was meant, or `lead` and those that there are.
+/// Returns a message suffix: the closest name, or else `lead` followed by the known names.
 pub fn hint<'a>(name: &str, lead: &str, known: impl Iterator<Item = &'a str> + Clone) -> String {
     if let Some(meant) = closest(name, known.clone()) {
         return format!(": did you mean `{meant}`?");
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_word_was_meant_unless_it_is_far_away() {
+    fn suggests_only_close_matches() {
         for (word, known, meant) in [
             ("INT64", ["U64", "I64"], Some("I64")),
             ("slae", ["sales", "sale"], Some("sale")),
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_near_name_all_are_listed_or_the_first_of_them() {
+    fn lists_names_without_close_match() {
         let many = [
             "a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9", "b1", "b2",
         ];

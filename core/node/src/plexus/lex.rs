@@ -1,4 +1,4 @@
-//! Text to tokens. Keywords are reserved only in expressions, so the parser recognises them.
+//! The lexer. Keywords are reserved only in expressions, so the parser recognises them.
 
 use super::{Span, SyntaxError};
 
@@ -23,7 +23,6 @@ pub fn quote_field(name: &str, scoped: bool) -> String {
     }
 }
 
-/// What a token is; its text is the source's at its span.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TokenKind {
     Word,
@@ -31,14 +30,14 @@ pub enum TokenKind {
     QuotedName,
     /// A number without a unit: an integer, or a decimal.
     Number,
-    /// A number with letters directly behind it, such as `100ms`; `digits` is the length of its numeric part.
+    /// A number with a unit suffix, such as `100ms`. `digits` is the length of the number.
     Quantity {
         digits: usize,
     },
-    /// What stands between the ends of a string.
+    /// The contents of a string literal.
     Text(String),
     Symbol(Symbol),
-    /// A character that no statement of this node has.
+    /// A character outside the supported grammar.
     Other,
 }
 
@@ -127,7 +126,7 @@ fn run(text: &str, accept: impl Fn(char) -> bool) -> usize {
     text.find(|c| !accept(c)).unwrap_or(text.len())
 }
 
-/// Splits a whole text. The error is a string that does not end.
+/// Tokenizes `text`. Fails on an unterminated string.
 pub fn tokenize(text: &str) -> Result<Vec<Token>, SyntaxError> {
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -222,7 +221,7 @@ fn number(rest: &str) -> (TokenKind, usize) {
     }
 }
 
-/// What begins and ends the string that a text begins with: a quote of either kind, or a tag such as `$$` or `$tag$`.
+/// Returns the string delimiter at the start of `rest`: a quote, `$$` or `$tag$`.
 fn delimiter(rest: &str) -> Option<&str> {
     if rest.starts_with(['\'', '"']) {
         return rest.get(..1);
@@ -242,13 +241,13 @@ fn string<'a>(rest: &'a str, delimiter: &str) -> Option<&'a str> {
     closed.then_some(value)
 }
 
-/// The length of the string that a text begins with, if one does. One that does not end takes all of the text.
+/// Returns the length of a leading string literal. An unterminated one extends to the end.
 pub fn string_length(rest: &str) -> Option<usize> {
     let delimiter = delimiter(rest)?;
     Some(string(rest, delimiter).map_or(rest.len(), |value| value.len() + 2 * delimiter.len()))
 }
 
-/// A string in the first form that holds it.
+/// Quotes a string with the first delimiter that can represent it.
 pub fn quote(value: &str) -> String {
     let mut delimiter = "'".to_owned();
     loop {
@@ -264,7 +263,7 @@ pub fn quote(value: &str) -> String {
     }
 }
 
-/// A statement without its strings: BACKUP and RESTORE name a file of the client in theirs.
+/// Removes string literals, which in BACKUP and RESTORE contain client file paths.
 pub fn without_strings(text: &str) -> String {
     let mut left = String::new();
     let mut rest = text;

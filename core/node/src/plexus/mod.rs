@@ -1,7 +1,4 @@
-//! Plexus, the statement language: text to statements and back.
-//!
-//! Owns lexing, parsing, canonical printing and what is expected at a place in a text. Must not know what any statement
-//! does, or which names exist.
+//! Lexer, parser and printer for Plexus, the statement language.
 
 pub mod absent;
 pub mod ast;
@@ -34,7 +31,7 @@ impl Span {
     }
 }
 
-/// Why a text is not a statement: the offending token, or the empty span where something is missing.
+/// A syntax error. Its span covers the offending token, or is empty where a token is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyntaxError {
     pub message: String,

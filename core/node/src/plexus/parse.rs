@@ -1,5 +1,5 @@
-//! Tokens to statements, by recursive descent. Every test for what may come next is remembered at the furthest place
-//! reached: error messages and completion both read it.
+//! A recursive descent parser. It records the tokens expected at the furthest position reached, for
+//! error messages and completion.
 
 mod expression;
 
@@ -9,9 +9,9 @@ use nervix_wire::ProtocolVersion;
 
 use super::ast::{
     AckMode, Assignment, BackupScope, Branch, Branches, Branching, Cut, DeliveryMode, Emitter,
-    ExistingUser, Expr, Field, FieldType, Flush, GeneralError, Ingestor, Inherit, Kind, LeftOut,
-    MessageError, Model, Name, Pace, Relay, RelayChange, RestoreScope, Route, Scalar, Schema,
-    SchemaChange, ShowState, StartAt, Statement, Subscription, Timestamp, Window,
+    ExistingUser, Expr, Field, FieldType, Flush, GeneralError, Ingestor, Inherit, Kind,
+    MessageError, Model, Name, Omitted, Pace, Relay, RelayChange, RestoreScope, Route, Scalar,
+    Schema, SchemaChange, ShowState, StartAt, Statement, Subscription, Timestamp, Window,
 };
 use super::lex::{tokenize, Symbol, Token, TokenKind};
 use super::{absent, units, Span, SyntaxError};
@@ -23,14 +23,14 @@ const MAX_TYPE_DEPTH: usize = 16;
 
 type Parsed<T> = Result<T, SyntaxError>;
 
-/// What may stand at a place.
+/// A token or construct that the parser would accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expected {
     Keyword(&'static str),
     Symbol(Symbol),
     /// The name of something that exists.
     Existing(Kind),
-    /// A name that the statement gives.
+    /// A name that the statement declares.
     NewName,
     Field,
     FieldType,
@@ -63,7 +63,7 @@ impl Expected {
     }
 }
 
-/// One statement of a text and where it stands, without its semicolon.
+/// A statement and its span, excluding the semicolon.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Located {
     pub statement: Statement,
@@ -104,14 +104,14 @@ pub fn parse_script(text: &str) -> Parsed<Vec<Located>> {
     Parser::new(text)?.script()
 }
 
-/// What may come at the end of an unfinished text whose last word is complete. Empty where the text before is wrong, and
-/// inside of a text that is not closed yet.
+/// Returns the tokens that may follow `text`, whose last word must be complete. Empty after a
+/// syntax error or inside an unterminated string.
 pub fn expected_at_end(text: &str, protocol: ProtocolVersion) -> Vec<Expected> {
     let Ok(mut parser) = Parser::new(text) else {
         return Vec::new();
     };
     parser.protocol = Some(protocol);
-    // Whatever it came to: a text that ends too early is what completion is for.
+    // Errors are expected, since the input is incomplete.
     let _ = parser.script();
     if parser.expected_at == parser.tokens.len() {
         parser.expected
@@ -201,8 +201,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The index of the token behind these words, if they come next.
-    fn behind(&self, words: &str) -> Option<usize> {
+    /// Returns the index of the token after these words, if they come next.
+    fn index_after(&self, words: &str) -> Option<usize> {
         let mut at = self.at;
         for word in words.split(' ') {
             if !self.is_word_at(at, word) {
@@ -213,10 +213,10 @@ impl<'a> Parser<'a> {
         Some(at)
     }
 
-    /// The error when something comes next that Nervix has and this node has not.
+    /// Fails if the next words begin a feature that the loopback node does not support.
     fn refuse_absent(&self, known: &[&'static str]) -> Parsed<()> {
         for words in known {
-            let last = self.behind(words).and_then(|end| end.checked_sub(1));
+            let last = self.index_after(words).and_then(|end| end.checked_sub(1));
             if let Some(last) = last.and_then(|last| self.tokens.get(last)) {
                 let span = Span::new(self.start(), last.span.end);
                 return Err(SyntaxError::new(absent::message(words), span));
@@ -225,7 +225,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// The error at the next token: it is not one of what was looked for here.
+    /// Returns an error for the next token, listing the expected ones.
     fn unexpected<T>(&self) -> Parsed<T> {
         self.refuse_absent(absent::MODELS)?;
         self.refuse_absent(absent::PARTS)?;
@@ -612,7 +612,7 @@ impl<'a> Parser<'a> {
 
     /// Takes these words if they come next, without offering them as a completion.
     fn take_new(&mut self, words: &str) -> bool {
-        let end = self.behind(words);
+        let end = self.index_after(words);
         self.at = end.unwrap_or(self.at);
         end.is_some()
     }
@@ -788,7 +788,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// `outer` counts the list levels around.
+    /// `outer` is the number of enclosing list types.
     fn field_type(&mut self, outer: usize) -> Parsed<FieldType> {
         self.note(Expected::FieldType);
         let start = self.start();
@@ -825,7 +825,7 @@ impl<'a> Parser<'a> {
                 }
             }
             self.expect_symbol(Symbol::Greater)?;
-            if outer + lengths.len() + depth_of(&element) > MAX_TYPE_DEPTH {
+            if outer + lengths.len() + type_depth(&element) > MAX_TYPE_DEPTH {
                 return Err(SyntaxError::new(
                     format!("lists nest at most {MAX_TYPE_DEPTH} levels deep"),
                     self.since(start),
@@ -1440,10 +1440,10 @@ impl<'a> Parser<'a> {
         let without = if !self.take_keyword("WITHOUT") {
             None
         } else if self.take_keyword("STATE") {
-            Some(LeftOut::State)
+            Some(Omitted::State)
         } else {
             self.expect_keywords(&["SOURCE", "OFFSETS"])?;
-            Some(LeftOut::SourceOffsets)
+            Some(Omitted::SourceOffsets)
         };
         Ok(Statement::Restore {
             scope,
@@ -1456,9 +1456,9 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn depth_of(field_type: &FieldType) -> usize {
+fn type_depth(field_type: &FieldType) -> usize {
     match field_type {
         FieldType::Scalar(_) => 0,
-        FieldType::FixedList { element, .. } | FieldType::List(element) => depth_of(element) + 1,
+        FieldType::FixedList { element, .. } | FieldType::List(element) => type_depth(element) + 1,
     }
 }

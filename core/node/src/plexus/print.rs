@@ -1,13 +1,14 @@
-//! Statements to canonical Plexus: one line, keywords in capitals, defaults left out. Read again it is the same statement.
-//! `{:#}` prints a model in the words of newer servers.
-//! A width, as in `{:2}`, selects the layout of SHOW CREATE: a clause per line, with that indent.
+//! Prints canonical Plexus: one line, uppercase keywords, defaults omitted. The output round-trips.
+//!
+//! `{:#}` uses the syntax of newer servers. A width, as in `{:2}`, selects the layout of SHOW
+//! CREATE: a clause per line, with that indent.
 
 use std::fmt::{Display, Formatter, Result, Write};
 
 use super::ast::{
     AckMode, Assignment, BackupScope, BinaryOp, Branch, Branches, Cut, DeliveryMode, Emitter,
     ExistingUser, Expr, ExprKind, Field, FieldType, Flush, GeneralError, Ingestor, Inherit,
-    LeftOut, MessageError, Model, Name, Pace, Relay, RelayChange, RestoreScope, Route, Schema,
+    MessageError, Model, Name, Omitted, Pace, Relay, RelayChange, RestoreScope, Route, Schema,
     SchemaChange, ShowState, Source, StartAt, Statement, Subscription, Timestamp, Window,
 };
 use super::lex::{quote, quote_field};
@@ -554,16 +555,16 @@ impl Display for Statement {
                 }
                 match without {
                     None => Ok(()),
-                    Some(LeftOut::State) => f.write_str(" WITHOUT STATE"),
-                    Some(LeftOut::SourceOffsets) => f.write_str(" WITHOUT SOURCE OFFSETS"),
+                    Some(Omitted::State) => f.write_str(" WITHOUT STATE"),
+                    Some(Omitted::SourceOffsets) => f.write_str(" WITHOUT SOURCE OFFSETS"),
                 }
             }
         }
     }
 }
 
-/// How tightly the outermost operator of an expression binds; operands that bind looser need parentheses.
-fn binding(expr: &Expr) -> u8 {
+/// Returns the precedence of the outermost operator. Operands with a lower one need parentheses.
+fn precedence(expr: &Expr) -> u8 {
     match &expr.kind {
         ExprKind::Or(_) => 1,
         ExprKind::And(_) => 2,
@@ -589,7 +590,7 @@ fn chain(f: &mut Formatter<'_>, operands: &[Expr], keyword: &str, at_least: u8) 
 }
 
 fn operand(f: &mut Formatter<'_>, expr: &Expr, at_least: u8) -> Result {
-    if binding(expr) < at_least {
+    if precedence(expr) < at_least {
         write!(f, "({expr})")
     } else {
         expr.fmt(f)
@@ -654,7 +655,7 @@ impl Display for Expr {
                 chain(f, bounds, "AND", 5)
             }
             ExprKind::Binary { op, left, right } => {
-                let own = binding(self);
+                let own = precedence(self);
                 // All operators group to the left, but chained comparisons are hard to read.
                 operand(f, left, if op.is_comparison() { own + 1 } else { own })?;
                 write!(f, " {} ", op.text())?;

@@ -1,5 +1,4 @@
-//! Where one statement ends and the next begins, and which statements are requests of their own. Must not know what
-//! any of them mean.
+//! Splits scripts into statements and recognizes those that need a dedicated request.
 
 use crate::plexus::lex::string_length;
 
@@ -12,7 +11,7 @@ pub struct Statement<'a> {
 }
 
 impl Statement<'_> {
-    /// Enough of the statement to know it by.
+    /// Returns an abbreviated statement for messages.
     pub fn brief(&self) -> String {
         const LENGTH: usize = 80;
         let mut brief: String = self.text.chars().take(LENGTH).collect();
@@ -72,8 +71,8 @@ pub fn words(statement: &str, count: usize) -> Vec<String> {
     words
 }
 
-/// The request a client sends for a statement that is no command, if it is one of those.
-pub fn request_of_its_own(statement: &str) -> Option<&'static str> {
+/// Returns the dedicated request for a statement that is not sent as a command.
+pub fn dedicated_request(statement: &str) -> Option<&'static str> {
     let words = words(statement, 3);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
@@ -119,7 +118,7 @@ mod tests {
 
     // rule: L-2
     #[test]
-    fn statements_end_at_semicolons_outside_quotes_and_comments() {
+    fn splits_outside_quotes_and_comments() {
         assert_eq!(texts("A;B ;"), ["A;", "B ;"]);
         assert_eq!(texts("A 'x;''y' ; // B;\n C"), ["A 'x;''y' ;", "C"]);
         assert_eq!(texts("A \"';\" $a$;'$a$; B"), ["A \"';\" $a$;'$a$;", "B"]);
@@ -133,32 +132,32 @@ mod tests {
 
     // rule: L-2
     #[test]
-    fn statements_that_are_requests_name_their_request() {
+    fn recognizes_dedicated_requests() {
         assert_eq!(
-            request_of_its_own("list // all\n domains;"),
+            dedicated_request("list // all\n domains;"),
             Some("ListDomainsRequest")
         );
         assert_eq!(
-            request_of_its_own("create subscription s to r;"),
+            dedicated_request("create subscription s to r;"),
             Some("SubscribeRequest")
         );
         assert_eq!(
-            request_of_its_own("DELETE SUBSCRIPTION s;"),
+            dedicated_request("DELETE SUBSCRIPTION s;"),
             Some("UnsubscribeRequest")
         );
         assert_eq!(
-            request_of_its_own("ATTACH DOMAIN CLOCK;"),
+            dedicated_request("ATTACH DOMAIN CLOCK;"),
             Some("AttachDomainClockRequest")
         );
         assert_eq!(
-            request_of_its_own("RESTORE CLUSTER FROM 'x';"),
+            dedicated_request("RESTORE CLUSTER FROM 'x';"),
             Some("a RestoreBackup call")
         );
         assert_eq!(
-            request_of_its_own("CREATE RELAY r SCHEMA s UNBRANCHED;"),
+            dedicated_request("CREATE RELAY r SCHEMA s UNBRANCHED;"),
             None
         );
-        assert!(request_of_its_own("USE d").is_some());
+        assert!(dedicated_request("USE d").is_some());
     }
 
     #[test]

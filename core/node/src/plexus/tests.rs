@@ -17,7 +17,7 @@ fn printed(text: &str) -> String {
         .to_string()
 }
 
-/// What the error's span covers, as text, with its place.
+/// Returns the start, end and text of the error's span.
 fn refused(text: &str) -> (usize, usize, String) {
     let error = parse(text).expect_err(text);
     let Span { start, end } = error.span;
@@ -25,7 +25,7 @@ fn refused(text: &str) -> (usize, usize, String) {
 }
 
 #[test]
-fn canonical_text_reads_and_prints_as_itself() {
+fn canonical_text_round_trips() {
     for text in CANONICAL {
         assert_eq!(printed(text), *text);
         assert_eq!(parse(&format!("{text};")), parse(text));
@@ -33,7 +33,7 @@ fn canonical_text_reads_and_prints_as_itself() {
 }
 
 #[test]
-fn keywords_are_read_in_any_case_around_comments_and_line_breaks() {
+fn ignores_case_comments_and_line_breaks() {
     for text in CANONICAL {
         let spread = text.replace(' ', " // it's a comment; with 'quotes\n\t ");
         if !text.contains('\'') {
@@ -53,7 +53,10 @@ fn keywords_are_read_in_any_case_around_comments_and_line_breaks() {
 #[test]
 fn keywords_are_reserved_only_in_expressions() {
     assert_eq!(
-        printed("CREATE SCHEMA schema (at DATETIME, from U8, optional BOOL OPTIONAL, all STRING, set U8)"),
+        printed(
+            "CREATE SCHEMA schema (at DATETIME, from U8, optional BOOL OPTIONAL, all \
+                 STRING, set U8)"
+        ),
         "CREATE SCHEMA schema (at DATETIME, from U8, optional BOOL OPTIONAL, all STRING, set U8)"
     );
     assert_eq!(
@@ -67,7 +70,7 @@ fn keywords_are_reserved_only_in_expressions() {
 }
 
 #[test]
-fn an_emitter_is_attached_and_a_subscription_blocking_unless_said_otherwise() {
+fn defaults_are_attached_and_blocking() {
     let emitter = CANONICAL
         .iter()
         .find(|text| text.starts_with("CREATE ATTACHED"))
@@ -80,7 +83,7 @@ fn an_emitter_is_attached_and_a_subscription_blocking_unless_said_otherwise() {
 }
 
 #[test]
-fn a_string_has_three_forms_and_nothing_is_escaped() {
+fn string_literal_forms() {
     for (text, canonical) in [
         (r#"'a\'"#, r#"'a\'"#),
         (r#""it's""#, r#""it's""#),
@@ -102,7 +105,7 @@ fn a_string_has_three_forms_and_nothing_is_escaped() {
 }
 
 #[test]
-fn something_missing_has_the_empty_span_behind_what_came_before() {
+fn missing_token_has_empty_span() {
     assert_eq!(refused("CREATE RELAY;"), (12, 12, String::new()));
     assert_eq!(refused("CREATE RELAY"), (12, 12, String::new()));
     assert_eq!(
@@ -115,7 +118,7 @@ fn something_missing_has_the_empty_span_behind_what_came_before() {
 }
 
 #[test]
-fn an_offending_token_is_covered_exactly() {
+fn span_covers_offending_token() {
     for (text, offending) in [
         ("CREAT RELAY r;", "CREAT"),
         ("CREATE RELAY r SCHEMAS s UNBRANCHED;", "SCHEMAS"),
@@ -153,7 +156,7 @@ fn an_offending_token_is_covered_exactly() {
 }
 
 #[test]
-fn errors_say_what_was_expected() {
+fn errors_list_expected_tokens() {
     let error = parse("CREATE RELAY r SCHEMA s;").unwrap_err();
     assert_eq!(error.message, "expected UNBRANCHED | BRANCHED, found ;");
     let error = parse("CREATE RELAY r SCHEMA s SOMEHOW;").unwrap_err();
@@ -164,14 +167,14 @@ fn errors_say_what_was_expected() {
 }
 
 #[test]
-fn a_comment_of_another_language_is_answered_with_how_to_write_one() {
+fn sql_comment_gets_hint() {
     for text in ["-- rows\nSHOW CLUSTER STATUS;", "START; /* now */ STOP;"] {
         assert_eq!(parse(text).unwrap_err().message, "a comment begins with //");
     }
 }
 
 #[test]
-fn what_only_a_nervix_server_has_is_named_with_its_place() {
+fn unsupported_feature_reports_span() {
     for (text, missing) in [
         ("CREATE DEDUPLICATOR d FROM r TO s;", "DEDUPLICATOR"),
         (
@@ -190,8 +193,8 @@ fn what_only_a_nervix_server_has_is_named_with_its_place() {
         ("SET LABELS ON RELAY r { };", "SET LABELS"),
     ] {
         let error = parse(text).unwrap_err();
-        let said = absent::message(missing);
-        assert!(error.message.starts_with(&said), "{}", error.message);
+        let expected = absent::message(missing);
+        assert!(error.message.starts_with(&expected), "{}", error.message);
         assert_eq!(text.get(error.span.start..error.span.end), Some(missing));
     }
     // A name may be any of these words.
@@ -199,7 +202,7 @@ fn what_only_a_nervix_server_has_is_named_with_its_place() {
 }
 
 #[test]
-fn the_documentation_lists_what_only_a_nervix_server_has() {
+fn unsupported_features_are_documented() {
     let words: Vec<&str> = include_str!("../../README.md").split_whitespace().collect();
     let documentation = words.join(" ");
     for phrase in absent::PARTS {
@@ -216,27 +219,53 @@ fn each_protocol_version_accepts_only_its_own_heads() {
     const MODE: &str = "MODE ACK SEQUENTIAL ACK TIMEOUT 20s RETRY POLICY BACKOFF 50ms MAX 2s";
     const ERRORS: &str = "FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG";
     for (newer, older) in [
-        ("CREATE PARAMETRIZER b SCHEMA k TTL 10m".to_owned(), "CREATE BRANCH b SCHEMA k TTL 10m".to_owned()),
+        (
+            "CREATE PARAMETRIZER b SCHEMA k TTL 10m".to_owned(),
+            "CREATE BRANCH b SCHEMA k TTL 10m".to_owned(),
+        ),
         ("DROP PARAMETRIZER b".to_owned(), "DROP BRANCH b".to_owned()),
         (
-            format!("CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s {MODE} ON QUIESCE SUSPEND TO r INHERIT ALL WHERE n > 1 BRANCHED BY b SET k = n {ERRORS}"),
-            format!("CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TO r INHERIT ALL WHERE n > 1 BRANCHED BY b SET k = n {ERRORS}"),
+            format!(
+                "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s {MODE} ON QUIESCE SUSPEND \
+                     TO r INHERIT ALL WHERE n > 1 BRANCHED BY b SET k = n {ERRORS}"
+            ),
+            format!(
+                "CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TO r \
+                     INHERIT ALL WHERE n > 1 BRANCHED BY b SET k = n {ERRORS}"
+            ),
         ),
         (
-            format!("CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s {MODE} ON QUIESCE SUSPEND TIMESTAMP AT t TO r INHERIT ALL UNBRANCHED {ERRORS}"),
-            format!("CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TIMESTAMP AT t TO r INHERIT ALL UNBRANCHED {ERRORS}"),
+            format!(
+                "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s {MODE} ON QUIESCE SUSPEND \
+                     TIMESTAMP AT t TO r INHERIT ALL UNBRANCHED {ERRORS}"
+            ),
+            format!(
+                "CREATE INGESTOR i FROM CLIENT SCHEMA s {MODE} ON QUIESCE SUSPEND TIMESTAMP \
+                     AT t TO r INHERIT ALL UNBRANCHED {ERRORS}"
+            ),
         ),
         (
-            format!("CREATE CLIENT CONSUMER EMITTER e FROM r DETACHED TO SCHEMA s {MODE} INHERIT ALL BATCH MAX MESSAGES 1 MAX SIZE 1KiB {ERRORS}"),
-            format!("CREATE DETACHED EMITTER e FROM r TO CLIENT SCHEMA s {MODE} INHERIT ALL BATCH MAX MESSAGES 1 MAX SIZE 1KiB {ERRORS}"),
+            format!(
+                "CREATE CLIENT CONSUMER EMITTER e FROM r DETACHED TO SCHEMA s {MODE} \
+                     INHERIT ALL BATCH MAX MESSAGES 1 MAX SIZE 1KiB {ERRORS}"
+            ),
+            format!(
+                "CREATE DETACHED EMITTER e FROM r TO CLIENT SCHEMA s {MODE} INHERIT ALL \
+                     BATCH MAX MESSAGES 1 MAX SIZE 1KiB {ERRORS}"
+            ),
         ),
     ] {
-        assert_eq!(parse_as(&newer, ProtocolVersion::Nxel).unwrap(), parse_as(&older, ProtocolVersion::Nxsm).unwrap()); assert!(parse_as(&newer, ProtocolVersion::Nxsm).is_err(), "{newer}"); assert!(parse_as(&older, ProtocolVersion::Nxel).is_err(), "{older}");
+        assert_eq!(
+            parse_as(&newer, ProtocolVersion::Nxel).unwrap(),
+            parse_as(&older, ProtocolVersion::Nxsm).unwrap()
+        );
+        assert!(parse_as(&newer, ProtocolVersion::Nxsm).is_err(), "{newer}");
+        assert!(parse_as(&older, ProtocolVersion::Nxel).is_err(), "{older}");
     }
 }
 
 #[test]
-fn models_are_printed_in_the_words_of_newer_servers_too() {
+fn prints_newer_syntax() {
     for text in CANONICAL {
         let Ok(Statement::CreateModel { model, .. }) = parse(text) else {
             continue;
@@ -269,7 +298,7 @@ fn labels_are_checked() {
 }
 
 #[test]
-fn nesting_ends_in_a_refusal_and_not_in_a_crash() {
+fn deep_nesting_is_refused() {
     let deep = |open: &str, close: &str| {
         format!(
             "CREATE SUBSCRIPTION n TO r WHERE {}a{}",
@@ -299,7 +328,7 @@ fn nesting_ends_in_a_refusal_and_not_in_a_crash() {
 }
 
 #[test]
-fn many_terms_of_one_condition_do_not_nest() {
+fn long_chains_do_not_nest() {
     for keyword in [" OR ", " AND "] {
         let terms: Vec<String> = (0..10_000).map(|term| format!("a = {term}")).collect();
         let statement = format!("CREATE SUBSCRIPTION n TO r WHERE {}", terms.join(keyword));
@@ -332,7 +361,7 @@ fn operators_bind_as_printed() {
 }
 
 #[test]
-fn statements_of_a_text_are_found_where_they_stand() {
+fn script_statement_spans() {
     let text = "USE a; // one; two\n\nSTART AT '2030-01-01T00:00:00Z';;STOP";
     let found: Vec<&str> = parse_script(text)
         .unwrap()
@@ -343,7 +372,7 @@ fn statements_of_a_text_are_found_where_they_stand() {
 }
 
 #[test]
-fn every_scenario_reads_and_prints_back() {
+fn scenarios_round_trip() {
     let here = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut read = 0;
     for folder in [
@@ -367,7 +396,7 @@ fn every_scenario_reads_and_prints_back() {
 }
 
 #[test]
-fn instants_are_exact_over_their_whole_range() {
+fn timestamps_are_exact() {
     for (text, nanos) in [
         ("1970-01-01T00:00:00Z", 0),
         ("2030-01-01T00:00:00Z", 1_893_456_000_000_000_000),
@@ -401,7 +430,7 @@ fn instants_are_exact_over_their_whole_range() {
 }
 
 #[test]
-fn durations_have_parts_and_are_whole_nanoseconds() {
+fn compound_durations() {
     let of = |text: &str| {
         let filter = format!("CREATE SUBSCRIPTION n TO r WHERE a > {text}");
         match parse(&filter).map(|statement| statement.to_string()) {
@@ -458,7 +487,7 @@ fn quantities_print_in_their_largest_exact_unit() {
 }
 
 #[test]
-fn completion_knows_what_may_come() {
+fn expected_tokens_at_end() {
     let after_create = expected_at_end("CREATE ", nervix_wire::ProtocolVersion::Nxel);
     for keyword in ["SCHEMA", "RELAY", "SUBSCRIPTION", "PACED", "IF"] {
         assert!(
@@ -494,7 +523,7 @@ fn completion_knows_what_may_come() {
     );
 }
 
-// ---- whatever is printed reads as what it was
+// ---- round-trip properties
 
 fn name(text: String) -> Name {
     Name {
@@ -627,7 +656,7 @@ fn expressions() -> impl Strategy<Value = Expr> {
 
 proptest! {
     #[test]
-    fn a_printed_schema_reads_as_itself(text in names(), fields in proptest::collection::vec(fields(), 1..6)) {
+    fn schema_round_trips(text in names(), fields in proptest::collection::vec(fields(), 1..6)) {
         let statement = Statement::CreateModel {
             if_not_exists: false,
             model: Model::Schema(Schema { name: name(text), fields }),
@@ -636,7 +665,7 @@ proptest! {
     }
 
     #[test]
-    fn a_printed_expression_reads_as_itself(filter in expressions()) {
+    fn expression_round_trips(filter in expressions()) {
         let text = format!("CREATE SUBSCRIPTION n TO r WHERE {filter}");
         match parse(&text) {
             Ok(Statement::CreateSubscription(read)) => prop_assert_eq!(read.filter, Some(filter)),
@@ -645,16 +674,18 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_a_statement_or_an_error_inside_of_it(text in ".{0,60}") {
-        for text in [text.clone(), format!("CREATE {text}"), format!("CREATE SUBSCRIPTION n TO r WHERE {text}")] {
+    fn error_span_is_within_input(text in ".{0,60}") {
+        for text in [text.clone(), format!("CREATE {text}"),
+            format!("CREATE SUBSCRIPTION n TO r WHERE {text}")] {
             if let Err(error) = parse(&text) {
-                prop_assert!(text.get(error.span.start..error.span.end).is_some(), "{text}: {error}");
+                prop_assert!(text.get(error.span.start..error.span.end).is_some(),
+                    "{text}: {error}");
             }
         }
     }
 
     #[test]
-    fn any_instant_reads_as_itself(nanos in any::<i64>()) {
+    fn timestamp_round_trips(nanos in any::<i64>()) {
         prop_assert_eq!(units::parse_timestamp(&units::print_timestamp(nanos)), Some(nanos));
     }
 }

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, SecondsFormat};
 
-/// The nanoseconds of a day, which only values of the type DURATION are counted in.
+/// Nanoseconds per day. Only DURATION values use this unit.
 const DAY: u64 = 86_400_000_000_000;
 
 /// Nanoseconds in one of each duration unit, largest first.
@@ -84,7 +84,8 @@ pub fn print_duration(nanos: u64) -> String {
     print(&DURATIONS, nanos)
 }
 
-/// A part of a DURATION, such as `1.5h`, in nanoseconds. None for what is not a whole number of them.
+/// Parses a DURATION component such as `1.5h`. Returns `None` unless it is a whole number of
+/// nanoseconds.
 pub fn part_of_duration(value: &str, unit: &str) -> Option<u64> {
     let factor = match unit {
         "d" => DAY,
@@ -100,7 +101,7 @@ pub fn part_of_duration(value: &str, unit: &str) -> Option<u64> {
         .flatten()
 }
 
-/// A DURATION as text: `-1d 2h`, and `0s` for nothing.
+/// Formats a DURATION, such as `-1d 2h` or `0s`.
 pub fn duration_text(nanos: i64) -> String {
     let mut left = nanos.unsigned_abs();
     let mut parts = Vec::new();

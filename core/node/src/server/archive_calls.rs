@@ -1,5 +1,4 @@
-//! The calls that carry archives. Owns the order of their frames, and what a test wants of the next one. Must not know what
-//! an archive means.
+//! The upload, download and restore calls, with fault injection.
 
 use std::future::poll_fn;
 use std::io::{Read, Write};
@@ -24,7 +23,7 @@ use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, Delay, Moment
 use crate::transport::compat;
 use crate::transport::connection::ConnectionControl;
 use crate::transport::frame_names;
-use crate::transport::grpc::{self, Answering, CallEnd, Envelope, Incoming, MessageReader, Status};
+use crate::transport::grpc::{self, CallEnd, Envelope, Incoming, MessageReader, Responder, Status};
 use crate::transport::outbox::Finish;
 
 pub const UPLOAD: &str = "UploadResource";
@@ -32,29 +31,29 @@ pub const DOWNLOAD: &str = "DownloadBackup";
 pub const RESTORE: &str = "RestoreBackup";
 pub const KINDS: [&str; 3] = [UPLOAD, DOWNLOAD, RESTORE];
 
-/// The most bytes of an archive in one frame. A small archive goes out in several frames all the same.
-const CHUNK: u64 = 256 * 1024;
-const FEWEST_CHUNKS: u64 = 8;
+/// The maximum chunk size. Small archives are also split, to exercise reassembly.
+const MAX_CHUNK_BYTES: u64 = 256 * 1024;
+const MIN_CHUNKS: u64 = 8;
 
 const FORCED: &str = "answered by the control endpoint";
 
-/// Why a call does not go on.
-enum Over {
-    /// A test wants this answered.
+/// The reason that a call ends early.
+enum Abort {
+    /// An injected reply.
     Answered(Box<CallAnswer>),
     Finished(Finish),
-    /// The client went away.
-    Gone,
+    /// The client disconnected.
+    Disconnected,
 }
 
-/// A frame of a stream that brings an archive.
+/// A frame of an incoming archive stream.
 enum Part<Start> {
     Start(Start),
     Chunk(Bytes),
 }
 
-/// Why a stream brought no archive.
-enum Flaw {
+/// A defect in an incoming archive stream.
+enum StreamError {
     Order(&'static str),
     Size(String),
     Storage(String),
@@ -65,10 +64,10 @@ struct Call {
     node: usize,
     user: String,
     messages: MessageReader,
-    answering: Answering,
+    answering: Responder,
     dialect: Dialect,
     fault: Option<CallFault>,
-    /// What passed of the archive's side of the call.
+    /// Progress of the archive transfer.
     frames: u64,
     bytes: u64,
 }
@@ -79,7 +78,7 @@ pub async fn serve(
     kind: &'static str,
     (node, user, dialect): (usize, String, Dialect),
     body: RecvStream,
-    answering: Answering,
+    answering: Responder,
     connection: ConnectionControl,
 ) {
     cluster.counts.call(kind);
@@ -104,16 +103,16 @@ pub async fn serve(
             code: grpc::OK,
             message: String::new(),
         },
-        Err(Over::Finished(finish)) => finish,
-        Err(Over::Gone | Over::Answered(_)) => return,
+        Err(Abort::Finished(finish)) => finish,
+        Err(Abort::Disconnected | Abort::Answered(_)) => return,
     };
-    connection.carry_out(&finish, &mut call.answering).await;
+    connection.finish_call(&finish, &mut call.answering).await;
 }
 
 impl Call {
-    // ---- what a test wants
+    // ---- fault injection
 
-    async fn passed(&mut self, bytes: usize) -> Result<(), Over> {
+    async fn passed(&mut self, bytes: usize) -> Result<(), Abort> {
         self.frames = self.frames.saturating_add(1);
         self.bytes = self.bytes.saturating_add(bytes as u64);
         let (frames, bytes) = (self.frames, self.bytes);
@@ -125,14 +124,14 @@ impl Call {
         .await
     }
 
-    /// Lets happen what a test wants before the call is carried out, or after.
-    async fn execution(&mut self, when: When) -> Result<(), Over> {
+    /// Applies the faults that are due before or after execution.
+    async fn execution(&mut self, when: When) -> Result<(), Abort> {
         self.reached(|moment| moment == Moment::Execution(when))
             .await
     }
 
-    async fn reached(&mut self, is_due: impl Fn(Moment) -> bool) -> Result<(), Over> {
-        // What is wrong with an answer is asked for where it is made.
+    async fn reached(&mut self, is_due: impl Fn(Moment) -> bool) -> Result<(), Abort> {
+        // Faults that alter a reply are applied where it is built.
         let happens = |fault: &mut CallFault| {
             !matches!(fault.effect, CallEffect::Change(_)) && is_due(fault.when)
         };
@@ -140,15 +139,15 @@ impl Call {
             return Ok(());
         };
         match fault.effect {
-            CallEffect::Answer(answer) => Err(Over::Answered(Box::new(answer))),
-            CallEffect::Finish(finish) => Err(Over::Finished(finish)),
+            CallEffect::Answer(answer) => Err(Abort::Answered(Box::new(answer))),
+            CallEffect::Finish(finish) => Err(Abort::Finished(finish)),
             CallEffect::Hold => self.hold().await,
             CallEffect::Change(_) => Ok(()),
         }
     }
 
-    /// Says and reads nothing until the next release, or until the client gives up.
-    async fn hold(&mut self) -> Result<(), Over> {
+    /// Stalls until the next release, or until the client resets the call.
+    async fn hold(&mut self) -> Result<(), Abort> {
         let waiter = self.cluster.faults.waiter(&Delay {
             when: When::Before,
             millis: None,
@@ -156,7 +155,7 @@ impl Call {
         let _held = self.cluster.counts.hold();
         tokio::select! {
             () = waiter.wait() => Ok(()),
-            _ = poll_fn(|context| self.answering.poll_reset(context)) => Err(Over::Gone),
+            _ = poll_fn(|context| self.answering.poll_reset(context)) => Err(Abort::Disconnected),
         }
     }
 
@@ -172,28 +171,28 @@ impl Call {
     async fn next<Message>(
         &mut self,
         decode: impl Fn(&Frame) -> Result<Message, Violation>,
-    ) -> Result<Option<Message>, Over> {
+    ) -> Result<Option<Message>, Abort> {
         let defect = match self.messages.next().await {
             Incoming::Message(frame) => match decode(&frame) {
                 Ok(message) => return Ok(Some(message)),
                 Err(violation) => Status::new(grpc::INTERNAL, violation.to_string()),
             },
             Incoming::End(CallEnd::EndStream) => return Ok(None),
-            Incoming::End(_) => return Err(Over::Gone),
+            Incoming::End(_) => return Err(Abort::Disconnected),
             Incoming::Refused(status) => status,
         };
         self.cluster.counts.violation(frame_names::MALFORMED);
-        Err(Over::Finished(Finish::Status {
+        Err(Abort::Finished(Finish::Status {
             code: defect.code,
             message: defect.message,
         }))
     }
 
-    /// The next frame of a stream that brings an archive.
+    /// Reads the next frame of an archive stream.
     async fn part<Start>(
         &mut self,
         decode: impl Fn(&Frame) -> Result<(&'static str, Part<Start>), Violation>,
-    ) -> Result<Option<Part<Start>>, Over> {
+    ) -> Result<Option<Part<Start>>, Abort> {
         let Some((kind, part)) = self.next(decode).await? else {
             return Ok(None);
         };
@@ -206,20 +205,22 @@ impl Call {
         Ok(Some(part))
     }
 
-    /// Takes in the archive that follows the start of a stream.
+    /// Receives the archive that follows the start frame.
     async fn archive<Start>(
         &mut self,
         total_bytes: u64,
         decode: impl Fn(&Frame) -> Result<(&'static str, Part<Start>), Violation> + Copy,
-    ) -> Result<Result<Spool, Flaw>, Over> {
-        let unwritten = |error: std::io::Error| Flaw::Storage(error.to_string());
+    ) -> Result<Result<Spool, StreamError>, Abort> {
+        let unwritten = |error: std::io::Error| StreamError::Storage(error.to_string());
         let mut archive = match SpoolWriter::new() {
             Ok(archive) => archive,
             Err(error) => return Ok(Err(unwritten(error))),
         };
         while let Some(part) = self.part(decode).await? {
             let Part::Chunk(bytes) = part else {
-                return Ok(Err(Flaw::Order("a stream has one start, and no second")));
+                return Ok(Err(StreamError::Order(
+                    "the stream has a second start frame",
+                )));
             };
             if let Err(error) = archive.write_all(&bytes) {
                 return Ok(Err(unwritten(error)));
@@ -229,7 +230,7 @@ impl Call {
             }
         }
         if archive.bytes != total_bytes {
-            return Ok(Err(Flaw::Size(format!(
+            return Ok(Err(StreamError::Size(format!(
                 "the start declares {total_bytes} bytes, and {} came",
                 archive.bytes
             ))));
@@ -241,9 +242,9 @@ impl Call {
         &mut self,
         kind: &'static str,
         frame: Result<Vec<u8>, EncodeError>,
-    ) -> Result<(), Over> {
+    ) -> Result<(), Abort> {
         let frame = frame.map_err(|error| {
-            Over::Finished(Finish::Status {
+            Abort::Finished(Finish::Status {
                 code: grpc::INTERNAL,
                 message: error.to_string(),
             })
@@ -251,17 +252,17 @@ impl Call {
         self.answering
             .send(Envelope::plain(Bytes::from(frame)))
             .await
-            .map_err(|_| Over::Gone)?;
+            .map_err(|_| Abort::Disconnected)?;
         self.cluster.counts.frame(Direction::Out, kind);
         Ok(())
     }
 
     // ---- uploads
 
-    async fn upload(&mut self) -> Result<(), Over> {
+    async fn upload(&mut self) -> Result<(), Abort> {
         let mut start = None;
         let (disposition, message) = match self.install(&mut start).await {
-            Err(Over::Answered(answer)) => {
+            Err(Abort::Answered(answer)) => {
                 let identity = start.as_ref().map(|start| start.upload_identity.clone());
                 forced_upload(*answer, identity)
             }
@@ -296,11 +297,11 @@ impl Call {
     async fn install(
         &mut self,
         started: &mut Option<UploadStart>,
-    ) -> Result<(UploadDisposition, String), Over> {
+    ) -> Result<(UploadDisposition, String), Abort> {
         let failed = |identity: Option<&str>, failure, message: &str| {
             Ok((upload_failed(identity, failure), message.to_owned()))
         };
-        // Kept before anything happens, so that each answer can name the request.
+        // Save the start before applying faults, so that every reply can name the request.
         let first = self.next(upload_part).await?;
         let Some((kind, Part::Start(start))) = first else {
             let message = "an upload begins with its start";
@@ -315,13 +316,13 @@ impl Call {
         let identity = Some(start.upload_identity.as_str());
         let archive = match self.archive(start.total_bytes, upload_part).await? {
             Ok(archive) => archive,
-            Err(Flaw::Order(message)) => {
+            Err(StreamError::Order(message)) => {
                 return failed(identity, UploadFailure::InvalidStream, message)
             }
-            Err(Flaw::Size(message)) => {
+            Err(StreamError::Size(message)) => {
                 return failed(identity, UploadFailure::SizeMismatch, &message)
             }
-            Err(Flaw::Storage(message)) => {
+            Err(StreamError::Storage(message)) => {
                 return failed(identity, UploadFailure::InstallationFailed, &message)
             }
         };
@@ -333,14 +334,14 @@ impl Call {
 
     // ---- downloads
 
-    async fn download(&mut self) -> Result<(), Over> {
-        match self.give().await {
-            Err(Over::Answered(answer)) => self.send_part(forced_download(*answer)).await,
-            given => given,
+    async fn download(&mut self) -> Result<(), Abort> {
+        match self.send_archive().await {
+            Err(Abort::Answered(answer)) => self.send_part(forced_download(*answer)).await,
+            result => result,
         }
     }
 
-    async fn give(&mut self) -> Result<(), Over> {
+    async fn send_archive(&mut self) -> Result<(), Abort> {
         let Some(request) = self.next(nervix_wire::decode_backup_request).await? else {
             let message = "a download begins with its request";
             let failed = download_failed(BackupDownloadFailure::InvalidRequest, message);
@@ -350,8 +351,8 @@ impl Call {
         counts.frame(Direction::In, "BackupDownloadRequest");
         self.execution(When::Before).await?;
         let reference = request.execution_reference.as_str();
-        let place = (self.node, self.dialect.protocol);
-        let archive = match self.cluster.kept_backup(place, &self.user, reference) {
+        let origin = (self.node, self.dialect.protocol);
+        let archive = match self.cluster.retained_backup(origin, &self.user, reference) {
             Ok(archive) => archive,
             Err(refusal) => return self.send_part(refusal).await,
         };
@@ -376,14 +377,14 @@ impl Call {
         }
         let start = BackupDownloadPart::BackupArchiveStart(start);
         if changed(CallChange::ChunkFirst) {
-            self.give_part(chunk(vec![0])).await?;
+            self.send_counted_part(chunk(vec![0])).await?;
         }
         if changed(CallChange::SecondStart) {
-            self.give_part(start.clone()).await?;
+            self.send_counted_part(start.clone()).await?;
         }
-        self.give_part(start).await?;
-        let largest = CHUNK.min(self.dialect.limits.frame as u64 / 2);
-        let size = archive.bytes.div_ceil(FEWEST_CHUNKS).clamp(1, largest);
+        self.send_counted_part(start).await?;
+        let largest = MAX_CHUNK_BYTES.min(self.dialect.limits.frame as u64 / 2);
+        let size = archive.bytes.div_ceil(MIN_CHUNKS).clamp(1, largest);
         let mut at = 0;
         while at < archive.bytes {
             let mut bytes = Vec::new();
@@ -400,16 +401,16 @@ impl Call {
             }
             at = at.saturating_add(size);
             if at < archive.bytes || !changed(CallChange::Short) {
-                self.give_part(chunk(bytes)).await?;
+                self.send_counted_part(chunk(bytes)).await?;
             }
         }
         if changed(CallChange::Long) {
-            self.give_part(chunk(vec![0])).await?;
+            self.send_counted_part(chunk(vec![0])).await?;
         }
-        self.give_part(BackupDownloadPart::BackupArchiveComplete)
+        self.send_counted_part(BackupDownloadPart::BackupArchiveComplete)
             .await?;
         if changed(CallChange::ChunkLast) {
-            self.give_part(chunk(vec![0])).await?;
+            self.send_counted_part(chunk(vec![0])).await?;
         }
         if change.is_none() {
             self.cluster.forget_backup(reference);
@@ -417,8 +418,8 @@ impl Call {
         self.execution(When::After).await
     }
 
-    /// Sends a frame that a test may count.
-    async fn give_part(&mut self, part: BackupDownloadPart) -> Result<(), Over> {
+    /// Sends a frame that counts toward fault triggers.
+    async fn send_counted_part(&mut self, part: BackupDownloadPart) -> Result<(), Abort> {
         let bytes = match &part {
             BackupDownloadPart::BackupArchiveChunk(chunk) => chunk.bytes.len(),
             _ => 0,
@@ -427,7 +428,7 @@ impl Call {
         self.passed(bytes).await
     }
 
-    async fn send_part(&mut self, part: BackupDownloadPart) -> Result<(), Over> {
+    async fn send_part(&mut self, part: BackupDownloadPart) -> Result<(), Abort> {
         let kind = download_kind(&part);
         let frame = nervix_wire::encode_backup_in(&BackupDownloadMessage { part }, &self.dialect);
         self.send(kind, frame).await
@@ -435,10 +436,10 @@ impl Call {
 
     // ---- restores
 
-    async fn restore(&mut self) -> Result<(), Over> {
+    async fn restore(&mut self) -> Result<(), Abort> {
         let mut start = None;
         let disposition = match self.apply(&mut start).await {
-            Err(Over::Answered(answer)) => {
+            Err(Abort::Answered(answer)) => {
                 let reference = start
                     .as_ref()
                     .map(|start| start.execution_reference.as_str());
@@ -467,7 +468,7 @@ impl Call {
     async fn apply(
         &mut self,
         started: &mut Option<RestoreStart>,
-    ) -> Result<RestoreDisposition, Over> {
+    ) -> Result<RestoreDisposition, Abort> {
         let first = self.next(restore_part).await?;
         let Some((kind, Part::Start(start))) = first else {
             let message = "a restore begins with its start";
@@ -488,13 +489,13 @@ impl Call {
                     message,
                 ));
             }
-            Err(Flaw::Order(message)) => {
+            Err(StreamError::Order(message)) => {
                 return Ok(restore_failed(RestoreUploadFailure::InvalidStream, message))
             }
-            Err(Flaw::Size(message)) => {
+            Err(StreamError::Size(message)) => {
                 return Ok(restore_failed(RestoreUploadFailure::SizeMismatch, message))
             }
-            Err(Flaw::Storage(message)) => {
+            Err(StreamError::Storage(message)) => {
                 return Ok(restore_failed(RestoreUploadFailure::StagingFailed, message))
             }
         };

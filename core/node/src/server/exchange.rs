@@ -1,5 +1,4 @@
-//! A session's frames: reading them, carrying requests out in their order, and writing what comes of it. Must not know what a
-//! statement means or how a call is accepted.
+//! The Exchange call: reads a session's requests, executes them in order and writes the replies.
 
 use std::sync::Arc;
 
@@ -18,27 +17,26 @@ use tokio::sync::{mpsc, Notify};
 use tokio::task::JoinSet;
 
 use crate::cluster::replies::{begin_hold, finish_request, send_reply, Answer};
-use crate::cluster::session::{Flight, Progress, Session, IN_FLIGHT_LIMIT};
+use crate::cluster::session::{PendingRequest, Progress, Session, IN_FLIGHT_LIMIT};
 use crate::cluster::{rejected, Answered, Cluster};
 use crate::faults::corrupt;
 use crate::faults::metrics::{Direction, SessionEnd};
-use crate::faults::trace::{About, Event, Made};
-use crate::faults::{LeaderMove, Place, Spoil, When};
-use crate::graph::Act;
+use crate::faults::trace::{Event, FaultKind, RequestDetails};
+use crate::faults::{FaultSite, FrameFault, LeaderMove, When};
+use crate::graph::TransactionEffect;
 use crate::transport::connection::ConnectionControl;
 use crate::transport::frame_names;
-use crate::transport::grpc::{self, Answering, CallEnd, Envelope, Incoming, MessageReader, Status};
+use crate::transport::grpc::{self, CallEnd, Envelope, Incoming, MessageReader, Responder, Status};
 use crate::transport::outbox::{Finish, Next};
 
-/// Progress is not reported more often, in milliseconds.
-const SHORTEST_INTERVAL: u64 = 100;
+const MIN_PROGRESS_INTERVAL_MS: u64 = 100;
 
 /// Serves a session from its first frame to its end.
 pub async fn serve(
     cluster: Arc<Cluster>,
     (node, user, dialect): (usize, String, Dialect),
     body: RecvStream,
-    call: Answering,
+    call: Responder,
     connection: ConnectionControl,
 ) {
     let session = cluster.open_session(node, user, dialect);
@@ -55,11 +53,11 @@ pub async fn serve(
     reporter.abort();
 }
 
-/// Says of requests that take long that they are still alive, for as long as the session lives.
+/// Sends progress reports for slow requests until the session ends.
 async fn report_progress(session: Arc<Session>) {
     loop {
         for request_id in session.next_reports().await {
-            session.outbox.say(ServerBody::Reply(Reply {
+            session.outbox.send_message(ServerBody::Reply(Reply {
                 request_id,
                 body: ReplyBody::RequestProgress,
             }));
@@ -70,40 +68,38 @@ async fn report_progress(session: Arc<Session>) {
 async fn write(
     cluster: Arc<Cluster>,
     session: Arc<Session>,
-    mut call: Answering,
+    mut call: Responder,
     connection: ConnectionControl,
 ) {
-    let place = session.place();
+    let site = session.fault_site();
     loop {
         let frame = match session.outbox.next().await {
             Next::Closed => break,
             Next::Finish(finish) => {
-                connection.carry_out(&finish, &mut call).await;
+                connection.finish_call(&finish, &mut call).await;
                 break;
             }
             Next::Frame(frame) => frame,
         };
-        let cut = cluster.faults.cut(place, Direction::Out, frame.kind);
+        let cut = cluster.faults.cut(site, Direction::Out, frame.kind);
         if let Some((When::Before, finish)) = &cut {
             note_fault(
                 &cluster,
-                place,
-                Made::Cut,
+                site,
+                FaultKind::Cut,
                 (Direction::Out, frame.kind),
                 When::Before,
             );
             session.outbox.finish(finish.clone(), false);
             continue;
         }
-        let leader_move = cluster
-            .faults
-            .leader_move(place, Direction::Out, frame.kind);
+        let leader_move = cluster.faults.leader_move(site, Direction::Out, frame.kind);
         if let Some(moved) = leader_move.filter(|moved| moved.when == When::Before) {
-            move_leader(&cluster, place, moved, frame.kind);
+            move_leader(&cluster, site, moved, frame.kind);
         }
-        let envelope = match cluster.faults.spoil(place, frame.kind) {
+        let envelope = match cluster.faults.frame_fault(site, frame.kind) {
             None => Envelope::plain(frame.bytes),
-            Some(Spoil::Corrupt(corruption)) => {
+            Some(FrameFault::Corrupt(corruption)) => {
                 let dialect = &session.outbox.dialect;
                 Envelope::plain(corrupt::corrupt(
                     frame.kind,
@@ -112,7 +108,7 @@ async fn write(
                     dialect,
                 ))
             }
-            Some(Spoil::Compressed) => Envelope {
+            Some(FrameFault::Compressed) => Envelope {
                 flag: 1,
                 frame: frame.bytes,
             },
@@ -126,18 +122,24 @@ async fn write(
             // The reader learns how the client's side ended.
             break;
         }
-        note_frame(&cluster, place, Direction::Out, frame.kind, About::Nothing);
+        note_frame(
+            &cluster,
+            site,
+            Direction::Out,
+            frame.kind,
+            RequestDetails::Nothing,
+        );
         if let Some(opened) = &frame.opens {
-            session.outbox.let_flow(opened);
+            session.outbox.resume_lane(opened);
         }
         if let Some(moved) = leader_move.filter(|moved| moved.when == When::After) {
-            move_leader(&cluster, place, moved, frame.kind);
+            move_leader(&cluster, site, moved, frame.kind);
         }
         if let Some((When::After, finish)) = cut {
             note_fault(
                 &cluster,
-                place,
-                Made::Cut,
+                site,
+                FaultKind::Cut,
                 (Direction::Out, frame.kind),
                 When::After,
             );
@@ -147,13 +149,13 @@ async fn write(
     session.outbox.close();
 }
 
-/// Counts a frame that was written or understood.
+/// Records a frame that was written or decoded.
 fn note_frame(
     cluster: &Cluster,
-    place: Place,
+    site: FaultSite,
     direction: Direction,
     kind: &'static str,
-    about: About,
+    about: RequestDetails,
 ) {
     cluster.counts.frame(direction, kind);
     let event = Event::Frame {
@@ -161,30 +163,30 @@ fn note_frame(
         kind,
         about,
     };
-    cluster.journal.note(place.session, event);
+    cluster.journal.note(site.session, event);
 }
 
 fn note_fault(
     cluster: &Cluster,
-    place: Place,
-    made: Made,
+    site: FaultSite,
+    fault: FaultKind,
     (direction, kind): (Direction, &'static str),
     when: When,
 ) {
     let event = Event::Fault {
-        made,
+        fault,
         direction,
         kind,
         when,
     };
-    cluster.journal.note(place.session, event);
+    cluster.journal.note(site.session, event);
 }
 
-fn move_leader(cluster: &Cluster, place: Place, moved: LeaderMove, kind: &'static str) {
+fn move_leader(cluster: &Cluster, site: FaultSite, moved: LeaderMove, kind: &'static str) {
     note_fault(
         cluster,
-        place,
-        Made::LeaderMoved,
+        site,
+        FaultKind::LeaderMoved,
         (moved.direction, kind),
         moved.when,
     );
@@ -199,7 +201,7 @@ struct Reader {
 impl Reader {
     async fn run(&self, mut messages: MessageReader) -> SessionEnd {
         let outbox = &self.session.outbox;
-        // Those that still wait in the end were not admitted and have nobody to answer, so they end as well.
+        // Requests that are still queued when the session ends are aborted.
         let mut requests = JoinSet::new();
         let mut lane = || {
             let (lane, mut queue) = mpsc::unbounded_channel::<(u64, ClientRequest)>();
@@ -245,7 +247,7 @@ impl Reader {
                 Incoming::Refused(status) => {
                     self.note_malformed();
                     self.refuse(status);
-                    // Where one message was broken, no other can be found.
+                    // There is no way to resynchronize after a framing error.
                     outbox.closed().await;
                     break CallEnd::Lost(String::new());
                 }
@@ -254,7 +256,8 @@ impl Reader {
         };
         let finishing = outbox.finishing();
         if finishing.is_some() || !matches!(end, CallEnd::EndStream) {
-            // One that is just being carried out comes to its end first: what it opens is closed with the session.
+            // Let an executing request finish, so that anything it opens is closed with the
+            // session.
             requests.shutdown().await;
         }
         if let Some(finish) = finishing {
@@ -280,19 +283,19 @@ impl Reader {
     }
 
     /// Counts a frame that was received.
-    fn note(&self, kind: &'static str, about: About) {
+    fn note(&self, kind: &'static str, about: RequestDetails) {
         note_frame(
             &self.cluster,
-            self.session.place(),
+            self.session.fault_site(),
             Direction::In,
             kind,
             about,
         );
     }
 
-    /// Something arrived that is no frame of the protocol, or is in no message.
+    /// Records a malformed frame or a framing error.
     fn note_malformed(&self) {
-        self.note(frame_names::MALFORMED, About::Nothing);
+        self.note(frame_names::MALFORMED, RequestDetails::Nothing);
         self.cluster.counts.violation(frame_names::MALFORMED);
     }
 
@@ -306,7 +309,7 @@ impl Reader {
         );
     }
 
-    /// Takes a frame in. What it asks for is answered here when that takes no time, and handed out otherwise.
+    /// Decodes a frame. Returns its request unless it was answered immediately.
     fn accept(&self, frame: &Frame) -> Option<(u64, ClientRequest)> {
         let ClientMessage {
             request_id,
@@ -324,24 +327,24 @@ impl Reader {
             }
         };
         let kind = frame_names::request_kind(&request);
-        let place = self.session.place();
-        let cut = self.cluster.faults.cut(place, Direction::In, kind);
+        let site = self.session.fault_site();
+        let cut = self.cluster.faults.cut(site, Direction::In, kind);
         if let Some((When::Before, finish)) = cut {
             note_fault(
                 &self.cluster,
-                place,
-                Made::Cut,
+                site,
+                FaultKind::Cut,
                 (Direction::In, kind),
                 When::Before,
             );
             self.session.outbox.finish(finish, false);
             return None;
         }
-        let leader_move = self.cluster.faults.leader_move(place, Direction::In, kind);
+        let leader_move = self.cluster.faults.leader_move(site, Direction::In, kind);
         if let Some(moved) = leader_move.filter(|moved| moved.when == When::Before) {
-            move_leader(&self.cluster, place, moved, kind);
+            move_leader(&self.cluster, site, moved, kind);
         }
-        self.note(kind, About::request(&request));
+        self.note(kind, RequestDetails::request(&request));
         let mut flights = self.session.flights.lock();
         if flights.open.contains_key(&request_id) {
             drop(flights);
@@ -353,12 +356,12 @@ impl Reader {
             self.reject(request_id, rejected);
             return None;
         }
-        if progress_interval_ms.is_some_and(|interval| interval < SHORTEST_INTERVAL) {
+        if progress_interval_ms.is_some_and(|interval| interval < MIN_PROGRESS_INTERVAL_MS) {
             drop(flights);
             let rejected = rejected(
                 RequestRejection::InvalidRequest,
                 Some("progress_interval_ms"),
-                format!("progress is reported every {SHORTEST_INTERVAL} ms at most"),
+                format!("progress is reported every {MIN_PROGRESS_INTERVAL_MS} ms at most"),
             );
             self.reject(request_id, rejected);
             return None;
@@ -383,13 +386,13 @@ impl Reader {
                 self.cancel(request_id, target, flight);
             }
             if let Some(moved) = leader_move.filter(|moved| moved.when == When::After) {
-                move_leader(&self.cluster, place, moved, kind);
+                move_leader(&self.cluster, site, moved, kind);
             }
             if let Some((_, finish)) = cut {
                 note_fault(
                     &self.cluster,
-                    place,
-                    Made::Cut,
+                    site,
+                    FaultKind::Cut,
                     (Direction::In, kind),
                     When::After,
                 );
@@ -408,7 +411,7 @@ impl Reader {
             self.reject(request_id, rejected);
             return None;
         }
-        if let Some(rejection) = self.cluster.faults.rejection(place, kind) {
+        if let Some(rejection) = self.cluster.faults.rejection(site, kind) {
             drop(flights);
             let rejected = rejected(
                 rejection.rejection,
@@ -420,7 +423,7 @@ impl Reader {
         }
         flights.insert(
             request_id,
-            Flight {
+            PendingRequest {
                 admitted: false,
                 cut: cut.map(|(_, finish)| finish),
                 leader_move: leader_move.filter(|moved| moved.when == When::After),
@@ -433,7 +436,7 @@ impl Reader {
         Some((request_id, request))
     }
 
-    fn cancel(&self, request_id: u64, target_request_id: u64, target: Option<Flight>) {
+    fn cancel(&self, request_id: u64, target_request_id: u64, target: Option<PendingRequest>) {
         let state = match &target {
             Some(_) => CancelState::Requested,
             None => CancelState::NotInFlight,
@@ -444,7 +447,7 @@ impl Reader {
         };
         self.answer(request_id, ReplyBody::CancelOutcome(outcome).into());
         if let Some(flight) = target {
-            // A read that nothing was given to has no effect.
+            // A read that has no delivery yet can be withdrawn.
             let withdrawn = self.cluster.withdraw_read(&self.session, target_request_id);
             let stage = if flight.admitted && !withdrawn {
                 CancellationStage::AfterAdmission
@@ -459,10 +462,10 @@ impl Reader {
         }
     }
 
-    /// Answers a request that no client may make.
+    /// Rejects a request that violates the protocol.
     fn reject(&self, request_id: u64, rejected: RequestRejected) {
-        let what = frame_names::rejection(&rejected.rejection);
-        self.cluster.counts.violation(what);
+        let violation_kind = frame_names::rejection(&rejected.rejection);
+        self.cluster.counts.violation(violation_kind);
         self.answer(request_id, rejected.into());
     }
 
@@ -471,11 +474,11 @@ impl Reader {
     }
 }
 
-/// Which requests a request waits for.
+/// The queue that a request is ordered in.
 enum Order {
-    /// Those that came before it and wait likewise.
+    /// After earlier commands.
     Commands,
-    /// The batches before it: they are taken in the order in which they were sent, and a close comes behind them.
+    /// After earlier batches. Closing a producer also uses this queue.
     Batches,
     None,
 }
@@ -488,7 +491,7 @@ fn order(request: &ClientRequest) -> Order {
         | ClientRequest::UnsubscribeRequest(_)
         | ClientRequest::AttachDomainClockRequest(_)
         | ClientRequest::DetachDomainClockRequest(_)
-        // Sent ahead of a transaction, they are not opened inside of it.
+        // An open that was sent before BEGIN must not land inside the transaction.
         | ClientRequest::OpenIngestorRequest(_)
         | ClientRequest::OpenEmitterRequest(_) => Order::Commands,
         ClientRequest::SubmitBatchRequest(_) | ClientRequest::CloseIngestorRequest(_) => {
@@ -498,12 +501,12 @@ fn order(request: &ClientRequest) -> Order {
     }
 }
 
-/// What to answer a request that can be told from its frame but not decoded. The violation names the field as the
-/// schema does, table first.
+/// Builds the rejection of a request that has an id but cannot be decoded. The violation's message
+/// starts with `Table.field`.
 fn defect(violation: &Violation) -> RequestRejected {
     let message = violation.message();
-    let place = message.split(' ').next().unwrap_or_default();
-    let field = place.split_once('.').map(|(_, field)| field);
+    let path = message.split(' ').next().unwrap_or_default();
+    let field = path.split_once('.').map(|(_, field)| field);
     let rejection = if message.contains("undeclared member") {
         RequestRejection::UnsupportedRequest
     } else if message.contains("undeclared value") {
@@ -527,9 +530,9 @@ async fn process(
     if !session.admit(request_id) {
         return;
     }
-    // Read now: a request may have its answer, and be no more in flight, by the time that it was carried out.
-    let (leader_move, cut) = session.afterwards(request_id);
-    let forced = cluster.faults.forced(session.place(), kind);
+    // Read this now, because the request may no longer be in flight after it executes.
+    let (leader_move, cut) = session.post_execution_faults(request_id);
+    let forced = cluster.faults.forced(session.fault_site(), kind);
     let stops = stopped_domain(&request);
     let handled = match forced {
         Some(forced) if !forced.execute => {
@@ -550,13 +553,13 @@ async fn process(
         }
     };
     if let Some(moved) = leader_move {
-        move_leader(cluster, session.place(), moved, kind);
+        move_leader(cluster, session.fault_site(), moved, kind);
     }
     if let Some(finish) = cut {
         note_fault(
             cluster,
-            session.place(),
-            Made::Cut,
+            session.fault_site(),
+            FaultKind::Cut,
             (Direction::In, kind),
             When::After,
         );
@@ -571,7 +574,7 @@ async fn process(
         }
     }
     if let Answered::Now(mut answer) = handled {
-        if let Some(change) = cluster.faults.change(session.place(), kind) {
+        if let Some(change) = cluster.faults.change(session.fault_site(), kind) {
             change.apply(&mut answer.body);
         }
         if let Some(hold) = begin_hold(cluster, session, request_id, When::After, kind) {
@@ -588,8 +591,8 @@ fn stopped_domain(request: &ClientRequest) -> Option<String> {
     };
     let domain = request.domain.clone()?;
     let stops = matches!(
-        Act::of(Some(&domain), &request.query),
-        Act::Operation(TransactionOperation::StopDomainOperation(_))
+        TransactionEffect::of(Some(&domain), &request.query),
+        TransactionEffect::Operation(TransactionOperation::StopDomainOperation(_))
     );
     stops.then_some(domain)
 }
@@ -634,7 +637,7 @@ fn handle(
         }
         ClientRequest::CommandRequest(request) => {
             cluster.command(session, &request).map(|mut outcome| {
-                if let Some(reference) = cluster.faults.wrong_reference(session.place()) {
+                if let Some(reference) = cluster.faults.wrong_reference(session.fault_site()) {
                     outcome.execution_reference = reference;
                 }
                 ReplyBody::CommandOutcome(outcome).into()
@@ -700,35 +703,35 @@ fn handle(
         )),
     };
     Answered::Now(answered.unwrap_or_else(|rejected| {
-        let what = frame_names::rejection(&rejected.rejection);
-        cluster.counts.violation(what);
+        let violation_kind = frame_names::rejection(&rejected.rejection);
+        cluster.counts.violation(violation_kind);
         rejected.into()
     }))
 }
 
-/// The refusal of what a session may not ask for while it holds a transaction. Opens of endpoints have their own.
+/// Refuses requests that are not allowed during a transaction. Endpoint opens check separately.
 fn in_transaction(
     cluster: &Cluster,
     session: &Session,
     request: &ClientRequest,
 ) -> Option<ReplyBody> {
-    let why = || cluster.forbids(session, frame_names::request_kind(request));
+    let forbidden = || cluster.forbids(session, frame_names::request_kind(request));
     Some(match request {
         ClientRequest::SubscribeRequest(_) => ReplyBody::SubscribeOutcome(SubscribeOutcome {
-            message: why()?,
+            message: forbidden()?,
             disposition: SubscribeDisposition::SubscriptionRefused(SubscriptionRefused {
                 refusal: SubscriptionRefusal::InTransaction,
             }),
             diagnostics: Vec::new(),
         }),
         ClientRequest::UnsubscribeRequest(_) => ReplyBody::UnsubscribeOutcome(UnsubscribeOutcome {
-            message: why()?,
+            message: forbidden()?,
             disposition: UnsubscribeDisposition::RequestFailed,
             diagnostics: Vec::new(),
         }),
         ClientRequest::AttachDomainClockRequest(_) => {
             ReplyBody::DomainClockAttachOutcome(DomainClockAttachOutcome {
-                message: why()?,
+                message: forbidden()?,
                 disposition: DomainClockAttachDisposition::DomainClockAttachRefused(
                     DomainClockAttachRefused {
                         refusal: DomainClockAttachRefusal::InTransaction,
@@ -738,7 +741,7 @@ fn in_transaction(
         }
         ClientRequest::DetachDomainClockRequest(_) => {
             ReplyBody::DomainClockDetachOutcome(DomainClockDetachOutcome {
-                message: why()?,
+                message: forbidden()?,
                 disposition: DomainClockDetachDisposition::RequestFailed,
             })
         }

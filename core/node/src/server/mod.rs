@@ -1,5 +1,4 @@
-//! The nodes' listeners and connections, and what makes a call a session: path, credentials, content type. Must not
-//! know what sessions say.
+//! Listeners, HTTP/2 connections, and call admission by path, credentials and content type.
 
 pub(crate) mod archive_calls;
 pub(crate) mod exchange;
@@ -28,42 +27,42 @@ use tokio_rustls::TlsAcceptor;
 use crate::cluster::Cluster;
 use crate::faults::CallFailure;
 use crate::transport::connection::{ConnectionCommand, ConnectionControl, Wire};
-use crate::transport::grpc::{self, Answering, Status};
+use crate::transport::grpc::{self, Responder, Status};
 use crate::transport::limits;
 
 const SERVICE: &str = "/nervix.session.Session/";
 pub const EXCHANGE: &str = "Exchange";
-/// Room for one frame a stream, so that a client writes a frame without waiting for us.
+/// Large enough for a whole frame, so that a client can write one without blocking.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 32 * 1024 * 1024;
-/// The most bytes that a peer may put in one frame of HTTP/2.
+/// The maximum HTTP/2 frame size.
 const HTTP_FRAME: u32 = 256 * 1024;
 const MAX_STREAMS: u32 = 256;
-/// What h2 may hold of a stream's data before it is on the wire: little, so that a reader who stops is felt soon.
+/// The h2 send buffer per stream. It is small so that backpressure applies quickly.
 const SEND_BUFFER: usize = 64 * 1024;
 const MAX_HEADERS: u32 = 64 * 1024;
 const BACKLOG: u32 = 1024;
-/// How long a listener that cannot accept waits before it tries again.
+/// The delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
-/// Rounds in which a connection gets to write what was given to it before it is cut.
+/// How many times a connection is polled to flush it before it is cut.
 const SETTLE_ROUNDS: usize = 32;
 
-/// What a node's port does with connections.
+/// How a node's port handles connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listening {
     /// Connections are served.
     Serve,
     /// Connections are accepted and closed at once.
     Refuse,
-    /// Connections are accepted and hear nothing.
+    /// Connections are accepted but never answered.
     Stall,
-    /// Nobody listens; the port stays reserved.
+    /// The port is reserved but not listening.
     Stopped,
 }
 
 type ListeningChange = (Listening, oneshot::Sender<io::Result<()>>);
 
-/// Each open connection with its node, under a number of its own.
+/// Open connections and their nodes, by connection id.
 #[derive(Default)]
 struct Connections {
     last: u64,
@@ -100,7 +99,7 @@ fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// A node's port, listened on or only kept from others.
+/// A node's port, either listening or only reserved.
 struct Port {
     address: SocketAddr,
     listener: Option<TcpListener>,
@@ -144,7 +143,7 @@ impl Server {
         tokio::spawn(self.clone().listen(node, bound, received));
     }
 
-    /// Changes what a node's port does, and returns once it does so.
+    /// Changes a port's mode and waits for it to take effect.
     pub async fn set_listening(&self, node: usize, listening: Listening) -> io::Result<()> {
         let Some(port) = self.ports.lock().get(node).cloned() else {
             return Err(io::Error::other("there is no such node"));
@@ -155,7 +154,7 @@ impl Server {
         applied.await.map_err(|_| gone(()))?
     }
 
-    /// Closes every connection of a node, with sessions or without, and returns once they are gone.
+    /// Closes all connections of a node and waits for them to end.
     pub async fn close_connections(&self, node: usize) {
         let connections: Vec<ConnectionControl> = self
             .connections
@@ -170,17 +169,17 @@ impl Server {
         }
     }
 
-    /// Makes the connections of a node, or of all, silent, or lets them be heard again. Later ones are served.
+    /// Stalls or resumes the existing connections of one node, or of all. New ones are unaffected.
     pub fn silence(&self, node: Option<usize>, silent: bool) -> usize {
         let connections = self.connections.lock();
-        let mut found = 0;
+        let mut count = 0;
         for (of, connection) in connections.open.values() {
             if node.is_none_or(|wanted| wanted == *of) {
-                connection.be_silent(silent);
-                found += 1;
+                connection.set_silent(silent);
+                count += 1;
             }
         }
-        found
+        count
     }
 
     async fn listen(
@@ -211,7 +210,7 @@ impl Server {
                 accepted = accept(port.listener.as_ref()) => accepted,
             };
             let Ok((stream, _)) = accepted else {
-                // Most likely the process has no descriptor left, and one that closes makes room.
+                // Probably out of file descriptors; wait for one to close.
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
@@ -260,7 +259,7 @@ impl Server {
         };
         let Some(tls) = &self.tls else {
             return self
-                .speak(node, stream, abort_on_close, control, commands)
+                .serve_http2(node, stream, abort_on_close, control, commands)
                 .await;
         };
         let secured = tokio::select! {
@@ -268,13 +267,13 @@ impl Server {
             Some(_) = commands.recv() => return,
         };
         if let Ok(stream) = secured {
-            self.speak(node, stream, abort_on_close, control, commands)
+            self.serve_http2(node, stream, abort_on_close, control, commands)
                 .await;
         }
     }
 
-    /// Speaks HTTP/2 on a connection until it ends.
-    async fn speak<T: AsyncRead + AsyncWrite + Unpin>(
+    /// Serves HTTP/2 until the connection ends.
+    async fn serve_http2<T: AsyncRead + AsyncWrite + Unpin>(
         &self,
         node: usize,
         stream: T,
@@ -292,7 +291,7 @@ impl Server {
             .max_send_buffer_size(SEND_BUFFER);
         let handshake = tokio::select! {
             handshake = builder.handshake::<_, Bytes>(stream) => handshake,
-            // Nothing is on this connection yet that could settle.
+            // There is nothing to flush yet.
             Some(_) = commands.recv() => return,
         };
         let Ok(mut connection) = handshake else {
@@ -339,12 +338,12 @@ impl Server {
                     let (cluster, control) = (self.cluster.clone(), control.clone());
                     let (caller, body) = ((node, user, dialect), request.into_body());
                     if method != EXCHANGE {
-                        let call = Answering::Waiting(respond, response);
+                        let call = Responder::Waiting(respond, response);
                         tokio::spawn(archive_calls::serve(
                             cluster, method, caller, body, call, control,
                         ));
                     } else if let Ok(stream) = respond.send_response(response, false) {
-                        let call = Answering::Begun(stream);
+                        let call = Responder::Begun(stream);
                         tokio::spawn(exchange::serve(cluster, caller, body, call, control));
                     }
                     return;
@@ -354,11 +353,11 @@ impl Server {
             Err(Refusal::NotGrpc(status)) => grpc::not_grpc(status),
             Err(Refusal::Status(status)) => status.response(),
         };
-        // A call that is gone already needs no answer.
+        // The client may already have reset the call.
         let _ = respond.send_response(response, true);
     }
 
-    /// What a call speaks, and the start of its response; or a response that refuses the call for its limits.
+    /// Returns the call's dialect and response headers, or a refusal of the offered limits.
     fn begin(
         &self,
         node: usize,
@@ -378,7 +377,7 @@ impl Server {
         Ok((dialect, response))
     }
 
-    /// The method that is called, and by whom.
+    /// Validates a call and returns its method and user.
     fn admit(
         &self,
         node: usize,
@@ -414,7 +413,7 @@ impl Server {
         }
         match self
             .cluster
-            .user_of(header("authorization").and_then(basic))
+            .authenticate(header("authorization").and_then(basic))
         {
             Some(user) if failure.is_none() => Ok((method, user)),
             _ => {
@@ -440,7 +439,7 @@ async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, Socket
     }
 }
 
-/// Lets a connection write what it has, and hands back the calls that arrive meanwhile.
+/// Flushes a connection and returns the calls that arrived meanwhile.
 async fn settle<T: AsyncRead + AsyncWrite + Unpin>(
     connection: &mut Connection<T, Bytes>,
 ) -> Vec<(Request<RecvStream>, SendResponse<Bytes>)> {
@@ -465,7 +464,7 @@ async fn settle<T: AsyncRead + AsyncWrite + Unpin>(
     calls
 }
 
-/// The user and password of a Basic authorization header.
+/// Parses a Basic authorization header into user and password.
 fn basic(header: &str) -> Option<(String, String)> {
     let (scheme, encoded) = header.split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
@@ -485,7 +484,7 @@ mod tests {
 
     // rule: T-4
     #[test]
-    fn basic_credentials_are_read_exactly() {
+    fn parses_basic_credentials() {
         let read = |header: &str| basic(header);
         assert_eq!(
             read("Basic ZGVmYXVsdDpzOmVjcmV0"),

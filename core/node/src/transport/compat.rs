@@ -1,5 +1,4 @@
-//! The node thinks in the words of the newest form of the protocol. Owns what an older form says instead, and the frames that come of
-//! it. Must not know who is spoken to.
+//! Downgrades messages from the newest protocol version, which the node uses internally.
 
 use nervix_wire::types::{
     DomainClockAttachDisposition, DomainInfo, DomainStatus, ReplyBody, ServerBody, ServerMessage,
@@ -7,19 +6,19 @@ use nervix_wire::types::{
 };
 use nervix_wire::{Dialect, ProtocolVersion};
 
-/// The message of a body, in the words that the dialect has.
+/// Builds a message, replacing values that the dialect lacks.
 pub fn message(mut body: ServerBody, dialect: &Dialect) -> ServerMessage {
     if dialect.protocol == ProtocolVersion::Nxsm {
         match &mut body {
-            ServerBody::DomainsObserved(observed) => say_domains(&mut observed.domains),
-            ServerBody::Reply(reply) => say_reply(&mut reply.body),
+            ServerBody::DomainsObserved(observed) => downgrade_domains(&mut observed.domains),
+            ServerBody::Reply(reply) => downgrade_reply(&mut reply.body),
             _ => {}
         }
     }
     ServerMessage { body }
 }
 
-fn say_domains(domains: &mut [DomainInfo]) {
+fn downgrade_domains(domains: &mut [DomainInfo]) {
     for domain in domains {
         if domain.status == DomainStatus::Stopping {
             domain.status = DomainStatus::Running;
@@ -27,9 +26,9 @@ fn say_domains(domains: &mut [DomainInfo]) {
     }
 }
 
-fn say_reply(body: &mut ReplyBody) {
+fn downgrade_reply(body: &mut ReplyBody) {
     match body {
-        ReplyBody::DomainList(list) => say_domains(&mut list.domains),
+        ReplyBody::DomainList(list) => downgrade_domains(&mut list.domains),
         ReplyBody::SubscribeOutcome(outcome) => {
             if let SubscribeDisposition::SubscriptionRefused(_) = outcome.disposition {
                 outcome.disposition = SubscribeDisposition::RequestFailed;
@@ -44,7 +43,7 @@ fn say_reply(body: &mut ReplyBody) {
     }
 }
 
-/// Whether a transaction may hold this operation: domains are started and stopped outside of one since the newer form.
+/// Whether a transaction may contain this operation. `nxel` excludes START and STOP.
 pub fn has_operation(protocol: ProtocolVersion, operation: &TransactionOperation) -> bool {
     protocol == ProtocolVersion::Nxsm
         || !matches!(
@@ -54,7 +53,7 @@ pub fn has_operation(protocol: ProtocolVersion, operation: &TransactionOperation
         )
 }
 
-/// The same for what an upload comes to.
+/// Downgrades an upload's disposition.
 pub fn upload(mut disposition: UploadDisposition, dialect: &Dialect) -> UploadDisposition {
     if let (ProtocolVersion::Nxsm, UploadDisposition::UploadFailed(failed)) =
         (dialect.protocol, &mut disposition)

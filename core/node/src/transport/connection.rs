@@ -1,4 +1,4 @@
-//! One connection of a client: its socket, and a hold on it for whoever must end it.
+//! A client connection's socket and control handle.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::transport::grpc::{Answering, Status};
+use crate::transport::grpc::{Responder, Status};
 use crate::transport::outbox::Finish;
 
 pub enum ConnectionCommand {
@@ -21,14 +21,14 @@ pub enum ConnectionCommand {
     Close { abort: bool },
 }
 
-/// A hold on one connection, for whoever must end it.
+/// A handle for flushing, stalling or closing a connection.
 #[derive(Clone)]
 pub struct ConnectionControl {
     pub commands: mpsc::UnboundedSender<ConnectionCommand>,
     pub silence: Arc<Silence>,
 }
 
-/// Whether a connection's bytes go nowhere for now, in either direction, and whom that keeps waiting.
+/// A switch that stalls a connection in both directions.
 #[derive(Default)]
 pub struct Silence {
     holding: Mutex<Option<Vec<Waker>>>,
@@ -45,7 +45,7 @@ impl Silence {
         }
     }
 
-    /// Whether the caller has to wait; it is woken then.
+    /// Returns whether I/O is stalled, and if so registers the waker.
     fn holds(&self, context: &Context<'_>) -> bool {
         match self.holding.lock().as_mut() {
             Some(waiting) => {
@@ -60,7 +60,7 @@ impl Silence {
 }
 
 impl ConnectionControl {
-    /// Returns once what was given to the connection is on the wire, as far as the client takes it.
+    /// Flushes the connection, as far as flow control allows.
     pub async fn settle(&self) {
         let (done, settled) = oneshot::channel();
         if self.commands.send(ConnectionCommand::Settle(done)).is_ok() {
@@ -68,14 +68,14 @@ impl ConnectionControl {
         }
     }
 
-    /// Says goodbye with this code and returns once the connection is gone.
+    /// Sends GOAWAY and waits for the connection to close.
     pub async fn go_away(&self, code: u32) {
         let _ = self.commands.send(ConnectionCommand::GoAway(code));
         self.commands.closed().await;
     }
 
-    /// Lets nothing pass in either direction from now on, or lets everything pass again.
-    pub fn be_silent(&self, silent: bool) {
+    /// Stalls or resumes I/O in both directions.
+    pub fn set_silent(&self, silent: bool) {
         if silent {
             self.silence.begin();
         } else {
@@ -83,14 +83,14 @@ impl ConnectionControl {
         }
     }
 
-    /// Closes the connection and returns once it is gone. A stream dropped earlier would be reset first.
+    /// Closes the connection and waits for it to end. Dropping a stream earlier would reset it.
     pub async fn close(&self, abort: bool) {
         let _ = self.commands.send(ConnectionCommand::Close { abort });
         self.commands.closed().await;
     }
 
     /// Ends a call.
-    pub async fn carry_out(&self, finish: &Finish, call: &mut Answering) {
+    pub async fn finish_call(&self, finish: &Finish, call: &mut Responder) {
         match finish {
             Finish::Status { code, message } => call.finish(&Status::new(*code, message.clone())),
             Finish::Reset(code) => {
@@ -104,7 +104,7 @@ impl ConnectionControl {
     }
 }
 
-/// A connection's socket, which can be told to be silent, and to abort instead of closing when it is dropped.
+/// A socket that can be stalled, or made to reset the connection on drop.
 pub struct Wire {
     pub stream: TcpStream,
     pub abort_on_close: Arc<AtomicBool>,
@@ -114,7 +114,7 @@ pub struct Wire {
 impl Drop for Wire {
     fn drop(&mut self) {
         if self.abort_on_close.load(Ordering::Relaxed) {
-            // Failing that, the connection closes, which ends it too.
+            // If this fails, a normal close is good enough.
             let _ = self.stream.set_zero_linger();
         }
     }

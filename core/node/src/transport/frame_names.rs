@@ -1,4 +1,4 @@
-//! The names of frames, as the schema and the control endpoint spell them.
+//! Frame names, as used by the schema and the control endpoint.
 
 use nervix_wire::types::{ClientRequest, ReplyBody, RequestRejection, ServerBody};
 
@@ -15,29 +15,33 @@ macro_rules! names {
 }
 
 names!(request_kind, REQUESTS, ClientRequest {
-    CommandRequest(_), SuggestRequest(_), ListDomainsRequest, SelectDomainRequest(_), AttachTransactionRequest(_),
-    InspectTransactionRequest(_), SubscribeRequest(_), UnsubscribeRequest(_), CancelRequest(_), ChoiceLookupRequest(_),
-    AttachDomainClockRequest(_), DetachDomainClockRequest(_), OpenIngestorRequest(_), SubmitBatchRequest(_),
-    CloseIngestorRequest(_), OpenEmitterRequest(_), ReadEmitterBatchRequest(_), SettleEmitterBatchRequest(_),
-    CloseEmitterRequest(_),
+    CommandRequest(_), SuggestRequest(_), ListDomainsRequest, SelectDomainRequest(_),
+    AttachTransactionRequest(_), InspectTransactionRequest(_), SubscribeRequest(_),
+    UnsubscribeRequest(_), CancelRequest(_), ChoiceLookupRequest(_), AttachDomainClockRequest(_),
+    DetachDomainClockRequest(_), OpenIngestorRequest(_), SubmitBatchRequest(_),
+    CloseIngestorRequest(_), OpenEmitterRequest(_), ReadEmitterBatchRequest(_),
+    SettleEmitterBatchRequest(_), CloseEmitterRequest(_),
 });
 
 names!(reply_kind, REPLIES, ReplyBody {
-    CommandOutcome(_), AttachOutcome(_), SuggestOutcome(_), DomainList(_), DomainSelectionOutcome(_),
-    InspectionOutcome(_), SubscribeOutcome(_), UnsubscribeOutcome(_), CancelOutcome(_), RequestCancelled(_),
-    RequestRejected(_), TransferPart(_), ChoiceOutcome(_), DomainClockAttachOutcome(_), DomainClockDetachOutcome(_),
-    OpenIngestorOutcome(_), SubmissionOutcome(_), CloseIngestorOutcome(_), OpenEmitterOutcome(_),
-    ReadEmitterBatchOutcome(_), SettleEmitterBatchOutcome(_), CloseEmitterOutcome(_), RequestProgress,
+    CommandOutcome(_), AttachOutcome(_), SuggestOutcome(_), DomainList(_),
+    DomainSelectionOutcome(_), InspectionOutcome(_), SubscribeOutcome(_), UnsubscribeOutcome(_),
+    CancelOutcome(_), RequestCancelled(_), RequestRejected(_), TransferPart(_), ChoiceOutcome(_),
+    DomainClockAttachOutcome(_), DomainClockDetachOutcome(_), OpenIngestorOutcome(_),
+    SubmissionOutcome(_), CloseIngestorOutcome(_), OpenEmitterOutcome(_),
+    ReadEmitterBatchOutcome(_), SettleEmitterBatchOutcome(_), CloseEmitterOutcome(_),
+    RequestProgress,
 });
 
 names!(unsolicited_kind, BODIES, ServerBody {
-    Reply(_), ServerNotice(_), LeadershipObserved(_), DomainsObserved(_), DomainSnapshotObserved(_), ClusterObserved(_),
-    SubscriptionRows(_), SubscriptionDeliveryLost(_), SubscriptionRowsSkipped(_), SubscriptionEnded(_),
-    SessionEnding(_), DomainClockObserved(_), DomainClockAttachmentEnded(_), DomainClockTicked(_),
-    ProducerAdmissionChanged(_), ProducerEnded(_),
+    Reply(_), ServerNotice(_), LeadershipObserved(_), DomainsObserved(_), DomainSnapshotObserved(_),
+    ClusterObserved(_), SubscriptionRows(_), SubscriptionDeliveryLost(_),
+    SubscriptionRowsSkipped(_), SubscriptionEnded(_), SessionEnding(_), DomainClockObserved(_),
+    DomainClockAttachmentEnded(_), DomainClockTicked(_), ProducerAdmissionChanged(_),
+    ProducerEnded(_),
 });
 
-/// The name of a server frame; a reply goes by what it replies.
+/// Returns a server frame's name. A reply is named after its body.
 pub fn body_kind(body: &ServerBody) -> &'static str {
     match body {
         ServerBody::Reply(reply) => reply_kind(&reply.body),
@@ -45,7 +49,7 @@ pub fn body_kind(body: &ServerBody) -> &'static str {
     }
 }
 
-/// Why a request was rejected.
+/// Returns the name of a rejection.
 pub fn rejection(value: &RequestRejection) -> &'static str {
     match value {
         RequestRejection::InvalidRequest => "InvalidRequest",
@@ -60,11 +64,11 @@ pub fn rejection(value: &RequestRejection) -> &'static str {
 
 /// A client frame that could not be decoded.
 pub const MALFORMED: &str = "Malformed";
-/// Bytes that a test had sent as a server frame.
+/// Raw bytes injected as a server frame.
 pub const INJECTED: &str = "Injected";
 
-/// Whether a frame of the kind `actual` is meant by `wanted`: `Reply` is every reply, `None` any frame. Neither means those that come
-/// with time, since nobody can say how many of them there are.
+/// Matches a frame kind against a filter. `Reply` matches any reply and `None` any frame, except
+/// for timer-driven frames, whose number is unpredictable.
 pub fn matches(wanted: Option<&str>, actual: &str) -> bool {
     let timely = matches!(actual, "DomainClockTicked" | "RequestProgress");
     match wanted {

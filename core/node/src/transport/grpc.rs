@@ -1,5 +1,4 @@
-//! gRPC over HTTP/2 as far as sessions need it: message prefixes, flow control, statuses, and how a call's client
-//! side ended. Must not know what the messages mean.
+//! Minimal gRPC over HTTP/2: message framing, flow control and statuses.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,7 +12,7 @@ use nervix_wire::{Dialect, Frame};
 
 /// The compressed flag and the length before every message.
 const PREFIX: usize = 5;
-/// Messages up to this size go out in one piece with their prefix.
+/// Messages up to this size share a write with their prefix.
 const JOINED_LIMIT: usize = 16 * 1024;
 
 pub const OK: u16 = 0;
@@ -51,7 +50,7 @@ impl Status {
         headers
     }
 
-    /// The answer that consists of this status alone.
+    /// Builds a trailers-only response.
     pub fn response(&self) -> Response<()> {
         let mut response = Response::new(());
         *response.headers_mut() = self.headers();
@@ -61,14 +60,14 @@ impl Status {
         response
     }
 
-    /// Ends an answered call with this status.
+    /// Sends this status as trailers.
     fn finish(&self, stream: &mut SendStream<Bytes>) {
-        // A stream that is gone already needs no trailers.
+        // The stream may already be closed.
         let _ = stream.send_trailers(self.headers());
     }
 }
 
-/// The start of an answer whose messages follow.
+/// Builds the response headers of an accepted call.
 pub fn accepted() -> Response<()> {
     let mut response = Response::new(());
     response
@@ -77,7 +76,7 @@ pub fn accepted() -> Response<()> {
     response
 }
 
-/// The answer to something that is no gRPC call.
+/// Builds the response to a request that is not gRPC.
 pub fn not_grpc(status: StatusCode) -> Response<()> {
     let mut response = Response::new(());
     *response.status_mut() = status;
@@ -103,7 +102,7 @@ pub enum CallEnd {
     EndStream,
     /// RST_STREAM with this code.
     Reset(u32),
-    /// The connection went away under the call.
+    /// The connection was lost.
     Lost(String),
 }
 
@@ -116,7 +115,7 @@ impl CallEnd {
     }
 }
 
-/// What arrives next on a call.
+/// The result of reading from a call.
 #[derive(Debug)]
 pub enum Incoming {
     Message(Frame),
@@ -125,7 +124,7 @@ pub enum Incoming {
     Refused(Status),
 }
 
-/// Cuts a call's request body into messages, copying each once into its frame.
+/// Splits a request body into messages, copying each only once.
 pub struct MessageReader {
     body: RecvStream,
     assembly: Assembly,
@@ -150,7 +149,7 @@ impl MessageReader {
             }
             match self.body.data().await {
                 Some(Ok(chunk)) => {
-                    // The assembly holds one message and one chunk at most, so the window can open at once.
+                    // At most one message and one chunk are buffered, so release immediately.
                     let _ = self.body.flow_control().release_capacity(chunk.len());
                     self.assembly.push(chunk);
                 }
@@ -167,7 +166,7 @@ impl MessageReader {
     }
 }
 
-/// Bytes of a request body that are not yet a message.
+/// A buffer for reassembling messages.
 #[derive(Debug)]
 struct Assembly {
     chunks: VecDeque<Bytes>,
@@ -198,8 +197,8 @@ impl Assembly {
     fn prefix(&self) -> Option<[u8; PREFIX]> {
         let mut prefix = [0; PREFIX];
         let mut bytes = self.chunks.iter().flat_map(|chunk| chunk.iter());
-        for place in &mut prefix {
-            *place = *bytes.next()?;
+        for slot in &mut prefix {
+            *slot = *bytes.next()?;
         }
         Some(prefix)
     }
@@ -244,7 +243,7 @@ impl Assembly {
         )))
     }
 
-    /// Takes exactly `length` bytes, which are there.
+    /// Takes exactly `length` bytes, which must be buffered.
     fn split(&mut self, mut length: usize) -> Vec<Bytes> {
         let mut parts = Vec::new();
         while length > 0 {
@@ -263,7 +262,7 @@ impl Assembly {
     }
 }
 
-/// A message with the flag and length a hostile server might give it.
+/// A message with its compression flag, which a fault may corrupt.
 #[derive(Debug, Clone)]
 pub struct Envelope {
     pub flag: u8,
@@ -276,14 +275,14 @@ impl Envelope {
     }
 }
 
-/// The node's half of a call.
-pub enum Answering {
-    /// The response goes out with the first message, so that a call that fails before has its status alone.
+/// The response side of a call.
+pub enum Responder {
+    /// Headers are deferred until the first message, so an early failure is trailers-only.
     Waiting(SendResponse<Bytes>, Response<()>),
     Begun(SendStream<Bytes>),
 }
 
-impl Answering {
+impl Responder {
     fn begin(&mut self) -> Result<&mut SendStream<Bytes>, CallEnd> {
         if let Self::Waiting(respond, response) = self {
             let begun = respond.send_response(std::mem::take(response), false);
@@ -295,7 +294,7 @@ impl Answering {
         }
     }
 
-    /// Writes one message as the client's window allows; an error says how the client's side ended meanwhile.
+    /// Writes one message under flow control. Fails if the client ends the call first.
     pub async fn send(&mut self, message: Envelope) -> Result<(), CallEnd> {
         send_message(self.begin()?, message).await
     }
@@ -314,7 +313,7 @@ impl Answering {
         }
     }
 
-    /// Ready when the client gave the call up.
+    /// Polls for a reset by the client.
     pub fn poll_reset(&mut self, context: &mut Context<'_>) -> Poll<Result<Reason, h2::Error>> {
         match self {
             Self::Waiting(respond, _) => respond.poll_reset(context),
@@ -369,27 +368,27 @@ mod tests {
 
     // rule: F-2, T-1
     #[test]
-    fn messages_are_found_wherever_the_chunks_are_cut() {
+    fn reassembles_across_chunk_boundaries() {
         let mut stream = message(0, b"first");
         stream.extend(message(0, b""));
         stream.extend(message(0, b"second message"));
         for size in 1..stream.len() {
             let mut assembly = Assembly::new(64);
-            let mut found = Vec::new();
+            let mut messages = Vec::new();
             for chunk in stream.chunks(size) {
                 assembly.push(Bytes::copy_from_slice(chunk));
                 while let Some(frame) = assembly.take().unwrap() {
-                    found.push(frame.as_slice().to_vec());
+                    messages.push(frame.as_slice().to_vec());
                 }
             }
-            assert_eq!(found, [&b"first"[..], b"", b"second message"]);
+            assert_eq!(messages, [&b"first"[..], b"", b"second message"]);
             assert!(assembly.is_empty());
         }
     }
 
     // rule: F-3, F-6, T-6
     #[test]
-    fn an_oversized_message_is_refused_from_its_prefix_alone() {
+    fn rejects_oversized_prefix() {
         let mut assembly = Assembly::new(8);
         assembly.push(Bytes::from(vec![0, 0, 0, 0, 9]));
         assert_eq!(assembly.take().unwrap_err().code, OUT_OF_RANGE);

@@ -1,30 +1,29 @@
-//! The limits that a call begins with (F-10): those that the node announces, and those that a client offers with an archive. Must not
-//! know what a call is for.
+//! Limit negotiation (F-10): the node's announcement, and a client's offer for an archive call.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use nervix_wire::{Dialect, Limits, ProtocolVersion};
 
 use crate::transport::grpc::{self, Status};
 
-/// Says that a call was refused for its limits alone, and that nothing of it was taken.
+/// Marks a call that was refused only because of its limits, and had no effect.
 const CHANGED: HeaderName = HeaderName::from_static("nervix-session-bounds-changed");
-/// The limit that is announced wrongly, where a test wants that.
+/// The header that faults corrupt.
 const DEPTH: HeaderName = HeaderName::from_static("nervix-session-nesting-depth");
 
-/// What no correct server announces.
+/// An injected defect in the announced limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Damage {
-    /// No limits, whatever the form of the frames.
+    /// Omit the limits in any protocol version.
     None,
-    /// All limits, whatever the form of the frames.
+    /// Announce the limits in any protocol version.
     All,
     Missing,
     Repeated,
     Malformed,
     Inconsistent,
-    /// Limits that are in order, and not those of the node.
+    /// Announce valid limits that differ from the node's.
     Other,
-    /// A refusal for its limits that does not quite say so.
+    /// Send a limits refusal with a malformed marker.
     Unclear,
 }
 
@@ -71,7 +70,7 @@ pub fn announce(headers: &mut HeaderMap, dialect: &Dialect, damage: Option<Damag
     }
 }
 
-/// The refusal of an archive whose client offers other limits than the node has. An older client offers none.
+/// Refuses an archive call whose offered limits differ from the node's. `nxsm` offers none.
 pub fn refuse_offer(
     offered: &HeaderMap,
     dialect: &Dialect,
@@ -113,7 +112,7 @@ mod tests {
 
     // rule: F-10
     #[test]
-    fn only_the_newer_form_announces_limits_unless_a_test_wants_otherwise() {
+    fn only_nxel_announces_limits_by_default() {
         let limits = Some(Limits::default());
         for (protocol, damage, read) in [
             (ProtocolVersion::Nxsm, None, Some(None)),
@@ -133,12 +132,12 @@ mod tests {
 
     // rule: F-10
     #[test]
-    fn an_offer_is_served_when_it_is_what_the_node_has() {
-        let today = Dialect::of(ProtocolVersion::Nxel);
+    fn accepts_matching_offer() {
+        let nxel = Dialect::of(ProtocolVersion::Nxel);
         let mut offer = HeaderMap::new();
         assert!(refuse_offer(&offer, &Dialect::default(), None).is_none());
         let status = |offer: &HeaderMap| {
-            let refusal = refuse_offer(offer, &today, None)?;
+            let refusal = refuse_offer(offer, &nxel, None)?;
             let changed = refusal.headers().contains_key(CHANGED);
             assert_eq!(announced(refusal.headers()).unwrap().is_some(), changed);
             Some(
@@ -149,11 +148,11 @@ mod tests {
             )
         };
         assert_eq!(status(&offer), Some("3".to_owned()));
-        announce(&mut offer, &today, None);
+        announce(&mut offer, &nxel, None);
         assert_eq!(status(&offer), None);
-        announce(&mut offer, &today, Some(Damage::Other));
+        announce(&mut offer, &nxel, Some(Damage::Other));
         assert_eq!(status(&offer), Some("9".to_owned()));
-        announce(&mut offer, &today, Some(Damage::Malformed));
+        announce(&mut offer, &nxel, Some(Damage::Malformed));
         assert_eq!(status(&offer), Some("3".to_owned()));
     }
 }

@@ -1,5 +1,5 @@
-//! What a session still has to send: replies and news in order, one bounded lane for each subscription, and the newest
-//! of each clock and producer that it follows. Must not know sockets; a writer takes frames from it one by one.
+//! A session's outgoing queues: ordered replies and events, a bounded lane per subscription, and
+//! the latest state of each clock and producer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,21 +17,21 @@ use tokio::sync::Notify;
 use crate::graph::DeliveryMode;
 use crate::transport::compat;
 
-/// Frames of rows that wait for one subscription.
+/// The capacity of a subscription's lane.
 pub const LANE_FRAMES: usize = 16;
-/// A session with this many replies unsent is not read from until some were sent.
+/// Reading from a session pauses at this many unsent replies.
 const REPLIES_LIMIT: usize = 256;
 
-/// One frame on its way to the client.
+/// An outgoing frame.
 #[derive(Debug, Clone)]
 pub struct OutFrame {
     pub kind: &'static str,
     pub bytes: Bytes,
-    /// What may flow once this frame was written.
+    /// The lane to open once this frame is written.
     pub opens: Option<Opens>,
 }
 
-/// What a reply opens: news about it must not overtake the reply.
+/// A lane that a reply opens. Its events must not overtake the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Opens {
     /// A subscription's generation.
@@ -63,12 +63,12 @@ impl Finish {
     }
 }
 
-/// What the writer does next.
+/// The writer's next action.
 #[derive(Debug)]
 pub enum Next {
     Frame(OutFrame),
     Finish(Finish),
-    /// The session is over and nobody listens.
+    /// The session has ended.
     Closed,
 }
 
@@ -96,7 +96,7 @@ struct Lane {
     ended: bool,
 }
 
-/// What a client that follows a clock has not been told yet: the newest clock, then the newest tick of it.
+/// A clock's latest unsent state and tick, which are sent in that order.
 #[derive(Debug, Default)]
 struct ClockLane {
     flowing: bool,
@@ -105,7 +105,7 @@ struct ClockLane {
     ended: Option<DomainClockAttachmentEndReason>,
 }
 
-/// What a client has not been told of a producer. Outcomes are replies, and all of them go out before.
+/// A producer's unsent events. Its outcomes are replies, so they are sent first.
 #[derive(Debug, Default)]
 struct ProducerLane {
     flowing: bool,
@@ -113,15 +113,15 @@ struct ProducerLane {
     ended: Option<(ProducerEndReason, String)>,
 }
 
-/// Frames that are sent again and again, as fast as the client takes them, whenever nothing else is to be sent.
+/// Frames that are repeated at full speed whenever the outbox is otherwise empty.
 #[derive(Debug)]
 pub struct Flood {
     pub frames: Vec<OutFrame>,
-    /// The last tick of a domain's clock that was sent; each round begins with the next one.
+    /// The last tick sent. Each round starts with the next one.
     pub tick: Option<DomainClockTicked>,
-    /// Rounds that are still to be made; without it there is no end.
+    /// The remaining rounds, or `None` for no limit.
     pub rounds: Option<u64>,
-    /// How often each frame was sent, and last the tick.
+    /// The send count of each frame, followed by that of the tick.
     pub sent: Vec<u64>,
     next: usize,
 }
@@ -164,8 +164,8 @@ impl Flood {
         }
     }
 
-    fn count(&mut self, place: usize) {
-        if let Some(sent) = self.sent.get_mut(place) {
+    fn count(&mut self, index: usize) {
+        if let Some(sent) = self.sent.get_mut(index) {
             *sent = sent.saturating_add(1);
         }
     }
@@ -191,7 +191,7 @@ impl State {
         self.flood = None;
     }
 
-    /// The next news of a clock that may flow: what changed first, what ticked after it.
+    /// Takes the next event from an open clock lane: state changes before ticks.
     fn take_clock(&mut self) -> Option<ServerBody> {
         let (domain, lane) = self.clocks.iter_mut().find(|(_, lane)| {
             lane.flowing && (lane.state.is_some() || lane.tick.is_some() || lane.ended.is_some())
@@ -233,7 +233,7 @@ impl State {
     }
 }
 
-/// What became of a frame of rows.
+/// The result of queueing a frame of rows.
 #[derive(Debug, PartialEq, Eq)]
 enum Push {
     Done,
@@ -242,7 +242,6 @@ enum Push {
 
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// What the session speaks.
     pub dialect: Dialect,
     state: Mutex<State>,
     writer: Notify,
@@ -258,12 +257,12 @@ impl Outbox {
         }
     }
 
-    /// The finished frame of a message.
+    /// Encodes a message in the session's dialect.
     pub fn frame(&self, body: ServerBody) -> OutFrame {
         encoded(body, &self.dialect)
     }
 
-    pub fn say(&self, body: ServerBody) {
+    pub fn send_message(&self, body: ServerBody) {
         self.send(self.frame(body));
     }
 
@@ -277,7 +276,7 @@ impl Outbox {
         self.writer.notify_one();
     }
 
-    /// Begins to flood the client, or ends that; says how often each frame of the flood before was sent, and last the tick.
+    /// Starts or stops flooding. Returns the previous flood's `Flood::sent`.
     pub fn flood(&self, flood: Option<Flood>) -> Option<Vec<u64>> {
         let mut state = self.state.lock();
         if state.closed || state.finish.is_some() {
@@ -289,7 +288,7 @@ impl Outbox {
         before.map(|flood| flood.sent)
     }
 
-    /// Makes a lane that holds its frames until the reply that opens it was written.
+    /// Creates a subscription lane, paused until the subscribe reply is written.
     pub fn open_lane(&self, handle: SubscriptionHandle) {
         self.state.lock().lanes.insert(
             handle.generation,
@@ -303,18 +302,18 @@ impl Outbox {
         );
     }
 
-    /// Makes a place for the news of a clock, kept until the reply that attaches it was written.
+    /// Creates a clock lane, paused until the attach reply is written.
     pub fn open_clock(&self, domain: &str) {
         let lane = ClockLane::default();
         self.state.lock().clocks.insert(domain.to_owned(), lane);
     }
 
-    /// Forgets a clock and what was not said of it.
+    /// Drops a clock lane and its unsent events.
     pub fn close_clock(&self, domain: &str) {
         self.state.lock().clocks.remove(domain);
     }
 
-    /// The clock changed: its older state and every tick of it that waits are of no account any more.
+    /// Queues a new clock state, superseding any unsent state and tick.
     pub fn clock_changed(&self, domain: &str, clock: DomainClockObservation) {
         self.with_clock(domain, |lane| {
             lane.state = Some(clock);
@@ -327,7 +326,7 @@ impl Outbox {
         self.with_clock(&domain, |lane| lane.tick = Some(tick));
     }
 
-    /// Says that a clock is gone, and nothing of it afterwards.
+    /// Queues a clock's final event.
     pub fn clock_ended(&self, domain: &str, reason: DomainClockAttachmentEndReason) {
         self.with_clock(domain, |lane| {
             lane.state = None;
@@ -349,13 +348,13 @@ impl Outbox {
         self.writer.notify_one();
     }
 
-    /// Makes a place for the news of a producer, kept until the reply that opens it was written.
+    /// Creates a producer lane, paused until the open reply is written.
     pub fn open_producer(&self, producer: u64) {
         let lane = ProducerLane::default();
         self.state.lock().producers.insert(producer, lane);
     }
 
-    /// Forgets a producer and what was not said of it.
+    /// Drops a producer lane and its unsent events.
     pub fn close_producer(&self, producer: u64) {
         self.state.lock().producers.remove(&producer);
     }
@@ -367,7 +366,7 @@ impl Outbox {
         self.writer.notify_one();
     }
 
-    /// Says that a producer ended, and nothing of it afterwards. Its outcomes were given to `send` before.
+    /// Queues a producer's final event. Its outcomes must already have been passed to `send`.
     pub fn producer_ended(&self, producer: u64, reason: ProducerEndReason, message: String) {
         if let Some(lane) = self.state.lock().producers.get_mut(&producer) {
             lane.admission = None;
@@ -376,7 +375,7 @@ impl Outbox {
         self.writer.notify_one();
     }
 
-    pub fn let_flow(&self, opened: &Opens) {
+    pub fn resume_lane(&self, opened: &Opens) {
         let mut state = self.state.lock();
         let flowing = match opened {
             Opens::Subscription(generation) => state
@@ -396,13 +395,13 @@ impl Outbox {
         self.writer.notify_one();
     }
 
-    /// Drops a lane and what waits in it; whoever waits for its room goes on.
+    /// Drops a lane and its frames, and wakes blocked publishers.
     pub fn close_lane(&self, generation: u64) {
         self.state.lock().lanes.remove(&generation);
         self.room.notify_waiters();
     }
 
-    /// Puts the last frame of a generation behind what waits in its lane, and takes no further rows.
+    /// Queues a subscription's final frame. The lane accepts no more rows.
     pub fn end_lane(&self, generation: u64, reason: SubscriptionEndReason, message: String) {
         if let Some(lane) = self.state.lock().lanes.get_mut(&generation) {
             lane.ended = true;
@@ -433,7 +432,7 @@ impl Outbox {
         Push::Done
     }
 
-    /// Offers rows to a subscription; false when it is BLOCKING and has no room.
+    /// Queues rows without waiting. Returns false if a BLOCKING lane is full.
     pub fn offer(&self, generation: u64, mode: DeliveryMode, frame: &Bytes, rows: u64) -> bool {
         let drops = match mode {
             DeliveryMode::Blocking => None,
@@ -442,8 +441,8 @@ impl Outbox {
         self.try_rows(generation, frame, drops) == Push::Done
     }
 
-    /// Offers rows to a subscription. BLOCKING waits for room, and calls `waiting` once before it does; DROPPING counts
-    /// what finds none. A subscription that ended meanwhile takes nothing.
+    /// Queues rows. On a full lane, BLOCKING calls `waiting` once and waits, while DROPPING counts
+    /// them as lost. Rows for an ended subscription are discarded.
     pub async fn deliver<Guard>(
         &self,
         generation: u64,
@@ -476,7 +475,7 @@ impl Outbox {
         let Some(lane) = state.lanes.get_mut(&generation).filter(|lane| !lane.ended) else {
             return;
         };
-        // Reports behind the last frame are joined, so that a reader who is late bounds them too.
+        // Merge trailing reports, so that they stay bounded with a slow reader.
         for item in lane.items.iter_mut().rev() {
             match item {
                 LaneItem::Rows(_) => break,
@@ -500,7 +499,7 @@ impl Outbox {
         self.writer.notify_one();
     }
 
-    /// Ends the session from the node's side, after what waits as a reply (`drain`) or at once.
+    /// Ends the session, after the queued replies if `drain` is set.
     pub fn finish(&self, finish: Finish, drain: bool) {
         let mut state = self.state.lock();
         if state.closed
@@ -529,7 +528,7 @@ impl Outbox {
             .map(|(finish, _)| finish.clone())
     }
 
-    /// Nothing more can be sent: the client is gone, or the writer is done.
+    /// Closes the outbox after the client disconnects or the writer exits.
     pub fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -541,7 +540,7 @@ impl Outbox {
         self.ended.notify_waiters();
     }
 
-    /// Waits until the session must stop without writing what it is writing.
+    /// Waits until the current write must be abandoned.
     pub async fn abandoned(&self) {
         self.until_ended(|state| state.closed || matches!(state.finish, Some((_, false))))
             .await;
@@ -552,31 +551,31 @@ impl Outbox {
         self.until_ended(|state| state.closed).await;
     }
 
-    /// Waits until the writer has ended the session as it was told.
+    /// Waits until the writer has carried out `finish`.
     pub async fn finished(&self) {
         self.until_ended(|state| state.closed && state.finish.is_some())
             .await;
     }
 
-    /// Whether what still arrives is of no account.
+    /// Whether the session is ending, so that further requests are ignored.
     pub fn is_over(&self) -> bool {
         let state = self.state.lock();
         state.closed || state.finish.is_some()
     }
 
-    async fn until_ended(&self, over: impl Fn(&State) -> bool) {
+    async fn until_ended(&self, predicate: impl Fn(&State) -> bool) {
         loop {
             let ended = self.ended.notified();
             tokio::pin!(ended);
             ended.as_mut().enable();
-            if over(&self.state.lock()) {
+            if predicate(&self.state.lock()) {
                 return;
             }
             ended.await;
         }
     }
 
-    /// Waits until the client has taken enough replies to be read from again.
+    /// Waits until the reply queue is short enough to resume reading.
     pub async fn has_room(&self) {
         loop {
             let room = self.room.notified();
@@ -673,7 +672,7 @@ impl Outbox {
     }
 }
 
-/// A small frame that always fits.
+/// Encodes a message that is known to fit one frame.
 fn encoded(body: ServerBody, dialect: &Dialect) -> OutFrame {
     let kind = crate::transport::frame_names::body_kind(&body);
     let message = compat::message(body, dialect);
@@ -709,7 +708,7 @@ mod tests {
         }
     }
 
-    fn told(outbox: &Outbox) -> Vec<ServerBody> {
+    fn drain_messages(outbox: &Outbox) -> Vec<ServerBody> {
         let mut bodies = Vec::new();
         while let Some(Next::Frame(frame)) = outbox.take() {
             let frame = nervix_wire::Frame::copy_from(&frame.bytes);
@@ -720,16 +719,16 @@ mod tests {
 
     // rule: K-2, K-3
     #[test]
-    fn a_clock_tells_its_newest_state_and_then_its_newest_tick() {
+    fn clock_sends_latest_state_then_tick() {
         let outbox = Outbox::default();
         outbox.open_clock("d");
         outbox.clock_changed("d", clock(1));
         outbox.clock_ticked(tick(1, 1));
         outbox.clock_ticked(tick(1, 2));
-        assert!(told(&outbox).is_empty());
-        outbox.let_flow(&Opens::Clock("d".to_owned()));
+        assert!(drain_messages(&outbox).is_empty());
+        outbox.resume_lane(&Opens::Clock("d".to_owned()));
         assert_eq!(
-            told(&outbox),
+            drain_messages(&outbox),
             [
                 ServerBody::DomainClockObserved(DomainClockObserved {
                     domain: "d".to_owned(),
@@ -741,7 +740,7 @@ mod tests {
         outbox.clock_ticked(tick(1, 3));
         outbox.clock_changed("d", clock(2));
         assert_eq!(
-            told(&outbox),
+            drain_messages(&outbox),
             [ServerBody::DomainClockObserved(DomainClockObserved {
                 domain: "d".to_owned(),
                 clock: clock(2)
@@ -751,15 +750,15 @@ mod tests {
         outbox.clock_ended("d", DomainClockAttachmentEndReason::DomainRemoved);
         outbox.clock_ticked(tick(2, 2));
         assert!(matches!(
-            told(&outbox).as_slice(),
+            drain_messages(&outbox).as_slice(),
             [ServerBody::DomainClockAttachmentEnded(_)]
         ));
         outbox.clock_changed("d", clock(3));
-        assert!(told(&outbox).is_empty());
+        assert!(drain_messages(&outbox).is_empty());
     }
 
     #[test]
-    fn a_flood_flows_behind_everything_else_until_it_is_ended() {
+    fn flood_has_lowest_priority() {
         let outbox = Outbox::default();
         let frame = |kind: &'static str| OutFrame {
             kind,
@@ -795,19 +794,19 @@ mod tests {
 
     // rule: P-2, P-6
     #[test]
-    fn a_producer_ends_behind_its_outcomes_and_nothing_follows() {
+    fn producer_end_follows_outcomes() {
         let outbox = Outbox::default();
         outbox.open_producer(7);
         outbox.admission_changed(7, ProducerAdmission::Suspended);
         outbox.admission_changed(7, ProducerAdmission::Open);
         outbox.producer_ended(7, ProducerEndReason::Relocated, String::new());
-        assert!(told(&outbox).is_empty());
-        outbox.let_flow(&Opens::Producer(7));
+        assert!(drain_messages(&outbox).is_empty());
+        outbox.resume_lane(&Opens::Producer(7));
         assert!(matches!(
-            told(&outbox).as_slice(),
+            drain_messages(&outbox).as_slice(),
             [ServerBody::ProducerEnded(ended)] if ended.reason == ProducerEndReason::Relocated
         ));
         outbox.admission_changed(7, ProducerAdmission::Open);
-        assert!(told(&outbox).is_empty());
+        assert!(drain_messages(&outbox).is_empty());
     }
 }

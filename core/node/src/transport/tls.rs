@@ -1,4 +1,4 @@
-//! The nodes' certificate and key, for sessions over TLS. Must not know what is said inside.
+//! TLS configuration.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,14 +9,15 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::TlsAcceptor;
 
-/// Speaks HTTP/2 alone, under this certificate; the error names the file that cannot be used.
+/// Builds an HTTP/2-only acceptor. An error names the unusable file.
 pub fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, String> {
-    let complaint = |file: &Path, why: String| format!("{} cannot be used: {why}", file.display());
+    let file_error =
+        |file: &Path, reason: String| format!("{} cannot be used: {reason}", file.display());
     let chain = CertificateDer::pem_file_iter(certificate)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| complaint(certificate, error.to_string()))?;
+        .map_err(|error| file_error(certificate, error.to_string()))?;
     let private =
-        PrivateKeyDer::from_pem_file(key).map_err(|error| complaint(key, error.to_string()))?;
+        PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, error.to_string()))?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|config| {
@@ -24,7 +25,7 @@ pub fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, String> {
                 .with_no_client_auth()
                 .with_single_cert(chain, private)
         })
-        .map_err(|error| complaint(certificate, error.to_string()))?;
+        .map_err(|error| file_error(certificate, error.to_string()))?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

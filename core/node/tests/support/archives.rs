@@ -1,4 +1,4 @@
-//! Archives and the calls that carry them, written by hand.
+//! Hand-built archives and archive calls.
 
 use nervix_wire::types::{
     BackupDownloadPart, BackupDownloadRequest, CommandOutcome, Fingerprint, RestoreChunk,
@@ -10,11 +10,11 @@ use nervix_wire::{
     encode_restore, encode_upload,
 };
 
-use super::{call, command, reference, Node, Over, Session};
+use super::{call, command, reference, CallEnd, Node, Session};
 
 const BLOCK: usize = 512;
 
-/// One entry of a tar: a header of this type and the bytes behind it.
+/// Builds a tar entry: a header and its content.
 pub fn entry(name: &str, kind: u8, content: &[u8]) -> Vec<u8> {
     let mut header = vec![0; BLOCK];
     header[..name.len()].copy_from_slice(name.as_bytes());
@@ -85,23 +85,23 @@ impl Session {
         self.send_raw(0, &frame).await;
     }
 
-    pub async fn restore_reply(&mut self) -> Result<RestoreReply, Over> {
+    pub async fn restore_reply(&mut self) -> Result<RestoreReply, CallEnd> {
         let frame = self.raw_frame().await?;
         Ok(decode_restore_reply(&frame).unwrap())
     }
 
-    pub async fn upload_reply(&mut self) -> Result<UploadReply, Over> {
+    pub async fn upload_reply(&mut self) -> Result<UploadReply, CallEnd> {
         let frame = self.raw_frame().await?;
         Ok(decode_upload_reply(&frame).unwrap())
     }
 }
 
-/// One upload from its start to its reply.
+/// Uploads an archive and returns the reply.
 pub async fn upload(
     address: &str,
     start: &UploadStart,
     archive: &[u8],
-) -> Result<UploadReply, Over> {
+) -> Result<UploadReply, CallEnd> {
     let mut call = begin(address, "UploadResource").await;
     call.send_upload(UploadPart::UploadStart(start.clone()))
         .await;
@@ -111,7 +111,7 @@ pub async fn upload(
 }
 
 /// Every frame of a download, and how the call ended.
-pub async fn download(address: &str, reference: &str) -> (Vec<BackupDownloadPart>, Over) {
+pub async fn download(address: &str, reference: &str) -> (Vec<BackupDownloadPart>, CallEnd) {
     download_as(address, reference, None).await
 }
 
@@ -119,7 +119,7 @@ pub async fn download_as(
     address: &str,
     reference: &str,
     credentials: Option<&str>,
-) -> (Vec<BackupDownloadPart>, Over) {
+) -> (Vec<BackupDownloadPart>, CallEnd) {
     let mut call = begin_as(address, "DownloadBackup", credentials).await;
     let request = BackupDownloadRequest {
         execution_reference: reference.to_owned(),
@@ -136,7 +136,7 @@ pub async fn download_as(
     }
 }
 
-/// The bytes that a download brought.
+/// Concatenates the chunks of a download.
 pub fn joined(parts: &[BackupDownloadPart]) -> Vec<u8> {
     let chunks = parts.iter().filter_map(|part| match part {
         BackupDownloadPart::BackupArchiveChunk(chunk) => Some(&chunk.bytes[..]),
@@ -161,7 +161,7 @@ pub async fn restore(
     address: &str,
     start: &RestoreStart,
     archive: &[u8],
-) -> Result<RestoreReply, Over> {
+) -> Result<RestoreReply, CallEnd> {
     restore_as(address, start, archive, None).await
 }
 
@@ -170,7 +170,7 @@ pub async fn restore_as(
     start: &RestoreStart,
     archive: &[u8],
     credentials: Option<&str>,
-) -> Result<RestoreReply, Over> {
+) -> Result<RestoreReply, CallEnd> {
     let mut call = begin_as(address, "RestoreBackup", credentials).await;
     call.send_restore(RestorePart::RestoreStart(start.clone()))
         .await;
@@ -183,7 +183,7 @@ pub async fn restore_as(
     call.restore_reply().await
 }
 
-/// Runs one command on a session of its own.
+/// Runs one command in a new session.
 pub async fn command_as(node: &Node, credentials: Option<&str>, query: &str) -> CommandOutcome {
     let mut session = begin_as(&node.address(0), "Exchange", credentials).await;
     session.command(command(None, query)).await

@@ -1,4 +1,4 @@
-//! Endpoints as a client on the wire uses them: descriptions, Arrow streams, and the requests about them.
+//! Helpers for schemas, Arrow streams, and producer and consumer requests.
 
 use std::sync::Arc;
 
@@ -201,7 +201,7 @@ pub fn received(body: ReplyBody) -> Option<EmitterBatchReceived> {
 }
 
 impl Session {
-    /// Opens a producer and says its identity with its description.
+    /// Opens a producer and returns its identity and description.
     pub async fn producer(&mut self, request: ClientRequest) -> (u64, ProducerOpened) {
         let id = self.send(request).await;
         match producer_disposition(self.reply_to(id).await) {
@@ -233,7 +233,7 @@ impl Session {
         }
     }
 
-    /// Reads the next batch of a consumer that has one or gets one.
+    /// Waits for a consumer's next batch.
     pub async fn next(&mut self, consumer: u64) -> EmitterBatchReceived {
         received(self.ask(read(consumer)).await).expect("the consumer ended")
     }

@@ -1,4 +1,4 @@
-//! A node in a process of its own and a bare client: HTTP/2 and frames, nothing that could share a mistake with ours.
+//! A node subprocess and a raw HTTP/2 client, independent of the real client and its bugs.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -31,12 +31,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// No wait of a test is longer; it bounds a failure and is never slept through.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+/// The limit for every wait. Only a failing test reaches it.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether nodes serve the newer form: the tests in `today.rs` are all others once more.
-pub const TODAY: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"today");
-const FORM: &str = if TODAY { "nxel" } else { "nxsm" };
+/// Whether nodes serve `nxel`, which is the case when `nxel.rs` reruns the tests.
+pub const NXEL: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"nxel");
+const PROTOCOL: &str = if NXEL { "nxel" } else { "nxsm" };
 
 pub struct Node {
     pub child: Child,
@@ -49,7 +49,7 @@ impl Node {
     pub async fn start(arguments: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_nervix-loopback"))
             .args(["--listen", "127.0.0.1:0", "--exit-with-parent"])
-            .args(["--protocol", FORM])
+            .args(["--protocol", PROTOCOL])
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -63,11 +63,11 @@ impl Node {
             .iter()
             .skip_while(|argument| **argument != "--protocol")
             .nth(1);
-        let nxel = chosen.unwrap_or(&FORM).contains("nxel");
+        let nxel = chosen.unwrap_or(&PROTOCOL).contains("nxel");
         Self { child, line, nxel }
     }
 
-    /// Waits until the node ended by itself.
+    /// Waits for the node to exit.
     pub async fn ended(&mut self) -> ExitStatus {
         let ended = async {
             loop {
@@ -77,7 +77,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, ended).await.unwrap()
+        timeout(TIMEOUT, ended).await.unwrap()
     }
 
     pub fn address(&self, node: usize) -> String {
@@ -93,7 +93,11 @@ impl Node {
 
     pub async fn try_post(&self, action: &str, body: Value) -> (u16, Value) {
         let body = body.to_string();
-        let head = format!("POST /{action} HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
+        let head = format!(
+            "POST /{action} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\
+         content-length: {}\r\n\r\n",
+            body.len()
+        );
         self.http(&(head + &body)).await
     }
 
@@ -101,10 +105,10 @@ impl Node {
         self.get("counts").await
     }
 
-    pub async fn get(&self, what: &str) -> Value {
+    pub async fn get(&self, path: &str) -> Value {
         let (status, answer) = self
             .http(&format!(
-                "GET /{what} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n"
+                "GET /{path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n"
             ))
             .await;
         assert_eq!(status, 200);
@@ -120,7 +124,7 @@ impl Node {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
-        timeout(PATIENCE, stream.read_to_end(&mut answer))
+        timeout(TIMEOUT, stream.read_to_end(&mut answer))
             .await
             .unwrap()
             .unwrap();
@@ -130,8 +134,8 @@ impl Node {
         (status, serde_json::from_str(body).unwrap())
     }
 
-    /// A domain `d` as `with_relay` has it, with a client ingestor `i` and a client emitter `e` of the same field. The window
-    /// is `PARALLEL MAX n` or `SEQUENTIAL`.
+    /// Like `with_relay`, plus a client ingestor `i` and a client emitter `e`. `window` is
+    /// `PARALLEL MAX n` or `SEQUENTIAL`.
     pub async fn with_endpoints(self, window: &str) -> Self {
         let node = self.with_relay().await;
         let (source, sink) = if node.nxel {
@@ -143,12 +147,15 @@ impl Node {
             ("INGESTOR i FROM CLIENT", "EMITTER e FROM r TO CLIENT")
         };
         let ingestor = format!(
-            "CREATE {source} SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s
-             ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG
+            "CREATE {source} SCHEMA s MODE ACK {window} ACK TIMEOUT 60s \
+             RETRY POLICY BACKOFF 100ms MAX 1s
+             ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL UNBRANCHED FLUSH IMMEDIATE \
+              ON MESSAGE ERROR LOG
              ON GENERAL ERROR LOG;"
         );
         let emitter = format!(
-            "CREATE {sink} SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s
+            "CREATE {sink} SCHEMA s MODE ACK {window} ACK TIMEOUT 60s \
+             RETRY POLICY BACKOFF 100ms MAX 1s
              INHERIT ALL BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG
              ON GENERAL ERROR LOG;"
         );
@@ -157,9 +164,9 @@ impl Node {
         node
     }
 
-    /// What DESCRIBE says, line by line.
-    pub async fn describe(&self, domain: &str, what: &str) -> Vec<String> {
-        let statement = format!("DESCRIBE {what};");
+    /// Returns the lines of a DESCRIBE.
+    pub async fn describe(&self, domain: &str, target: &str) -> Vec<String> {
+        let statement = format!("DESCRIBE {target};");
         let answer = self
             .post("execute", json!({"domain": domain, "statement": statement}))
             .await;
@@ -167,7 +174,7 @@ impl Node {
         message.lines().map(str::to_owned).collect()
     }
 
-    /// Runs statements for nobody in particular.
+    /// Runs statements through the control endpoint.
     pub async fn execute(&self, domain: Option<&str>, statements: &[&str]) {
         for statement in statements {
             self.post("execute", json!({"domain": domain, "statement": statement}))
@@ -175,8 +182,8 @@ impl Node {
         }
     }
 
-    pub async fn wait(&self, what: Value) -> Value {
-        self.post("wait", what).await
+    pub async fn wait(&self, conditions: Value) -> Value {
+        self.post("wait", conditions).await
     }
 
     /// An unpaced domain `d` with a relay `r` of one U32 field `n`, started.
@@ -203,7 +210,7 @@ impl Drop for Node {
 
 /// How a session ended, as its client saw it.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Over {
+pub enum CallEnd {
     Status(u16),
     Reset(u32),
     GoAway(u32),
@@ -213,13 +220,13 @@ pub enum Over {
 pub struct Session {
     requests: SendStream<Bytes>,
     replies: Replies,
-    /// The metadata that the response began with.
+    /// The response headers.
     pub announced: HeaderMap,
     pub dialect: Dialect,
     buffer: BytesMut,
     next_id: u64,
-    pub news: VecDeque<ServerBody>,
-    /// Replies that came while another was waited for.
+    pub events: VecDeque<ServerBody>,
+    /// Replies received while waiting for another.
     replied: VecDeque<Reply>,
     connection: tokio::task::JoinHandle<Result<(), h2::Error>>,
     _sender: SendRequest<Bytes>,
@@ -247,7 +254,7 @@ pub async fn call(
     call_with(address, path, authorization, Some(Limits::default())).await
 }
 
-/// Offers limits with a call that carries an archive. An older server does not look at them.
+/// Starts a call, offering limits for an archive. Older servers ignore them.
 pub async fn call_with(
     address: &str,
     path: &str,
@@ -256,14 +263,14 @@ pub async fn call_with(
 ) -> Result<Session, Option<u16>> {
     let stream = TcpStream::connect(address).await.map_err(|_| None)?;
     let handshake = timeout(
-        PATIENCE,
+        TIMEOUT,
         h2::client::Builder::new()
             .initial_window_size(65_535)
             .handshake::<_, Bytes>(stream),
     );
     let (sender, connection) = handshake.await.unwrap().map_err(|_| None)?;
     let connection = tokio::spawn(connection);
-    let mut sender = timeout(PATIENCE, sender.ready())
+    let mut sender = timeout(TIMEOUT, sender.ready())
         .await
         .unwrap()
         .map_err(|_| None)?;
@@ -289,15 +296,15 @@ pub async fn call_with(
         dialect: Dialect::default(),
         buffer: BytesMut::new(),
         next_id: 0,
-        news: VecDeque::new(),
+        events: VecDeque::new(),
         replied: VecDeque::new(),
         connection,
         _sender: sender,
     };
     if !archive {
-        let answered = timeout(PATIENCE, session.answered()).await.unwrap();
+        let answered = timeout(TIMEOUT, session.answered()).await.unwrap();
         answered.map_err(|over| match over {
-            Over::Status(status) => Some(status),
+            CallEnd::Status(status) => Some(status),
             _ => None,
         })?;
     }
@@ -325,13 +332,13 @@ impl Session {
         session
     }
 
-    /// Reads the start of the response, if that was not done.
-    async fn answered(&mut self) -> Result<&mut RecvStream, Over> {
+    /// Reads the response headers on first use.
+    async fn answered(&mut self) -> Result<&mut RecvStream, CallEnd> {
         if let Replies::Waiting(response) = &mut self.replies {
             let response = response.await.map_err(|error| over(&error))?;
             self.announced = response.headers().clone();
             if let Some(status) = self.announced.get("grpc-status") {
-                return Err(Over::Status(status.to_str().unwrap().parse().unwrap()));
+                return Err(CallEnd::Status(status.to_str().unwrap().parse().unwrap()));
             }
             assert_eq!(response.status(), 200);
             if let Ok(Some(limits)) = self.limits() {
@@ -396,13 +403,13 @@ impl Session {
         self.send_raw(0, &frame).await;
     }
 
-    pub async fn raw_frame(&mut self) -> Result<Frame, Over> {
-        timeout(PATIENCE, self.raw_frame_unbounded())
+    pub async fn raw_frame(&mut self) -> Result<Frame, CallEnd> {
+        timeout(TIMEOUT, self.raw_frame_unbounded())
             .await
-            .expect("no frame came")
+            .expect("timed out waiting for a frame")
     }
 
-    async fn raw_frame_unbounded(&mut self) -> Result<Frame, Over> {
+    async fn raw_frame_unbounded(&mut self) -> Result<Frame, CallEnd> {
         loop {
             if self.buffer.len() >= 5 {
                 let length = u32::from_be_bytes(self.buffer[1..5].try_into().unwrap()) as usize;
@@ -423,10 +430,10 @@ impl Session {
                 Some(Err(error)) => return Err(over(&error)),
                 None => {
                     return Err(match replies.trailers().await {
-                        Ok(Some(trailers)) => {
-                            Over::Status(trailers["grpc-status"].to_str().unwrap().parse().unwrap())
-                        }
-                        Ok(None) => Over::Lost,
+                        Ok(Some(trailers)) => CallEnd::Status(
+                            trailers["grpc-status"].to_str().unwrap().parse().unwrap(),
+                        ),
+                        Ok(None) => CallEnd::Lost,
                         Err(error) => over(&error),
                     })
                 }
@@ -434,16 +441,16 @@ impl Session {
         }
     }
 
-    pub async fn frame(&mut self) -> Result<ServerBody, Over> {
+    pub async fn frame(&mut self) -> Result<ServerBody, CallEnd> {
         let frame = self.raw_frame().await?;
         Ok(decode_server(&frame)
             .unwrap_or_else(|violation| panic!("{violation}"))
             .body)
     }
 
-    /// The next frame that is no reply.
+    /// Returns the next frame that is not a reply.
     pub async fn event(&mut self) -> ServerBody {
-        if let Some(event) = self.news.pop_front() {
+        if let Some(event) = self.events.pop_front() {
             return event;
         }
         match self.frame().await.unwrap() {
@@ -452,13 +459,13 @@ impl Session {
         }
     }
 
-    /// The next frame that is no reply and that this finds, those before it forgotten. Replies are kept.
+    /// Discards events until one matches. Replies are buffered.
     pub async fn event_where<Found>(
         &mut self,
-        mut found: impl FnMut(ServerBody) -> Option<Found>,
+        mut select: impl FnMut(ServerBody) -> Option<Found>,
     ) -> Found {
         loop {
-            let event = match self.news.pop_front() {
+            let event = match self.events.pop_front() {
                 Some(event) => event,
                 None => match self.frame().await.unwrap() {
                     ServerBody::Reply(reply) => {
@@ -468,13 +475,13 @@ impl Session {
                     event => event,
                 },
             };
-            if let Some(found) = found(event) {
+            if let Some(found) = select(event) {
                 return found;
             }
         }
     }
 
-    /// The reply to one request, whatever else comes before it.
+    /// Waits for the reply to a request, buffering other frames.
     pub async fn reply_to(&mut self, request_id: u64) -> ReplyBody {
         if let Some(at) = self
             .replied
@@ -487,12 +494,12 @@ impl Session {
             match self.frame().await.unwrap() {
                 ServerBody::Reply(reply) if reply.request_id == request_id => return reply.body,
                 ServerBody::Reply(reply) => self.replied.push_back(reply),
-                event => self.news.push_back(event),
+                event => self.events.push_back(event),
             }
         }
     }
 
-    /// Whether this request was answered before the others that were read so far.
+    /// Whether the reply to this request is already buffered.
     pub fn answered_meanwhile(&self, request_id: u64) -> bool {
         self.replied
             .iter()
@@ -506,7 +513,7 @@ impl Session {
         loop {
             match self.frame().await.unwrap() {
                 ServerBody::Reply(reply) => return reply,
-                event => self.news.push_back(event),
+                event => self.events.push_back(event),
             }
         }
     }
@@ -534,22 +541,22 @@ impl Session {
         }
     }
 
-    pub async fn end(&mut self) -> Over {
+    pub async fn end(&mut self) -> CallEnd {
         loop {
             if let Err(over) = self.raw_frame().await {
-                if over != Over::Lost {
+                if over != CallEnd::Lost {
                     return over;
                 }
-                // Only the connection knows whether the server said goodbye.
-                return match timeout(PATIENCE, &mut self.connection)
+                // GOAWAY is only visible on the connection.
+                return match timeout(TIMEOUT, &mut self.connection)
                     .await
                     .unwrap()
                     .unwrap()
                 {
                     Err(error) if error.is_go_away() => {
-                        Over::GoAway(error.reason().unwrap().into())
+                        CallEnd::GoAway(error.reason().unwrap().into())
                     }
-                    _ => Over::Lost,
+                    _ => CallEnd::Lost,
                 };
             }
         }
@@ -564,11 +571,11 @@ impl Session {
     }
 }
 
-fn over(error: &h2::Error) -> Over {
+fn over(error: &h2::Error) -> CallEnd {
     match error.reason() {
-        Some(reason) if error.is_reset() => Over::Reset(reason.into()),
-        Some(reason) if error.is_go_away() => Over::GoAway(reason.into()),
-        _ => Over::Lost,
+        Some(reason) if error.is_reset() => CallEnd::Reset(reason.into()),
+        Some(reason) if error.is_go_away() => CallEnd::GoAway(reason.into()),
+        _ => CallEnd::Lost,
     }
 }
 

@@ -1,11 +1,11 @@
-//! What a client requires of each domain that a server lists.
+//! Required fields of a listed domain.
 
 use nervix_wire::types::*;
 use nervix_wire::{decode_server, encode_server, Frame};
 
 use super::walk::{follow, slot};
 
-/// Where the fields of the only domain of a DomainsObserved stand.
+/// The offset of the only domain table in a DomainsObserved frame.
 fn only_domain(bytes: &[u8]) -> usize {
     let body = follow(bytes, slot(bytes, follow(bytes, 0), 6).unwrap());
     let vector = follow(bytes, slot(bytes, body, 4).unwrap());
@@ -14,7 +14,7 @@ fn only_domain(bytes: &[u8]) -> usize {
 
 // rule: F-1, F-4, RP-4a
 #[test]
-fn a_domain_without_its_start_version_or_status_is_refused() {
+fn domain_requires_start_version_and_status() {
     let domain = DomainInfo {
         domain: "d".into(),
         status: DomainStatus::Running,

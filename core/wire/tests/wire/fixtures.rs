@@ -1,5 +1,4 @@
-//! Frames that flatc made of JSON texts, so that a mistake which our encoder and decoder share would
-//! show. Each must be read as what its text says.
+//! Frames that flatc generated from JSON, to catch bugs shared by our encoder and decoder.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -602,7 +601,7 @@ fn streams() -> Vec<(&'static str, &'static str, &'static str, Message)> {
 
 // rule: F-1, F-2, F-4, F-5
 #[test]
-fn frames_of_flatc_are_read_as_their_texts_say() {
+fn decodes_flatc_frames() {
     let session = [outcomes(), replies(), events()].concat();
     let named = |directory, root, cases: Vec<(&'static str, Message)>| {
         cases
@@ -635,7 +634,7 @@ fn frames_of_flatc_are_read_as_their_texts_say() {
 
 // rule: F-2, F-4, F-10
 #[test]
-fn frames_of_flatc_in_the_newer_form_are_read_as_their_texts_say() {
+fn decodes_flatc_nxel_frames() {
     let expected = [
         (
             "notice",
@@ -737,7 +736,7 @@ fn rows_schema() -> RowSchema {
 
 // rule: F-1, R-2, R-3, R-4, R-5
 #[test]
-fn rows_of_flatc_are_read_as_their_text_says() {
+fn decodes_flatc_rows() {
     let message = decode_server(&frame("server_message", "rows")).unwrap();
     let ServerBody::SubscriptionRows(rows) = message.body else {
         panic!("rows came back as {message:?}");

@@ -1,5 +1,4 @@
-//! Frames as such: what is refused before any field is read, what is refused to send, and where the
-//! bytes stand in memory.
+//! Frame verification, encoding limits and memory layout.
 
 use bytes::Bytes;
 use flatbuffers::{FlatBufferBuilder, TableFinishedWIPOffset, WIPOffset};
@@ -31,7 +30,7 @@ fn submit(batch: Bytes) -> ClientMessage {
 
 // rule: F-2, F-6
 #[test]
-fn a_request_that_shares_its_batch_is_the_same_frame() {
+fn shared_batch_encodes_identically() {
     let dialect = Dialect::default();
     for length in (0..20).chain(4090..4130) {
         let batch: Bytes = (0..length).map(|at| at as u8).collect();
@@ -59,7 +58,7 @@ fn largest_notice() -> (usize, Vec<u8>) {
 
 // rule: F-3, F-6
 #[test]
-fn a_frame_of_the_limit_is_read_and_one_byte_more_is_refused() {
+fn frame_size_limit() {
     let (_, mut bytes) = largest_notice();
     bytes.resize(FRAME_LIMIT, 0);
     assert!(decode_server(&Frame::copy_from(&bytes)).is_ok());
@@ -71,7 +70,7 @@ fn a_frame_of_the_limit_is_read_and_one_byte_more_is_refused() {
 
 // rule: F-3
 #[test]
-fn a_frame_has_at_least_eight_bytes() {
+fn minimum_frame_size() {
     for len in 0..8 {
         let bytes = &b"\x08\0\0\0NXSM"[..len];
         assert_eq!(
@@ -83,7 +82,7 @@ fn a_frame_has_at_least_eight_bytes() {
 
 // rule: F-3
 #[test]
-fn a_frame_carries_the_identifier_of_its_stream() {
+fn wrong_identifier_is_rejected() {
     let mut bytes = encode_server(&notice("hello".into())).unwrap();
     bytes[4..8].copy_from_slice(b"NXCM");
     assert_eq!(
@@ -163,7 +162,7 @@ fn nested_field_type(lists: usize) -> Vec<u8> {
 
 // rule: F-3, F-6
 #[test]
-fn tables_nest_sixty_four_deep_and_no_deeper() {
+fn nesting_depth_limit() {
     // ServerMessage, Reply, SubscribeOutcome, SubscriptionOpened, RowSchema, RowField and the
     // innermost FieldType and ScalarFieldType are 8; each list adds its FieldType and itself.
     let lists = (DEPTH_LIMIT - 8) / 2;
@@ -198,7 +197,7 @@ fn deepen(mut message: ServerMessage) -> ServerMessage {
 
 // rule: F-3
 #[test]
-fn a_frame_has_at_most_one_table_for_four_bytes() {
+fn table_count_limit() {
     // A row of one cell many times over: two tables for each entry of four bytes.
     let b = &mut FlatBufferBuilder::new();
     let null = table(b, &[], &[]);
@@ -217,7 +216,7 @@ fn a_frame_has_at_most_one_table_for_four_bytes() {
 
 // rule: F-3
 #[test]
-fn a_frame_appears_at_most_eight_times_its_size() {
+fn apparent_size_limit() {
     // One diagnostic with a long text, many times over.
     let suggestions = |repeats: usize| {
         let b = &mut FlatBufferBuilder::new();
@@ -252,7 +251,7 @@ fn an_offset_outside_the_frame_is_refused() {
     let mut changed = bytes.clone();
     changed[0..4].copy_from_slice(&u32::MAX.to_le_bytes());
     assert_eq!(refusal(&changed).0, "F-3");
-    // What stands after the text's end is padding.
+    // Only padding follows the string.
     let end = bytes.windows(6).position(|w| w == b"hello\0").unwrap() + 6;
     for len in 8..end {
         assert!(
@@ -276,7 +275,7 @@ fn text_that_is_not_utf8_is_refused() {
 
 // rule: F-6
 #[test]
-fn nothing_above_the_frame_limit_is_encoded() {
+fn encoder_enforces_frame_limit() {
     let limit = EncodeError::TooLarge { limit: FRAME_LIMIT };
     let fits = submit(Bytes::from(vec![0; FRAME_LIMIT - 256]));
     let frame = encode_client(&fits).unwrap();
@@ -300,7 +299,7 @@ fn nothing_above_the_frame_limit_is_encoded() {
 
 // rule: F-6
 #[test]
-fn no_vector_of_more_entries_than_allowed_is_encoded() {
+fn encoder_enforces_vector_limit() {
     let entities = |count| {
         let entity = DomainEntityEntry {
             entity: DomainEntity::ResourceEntity(ResourceEntity {
@@ -316,7 +315,7 @@ fn no_vector_of_more_entries_than_allowed_is_encoded() {
             }),
         })
     };
-    // So many cannot fit into a frame, but it is their number that is refused first.
+    // The entry count is checked before the frame size.
     assert_eq!(
         entities(ENTRIES_LIMIT + 1),
         Err(EncodeError::TooManyEntries {
@@ -328,7 +327,7 @@ fn no_vector_of_more_entries_than_allowed_is_encoded() {
 
 // rule: F-6
 #[test]
-fn a_string_above_its_limit_is_refused_without_being_copied() {
+fn encoder_enforces_string_limit() {
     let query = "x".repeat(nervix_wire::STRING_LIMIT + 1);
     let message = ClientMessage {
         request_id: 1,
@@ -345,7 +344,7 @@ fn a_string_above_its_limit_is_refused_without_being_copied() {
 
 // rule: F-9
 #[test]
-fn bytes_of_a_message_are_read_in_place_and_outlive_its_frame() {
+fn decoded_bytes_share_and_outlive_frame() {
     let bytes = encode_client(&submit(Bytes::from_static(b"a batch"))).unwrap();
     let frame = Frame::copy_from(&bytes);
     let range = frame.as_slice().as_ptr_range();
@@ -359,7 +358,7 @@ fn bytes_of_a_message_are_read_in_place_and_outlive_its_frame() {
 
 // rule: F-9
 #[test]
-fn a_frame_is_a_copy_of_its_own_at_an_aligned_place() {
+fn copied_frame_is_aligned() {
     let chunks: [&[u8]; 3] = [b"one ", b"", b"two"];
     let frame = Frame::from_chunks(7, chunks.into_iter());
     assert_eq!(&frame[..], b"one two");
@@ -375,7 +374,7 @@ fn a_frame_is_a_copy_of_its_own_at_an_aligned_place() {
 
 // rule: F-3, F-4
 #[test]
-fn a_server_can_name_the_request_it_refuses() {
+fn invalid_request_keeps_its_id() {
     let mut bytes = encode_client(&submit(Bytes::new())).unwrap();
     assert!(decode_client(&Frame::copy_from(&bytes)).is_err());
     assert_eq!(client_request_id(&Frame::copy_from(&bytes)), Some(1));

@@ -1,5 +1,4 @@
-//! Frames that no peer of ours makes: whatever bytes arrive, reading them ends in a message or in a
-//! violation.
+//! Decoding arbitrary bytes returns a message or a violation, and never panics.
 
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ fn read_in(protocol: ProtocolVersion, bytes: &[u8]) {
     let frame = Frame::copy_from(bytes).in_dialect(Dialect::of(protocol));
     for (root, _) in &SCHEMA.roots {
         if let Ok(message) = Message::decode(root, &frame) {
-            // Shared parts may grow beyond the limits when written once each.
+            // Re-encoding duplicates shared tables, which may exceed the limits.
             let _ = message.encode();
         }
     }
@@ -70,7 +69,7 @@ fn schema() -> RowSchema {
     }
 }
 
-/// The form that has every type.
+/// The protocol version that supports every type.
 fn newest() -> Dialect {
     Dialect::of(ProtocolVersion::Nxel)
 }
@@ -121,11 +120,11 @@ fn rows() -> Vec<u8> {
 
 // rule: F-3
 #[test]
-fn no_single_changed_bit_of_rows_stops_the_reader() {
+fn row_bit_flips_never_panic() {
     let bytes = rows();
     let frame = decode_server(&Frame::copy_from(&bytes).in_dialect(newest())).unwrap();
     let ServerBody::SubscriptionRows(frame) = frame.body else {
-        panic!("rows are no rows");
+        panic!("expected rows");
     };
     assert!(frame.check(Arc::new(schema())).is_ok());
     for at in 0..bytes.len() {
@@ -137,11 +136,10 @@ fn no_single_changed_bit_of_rows_stops_the_reader() {
     }
 }
 
-/// Rows are found in one quick walk where they are plainly right. The reader of whole messages must find the same in them.
-/// `NERVIX_FRAMES=3000000 cargo test --release -p nervix-wire quick` tries as many frames.
+/// For a longer run: `NERVIX_FRAMES=3000000 cargo test --release -p nervix-wire fast_path`.
 // rule: F-3, F-4, R-2
 #[test]
-fn the_quick_reader_accepts_only_what_the_slow_one_does() {
+fn fast_path_matches_generic_decoder() {
     let frames = std::env::var("NERVIX_FRAMES").map_or(30_000, |number| number.parse().unwrap());
     let (whole, schema) = (rows(), Arc::new(schema()));
     let mut random = 88_172_645_463_325_252_u64;
@@ -156,7 +154,7 @@ fn the_quick_reader_accepts_only_what_the_slow_one_does() {
         let mut changed = whole.clone();
         for _ in 0..=next(3) {
             let at = next(changed.len());
-            // Small numbers are offsets, kinds and lengths that may be right elsewhere.
+            // Small values are plausible offsets, tags and lengths.
             changed[at] = [next(24), next(256), changed[next(whole.len())] as usize][next(3)] as u8;
         }
         let frame = Frame::copy_from(&changed).in_dialect(newest());
@@ -169,7 +167,7 @@ fn the_quick_reader_accepts_only_what_the_slow_one_does() {
         let slow = rows.to_values();
         if let Ok(quick) = rows.check(Arc::clone(&schema)) {
             accepted += 1;
-            let slow = slow.expect("what the slow reader refuses").batch.rows;
+            let slow = slow.expect("generic decoding failed").batch.rows;
             let quick: Vec<_> = (0..quick.row_count())
                 .map(|row| Row {
                     cells: (0..schema.fields.len())
@@ -186,7 +184,7 @@ fn the_quick_reader_accepts_only_what_the_slow_one_does() {
     assert!(accepted > frames / 20, "only {accepted} frames were read");
 }
 
-/// A list of two elements that are one and the same list, and so on: few bytes, and more cells than anybody could read.
+/// Nested lists whose two elements alias each other: few bytes, exponentially many cells.
 fn doubled(lists: usize) -> Vec<u8> {
     let byte = || CellValue::U8Cell(U8Cell { value: 7 });
     let cell = (0..lists).fold(byte(), |inner, _| list(vec![inner, byte()]));
@@ -215,7 +213,7 @@ fn doubled(lists: usize) -> Vec<u8> {
 
 // rule: F-3
 #[test]
-fn lists_that_share_their_elements_are_refused_before_they_are_read() {
+fn aliased_lists_are_rejected_early() {
     let refused = |lists| {
         let frame = Frame::copy_from(&doubled(lists)).in_dialect(newest());
         decode_server(&frame).unwrap_err().rule()
@@ -242,7 +240,7 @@ proptest! {
 
     // rule: F-3
     #[test]
-    fn no_changed_bits_of_any_frame_stop_the_reader(
+    fn frame_bit_flips_never_panic(
         mut bytes in sample(),
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0u32..8), 1..4),
     ) {
@@ -255,7 +253,7 @@ proptest! {
 
     // rule: F-3
     #[test]
-    fn no_random_bytes_stop_the_reader(
+    fn random_bytes_never_panic(
         mut bytes in prop::collection::vec(any::<u8>(), 0..200),
         root in 0..SCHEMA.roots.len(),
         plausible in any::<bool>(),

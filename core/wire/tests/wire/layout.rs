@@ -1,4 +1,4 @@
-//! The layout of every table, read from the schema's files when the tests run: it shares nothing with the code under test.
+//! Table layouts parsed from the schema files, independently of the code under test.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -6,7 +6,6 @@ use std::sync::LazyLock;
 
 use super::walk::{Field, Kind, Rule, Table};
 
-/// What the files declare.
 pub struct Schema {
     pub tables: Vec<Table>,
     /// Every root and its identifier.

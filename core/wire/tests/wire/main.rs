@@ -1,4 +1,4 @@
-//! Tests of the frames: every rule of the manual's chapter on frames, and those on reading rows.
+//! Tests of the manual's frame and row rules.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -65,7 +65,7 @@ impl Message {
         })
     }
 
-    /// Encodes it in the form that this thread samples.
+    /// Encodes with this thread's protocol version.
     fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         let protocol = samples::dialect();
         match self {

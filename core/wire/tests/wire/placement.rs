@@ -1,4 +1,4 @@
-//! Where a received frame is put in memory: so that the batch it carries is aligned, however it comes in pieces.
+//! Received frames are positioned so that the batch inside is aligned.
 
 use bytes::Bytes;
 use nervix_wire::types::*;
@@ -46,7 +46,7 @@ fn aligned(bytes: &[u8]) -> bool {
 
 // rule: EC-3, F-9
 #[test]
-fn the_batch_of_a_delivery_is_aligned() {
+fn delivery_batch_is_aligned() {
     for length in [1, 7, 64, 1000, 100_001] {
         for (relay, fingerprint) in [("r", false), ("a_longer_name", true), ("four", true)] {
             let batch: Vec<u8> = (0..length).map(|at| at as u8).collect();
@@ -66,7 +66,7 @@ fn the_batch_of_a_delivery_is_aligned() {
 
 // rule: EC-3, F-7
 #[test]
-fn the_batch_of_a_delivery_in_parts_is_aligned() {
+fn reassembled_batch_is_aligned() {
     let batch = vec![5; 10_000];
     let parts = encode_server_reply_parts(
         &delivery(&batch, "r", true),
@@ -76,10 +76,10 @@ fn the_batch_of_a_delivery_in_parts_is_aligned() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     for part in parts.unwrap() {
         let ServerBody::Reply(reply) = decode_server(&Frame::copy_from(&part)).unwrap().body else {
-            panic!("a part is a reply");
+            panic!("expected a reply");
         };
         let ReplyBody::TransferPart(part) = reply.body else {
-            panic!("a part is a part");
+            panic!("expected a part");
         };
         if let Some(message) = reassembler.push(9, &part).unwrap() {
             let read = batch_of(message);
@@ -92,7 +92,7 @@ fn the_batch_of_a_delivery_in_parts_is_aligned() {
 }
 
 #[test]
-fn other_frames_and_no_frames_are_aligned_themselves() {
+fn other_input_is_aligned_at_start() {
     for bytes in [
         &b""[..],
         b"abc",
@@ -104,7 +104,7 @@ fn other_frames_and_no_frames_are_aligned_themselves() {
         assert_eq!(frame.as_slice(), bytes);
         assert!(aligned(&frame));
     }
-    // A damaged frame is put somewhere, and never read past.
+    // A corrupt frame must not cause an out-of-bounds read.
     let bytes = encode_server(&delivery(b"batch", "r", true)).unwrap();
     for at in 0..bytes.len() {
         for value in [0, 1, 0x7f, 0xff] {

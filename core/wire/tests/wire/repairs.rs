@@ -1,5 +1,4 @@
-//! Hand-written ends of the generated samples: what makes fields that constrain each other agree,
-//! and values of types that contain themselves.
+//! Hand-written sample support for cross-field constraints and recursive types.
 
 use nervix_wire::types::*;
 use nervix_wire::{decode_server, encode_rows, Frame, RowsFrame};

@@ -1,4 +1,4 @@
-//! Rows: the check against their schema, and that values stay what they are.
+//! Row validation and exact round trips.
 
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ fn handle() -> SubscriptionHandle {
     }
 }
 
-/// The form that has every type.
+/// The protocol version that supports every type.
 fn newest() -> Dialect {
     Dialect::of(ProtocolVersion::Nxel)
 }
@@ -123,7 +123,7 @@ fn refusal(schema: &RowSchema, key: Option<&[CellValue]>, rows: &[Vec<CellValue>
 
 // rule: R-1
 #[test]
-fn a_frame_names_its_generation_before_any_cell_is_read() {
+fn generation_is_available_before_validation() {
     let rows = frame_of(&encode_rows(&handle(), &newest(), None, &[vec![], vec![]]).unwrap());
     assert_eq!(rows.subscription, handle());
     assert_eq!(rows.row_count(), 2);
@@ -131,7 +131,7 @@ fn a_frame_names_its_generation_before_any_cell_is_read() {
 
 // rule: R-2
 #[test]
-fn a_branch_key_is_there_exactly_when_the_schema_has_a_branch() {
+fn branch_key_must_match_schema() {
     let fields = [field("a", scalar(ScalarType::U8))];
     let rows = [vec![u8_cell(1)]];
     let key = [u8_cell(2)];
@@ -244,7 +244,7 @@ fn scalars() -> Vec<(ScalarType, CellValue)> {
 
 // rule
 #[test]
-fn a_cell_has_exactly_the_type_of_its_field() {
+fn cell_type_must_match_field() {
     for (wanted, _) in scalars() {
         for (found, value) in scalars() {
             for shape in [0, 1, 2] {
@@ -275,7 +275,7 @@ fn a_cell_has_exactly_the_type_of_its_field() {
 
 // rule: R-2
 #[test]
-fn a_fixed_list_has_its_declared_number_of_elements() {
+fn fixed_list_length_must_match() {
     let fields = schema(&[field("a", fixed(scalar(ScalarType::U8), 2))]);
     let of = |count| vec![list_cell(vec![u8_cell(1); count])];
     assert!(check(&fields, None, &[of(2)]).is_ok());
@@ -317,7 +317,7 @@ fn with_cell_tag(bytes: &[u8], tag: u8) -> Vec<u8> {
 
 // rule: F-4, R-2
 #[test]
-fn an_undeclared_cell_is_refused_whatever_the_schema() {
+fn unknown_cell_tag_is_rejected() {
     let bytes = encode_rows(&handle(), &newest(), None, &[vec![u8_cell(1)]]).unwrap();
     for tag in [0, 19, 255] {
         let schema = schema(&[nullable(field("a", scalar(ScalarType::U8)))]);
@@ -329,7 +329,7 @@ fn an_undeclared_cell_is_refused_whatever_the_schema() {
 
 // rule: F-4, R-5
 #[test]
-fn a_float_is_sent_even_when_it_is_zero_and_refused_when_absent() {
+fn float_value_is_required() {
     // A U8Cell that is zero holds nothing, and reads as an F32Cell without its value.
     let bytes = encode_rows(&handle(), &newest(), None, &[vec![u8_cell(0)]]).unwrap();
     for (tag, wanted) in [(11, ScalarType::F32), (12, ScalarType::F64)] {
@@ -413,7 +413,7 @@ fn cells_outside_the_rows_are_none() {
 
 // rule: F-4
 #[test]
-fn a_batch_has_a_row() {
+fn empty_batch_is_rejected() {
     assert_eq!(
         encode_rows(&handle(), &newest(), None, &[]),
         Err(EncodeError::NoRows)
@@ -463,7 +463,7 @@ fn the_smallest_cells_stay_within_the_limits_of_a_reader() {
 
 // rule: F-4
 #[test]
-fn received_rows_can_be_sent_on() {
+fn received_rows_can_be_forwarded() {
     let bytes = encode_rows(
         &handle(),
         &newest(),

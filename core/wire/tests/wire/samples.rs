@@ -1,5 +1,7 @@
-//! Samples of every type of the protocol: `T::sample(n)` for n below `T::count()` runs through every member of every union in it,
-//! every value of its enums, absence, zero, and more, as far as the form of the protocol has them that `in_form` is told.
+//! Samples of every protocol type.
+//!
+//! `T::sample(n)` for `n < T::count()` covers each union member, enum value, absent field and zero
+//! in the protocol version selected by `set_protocol`.
 
 use std::cell::Cell as Place;
 use std::sync::OnceLock;
@@ -14,8 +16,8 @@ thread_local! {
     static FORM: Place<ProtocolVersion> = const { Place::new(ProtocolVersion::Nxsm) };
 }
 
-/// Has this thread sample what a form has.
-pub fn in_form(protocol: ProtocolVersion) {
+/// Selects the protocol version for this thread's samples.
+pub fn set_protocol(protocol: ProtocolVersion) {
     FORM.set(protocol);
 }
 
@@ -27,8 +29,8 @@ fn column() -> usize {
     FORM.get() as usize
 }
 
-/// A number for each form.
-macro_rules! in_forms {
+/// One number per protocol version.
+macro_rules! per_protocol {
     ([$($number:literal),*]) => {
         [$($number),*]
     };
@@ -47,8 +49,8 @@ pub trait Sample: Sized {
     }
 }
 
-/// What makes a sample keep a rule of its field.
-trait Keep {
+/// Adjusts a sample to satisfy a field constraint.
+trait Constrain {
     fn nonzero(&mut self) {}
     fn nonempty(&mut self) {}
     fn ascending(&mut self) {}
@@ -92,34 +94,34 @@ values! {
     Vec<String>: [vec!["text".to_owned(), String::new()], vec![]];
 }
 
-impl Keep for u32 {
+impl Constrain for u32 {
     fn nonzero(&mut self) {
         *self = (*self).max(1);
     }
 }
 
-impl Keep for u64 {
+impl Constrain for u64 {
     fn nonzero(&mut self) {
         *self = (*self).max(1);
     }
 }
 
-impl Keep for u16 {
+impl Constrain for u16 {
     fn within(&mut self, low: u16, high: u16) {
         *self = (*self).clamp(low, high);
     }
 }
 
-impl Keep for f32 {}
-impl Keep for f64 {}
+impl Constrain for f32 {}
+impl Constrain for f64 {}
 
-impl<T: Keep> Keep for Option<T> {
+impl<T: Constrain> Constrain for Option<T> {
     fn nonzero(&mut self) {
         self.iter_mut().for_each(T::nonzero);
     }
 }
 
-impl Keep for Bytes {
+impl Constrain for Bytes {
     fn nonempty(&mut self) {
         if self.is_empty() {
             *self = Self::sample(1);
@@ -127,7 +129,7 @@ impl Keep for Bytes {
     }
 }
 
-impl<T> Keep for Vec<T>
+impl<T> Constrain for Vec<T>
 where
     Self: Sample,
 {
@@ -148,7 +150,7 @@ impl<T: Sample> Sample for Option<T> {
     }
 }
 
-/// Implemented for what stands in a table of its own.
+/// Types that are encoded as their own table.
 pub trait InTable: Sample {}
 
 impl<T: InTable> Sample for Vec<T> {
@@ -201,7 +203,7 @@ macro_rules! types {
 }
 
 macro_rules! table {
-    // These contain themselves: see below.
+    // Recursive types are implemented below.
     (ListCell $($rest:tt)*) => {};
     (ListFieldType $($rest:tt)*) => {};
     (FixedListFieldType $($rest:tt)*) => {};
@@ -219,8 +221,8 @@ macro_rules! table {
             fn sample(n: usize) -> Self {
                 let value = Self {$(
                     $field: {
-                        // A field that a form lacks is one that can be absent.
-                        let missing = in_forms!($slot)[column()] == 0;
+                        // A field that some protocol version lacks is optional.
+                        let missing = per_protocol!($slot)[column()] == 0;
                         #[allow(unused_mut)]
                         let mut value = <$type>::sample(if missing { 0 } else { n });
                         $($(value.$rule($($($limit),*)?);)*)?
@@ -256,7 +258,7 @@ macro_rules! union {
         impl Sample for $name {
             fn count() -> usize {
                 static COUNT: [OnceLock<usize>; 2] = [const { OnceLock::new() }; 2];
-                *COUNT[column()].get_or_init(|| 0 $(+ match in_forms!($tag)[column()] {
+                *COUNT[column()].get_or_init(|| 0 $(+ match per_protocol!($tag)[column()] {
                     0 => 0,
                     _ => <member!($($type)?)>::count(),
                 })*)
@@ -266,7 +268,7 @@ macro_rules! union {
             fn sample(n: usize) -> Self {
                 let mut n = n % Self::count();
                 $(
-                    let count = match in_forms!($tag)[column()] {
+                    let count = match per_protocol!($tag)[column()] {
                         0 => 0,
                         _ => <member!($($type)?)>::count(),
                     };
@@ -290,7 +292,7 @@ macro_rules! member {
     };
 }
 
-/// What an enum has in each form.
+/// An enum's values in each protocol version.
 trait Listed: Sized + 'static {
     const LISTED: [&[Self]; 2];
 }

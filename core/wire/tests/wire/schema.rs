@@ -1,4 +1,4 @@
-//! The schema itself: nothing renumbered, nothing left out.
+//! Compares the schema with the recorded protocol facts.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ fn rules_of_facts(facts: &str) -> BTreeSet<String> {
             for rule in braces.split(['{', '}']).filter(|rule| !rule.is_empty()) {
                 match rule.split_once('=') {
                     Some((rule, _)) => add(rule),
-                    // Only numbers are checked in order; the rest has an order of the server's.
+                    // Ordering is checked only for numbers; other orders are server-defined.
                     None if rule == "set" && !rest.starts_with("[ulong]") => continue,
                     // Names of domains: see the test of archives.
                     None if rule == "asc" => continue,
@@ -61,7 +61,7 @@ fn rules_of_facts(facts: &str) -> BTreeSet<String> {
 
 // rule: F-4
 #[test]
-fn the_schema_has_exactly_the_value_rules_of_the_facts() {
+fn value_constraints_match_facts() {
     let facts = include_str!("../../../../tests/conformance/spec/wire-nxsm.txt");
     assert_eq!(rules_of_layout(), rules_of_facts(facts));
 }

@@ -65,7 +65,7 @@ fn refused(result: Result<Option<ServerMessage>, Violation>) -> String {
 
 // rule: F-7
 #[test]
-fn a_reply_larger_than_a_frame_arrives_in_parts() {
+fn large_reply_is_split() {
     let message = large_reply(9, 3 * FRAME_LIMIT);
     let parts =
         encode_server_reply_parts(&message, &nervix_wire::Dialect::default(), usize::MAX).unwrap();
@@ -83,7 +83,7 @@ proptest! {
 
     // rule: F-7
     #[test]
-    fn any_cut_of_a_reply_joins_to_it(len in 0usize..2000, part_bytes in 1usize..700) {
+    fn any_split_reassembles(len in 0usize..2000, part_bytes in 1usize..700) {
         let message = large_reply(9, len);
         let parts = encode_server_reply_parts(&message, &nervix_wire::Dialect::default(), part_bytes).unwrap();
         let joined = push_all(&mut Reassembler::new(9, nervix_wire::Dialect::default()), &parts).unwrap();
@@ -110,7 +110,7 @@ fn a_part_with_another_total_is_refused() {
 
 // rule: F-7
 #[test]
-fn a_total_above_the_transfer_limit_is_refused_and_one_at_it_costs_nothing() {
+fn transfer_size_limit() {
     let limit = TRANSFER_LIMIT as u64;
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     assert!(refused(reassembler.push(9, &part(limit + 1, 0, b"x"))).contains("transferred"));
@@ -121,7 +121,7 @@ fn a_total_above_the_transfer_limit_is_refused_and_one_at_it_costs_nothing() {
 
 // rule: F-7
 #[test]
-fn a_part_begins_where_the_last_one_ended() {
+fn parts_must_be_contiguous() {
     for offset in [0, 4, 6, u64::MAX] {
         let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
         reassembler.push(9, &part(10, 0, b"five!")).unwrap();
@@ -133,7 +133,7 @@ fn a_part_begins_where_the_last_one_ended() {
 
 // rule: F-7
 #[test]
-fn parts_are_not_empty_and_not_more_than_their_total() {
+fn empty_or_overlong_part_is_rejected() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     assert_eq!(
         refused(reassembler.push(9, &part(10, 0, b""))),
@@ -160,7 +160,7 @@ fn joined(whole: Vec<u8>) -> Result<Option<ServerMessage>, Violation> {
 
 // rule: F-7
 #[test]
-fn the_joined_frame_is_verified_like_any_other() {
+fn reassembled_frame_is_verified() {
     let mut bytes = encode_server(&large_reply(9, 300)).unwrap();
     bytes[4] = b'?';
     assert_eq!(joined(bytes.clone()).unwrap_err().rule(), "F-3");
@@ -171,7 +171,7 @@ fn the_joined_frame_is_verified_like_any_other() {
 
 // rule: F-7
 #[test]
-fn the_joined_frame_replies_to_the_same_request_with_a_whole_reply() {
+fn reassembled_frame_must_be_matching_reply() {
     let bytes = encode_server(&large_reply(8, 300)).unwrap();
     assert!(refused(joined(bytes)).contains("request 8, not 9"));
 
@@ -193,7 +193,7 @@ fn the_joined_frame_replies_to_the_same_request_with_a_whole_reply() {
 
 // rule: F-7
 #[test]
-fn only_replies_are_sent_in_parts_and_none_above_the_transfer_limit() {
+fn only_replies_within_limit_are_split() {
     let notice = ServerMessage {
         body: ServerBody::ServerNotice(ServerNotice {
             level: NoticeLevel::Info,

@@ -1,4 +1,4 @@
-//! Values: round trips of every sample, and every rule of every field of every table broken once.
+//! Round-trips every sample and violates every field constraint.
 
 use std::collections::HashSet;
 
@@ -8,16 +8,16 @@ use nervix_wire::{
 };
 
 use super::layout::SCHEMA;
-use super::samples::{in_form, Sample};
+use super::samples::{set_protocol, Sample};
 use super::walk::{follow, mutations, possible_defects, slot, Defect};
 use super::Message;
 
 // rule: F-1, F-2, F-4
 #[test]
-fn every_sample_of_every_root_survives_its_frame() {
+fn all_samples_round_trip() {
     for (root, identifier) in &SCHEMA.roots {
         for protocol in ProtocolVersion::ALL {
-            in_form(protocol);
+            set_protocol(protocol);
             let identifier = match *root {
                 "ServerMessage" => protocol.identifier().as_bytes(),
                 _ => identifier,
@@ -37,10 +37,9 @@ fn every_sample_of_every_root_survives_its_frame() {
     }
 }
 
-/// Breaks each rule of each field at least once and says which frames were still accepted.
 // rule: F-3, F-4
 #[test]
-fn every_undeclared_absent_zero_empty_or_misordered_value_is_refused() {
+fn constraint_violations_are_rejected() {
     for (root, _) in &SCHEMA.roots {
         let mut tried: HashSet<Defect> = HashSet::new();
         for message in Message::samples(root) {
@@ -66,7 +65,7 @@ fn every_undeclared_absent_zero_empty_or_misordered_value_is_refused() {
 
 // rule: F-4
 #[test]
-fn violations_name_the_rule_and_the_place() {
+fn violation_names_rule_and_field() {
     let message = ServerMessage {
         body: ServerBody::ServerNotice(ServerNotice {
             level: NoticeLevel::Info,
@@ -79,7 +78,7 @@ fn violations_name_the_rule_and_the_place() {
     let refused = |defect: &str| {
         let mutation = mutations(&bytes, "ServerMessage")
             .into_iter()
-            .find(|mutation| mutation.defect.what == defect)
+            .find(|mutation| mutation.defect.label == defect)
             .unwrap();
         decode_server(&Frame::copy_from(&mutation.apply(&bytes))).unwrap_err()
     };
@@ -116,7 +115,7 @@ fn command(position: Option<u64>) -> ClientMessage {
 
 // rule: F-5
 #[test]
-fn an_absent_position_and_position_zero_stay_two_things() {
+fn absent_position_differs_from_zero() {
     let bytes = |position| encode_client(&command(position)).unwrap();
     let on_the_wire = |bytes: &[u8]| {
         let root = follow(bytes, 0);
@@ -188,7 +187,7 @@ fn a_span_does_not_end_before_it_starts() {
 
 // rule: F-4
 #[test]
-fn a_transaction_has_not_applied_more_than_it_accepted() {
+fn applied_cannot_exceed_accepted() {
     let status = |accepted_operations, applied_operations| {
         outcome(|outcome| {
             outcome.transaction = Some(TransactionStatus {
@@ -319,7 +318,7 @@ fn domains_of_an_archive_ascend_strictly() {
 
 // rule: F-4
 #[test]
-fn a_restore_step_names_a_domain_unless_it_is_of_users() {
+fn restore_step_requires_domain_except_for_users() {
     let step = |kind, domain: Option<&str>| {
         outcome(|outcome| {
             outcome.restore = Some(RestoreReport {

@@ -1,5 +1,4 @@
-//! A reader of frames by their layout alone, which shares no code with what it tests. It lists every
-//! place in a frame whose change breaks a rule, and the change.
+//! An independent, layout-driven frame walker that lists the mutations that violate a rule.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,9 +17,9 @@ pub struct Field {
 }
 
 pub enum Kind {
-    /// A scalar of so many bytes.
+    /// A scalar of this size in bytes.
     Scalar(usize),
-    /// An enum of so many values.
+    /// An enum with this many values.
     Enum(u8),
     Scalars,
     Tables(&'static str),
@@ -40,12 +39,12 @@ pub enum Rule {
     Ascending,
 }
 
-/// A change that must make a frame refused.
+/// A change that the decoder must reject.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Defect {
     pub table: &'static str,
     pub field: &'static str,
-    pub what: &'static str,
+    pub label: &'static str,
 }
 
 /// A defect and how to cause it.
@@ -55,9 +54,9 @@ pub struct Mutation {
 }
 
 enum Change {
-    /// Put these bytes at this place.
+    /// Overwrite the bytes at an offset.
     Put(usize, Vec<u8>),
-    /// Take the field of this slot out of this table.
+    /// Remove a slot from a table.
     Remove(usize, u16),
 }
 
@@ -100,7 +99,7 @@ pub fn follow(bytes: &[u8], at: usize) -> usize {
     at + u32_at(bytes, at)
 }
 
-/// Where the field of a slot stands, when it is present.
+/// The offset of a slot's field, if present.
 pub fn slot(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
     let vtable = vtable(bytes, table);
     let slot = usize::from(slot);
@@ -127,37 +126,37 @@ pub fn mutations(bytes: &[u8], root: &str) -> Vec<Mutation> {
 
 fn visit(bytes: &[u8], table: &'static Table, at: usize, found: &mut Vec<Mutation>) {
     for field in &table.fields {
-        let Some(place) = slot(bytes, at, field.slot) else {
+        let Some(offset) = slot(bytes, at, field.slot) else {
             continue;
         };
-        let mut change = |what, change| {
+        let mut change = |label, change| {
             found.push(Mutation {
                 defect: Defect {
                     table: table.name,
                     field: field.name,
-                    what,
+                    label,
                 },
                 change,
             });
         };
         for rule in &field.rules {
-            let mut put = |what, at, bytes: &[u8]| change(what, Change::Put(at, bytes.to_vec()));
+            let mut put = |label, at, bytes: &[u8]| change(label, Change::Put(at, bytes.to_vec()));
             match rule {
                 Rule::Present => change("absent", Change::Remove(at, field.slot)),
-                Rule::NonZero => put("zero", place, &vec![0; size(&field.kind)]),
-                Rule::NonEmpty => put("empty", follow(bytes, place), &[0; 4]),
+                Rule::NonZero => put("zero", offset, &vec![0; size(&field.kind)]),
+                Rule::NonEmpty => put("empty", follow(bytes, offset), &[0; 4]),
                 Rule::Length => {
-                    let vector = follow(bytes, place);
+                    let vector = follow(bytes, offset);
                     let shorter = u32_at(bytes, vector) as u32 - 1;
                     put("another length", vector, &shorter.to_le_bytes());
                 }
                 Rule::Within(low, high) => {
                     let size = size(&field.kind);
-                    put("below its range", place, &(low - 1).to_le_bytes()[..size]);
-                    put("above its range", place, &(high + 1).to_le_bytes()[..size]);
+                    put("below its range", offset, &(low - 1).to_le_bytes()[..size]);
+                    put("above its range", offset, &(high + 1).to_le_bytes()[..size]);
                 }
                 Rule::Ascending => {
-                    let vector = follow(bytes, place);
+                    let vector = follow(bytes, offset);
                     if u32_at(bytes, vector) > 1 {
                         let first = bytes[vector + 4..vector + 12].to_vec();
                         put("a repeated entry", vector + 12, &first);
@@ -166,25 +165,25 @@ fn visit(bytes: &[u8], table: &'static Table, at: usize, found: &mut Vec<Mutatio
                 }
             }
         }
-        let mut put = |what, at, bytes: &[u8]| change(what, Change::Put(at, bytes.to_vec()));
+        let mut put = |label, at, bytes: &[u8]| change(label, Change::Put(at, bytes.to_vec()));
         match &field.kind {
             Kind::Enum(count) => {
-                put("the value past its last", place, &[*count]);
-                put("the highest value", place, &[255]);
+                put("the value past its last", offset, &[*count]);
+                put("the highest value", offset, &[255]);
             }
             Kind::Union(members) => {
                 let past = u8::try_from(members.len()).unwrap() + 1;
-                put("the member past its last", place, &[past]);
-                put("no member", place, &[0]);
-                put("the highest member", place, &[255]);
+                put("the member past its last", offset, &[past]);
+                put("no member", offset, &[0]);
+                put("the highest member", offset, &[255]);
                 change("no value", Change::Remove(at, field.slot + 2));
                 let value = slot(bytes, at, field.slot + 2).unwrap();
-                let member = members[usize::from(bytes[place]) - 1];
+                let member = members[usize::from(bytes[offset]) - 1];
                 visit(bytes, layout_of(member), follow(bytes, value), found);
             }
-            Kind::Table(name) => visit(bytes, layout_of(name), follow(bytes, place), found),
+            Kind::Table(name) => visit(bytes, layout_of(name), follow(bytes, offset), found),
             Kind::Tables(name) => {
-                let vector = follow(bytes, place);
+                let vector = follow(bytes, offset);
                 for entry in 1..=u32_at(bytes, vector) {
                     let element = follow(bytes, vector + 4 * entry);
                     visit(bytes, layout_of(name), element, found);
@@ -198,7 +197,7 @@ fn visit(bytes: &[u8], table: &'static Table, at: usize, found: &mut Vec<Mutatio
 fn size(kind: &Kind) -> usize {
     match kind {
         Kind::Scalar(size) => *size,
-        _ => panic!("a rule of scalars stands on another kind"),
+        _ => panic!("scalar constraint on a non-scalar field"),
     }
 }
 
@@ -219,21 +218,21 @@ fn possible(
         return;
     }
     for field in &table.fields {
-        let mut whats = Vec::new();
+        let mut labels = Vec::new();
         for rule in &field.rules {
             match rule {
-                Rule::Present => whats.push("absent"),
-                Rule::NonZero => whats.push("zero"),
-                Rule::NonEmpty => whats.push("empty"),
-                Rule::Length => whats.push("another length"),
-                Rule::Within(..) => whats.extend(["below its range", "above its range"]),
-                Rule::Ascending => whats.extend(["a repeated entry", "a descent"]),
+                Rule::Present => labels.push("absent"),
+                Rule::NonZero => labels.push("zero"),
+                Rule::NonEmpty => labels.push("empty"),
+                Rule::Length => labels.push("another length"),
+                Rule::Within(..) => labels.extend(["below its range", "above its range"]),
+                Rule::Ascending => labels.extend(["a repeated entry", "a descent"]),
             }
         }
         match &field.kind {
-            Kind::Enum(_) => whats.extend(["the value past its last", "the highest value"]),
+            Kind::Enum(_) => labels.extend(["the value past its last", "the highest value"]),
             Kind::Union(members) => {
-                whats.extend([
+                labels.extend([
                     "the member past its last",
                     "no member",
                     "the highest member",
@@ -246,10 +245,10 @@ fn possible(
             Kind::Table(name) | Kind::Tables(name) => possible(layout_of(name), seen, defects),
             Kind::Scalar(_) | Kind::Scalars | Kind::Leaf => {}
         }
-        defects.extend(whats.into_iter().map(|what| Defect {
+        defects.extend(labels.into_iter().map(|label| Defect {
             table: table.name,
             field: field.name,
-            what,
+            label,
         }));
     }
 }

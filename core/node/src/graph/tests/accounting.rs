@@ -1,4 +1,4 @@
-//! Whatever producers, consumers and time do, each admitted row is in exactly one place, and each batch has one outcome.
+//! Property test: each admitted row is in exactly one stage, and each batch has one outcome.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         5 => (0..3_usize, 0..40_u64).prop_map(|(producer, rows)| Step::Submit { producer, rows }),
         6 => (0..3_usize).prop_map(|consumer| Step::Read { consumer }),
-        6 => (0..8_usize, 0..5_u8).prop_map(|(delivery, decision)| Step::Settle { delivery, decision }),
+        6 => (0..8_usize, 0..5_u8)
+            .prop_map(|(delivery, decision)| Step::Settle { delivery, decision }),
         1 => (0..3_usize).prop_map(|consumer| Step::CloseConsumer { consumer }),
         1 => (0..3_usize, any::<bool>())
             .prop_map(|(producer, abandon)| Step::CloseProducer { producer, abandon }),
@@ -34,24 +35,23 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..80)
 }
 
-/// What became of a row at the consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum RowOutcome {
     Acknowledged,
     Rejected,
 }
 
-struct Book {
+struct Tracker {
     run: Run,
     producers: Vec<ProducerId>,
     consumers: Vec<ConsumerId>,
-    /// Deliveries that may still be settled, and to whom they were made.
+    /// Unsettled deliveries and their consumers.
     open: Vec<(ConsumerId, EmitterBatchReceived)>,
     /// The row numbers of each batch, which are the ids.
     batches: BTreeMap<Tag, std::ops::Range<u64>>,
     admitted: BTreeMap<Tag, bool>,
     outcomes: BTreeMap<Tag, String>,
-    fates: BTreeMap<u64, Fate>,
+    fates: BTreeMap<u64, RowOutcome>,
     next: u64,
 }
 
@@ -63,17 +63,19 @@ fn graph() -> Run {
         "CREATE RELAY r SCHEMA s BRANCHED BY b CAPACITY 2",
         &ingestor(
             "PARALLEL MAX 5",
-            "BRANCHED BY b SET id = message.id / 7 AS U64 FLUSH EACH 100ms MAX BATCH SIZE 200B ON MESSAGE ERROR LOG",
+            "BRANCHED BY b SET id = message.id / 7 AS U64 FLUSH EACH 100ms MAX BATCH SIZE 200B \
+             ON MESSAGE ERROR LOG",
         ),
         &emitter(
             "ATTACHED",
             "PARALLEL MAX 4",
-            "BATCH MAX MESSAGES 5 MAX SIZE 1MiB FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE ERROR LOG",
+            "BATCH MAX MESSAGES 5 MAX SIZE 1MiB FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE \
+             ERROR LOG",
         ),
     ])
 }
 
-impl Book {
+impl Tracker {
     fn new() -> Self {
         let mut run = graph();
         let producers = (0..3).map(|_| run.producer("i", "s", 4)).collect();
@@ -136,14 +138,22 @@ impl Book {
         if self.open.is_empty() {
             return;
         }
-        let place = delivery % self.open.len();
-        let (consumer, received) = self.open.remove(place);
+        let index = delivery % self.open.len();
+        let (consumer, received) = self.open.remove(index);
         let (decision, reason, fate) = match decision {
-            0..=2 => (EmitterBatchDecision::Ack, "", Some(Fate::Acknowledged)),
+            0..=2 => (
+                EmitterBatchDecision::Ack,
+                "",
+                Some(RowOutcome::Acknowledged),
+            ),
             3 => (EmitterBatchDecision::Retry, "", None),
-            _ => (EmitterBatchDecision::Reject, "bad", Some(Fate::Rejected)),
+            _ => (
+                EmitterBatchDecision::Reject,
+                "bad",
+                Some(RowOutcome::Rejected),
+            ),
         };
-        let rows = ids_of(&self.run, &received);
+        let rows = delivered_ids(&self.run, &received);
         let settlement = self.run.settle(consumer, &received, decision, reason);
         if settlement == EmitterSettlement::Confirmed {
             for row in fate
@@ -178,7 +188,7 @@ impl Book {
                 let id = self.producers[producer];
                 if abandon {
                     self.run.world.abandon_producer(self.run.now, id);
-                    // Whatever it had is never heard of.
+                    // Its outstanding batches get no outcome.
                 } else {
                     self.run.world.close_producer(self.run.now, id);
                 }
@@ -214,18 +224,20 @@ impl Book {
             self.rows(true),
             "{census:?}, and {settled} settled"
         );
-        // What is owed is in the graph.
+        // Every pending share belongs to a row in the graph.
         assert!(flow.ledger.pending() <= census.iter().sum::<u64>());
         for (tag, range) in &self.batches {
             let fates = range.clone().map(|row| self.fates.get(&row));
             match self.outcomes.get(tag).map(String::as_str) {
                 Some("Completed") => assert!(fates
                     .into_iter()
-                    .all(|fate| fate == Some(&Fate::Acknowledged))),
+                    .all(|fate| fate == Some(&RowOutcome::Acknowledged))),
                 Some("Rejected") => {
-                    assert!(fates.into_iter().any(|fate| fate == Some(&Fate::Rejected)));
+                    assert!(fates
+                        .into_iter()
+                        .any(|fate| fate == Some(&RowOutcome::Rejected)));
                 }
-                // Its rows go on, and nobody is told what becomes of them.
+                // The rows are still processed, but their outcome is not reported.
                 Some("AckTimedOut" | "UnknownInterrupted") | None => (),
                 Some(_) => assert!(fates.into_iter().all(|fate| fate.is_none())),
             }
@@ -237,7 +249,7 @@ impl Book {
         for _ in 0..10_000 {
             self.run.pass(11 * SECOND);
             self.take();
-            // After this long nothing that is out is still good.
+            // All outstanding deliveries have expired by now.
             self.open.clear();
             let consumer = self.run.consumer("e", "s", 1_000);
             let mut any = false;
@@ -256,7 +268,7 @@ impl Book {
                 return;
             }
         }
-        panic!("it does not end");
+        panic!("the graph did not drain");
     }
 }
 
@@ -265,8 +277,8 @@ proptest! {
 
     // rule: P-5, EC-5
     #[test]
-    fn each_row_is_settled_retained_or_outstanding_and_nothing_else(steps in steps()) {
-        let mut book = Book::new();
+    fn every_row_is_accounted_for(steps in steps()) {
+        let mut book = Tracker::new();
         for step in &steps {
             book.step(step);
             book.check();

@@ -4,8 +4,8 @@ use super::harness::*;
 use super::*;
 use crate::graph::Effect;
 
-/// What was said, without outcomes, in words.
-fn said(run: &mut Run) -> Vec<String> {
+/// Summarizes the effects seen so far.
+fn effect_summary(run: &mut Run) -> Vec<String> {
     run.gather();
     run.seen
         .iter()
@@ -33,7 +33,7 @@ fn busy() -> Run {
 
 // rule: P-6, P-8, EC-3, EC-5
 #[test]
-fn what_ends_an_endpoint_ends_its_producers_after_their_outcomes_and_its_consumers() {
+fn ending_endpoint_ends_clients_after_outcomes() {
     for (statement, reason) in [
         ("STOP", ProducerEndReason::DomainStopped),
         (
@@ -49,7 +49,7 @@ fn what_ends_an_endpoint_ends_its_producers_after_their_outcomes_and_its_consume
         run.execute("CREATE SCHEMA same (id U64)");
         run.execute(statement);
         assert_eq!(
-            said(&mut run),
+            effect_summary(&mut run),
             [
                 "UnknownInterrupted".to_string(),
                 format!("{reason:?}"),
@@ -61,21 +61,24 @@ fn what_ends_an_endpoint_ends_its_producers_after_their_outcomes_and_its_consume
     }
     let mut run = busy();
     run.execute("DROP INGESTOR i");
-    assert_eq!(said(&mut run), ["UnknownInterrupted", "EndpointRemoved"]);
+    assert_eq!(
+        effect_summary(&mut run),
+        ["UnknownInterrupted", "EndpointRemoved"]
+    );
     let mut run = busy();
     run.execute("DROP EMITTER e");
     assert_eq!(
-        said(&mut run),
+        effect_summary(&mut run),
         ["UnknownInterrupted", "ReadEnded", "ConsumerEnded"]
     );
     let mut run = busy();
     run.execute("ALTER RELAY r SET CAPACITY 3");
-    assert_eq!(said(&mut run), [""; 0]);
+    assert_eq!(effect_summary(&mut run), [""; 0]);
 }
 
 // rule: P-8, EC-5
 #[test]
-fn an_altered_endpoint_works_with_its_new_fields() {
+fn altered_endpoint_uses_new_fields() {
     let mut run = plain();
     let (_, before) = run.opened_producer("i", "s", 4);
     run.execute("ALTER SCHEMA s ADD FIELD more U8 OPTIONAL");
@@ -87,14 +90,14 @@ fn an_altered_endpoint_works_with_its_new_fields() {
     let consumer = run.consumer("e", "s", 4);
     let tag = run.submit(producer, "s", r#"{"id": 5, "more": 6}"#);
     let received = run.delivery(consumer);
-    assert_eq!(batch_of(&run, "s", &received).num_columns(), 2);
+    assert_eq!(decode_batch(&run, "s", &received).num_columns(), 2);
     run.ack(consumer, &received);
     run.assert_outcome(tag, "Completed");
 }
 
 // rule: P-8, EC-5
 #[test]
-fn a_new_start_is_a_new_generation_with_nothing_of_the_old_one() {
+fn restart_begins_empty_generation() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     run.submit(producer, "s", &ids(0..1));
@@ -130,25 +133,25 @@ fn a_new_start_is_a_new_generation_with_nothing_of_the_old_one() {
 }
 
 #[test]
-fn endpoints_declared_in_a_running_domain_run() {
+fn endpoints_start_in_running_domain() {
     let mut run = Run::new(&[SCHEMA, RELAY]);
-    run.execute(&ingestor("PARALLEL MAX 8", NOW_ON));
+    run.execute(&ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE));
     let producer = run.producer("i", "s", 4);
     let early = run.submit(producer, "s", &ids(0..1));
     run.assert_outcome(early, "Completed");
-    run.execute(&emitter("ATTACHED", "PARALLEL MAX 4", SIXTEEN));
+    run.execute(&emitter("ATTACHED", "PARALLEL MAX 4", BATCHES_OF_16));
     let consumer = run.consumer("e", "s", 4);
-    // What went through before is not seen.
+    // Earlier rows are not delivered.
     assert!(run.idle(consumer));
     let late = run.submit(producer, "s", &ids(1..2));
     let received = run.delivery(consumer);
-    assert_eq!(ids_of(&run, &received), [1]);
+    assert_eq!(delivered_ids(&run, &received), [1]);
     run.ack(consumer, &received);
     run.assert_outcome(late, "Completed");
 }
 
 #[test]
-fn a_blocking_subscription_without_room_holds_the_relay_back() {
+fn full_blocking_subscription_applies_backpressure() {
     let mut run = plain();
     let opened = subscribe(&mut run.world, "CREATE SUBSCRIPTION n TO r BLOCKING");
     let producer = run.producer("i", "s", 4);
@@ -156,7 +159,10 @@ fn a_blocking_subscription_without_room_holds_the_relay_back() {
     let rows_of = |run: &Run| {
         run.seen
             .iter()
-            .filter(|effect| matches!(effect, Effect::Rows(delivery) if delivery.subscription == opened.id))
+            .filter(|effect| {
+                matches!(effect, Effect::Rows(delivery)
+                if delivery.subscription == opened.id)
+            })
             .count()
     };
     run.submit(producer, "s", &ids(0..1));
@@ -165,21 +171,21 @@ fn a_blocking_subscription_without_room_holds_the_relay_back() {
     run.submit(producer, "s", &ids(1..2));
     assert_eq!(rows_of(&run), 1);
     let first = run.delivery(consumer);
-    assert_eq!(ids_of(&run, &first), [0]);
+    assert_eq!(delivered_ids(&run, &first), [0]);
     assert!(run.idle(consumer));
     run.world.set_reader_room(run.now, opened.id, true);
     run.gather();
     assert_eq!(rows_of(&run), 2);
     let second = run.delivery(consumer);
-    assert_eq!(ids_of(&run, &second), [1]);
-    // One that is deleted holds nothing back either.
+    assert_eq!(delivered_ids(&run, &second), [1]);
+    // Deleting the subscription also releases the backpressure.
     run.world.set_reader_room(run.now, opened.id, false);
     run.submit(producer, "s", &ids(2..3));
     assert!(run.idle(consumer));
     run.world.unsubscribe(opened.id);
     run.world.advance(run.now);
     let third = run.delivery(consumer);
-    assert_eq!(ids_of(&run, &third), [2]);
+    assert_eq!(delivered_ids(&run, &third), [2]);
 }
 
 #[test]
@@ -192,39 +198,58 @@ fn published_rows_reach_emitters_too() {
     assert_eq!((first.members, second.members), (16, 4));
 }
 
-/// The graph of the paced simulation: two ingestors into one branched relay, errors into another, CAPACITY 1.
+/// The paced simulation: two ingestors feed a branched relay of CAPACITY 1 and an error relay.
 fn simulation() -> Run {
     let reading = "reading_id STRING, sensor STRING, tick U64";
     let ingestor = |name: &str, timestamp: &str, source: &str| {
         format!(
-            "CREATE CLIENT PRODUCER INGESTOR {name} FROM SCHEMA reading MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY \
-             BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND TIMESTAMP {timestamp} TO readings INHERIT ALL \
-             SET admitted_at = now(), timestamp_source = '{source}' BRANCHED BY by_sensor SET sensor = message.sensor \
-             FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE ERROR SEND TO rejected_readings SET reading_id = input.reading_id, \
-             occurred_at = input.occurred_at, error_code = error.code, error_message = error.message ON GENERAL ERROR LOG"
+            "CREATE CLIENT PRODUCER INGESTOR {name} FROM SCHEMA reading MODE ACK PARALLEL MAX 8 \
+             ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND TIMESTAMP \
+             {timestamp} TO readings INHERIT ALL SET admitted_at = now(), timestamp_source = \
+             '{source}' BRANCHED BY by_sensor SET sensor = message.sensor FLUSH EACH 100ms MAX \
+             BATCH SIZE 1MiB ON MESSAGE ERROR SEND TO rejected_readings SET reading_id = \
+             input.reading_id, occurred_at = input.occurred_at, error_code = error.code, \
+             error_message = error.message ON GENERAL ERROR LOG"
         )
     };
     let emitter = |name: &str, from: &str, schema: &str, window: &str, batch: &str| {
         format!(
-            "CREATE CLIENT CONSUMER EMITTER {name} FROM {from} TO SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 30s \
-             RETRY POLICY BACKOFF 100ms MAX 2s INHERIT ALL BATCH {batch} FLUSH EACH 100ms MAX BATCH SIZE 1MiB \
-             ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
+            "CREATE CLIENT CONSUMER EMITTER {name} FROM {from} TO SCHEMA {schema} MODE ACK \
+             {window} ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s INHERIT ALL BATCH \
+             {batch} FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE ERROR LOG ON GENERAL ERROR \
+             LOG"
         )
     };
     let statements = [
         format!("CREATE SCHEMA reading ({reading}, occurred_at DATETIME, value I64)"),
         format!(
-            "CREATE SCHEMA observed_reading ({reading}, occurred_at DATETIME, admitted_at DATETIME, timestamp_source STRING, value I64)"
+            "CREATE SCHEMA observed_reading ({reading}, occurred_at DATETIME, admitted_at \
+             DATETIME, timestamp_source STRING, value I64)"
         ),
-        "CREATE SCHEMA rejected_reading (reading_id STRING, occurred_at DATETIME, error_code STRING, error_message STRING)".to_string(),
+        "CREATE SCHEMA rejected_reading (reading_id STRING, occurred_at DATETIME, error_code \
+         STRING, error_message STRING)"
+            .to_string(),
         "CREATE SCHEMA sensor_key (sensor STRING)".to_string(),
         "CREATE PARAMETRIZER by_sensor SCHEMA sensor_key TTL 10m".to_string(),
-        "CREATE RELAY readings SCHEMA observed_reading BRANCHED BY by_sensor CAPACITY 1".to_string(),
+        "CREATE RELAY readings SCHEMA observed_reading BRANCHED BY by_sensor CAPACITY 1"
+            .to_string(),
         "CREATE RELAY rejected_readings SCHEMA rejected_reading UNBRANCHED CAPACITY 1".to_string(),
         ingestor("simulated_readings", "AT occurred_at", "at"),
         ingestor("live_readings", "NOW", "now"),
-        emitter("observed_readings", "readings", "observed_reading", "PARALLEL MAX 4", "MAX MESSAGES 256 MAX SIZE 256KiB"),
-        emitter("rejection_notices", "rejected_readings", "rejected_reading", "SEQUENTIAL", "MAX MESSAGES 64 MAX SIZE 64KiB"),
+        emitter(
+            "observed_readings",
+            "readings",
+            "observed_reading",
+            "PARALLEL MAX 4",
+            "MAX MESSAGES 256 MAX SIZE 256KiB",
+        ),
+        emitter(
+            "rejection_notices",
+            "rejected_readings",
+            "rejected_reading",
+            "SEQUENTIAL",
+            "MAX MESSAGES 64 MAX SIZE 64KiB",
+        ),
         "START AT NOW TIME RATE 4.0".to_string(),
     ];
     let statements: Vec<&str> = statements.iter().map(String::as_str).collect();
@@ -235,7 +260,7 @@ fn simulation() -> Run {
 }
 
 #[test]
-fn a_paced_simulation_runs_through() {
+fn paced_simulation_completes() {
     use nervix_wire::types::EmitterBatchDecision;
     for name in ["simulated_readings", "live_readings"] {
         let mut run = simulation();
@@ -265,14 +290,15 @@ fn a_paced_simulation_runs_through() {
                             center
                         };
                         format!(
-                            r#"{{"reading_id": "{tick}-{sensor}", "sensor": "sensor-{sensor}", "tick": {tick}, "occurred_at": {at}, "value": 1}}"#
+                            r#"{{"reading_id": "{tick}-{sensor}", "sensor": "sensor-{sensor}",
+                                "tick": {tick}, "occurred_at": {at}, "value": 1}}"#
                         )
                     })
                     .collect();
                 tags.push(run.submit(producer, "reading", &format!("[{}]", rows.join(","))));
             }
             run.pass(25 * MS);
-            // Whoever has something settles it a tick later.
+            // Consumers settle each delivery one tick later.
             for (consumer, read) in &mut reads {
                 let consumer = *consumer;
                 let Some(received) = run.answer(*read) else {
@@ -321,7 +347,7 @@ fn removing_a_domain_ends_its_endpoints() {
     let mut run = busy();
     run.remove_domain();
     assert_eq!(
-        said(&mut run),
+        effect_summary(&mut run),
         [
             "UnknownInterrupted",
             "EndpointRemoved",

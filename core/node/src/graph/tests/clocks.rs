@@ -70,7 +70,7 @@ fn logical_time_uses_double_arithmetic_except_at_rate_one() {
 
 // rule: B-11
 #[test]
-fn the_newest_256_centers_admit_events_up_to_the_skew() {
+fn window_admits_within_skew_of_last_256_centers() {
     let narrow = clock(100, 10, 1.0);
     let window = narrow.admission_window(Now(250)).unwrap();
     for (instant, admitted) in [
@@ -101,10 +101,9 @@ fn the_newest_256_centers_admit_events_up_to_the_skew() {
 }
 
 proptest! {
-    /// Against the definition: some kept center is near enough.
     // rule: B-11
     #[test]
-    fn admission_is_what_its_definition_says(
+    fn admission_matches_definition(
         period in 1_u64..50,
         skew in 0_u64..120,
         elapsed in 0_i64..30_000,
@@ -118,10 +117,10 @@ proptest! {
         prop_assert_eq!(window.admits(instant), by_definition);
     }
 
-    /// A wait never ends early by more than rounding, and what is waited for is then reached.
+    /// Logical time reaches the target after the computed wait, up to rounding.
     // rule: K-4
     #[test]
-    fn ticks_come_when_they_were_announced(
+    fn ticks_arrive_on_schedule(
         period in 1_u64..1_000_000,
         rate in prop_oneof![Just(1.0), 0.01_f64..100.0],
         wait in 0_i64..1_000_000_000,
@@ -141,7 +140,7 @@ proptest! {
 
 // rule: K-1, K-3, K-4
 #[test]
-fn a_clock_is_stopped_before_the_first_start_and_new_with_each() {
+fn each_start_installs_new_clock() {
     let mut run = Run::stopped(PACED, &[]);
     let stopped = |generation| {
         Some(DomainClockObservation {
@@ -197,7 +196,7 @@ fn a_clock_is_stopped_before_the_first_start_and_new_with_each() {
 
 // rule: K-3, K-4
 #[test]
-fn ticks_are_numbered_from_one_and_a_late_look_finds_the_newest_only() {
+fn ticks_start_at_one_and_coalesce() {
     let mut run = Run::stopped(PACED, &[]);
     run.execute("START AT '2030-01-01T00:00:00Z' TIME RATE 2.0");
     let origin = 1_893_456_000_000_000_000;
@@ -222,7 +221,7 @@ fn ticks_are_numbered_from_one_and_a_late_look_finds_the_newest_only() {
     assert_eq!(second.len(), 1);
     assert_eq!(second[0].tick_id, 2);
     assert_eq!(second[0].logical_boundary_unix_nanos, origin + 100 * MS);
-    // Nobody looked for ten periods.
+    // Skip ten periods.
     run.now = Now(NOW.0 + 575 * MS);
     run.world.advance(run.now);
     let late = ticks(&mut run);
@@ -241,7 +240,7 @@ fn ticks_are_numbered_from_one_and_a_late_look_finds_the_newest_only() {
 
 // rule: CL-1
 #[test]
-fn a_filter_on_now_works_once_the_domain_has_time() {
+fn now_filter_works_after_start() {
     use nervix_wire::types::RowsSkippedCause;
     let mut world = world(&[
         "CREATE SCHEMA t (at DATETIME)",

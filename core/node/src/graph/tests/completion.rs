@@ -34,7 +34,7 @@ fn values(outcome: &SuggestOutcome) -> Vec<&str> {
 }
 
 #[test]
-fn names_and_keywords_are_offered_where_they_may_stand() {
+fn suggests_names_and_keywords() {
     let world = graph();
     for (input, expected) in [
         ("CREATE SUBSCRIPTION n TO |", vec!["readings", "rejections"]),
@@ -62,7 +62,7 @@ fn names_and_keywords_are_offered_where_they_may_stand() {
 }
 
 #[test]
-fn names_of_a_domain_need_one() {
+fn model_names_require_domain() {
     let world = graph();
     for domain in [None, Some("gone")] {
         let outcome = suggest(&world, domain, "DROP RELAY |");
@@ -72,7 +72,7 @@ fn names_of_a_domain_need_one() {
 }
 
 #[test]
-fn an_edit_replaces_the_word_at_the_cursor_in_bytes() {
+fn edit_replaces_word_at_cursor() {
     let world = graph();
     let input = "UPLOAD RESOURCE x VERSION 'é世'; DROP RELAY readXYZ;";
     let cursor = input.find("XYZ").unwrap();
@@ -106,7 +106,7 @@ fn an_edit_replaces_the_word_at_the_cursor_in_bytes() {
 }
 
 #[test]
-fn pages_follow_each_other_and_notice_a_changed_text() {
+fn pagination_detects_changed_input() {
     let mut world = graph();
     let all: Vec<String> = {
         let outcome = suggest(&world, Some("d"), "|");

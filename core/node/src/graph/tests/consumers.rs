@@ -23,7 +23,7 @@ fn refused(
 
 // rule: EC-1
 #[test]
-fn an_open_is_refused_for_what_does_not_fit() {
+fn invalid_open_is_refused() {
     let mut run = plain();
     let refusals = [
         refused(&mut run, OPENER, |request| request.domain = "x".to_string()),
@@ -117,7 +117,7 @@ fn an_open_is_refused_for_what_does_not_fit() {
 
 // rule: EC-1, EC-3
 #[test]
-fn an_open_describes_the_emitter() {
+fn open_describes_emitter() {
     let mut run = plain();
     let (_, opened) = run.opened_consumer("e", "s", 3);
     assert_eq!(
@@ -139,7 +139,7 @@ fn an_open_describes_the_emitter() {
 
 // rule: EC-2, EC-3
 #[test]
-fn a_parked_read_is_answered_when_there_is_something() {
+fn parked_read_receives_next_batch() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 4);
@@ -147,27 +147,27 @@ fn a_parked_read_is_answered_when_there_is_something() {
     assert_eq!(run.answer(read), None);
     run.submit(producer, "s", &ids(7..9));
     let received = run.answer(read).unwrap().unwrap();
-    assert_eq!(ids_of(&run, &received), [7, 8]);
+    assert_eq!(delivered_ids(&run, &received), [7, 8]);
     assert_eq!(received.source_relay, "r");
     assert_eq!(received.branch_fingerprint, None);
     assert_eq!(received.execution_now_unix_nanos, run.now.0);
     assert!(!run.world.cancel_read(consumer, read));
-    // A read that was taken back gets nothing.
-    let taken_back = run.park(consumer);
-    assert!(run.world.cancel_read(consumer, taken_back));
+    // A cancelled read receives nothing.
+    let cancelled = run.park(consumer);
+    assert!(run.world.cancel_read(consumer, cancelled));
     run.submit(producer, "s", &ids(9..10));
-    assert_eq!(run.answer(taken_back), None);
+    assert_eq!(run.answer(cancelled), None);
     assert_eq!(ids_of_next(&mut run, consumer), [9]);
 }
 
 fn ids_of_next(run: &mut Run, consumer: crate::graph::ConsumerId) -> Vec<u64> {
     let received = run.delivery(consumer);
-    ids_of(run, &received)
+    delivered_ids(run, &received)
 }
 
 // rule: EC-4, EC-5
 #[test]
-fn a_retry_comes_again_after_a_backoff_that_doubles() {
+fn retry_uses_exponential_backoff() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 4);
@@ -197,7 +197,7 @@ fn a_retry_comes_again_after_a_backoff_that_doubles() {
 
 // rule: EC-5
 #[test]
-fn what_is_not_settled_in_time_comes_again() {
+fn ack_timeout_redelivers() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let (one, two) = (run.consumer("e", "s", 4), run.consumer("e", "s", 4));
@@ -221,7 +221,7 @@ fn what_is_not_settled_in_time_comes_again() {
 
 // rule: EC-5, EC-6
 #[test]
-fn a_consumer_that_goes_leaves_its_batches_to_the_others() {
+fn closing_consumer_redelivers_to_others() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let one = run.consumer("e", "s", 4);
@@ -253,7 +253,7 @@ fn a_consumer_that_goes_leaves_its_batches_to_the_others() {
 
 // rule: EC-4, EC-6
 #[test]
-fn a_settlement_is_for_the_current_attempt_of_its_own_consumer() {
+fn settlement_requires_current_attempt_and_consumer() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let (one, two) = (run.consumer("e", "s", 4), run.consumer("e", "s", 4));
@@ -276,7 +276,7 @@ fn a_settlement_is_for_the_current_attempt_of_its_own_consumer() {
         (one, ack, "x", EmitterSettlement::InvalidReason),
         (one, retry, "x", EmitterSettlement::InvalidReason),
         (one, ack, "", EmitterSettlement::Confirmed),
-        // Once more is the same; anything else is too late.
+        // Repeating the ACK is idempotent; any other decision is stale.
         (one, ack, "", EmitterSettlement::Confirmed),
         (two, ack, "", EmitterSettlement::WrongConsumer),
         (one, retry, "", EmitterSettlement::StaleReference),
@@ -307,31 +307,31 @@ fn a_settlement_is_for_the_current_attempt_of_its_own_consumer() {
 
 // rule: EC-1, EC-2
 #[test]
-fn windows_and_credit_bound_what_is_out() {
+fn window_and_credit_limit_deliveries() {
     let mut run = plain();
     let producer = run.producer("i", "s", 8);
     let (one, two) = (run.consumer("e", "s", 3), run.consumer("e", "s", 3));
     for id in 0..6 {
         run.submit(producer, "s", &ids(id..id + 1));
     }
-    let held: Vec<_> = (0..3).map(|_| run.delivery(one)).collect();
+    let deliveries: Vec<_> = (0..3).map(|_| run.delivery(one)).collect();
     // Its credit is used up, and then the emitter's window.
     assert!(run.idle(one));
     run.delivery(two);
     assert!(run.idle(two));
-    run.ack(one, &held[0]);
+    run.ack(one, &deliveries[0]);
     let received = run.delivery(two);
-    assert_eq!(ids_of(&run, &received), [4]);
+    assert_eq!(delivered_ids(&run, &received), [4]);
 }
 
 // rule: EC-5
 #[test]
-fn a_sequential_emitter_keeps_its_order_over_retries() {
+fn sequential_emitter_keeps_order_on_retry() {
     let mut run = Run::new(&[
         SCHEMA,
         RELAY,
-        &ingestor("PARALLEL MAX 8", NOW_ON),
-        &emitter("ATTACHED", "SEQUENTIAL", SIXTEEN),
+        &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "SEQUENTIAL", BATCHES_OF_16),
     ]);
     let producer = run.producer("i", "s", 8);
     let consumer = run.consumer("e", "s", 8);
@@ -343,7 +343,7 @@ fn a_sequential_emitter_keeps_its_order_over_retries() {
     assert!(run.idle(consumer));
     run.pass(100 * MS);
     let first = run.delivery(consumer);
-    assert_eq!(ids_of(&run, &first), [0]);
+    assert_eq!(delivered_ids(&run, &first), [0]);
     run.ack(consumer, &first);
     assert_eq!(ids_of_next(&mut run, consumer), [1]);
 }
@@ -353,8 +353,8 @@ fn competing_consumers_are_served_in_turn() {
     let mut run = Run::new(&[
         SCHEMA,
         RELAY,
-        &ingestor("PARALLEL MAX 100", NOW_ON),
-        &emitter("ATTACHED", "PARALLEL MAX 100", SIXTEEN),
+        &ingestor("PARALLEL MAX 100", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "PARALLEL MAX 100", BATCHES_OF_16),
     ]);
     let producer = run.producer("i", "s", 100);
     let consumers: Vec<_> = (0..3).map(|_| run.consumer("e", "s", 100)).collect();
@@ -376,7 +376,7 @@ fn competing_consumers_are_served_in_turn() {
 }
 
 #[test]
-fn branches_are_never_mixed_and_told_apart_by_their_fingerprint() {
+fn batches_do_not_mix_branches() {
     let mut run = Run::new(&[
         SCHEMA,
         "CREATE PARAMETRIZER b SCHEMA s TTL 10m",
@@ -386,50 +386,50 @@ fn branches_are_never_mixed_and_told_apart_by_their_fingerprint() {
             "PARALLEL MAX 8",
             "BRANCHED BY b SET id = message.id FLUSH IMMEDIATE ON MESSAGE ERROR LOG",
         ),
-        "CREATE CLIENT CONSUMER EMITTER e FROM r, q TO SCHEMA s MODE ACK PARALLEL MAX 8 ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms \
-         MAX 1s INHERIT ALL BATCH MAX MESSAGES 3 MAX SIZE 1MiB FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE ERROR LOG \
-         ON GENERAL ERROR LOG",
+        "CREATE CLIENT CONSUMER EMITTER e FROM r, q TO SCHEMA s MODE ACK PARALLEL MAX 8 ACK \
+         TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL BATCH MAX MESSAGES 3 MAX SIZE \
+         1MiB FLUSH EACH 100ms MAX BATCH SIZE 1MiB ON MESSAGE ERROR LOG ON GENERAL ERROR LOG",
     ]);
     let producer = run.producer("i", "s", 8);
     let consumer = run.consumer("e", "s", 8);
     run.submit(producer, "s", r#"[{"id": 1}, {"id": 2}, {"id": 1}]"#);
     run.submit(producer, "s", r#"[{"id": 2}, {"id": 1}, {"id": 1}]"#);
     publish(&mut run.world, "q", r#"[{"id": 1}]"#);
-    // The branch of 1 has a whole batch; the rest waits for its time.
+    // Branch 1 has a full batch; the others wait for the flush interval.
     let full = run.delivery(consumer);
-    assert_eq!(ids_of(&run, &full), [1, 1, 1]);
+    assert_eq!(delivered_ids(&run, &full), [1, 1, 1]);
     assert!(run.idle(consumer));
     run.pass(100 * MS - 1);
     assert!(run.idle(consumer));
     run.pass(1);
     let others: Vec<_> = (0..3).map(|_| run.delivery(consumer)).collect();
-    let found: Vec<(Vec<u64>, &str, bool)> = others
+    let actual: Vec<(Vec<u64>, &str, bool)> = others
         .iter()
         .map(|received| {
             (
-                ids_of(&run, received),
+                delivered_ids(&run, received),
                 received.source_relay.as_str(),
                 received.branch_fingerprint == full.branch_fingerprint,
             )
         })
         .collect();
-    assert!(found.contains(&(vec![2, 2], "r", false)));
-    assert!(found.contains(&(vec![1], "r", true)));
-    assert!(found.contains(&(vec![1], "q", false)));
+    assert!(actual.contains(&(vec![2, 2], "r", false)));
+    assert!(actual.contains(&(vec![1], "r", true)));
+    assert!(actual.contains(&(vec![1], "q", false)));
     let unbranched = others.iter().find(|it| it.source_relay == "q").unwrap();
     assert_eq!(unbranched.branch_fingerprint, None);
-    // A fingerprint says nothing by itself.
+    // Fingerprints are opaque.
     assert_eq!(full.branch_fingerprint.unwrap().len(), 32);
     assert_eq!(full.execution_now_unix_nanos, NOW.0);
     assert_eq!(others[0].execution_now_unix_nanos, NOW.0 + 100 * MS);
 }
 
 #[test]
-fn batches_keep_to_their_size() {
+fn batches_respect_size_limit() {
     let mut run = Run::new(&[
         "CREATE SCHEMA s (id U64, text STRING)",
         RELAY,
-        &ingestor("PARALLEL MAX 8", NOW_ON),
+        &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
         &emitter(
             "ATTACHED",
             "PARALLEL MAX 100",
@@ -446,7 +446,7 @@ fn batches_keep_to_their_size() {
     while seen.len() < 50 {
         let received = run.delivery(consumer);
         assert!(received.batch.len() <= 2_048);
-        seen.extend(ids_of(&run, &received));
+        seen.extend(delivered_ids(&run, &received));
         run.ack(consumer, &received);
     }
     assert_eq!(seen, (0..50).collect::<Vec<u64>>());
@@ -458,16 +458,16 @@ fn batches_keep_to_their_size() {
     );
     let tag = run.submit(producer, "s", &huge);
     let received = run.delivery(consumer);
-    assert_eq!(ids_of(&run, &received), [0]);
+    assert_eq!(delivered_ids(&run, &received), [0]);
     run.assert_outcome(tag, "Rejected");
 }
 
 #[test]
-fn a_full_emitter_holds_its_relay_back_and_with_it_the_ingestor() {
+fn full_emitter_applies_backpressure() {
     let mut run = Run::new(&[
         SCHEMA,
         "CREATE RELAY r SCHEMA s UNBRANCHED CAPACITY 1",
-        &ingestor("PARALLEL MAX 100", NOW_ON),
+        &ingestor("PARALLEL MAX 100", IMMEDIATE_ROUTE),
         &emitter(
             "DETACHED",
             "SEQUENTIAL",
@@ -481,10 +481,10 @@ fn a_full_emitter_holds_its_relay_back_and_with_it_the_ingestor() {
     let completed = |run: &mut Run, from: usize| {
         tags[from..]
             .iter()
-            .take_while(|tag| run.outcome_of(**tag).is_some())
+            .take_while(|tag| run.take_outcome(**tag).is_some())
             .count()
     };
-    // Nobody acknowledges for a detached emitter; but there is an end to what it and the relay keep.
+    // A detached emitter needs no ACKs, but its buffers and the relay's are bounded.
     let kept = completed(&mut run, 0);
     assert!(kept < 40, "{kept}");
     let retained = run.described("DESCRIBE EMITTER e", &["retained batches"]);
@@ -498,15 +498,16 @@ fn a_full_emitter_holds_its_relay_back_and_with_it_the_ingestor() {
 }
 
 #[test]
-fn an_emitter_filters_constructs_and_lets_sensitive_values_out_on_purpose() {
+fn emitter_applies_where_set_and_leak_sensitive() {
     let mut run = Run::new(&[
         "CREATE SCHEMA s (id U64, secret STRING SENSITIVE, at DATETIME OPTIONAL)",
         "CREATE SCHEMA t (id U64, leaked STRING, at DATETIME, rest I64)",
         "CREATE RELAY r SCHEMA s UNBRANCHED",
-        &ingestor("PARALLEL MAX 8", NOW_ON),
-        "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA t MODE ACK PARALLEL MAX 8 ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s \
-         INHERIT id SET leaked = leak_sensitive(input.secret), at = now(), rest = 10 / 2 WHERE id != 2 AS U64 \
-         BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG",
+        &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
+        "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA t MODE ACK PARALLEL MAX 8 ACK \
+         TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s INHERIT id SET leaked = \
+         leak_sensitive(input.secret), at = now(), rest = 10 / 2 WHERE id != 2 AS U64 BATCH MAX \
+         MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG",
     ]);
     let producer = run.producer("i", "s", 8);
     let consumer = run.consumer("e", "t", 8);
@@ -516,7 +517,7 @@ fn an_emitter_filters_constructs_and_lets_sensitive_values_out_on_purpose() {
         r#"[{"id": 1, "secret": "a"}, {"id": 2, "secret": "b"}, {"id": 3, "secret": "c"}]"#,
     );
     let received = run.delivery(consumer);
-    let batch = batch_of(&run, "t", &received);
+    let batch = decode_batch(&run, "t", &received);
     use arrow_array::cast::AsArray;
     use arrow_array::types::{Int64Type, TimestampNanosecondType, UInt64Type};
     assert_eq!(
@@ -539,7 +540,7 @@ fn an_emitter_filters_constructs_and_lets_sensitive_values_out_on_purpose() {
     run.assert_pending(tag);
     run.ack(consumer, &received);
     run.assert_outcome(tag, "Completed");
-    // A batch of which nothing is left is done with.
+    // A batch completes if all its rows are filtered out.
     let tag = run.submit(producer, "s", r#"{"id": 2, "secret": ""}"#);
     run.assert_outcome(tag, "Completed");
 }
@@ -559,27 +560,30 @@ fn rejected_rows_follow_on_message_error() {
             "CREATE SCHEMA bad (id U64, code STRING, text STRING)",
             RELAY,
             "CREATE RELAY q SCHEMA bad UNBRANCHED",
-            &ingestor("PARALLEL MAX 8", NOW_ON),
+            &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
             &emitter(
                 "ATTACHED",
                 "PARALLEL MAX 4",
-                &format!("BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR {policy}"),
+                &format!(
+                    "BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR \
+                          {policy}"
+                ),
             ),
-            "CREATE CLIENT CONSUMER EMITTER notices FROM q TO SCHEMA bad MODE ACK SEQUENTIAL ACK TIMEOUT 10s RETRY POLICY \
-             BACKOFF 100ms MAX 1s INHERIT ALL BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG \
-             ON GENERAL ERROR LOG",
+            "CREATE CLIENT CONSUMER EMITTER notices FROM q TO SCHEMA bad MODE ACK SEQUENTIAL \
+             ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL BATCH MAX MESSAGES 16 \
+             MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG",
         ]);
         let producer = run.producer("i", "s", 8);
         let consumer = run.consumer("e", "s", 8);
         let tag = run.submit(producer, "s", &ids(0..2));
         let received = run.delivery(consumer);
         run.settle(consumer, &received, EmitterBatchDecision::Reject, "no good");
-        let (outcome, _) = run.outcome_of(tag).unwrap();
+        let (outcome, _) = run.take_outcome(tag).unwrap();
         assert_eq!(outcome, expected);
         let notices = run.consumer("notices", "bad", 1);
         if policy.starts_with("SEND") {
             let received = run.delivery(notices);
-            let batch = batch_of(&run, "bad", &received);
+            let batch = decode_batch(&run, "bad", &received);
             use arrow_array::cast::AsArray;
             assert_eq!(batch.column(1).as_string::<i32>().value(1), "rejected");
             assert_eq!(batch.column(2).as_string::<i32>().value(1), "no good");
@@ -590,12 +594,12 @@ fn rejected_rows_follow_on_message_error() {
 }
 
 #[test]
-fn a_detached_emitter_keeps_nobody_waiting() {
+fn detached_emitter_does_not_delay_outcome() {
     let mut run = Run::new(&[
         SCHEMA,
         RELAY,
-        &ingestor("PARALLEL MAX 8", NOW_ON),
-        &emitter("DETACHED", "PARALLEL MAX 4", SIXTEEN),
+        &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
+        &emitter("DETACHED", "PARALLEL MAX 4", BATCHES_OF_16),
     ]);
     let producer = run.producer("i", "s", 8);
     let tag = run.submit(producer, "s", &ids(0..2));
@@ -606,12 +610,13 @@ fn a_detached_emitter_keeps_nobody_waiting() {
 
 #[test]
 fn each_attached_emitter_has_to_acknowledge() {
-    let other = emitter("ATTACHED", "PARALLEL MAX 4", SIXTEEN).replace("EMITTER e", "EMITTER f");
+    let other =
+        emitter("ATTACHED", "PARALLEL MAX 4", BATCHES_OF_16).replace("EMITTER e", "EMITTER f");
     let mut run = Run::new(&[
         SCHEMA,
         RELAY,
-        &ingestor("PARALLEL MAX 8", NOW_ON),
-        &emitter("ATTACHED", "PARALLEL MAX 4", SIXTEEN),
+        &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "PARALLEL MAX 4", BATCHES_OF_16),
         &other,
     ]);
     let producer = run.producer("i", "s", 8);
@@ -628,7 +633,7 @@ fn each_attached_emitter_has_to_acknowledge() {
 /// The conformance graph: every type through ingestor, branch and emitter.
 // rule: P-3, EC-3
 #[test]
-fn every_type_comes_through_exactly() {
+fn all_types_round_trip() {
     let text = file(SCENARIOS, "io.plexus");
     let mut world = World::new();
     assert_eq!(load(&mut world, &text).as_deref(), Some("conformance"));
@@ -637,15 +642,23 @@ fn every_type_comes_through_exactly() {
     world.domains.insert("d".to_string(), domain);
     let mut run = Run::of(world);
     let rows = r#"[
-      {"id": 1, "tenant": "acme", "u8v": 255, "i8v": 127, "u16v": 65535, "i16v": 32767, "u32v": 4294967295, "i32v": 2147483647,
-       "u64v": 18446744073709551615, "i64v": 9223372036854775807, "f32v": {"bits": "7f7fffff"}, "f64v": {"bits": "7fefffffffffffff"},
-       "flag": true, "text": "héllo 世界 🚀", "raw": {"hex": "00fffe8000"}, "at": 9223372036854775807, "tags": ["a", "", "héllo"],
-       "grid": [[1, -2], [32767, -32768]], "spans": [[-9223372036854775808, 9223372036854775807]], "secret": "s1"},
-      {"id": 2, "tenant": "acme", "u8v": 0, "i8v": -128, "u16v": 0, "i16v": -32768, "u32v": 0, "i32v": -2147483648,
-       "u64v": 0, "i64v": -9223372036854775808, "f32v": {"bits": "80000000"}, "f64v": {"bits": "7ff8000000000001"},
-       "flag": false, "text": "a\u0000b", "raw": {"hex": ""}, "at": -9223372036854775808, "maybe": 0, "tags": [],
+      {"id": 1, "tenant": "acme", "u8v": 255, "i8v": 127, "u16v": 65535, "i16v": 32767,
+          "u32v": 4294967295, "i32v": 2147483647,
+       "u64v": 18446744073709551615, "i64v": 9223372036854775807, "f32v": {"bits": "7f7fffff"},
+           "f64v": {"bits": "7fefffffffffffff"},
+       "flag": true, "text": "héllo 世界 🚀", "raw": {"hex": "00fffe8000"},
+           "at": 9223372036854775807, "tags": ["a", "", "héllo"],
+       "grid": [[1, -2], [32767, -32768]], "spans": [[-9223372036854775808, 9223372036854775807]],
+           "secret": "s1"},
+      {"id": 2, "tenant": "acme", "u8v": 0, "i8v": -128, "u16v": 0, "i16v": -32768, "u32v": 0,
+          "i32v": -2147483648,
+       "u64v": 0, "i64v": -9223372036854775808, "f32v": {"bits": "80000000"},
+           "f64v": {"bits": "7ff8000000000001"},
+       "flag": false, "text": "a\u0000b", "raw": {"hex": ""}, "at": -9223372036854775808,
+           "maybe": 0, "tags": [],
        "grid": [[0, 0], [0, 0]], "secret": "s2"},
-      {"id": 3, "tenant": "other", "u8v": 1, "i8v": -1, "u16v": 1, "i16v": -1, "u32v": 1, "i32v": -1,
+      {"id": 3, "tenant": "other", "u8v": 1, "i8v": -1, "u16v": 1, "i16v": -1, "u32v": 1,
+          "i32v": -1,
        "u64v": 9007199254740993, "i64v": -9007199254740993, "f32v": 1.5, "f64v": 0.1,
        "flag": true, "at": 1, "maybe": 9007199254740992, "tags": ["x"],
        "grid": [[-1, 1], [2, -2]], "spans": [], "secret": "s3"}
@@ -669,7 +682,7 @@ fn every_type_comes_through_exactly() {
         assert_eq!(received.members, members);
         assert_eq!(received.source_relay, "typed_rows");
         assert!(received.branch_fingerprint.is_some());
-        let batch = batch_of(&run, "typed_out_row", &received);
+        let batch = decode_batch(&run, "typed_out_row", &received);
         let sent = sent.slice(at, batch.num_rows());
         for (column, sent) in sent.columns().iter().enumerate() {
             assert_eq!(batch.column(column).to_data(), sent.to_data(), "{column}");

@@ -2,12 +2,14 @@ use nervix_wire::types::RowsSkippedCause;
 
 use super::*;
 
-const SCHEMA: &str = "CREATE SCHEMA s (id U32, u8v U8, i8v I8, u64v U64, i64v I64 OPTIONAL, f32v F32, f64v F64, flag BOOL, \
-     maybe BOOL OPTIONAL, text STRING, raw BYTES, at DATETIME, tags VEC<STRING> OPTIONAL, secret STRING SENSITIVE)";
+const SCHEMA: &str = "CREATE SCHEMA s (id U32, u8v U8, i8v I8, u64v U64, i64v I64 OPTIONAL, \
+                      f32v F32, f64v F64, flag BOOL, maybe BOOL OPTIONAL, text STRING, raw \
+                      BYTES, at DATETIME, tags VEC<STRING> OPTIONAL, secret STRING SENSITIVE)";
 
 /// Three rows that differ in everything.
 const ROWS: &str = r#"[
-  {"id":1,"u8v":255,"i8v":-128,"u64v":18446744073709551615,"i64v":-1,"f32v":1.5,"f64v":{"bits":"7ff8000000000001"},"flag":true,
+  {"id":1,"u8v":255,"i8v":-128,"u64v":18446744073709551615,"i64v":-1,"f32v":1.5,
+      "f64v":{"bits":"7ff8000000000001"},"flag":true,
    "maybe":true,"text":"abc","raw":{"hex":"00ff"},"at":0,"tags":["x"],"secret":"s"},
   {"id":2,"u8v":0,"i8v":127,"u64v":0,"i64v":null,"f32v":-0.0,"f64v":0.1,"flag":false,
    "maybe":null,"text":"","raw":{"hex":""},"at":9223372036854775807,"tags":null,"secret":"s"},
@@ -20,7 +22,10 @@ fn graph() -> World {
 }
 
 /// The ids a filter keeps, and what it skipped.
-fn kept(world: &mut World, filter: &str) -> (Vec<u32>, Vec<(RowsSkippedCause, u64, String)>) {
+fn apply_filter(
+    world: &mut World,
+    filter: &str,
+) -> (Vec<u32>, Vec<(RowsSkippedCause, u64, String)>) {
     let opened = subscribe(world, &format!("CREATE SUBSCRIPTION n TO r WHERE {filter}"));
     let published = publish(world, "r", ROWS);
     assert!(world.unsubscribe(opened.id));
@@ -38,7 +43,7 @@ fn kept(world: &mut World, filter: &str) -> (Vec<u32>, Vec<(RowsSkippedCause, u6
 
 /// Covers what the recorded verdicts leave out.
 #[test]
-fn filters_keep_the_rows_for_which_they_are_true() {
+fn filter_keeps_matching_rows() {
     let mut world = graph();
     for (filter, ids) in [
         ("is_null(tags)", vec![2]),
@@ -67,14 +72,14 @@ fn filters_keep_the_rows_for_which_they_are_true() {
         ("now() - at > 1h", vec![1]),
         ("at <= now() + 1ns - 1ns AND id = 3 AS U32", vec![3]),
     ] {
-        let (found, skipped) = kept(&mut world, filter);
+        let (found, skipped) = apply_filter(&mut world, filter);
         assert_eq!(skipped, [], "{filter}");
         assert_eq!(found, ids, "{filter}");
     }
 }
 
 #[test]
-fn a_row_on_which_the_filter_fails_is_skipped_and_counted() {
+fn filter_errors_are_skipped_and_counted() {
     let mut world = graph();
     for (filter, ids, count, says) in [
         ("u64v + u64v >= u64v", vec![2], 2, "does not fit"),
@@ -83,7 +88,7 @@ fn a_row_on_which_the_filter_fails_is_skipped_and_counted() {
         ("106751d + 1d > 0s", vec![], 3, "does not fit"),
         ("at + 1s > at", vec![1, 3], 1, "does not fit"),
     ] {
-        let (found, skipped) = kept(&mut world, filter);
+        let (found, skipped) = apply_filter(&mut world, filter);
         assert_eq!(found, ids, "{filter}");
         let [(RowsSkippedCause::FilterFailed, skipped_rows, message)] = skipped.as_slice() else {
             panic!("{filter}: {skipped:?}");
@@ -94,10 +99,10 @@ fn a_row_on_which_the_filter_fails_is_skipped_and_counted() {
 }
 
 #[test]
-fn without_domain_time_now_skips_the_rows_that_ask_for_it() {
+fn now_skips_rows_without_domain_time() {
     let mut world = graph();
     done(&mut world, "STOP");
-    let (ids, skipped) = kept(&mut world, "at < now()");
+    let (ids, skipped) = apply_filter(&mut world, "at < now()");
     assert!(ids.is_empty());
     let [(RowsSkippedCause::DomainTimeUnavailable, 3, _)] = skipped.as_slice() else {
         panic!("{skipped:?}");
@@ -105,7 +110,7 @@ fn without_domain_time_now_skips_the_rows_that_ask_for_it() {
 }
 
 #[test]
-fn now_is_the_time_of_the_domain() {
+fn now_returns_domain_time() {
     let mut world = World::new();
     load(
         &mut world,
@@ -113,7 +118,7 @@ fn now_is_the_time_of_the_domain() {
          CREATE RELAY r SCHEMA s UNBRANCHED; START AT '2030-01-01T00:00:00Z' TIME RATE 0.3;",
     );
     let opened = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r WHERE at = now()");
-    // 10 ns at a rate of 0.3 are 3, in the double arithmetic every clock of the domain uses; before the anchor it is its origin.
+    // In f64 arithmetic, 10 ns at rate 0.3 is 3 ns. Before the anchor, the time is the origin.
     for (elapsed, logical) in [
         (10, 3),
         (0, 0),
@@ -133,7 +138,7 @@ fn now_is_the_time_of_the_domain() {
 }
 
 #[test]
-fn a_filter_that_makes_no_sense_is_refused_where_it_does_not() {
+fn invalid_filter_reports_span() {
     let mut world = graph();
     for (filter, offending) in [
         ("nothing = 1", "nothing"),
@@ -192,7 +197,7 @@ fn unsupported_expressions_name_the_loopback_node() {
 
 // rule: S-1
 #[test]
-fn a_subscription_is_exactly_one_statement_of_its_kind() {
+fn subscribe_requires_single_create_subscription() {
     let mut world = graph();
     for statement in [
         "",

@@ -1,4 +1,4 @@
-//! A world whose endpoints are used step by step at a time that the test moves.
+//! A test harness that drives endpoints with a manual clock.
 
 use arrow_array::RecordBatch;
 use nervix_wire::types::{
@@ -28,7 +28,7 @@ pub struct Run {
     tags: u64,
 }
 
-/// What an outcome is, in a word.
+/// Returns a short name for a disposition.
 pub fn outcome(disposition: &SubmissionDisposition) -> String {
     match disposition {
         SubmissionDisposition::SubmissionCompleted => "Completed".to_string(),
@@ -39,7 +39,7 @@ pub fn outcome(disposition: &SubmissionDisposition) -> String {
 }
 
 /// The batch of a delivery, read as strictly as a submission is.
-pub fn batch_of(run: &Run, schema: &str, received: &EmitterBatchReceived) -> RecordBatch {
+pub fn decode_batch(run: &Run, schema: &str, received: &EmitterBatchReceived) -> RecordBatch {
     let fields = &run.world.domains["d"]
         .catalog
         .schema(schema)
@@ -93,7 +93,7 @@ impl Run {
         self.seen.extend(self.world.take_effects());
     }
 
-    /// Lets time pass, stopping wherever something is due.
+    /// Advances time, stopping at each deadline.
     pub fn pass(&mut self, nanos: i64) {
         let end = Now(self.now.0 + nanos);
         while let Some(due) = self.world.next_deadline(self.now).filter(|due| *due <= end) {
@@ -196,33 +196,33 @@ impl Run {
         self.submit_stream(producer, &stream)
     }
 
-    /// The outcome of a submission, taken out of what was seen.
-    pub fn outcome_of(&mut self, tag: Tag) -> Option<(String, String)> {
-        let is_it =
+    /// Removes and returns a submission's recorded outcome.
+    pub fn take_outcome(&mut self, tag: Tag) -> Option<(String, String)> {
+        let has_tag =
             |effect: &Effect| matches!(effect, Effect::Submission { tag: of, .. } if *of == tag);
-        let place = self.seen.iter().position(is_it)?;
+        let index = self.seen.iter().position(has_tag)?;
         let Effect::Submission {
             disposition,
             message,
             ..
-        } = self.seen.remove(place)
+        } = self.seen.remove(index)
         else {
             return None;
         };
-        assert!(!self.seen.iter().any(is_it), "a second outcome");
+        assert!(!self.seen.iter().any(has_tag), "a second outcome");
         Some((outcome(&disposition), message))
     }
 
     #[track_caller]
     pub fn assert_outcome(&mut self, tag: Tag, expected: &str) {
-        let (outcome, message) = self.outcome_of(tag).expect("an outcome");
+        let (outcome, message) = self.take_outcome(tag).expect("an outcome");
         assert_eq!(outcome, expected, "{message}");
         assert_eq!(message.is_empty(), outcome == "Completed");
     }
 
     #[track_caller]
     pub fn assert_pending(&mut self, tag: Tag) {
-        assert_eq!(self.outcome_of(tag), None);
+        assert_eq!(self.take_outcome(tag), None);
     }
 
     pub fn park(&mut self, consumer: ConsumerId) -> Tag {
@@ -235,9 +235,10 @@ impl Run {
 
     /// The answer to a read: None while it is parked, Some(None) when the consumer ended.
     pub fn answer(&mut self, read: Tag) -> Option<Option<EmitterBatchReceived>> {
-        let is_it = |effect: &Effect| matches!(effect, Effect::Read { tag: of, .. } if *of == read);
-        let place = self.seen.iter().position(is_it)?;
-        match self.seen.remove(place) {
+        let has_tag =
+            |effect: &Effect| matches!(effect, Effect::Read { tag: of, .. } if *of == read);
+        let index = self.seen.iter().position(has_tag)?;
+        match self.seen.remove(index) {
             Effect::Read { received, .. } => Some(received),
             _ => None,
         }
@@ -251,7 +252,7 @@ impl Run {
             .expect("an open consumer")
     }
 
-    /// Whether nothing is there to be read.
+    /// Returns whether no delivery is available.
     pub fn idle(&mut self, consumer: ConsumerId) -> bool {
         let read = self.park(consumer);
         let nothing = self.answer(read).is_none();
@@ -299,17 +300,17 @@ impl Run {
     }
 }
 
-/// `id`s, a schema of one column away, as JSON rows.
+/// Returns JSON rows with a single `id` column.
 pub fn ids(range: std::ops::Range<u64>) -> String {
     let rows: Vec<String> = range.map(|id| format!("{{\"id\": {id}}}")).collect();
     format!("[{}]", rows.join(","))
 }
 
 /// The `id`s of a delivery of the schema `s`.
-pub fn ids_of(run: &Run, received: &EmitterBatchReceived) -> Vec<u64> {
+pub fn delivered_ids(run: &Run, received: &EmitterBatchReceived) -> Vec<u64> {
     use arrow_array::cast::AsArray;
     use arrow_array::types::UInt64Type;
-    batch_of(run, "s", received)
+    decode_batch(run, "s", received)
         .column(0)
         .as_primitive::<UInt64Type>()
         .values()
@@ -322,29 +323,30 @@ pub const RELAY: &str = "CREATE RELAY r SCHEMA s UNBRANCHED";
 /// An ingestor `i` from `s` to `r` with the given window and end.
 pub fn ingestor(window: &str, tail: &str) -> String {
     format!(
-        "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK {window} ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s \
-         ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL {tail} ON GENERAL ERROR LOG"
+        "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK {window} ACK TIMEOUT 60s \
+         RETRY POLICY BACKOFF 100ms MAX 1s ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL \
+         {tail} ON GENERAL ERROR LOG"
     )
 }
 
 /// An emitter `e` from `r` to `s` with the given window and batches.
 pub fn emitter(kind: &str, window: &str, tail: &str) -> String {
     format!(
-        "CREATE CLIENT CONSUMER EMITTER e FROM r {kind} TO SCHEMA s MODE ACK {window} ACK TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s \
-         INHERIT ALL {tail} ON GENERAL ERROR LOG"
+        "CREATE CLIENT CONSUMER EMITTER e FROM r {kind} TO SCHEMA s MODE ACK {window} ACK \
+         TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL {tail} ON GENERAL ERROR LOG"
     )
 }
 
-pub const NOW_ON: &str = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
-pub const SIXTEEN: &str =
+pub const IMMEDIATE_ROUTE: &str = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
+pub const BATCHES_OF_16: &str =
     "BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
 
-/// The plainest way from an ingestor to an emitter.
+/// A minimal ingestor, relay and emitter.
 pub fn plain() -> Run {
     Run::new(&[
         SCHEMA,
         RELAY,
-        &ingestor("PARALLEL MAX 8", NOW_ON),
-        &emitter("ATTACHED", "PARALLEL MAX 4", SIXTEEN),
+        &ingestor("PARALLEL MAX 8", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "PARALLEL MAX 4", BATCHES_OF_16),
     ])
 }

@@ -137,7 +137,7 @@ fn delivery_to(published: &Published, id: SubscriptionId) -> &Delivery {
         .expect("something for the subscription")
 }
 
-/// What a client reads: each payload goes through a frame, its verifier and the checks against the opened schema.
+/// Encodes, verifies and decodes each payload as a client would.
 fn received(delivery: &Delivery, schema: &RowSchema) -> Vec<CheckedRows> {
     let handle = SubscriptionHandle {
         name: "probe".to_string(),
@@ -230,7 +230,7 @@ fn row_lines(delivery: &Delivery, schema: &RowSchema) -> Vec<String> {
         .collect()
 }
 
-/// The values of the first field of every row received, as the probe prints them without their type.
+/// Returns the first field of each row in the probe's format, without the type.
 fn first_column(delivery: &Delivery, schema: &RowSchema) -> Vec<String> {
     received(delivery, schema)
         .iter()

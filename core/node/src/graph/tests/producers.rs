@@ -25,7 +25,7 @@ fn refused(
 
 // rule: P-1
 #[test]
-fn an_open_is_refused_for_what_does_not_fit() {
+fn invalid_open_is_refused() {
     let mut run = plain();
     let refusals = [
         refused(&mut run, OPENER, |request| request.domain = "x".to_string()),
@@ -143,7 +143,7 @@ fn sessions_and_nodes_have_limits() {
 
 // rule: P-1, P-3
 #[test]
-fn an_open_describes_the_ingestor() {
+fn open_describes_ingestor() {
     let mut run = plain();
     let (_, first) = run.opened_producer("i", "s", 7);
     let (_, second) = run.opened_producer("i", "s", 7);
@@ -168,14 +168,14 @@ fn an_open_describes_the_ingestor() {
     wide.max_outstanding_bytes = 8 << 20;
     let (_, wide) = run.world.open_producer(run.now, OPENER, &wide).unwrap();
     assert_eq!(wide.max_batch_bytes, (4 << 20) - 256);
-    // The same declarations in another generation are the same contract; others are another.
+    // The contract depends on the declarations, not on the generation.
     run.execute("STOP");
     run.execute("START");
     let (_, again) = run.opened_producer("i", "s", 7);
     assert_eq!((again.generation, &again.contract), (2, &first.contract));
     run.execute("DROP EMITTER e");
     run.execute("DROP INGESTOR i");
-    run.execute(&ingestor("SEQUENTIAL", NOW_ON));
+    run.execute(&ingestor("SEQUENTIAL", IMMEDIATE_ROUTE));
     let (_, other) = run.opened_producer("i", "s", 7);
     assert_ne!(other.contract, first.contract);
     assert_eq!(other.window, ProducerWindow::SequentialProducerWindow);
@@ -183,8 +183,8 @@ fn an_open_describes_the_ingestor() {
 
 // rule: P-5
 #[test]
-fn a_relay_without_emitters_completes_a_batch_at_once() {
-    let mut run = Run::new(&[SCHEMA, RELAY, &ingestor("SEQUENTIAL", NOW_ON)]);
+fn batch_completes_immediately_without_emitters() {
+    let mut run = Run::new(&[SCHEMA, RELAY, &ingestor("SEQUENTIAL", IMMEDIATE_ROUTE)]);
     let producer = run.producer("i", "s", 2);
     for rows in [ids(0..3), ids(0..0)] {
         let tag = run.submit(producer, "s", &rows);
@@ -194,7 +194,7 @@ fn a_relay_without_emitters_completes_a_batch_at_once() {
 
 // rule: P-5
 #[test]
-fn a_batch_is_complete_once_every_row_was_acknowledged() {
+fn batch_completes_after_all_acks() {
     let mut run = plain();
     let producer = run.producer("i", "s", 2);
     let consumer = run.consumer("e", "s", 8);
@@ -212,7 +212,7 @@ fn a_batch_is_complete_once_every_row_was_acknowledged() {
 
 // rule: P-5
 #[test]
-fn a_rejection_fails_the_batch_and_no_progress_times_it_out() {
+fn batch_fails_on_rejection_or_timeout() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 4);
@@ -223,29 +223,29 @@ fn a_rejection_fails_the_batch_and_no_progress_times_it_out() {
         run.settle(consumer, &received, EmitterBatchDecision::Reject, "broken"),
         EmitterSettlement::Confirmed
     );
-    let (outcome, message) = run.outcome_of(rejected).unwrap();
+    let (outcome, message) = run.take_outcome(rejected).unwrap();
     assert_eq!(outcome, "Rejected");
     assert!(message.contains("broken"));
     run.pass(60 * SECOND - 1);
     run.assert_pending(slow);
     run.pass(1);
-    let (outcome, message) = run.outcome_of(slow).unwrap();
+    let (outcome, message) = run.take_outcome(slow).unwrap();
     assert_eq!(outcome, "AckTimedOut");
     assert!(message.contains("check that a consumer reads the emitter"));
-    // The rows are still delivered, and owed to nobody.
+    // The rows are still delivered, but no longer tracked.
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
-    assert_eq!(run.outcome_of(slow), None);
+    assert_eq!(run.take_outcome(slow), None);
 }
 
 // rule: P-4, P-5
 #[test]
-fn the_window_of_the_source_bounds_what_is_outstanding() {
+fn window_limits_outstanding_batches() {
     let mut run = Run::new(&[
         SCHEMA,
         RELAY,
-        &ingestor("PARALLEL MAX 2", NOW_ON),
-        &emitter("ATTACHED", "SEQUENTIAL", SIXTEEN),
+        &ingestor("PARALLEL MAX 2", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "SEQUENTIAL", BATCHES_OF_16),
     ]);
     let one = run.producer("i", "s", 4);
     let two = run.producer("i", "s", 4);
@@ -285,7 +285,7 @@ fn the_window_of_the_source_bounds_what_is_outstanding() {
 
 // rule: P-4
 #[test]
-fn a_batch_beyond_the_credit_ends_its_producer() {
+fn exceeding_credit_ends_producer() {
     let mut run = plain();
     let producer = run.producer("i", "s", 1);
     let first = run.submit(producer, "s", &ids(0..1));
@@ -311,7 +311,7 @@ fn a_batch_beyond_the_credit_ends_its_producer() {
 
 // rule: P-8
 #[test]
-fn a_close_comes_after_every_outcome() {
+fn close_follows_all_outcomes() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 4);
@@ -329,7 +329,7 @@ fn a_close_comes_after_every_outcome() {
     run.assert_outcome(tag, "Completed");
     let late = run.submit(producer, "s", &ids(1..2));
     run.assert_outcome(late, "ProducerEnded");
-    // One that is through because time ran out refuses as well.
+    // A producer whose close completed through a timeout also refuses batches.
     let producer = run.producer("i", "s", 4);
     let tag = run.submit(producer, "s", &ids(0..1));
     assert!(run.world.close_producer(run.now, producer));
@@ -337,7 +337,7 @@ fn a_close_comes_after_every_outcome() {
     let late = run.submit(producer, "s", &ids(1..2));
     run.assert_outcome(tag, "AckTimedOut");
     run.assert_outcome(late, "ProducerEnded");
-    // Without anything outstanding a close is through at once.
+    // An idle producer closes immediately.
     run.seen.clear();
     let idle = run.producer("i", "s", 1);
     assert!(run.world.close_producer(run.now, idle));
@@ -350,7 +350,7 @@ fn a_close_comes_after_every_outcome() {
 
 // rule: P-8
 #[test]
-fn what_a_lost_session_submitted_goes_on() {
+fn batches_survive_session_loss() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let tag = run.submit(producer, "s", &ids(0..1));
@@ -361,14 +361,14 @@ fn what_a_lost_session_submitted_goes_on() {
     let consumer = run.consumer("e", "s", 4);
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
-    assert_eq!(run.outcome_of(tag), None);
+    assert_eq!(run.take_outcome(tag), None);
     assert_eq!(run.described("DESCRIBE INGESTOR i", &counts), ["0", "0"]);
     assert!(run.seen.is_empty());
 }
 
 // rule: P-6
 #[test]
-fn a_suspended_ingestor_refuses_and_says_when_it_is_open_again() {
+fn suspend_and_resume_ingestor() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let consumer = run.consumer("e", "s", 4);
@@ -383,7 +383,7 @@ fn a_suspended_ingestor_refuses_and_says_when_it_is_open_again() {
         run.described("DESCRIBE INGESTOR i", &["admission"]),
         ["suspended"]
     );
-    // What was admitted goes on.
+    // Admitted batches are still processed.
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
     run.assert_outcome(before, "Completed");
@@ -411,7 +411,7 @@ fn a_suspended_ingestor_refuses_and_says_when_it_is_open_again() {
 
 // rule: P-5
 #[test]
-fn tests_decide_outcomes_that_no_correct_client_causes() {
+fn injected_outcomes() {
     let mut run = plain();
     let producer = run.producer("i", "s", 4);
     let decided = [
@@ -453,15 +453,19 @@ fn tests_decide_outcomes_that_no_correct_client_causes() {
 
 fn relay_flow(tail: &str) -> Vec<String> {
     vec![
-        "CREATE SCHEMA t (id U64, at DATETIME, amount I32 OPTIONAL, tags VEC<STRING> OPTIONAL)".to_string(),
-        "CREATE SCHEMA u (id U64, at DATETIME, amount I32 OPTIONAL, tags VEC<STRING> OPTIONAL, twice I32 OPTIONAL, seen DATETIME, label STRING)".to_string(),
+        "CREATE SCHEMA t (id U64, at DATETIME, amount I32 OPTIONAL, tags VEC<STRING> OPTIONAL)"
+            .to_string(),
+        "CREATE SCHEMA u (id U64, at DATETIME, amount I32 OPTIONAL, tags VEC<STRING> OPTIONAL, \
+         twice I32 OPTIONAL, seen DATETIME, label STRING)"
+            .to_string(),
         "CREATE SCHEMA bad (id U64, code STRING, text STRING)".to_string(),
         "CREATE RELAY r SCHEMA u UNBRANCHED".to_string(),
         "CREATE RELAY rejected SCHEMA bad UNBRANCHED".to_string(),
         format!(
-            "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA t MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s \
-             ON QUIESCE SUSPEND TIMESTAMP AT at TO r INHERIT ALL SET twice = input.amount * 2 AS I32, seen = now(), \
-             label = 'in', twice = message.twice + 1 AS I32 {tail} ON GENERAL ERROR LOG"
+            "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA t MODE ACK PARALLEL MAX 8 ACK \
+             TIMEOUT 60s RETRY POLICY BACKOFF 100ms MAX 1s ON QUIESCE SUSPEND TIMESTAMP AT at TO \
+             r INHERIT ALL SET twice = input.amount * 2 AS I32, seen = now(), label = 'in', \
+             twice = message.twice + 1 AS I32 {tail} ON GENERAL ERROR LOG"
         ),
         "CREATE SUBSCRIPTION".to_string(),
     ]
@@ -500,15 +504,22 @@ fn rows_are_inherited_set_in_order_and_filtered() {
     let tag = run.submit(
         producer,
         "t",
-        r#"[{"id": 1, "at": 5, "amount": 1, "tags": ["a"]}, {"id": 2, "at": 6, "amount": 2, "tags": ["b", ""]}, {"id": 3, "at": 7}]"#,
+        r#"[{"id": 1, "at": 5, "amount": 1, "tags": ["a"]},
+            {"id": 2, "at": 6, "amount": 2, "tags": ["b", ""]}, {"id": 3, "at": 7}]"#,
     );
     run.assert_outcome(tag, "Completed");
     let now = run.now.0;
     assert_eq!(
         rows_seen(&mut run, &rows),
         [
-            format!("ROW [] id=u64:2 at=datetime:6 amount=i32:2 tags=[str:62,str:] twice=i32:5 seen=datetime:{now} label=str:696e"),
-            format!("ROW [] id=u64:3 at=datetime:7 amount=null tags=null twice=null seen=datetime:{now} label=str:696e"),
+            format!(
+                "ROW [] id=u64:2 at=datetime:6 amount=i32:2 tags=[str:62,str:] twice=i32:5 \
+                     seen=datetime:{now} label=str:696e"
+            ),
+            format!(
+                "ROW [] id=u64:3 at=datetime:7 amount=null tags=null twice=null \
+                     seen=datetime:{now} label=str:696e"
+            ),
         ]
     );
 }
@@ -533,7 +544,8 @@ fn submit_bad_rows(run: &mut Run) -> crate::graph::Tag {
     let producer = run.producer("i", "t", 4);
     let now = run.now.0;
     let rows = format!(
-        r#"[{{"id": 1, "at": {}}}, {{"id": 2, "at": {now}, "amount": 2147483647}}, {{"id": 3, "at": {now}, "amount": 1}}]"#,
+        r#"[{{"id": 1, "at": {}}}, {{"id": 2, "at": {now}, "amount": 2147483647}},
+            {{"id": 3, "at": {now}, "amount": 1}}]"#,
         now - 11 * MS
     );
     run.submit(producer, "t", &rows)
@@ -542,7 +554,7 @@ fn submit_bad_rows(run: &mut Run) -> crate::graph::Tag {
 const PACED: &str = "CREATE PACED DOMAIN d WITH PERIOD 100ms SKEW 10ms";
 
 #[test]
-fn a_row_that_fails_is_logged_ignored_or_sent_on() {
+fn failed_rows_follow_error_policy() {
     for (policy, expected) in [("LOG", "Rejected"), ("IGNORE", "Completed")] {
         let tail = format!("UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR {policy}");
         let (mut run, rows, _) = start_flow(PACED, &tail);
@@ -550,7 +562,8 @@ fn a_row_that_fails_is_logged_ignored_or_sent_on() {
         run.assert_outcome(tag, expected);
         assert_eq!(rows_seen(&mut run, &rows).len(), 1, "{policy}");
     }
-    let tail = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR SEND TO rejected SET id = input.id, code = error.code, text = error.message";
+    let tail = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR SEND TO rejected SET id = input.id, \
+                code = error.code, text = error.message";
     let (mut run, rows, errors) = start_flow(PACED, tail);
     let tag = submit_bad_rows(&mut run);
     run.assert_outcome(tag, "Completed");
@@ -574,7 +587,7 @@ fn a_row_that_fails_is_logged_ignored_or_sent_on() {
 
 #[test]
 fn an_unpaced_domain_admits_every_time() {
-    let (mut run, rows, _) = start_flow("CREATE UNPACED DOMAIN d", NOW_ON);
+    let (mut run, rows, _) = start_flow("CREATE UNPACED DOMAIN d", IMMEDIATE_ROUTE);
     let producer = run.producer("i", "t", 4);
     let tag = run.submit(producer, "t", r#"{"id": 1, "at": -9223372036854775808}"#);
     run.assert_outcome(tag, "Completed");
@@ -582,7 +595,7 @@ fn an_unpaced_domain_admits_every_time() {
 }
 
 #[test]
-fn rows_are_buffered_by_branch_until_their_time_or_size() {
+fn branches_flush_by_time_or_size() {
     let statements = [
         "CREATE SCHEMA s (id U64)",
         "CREATE SCHEMA k (id U64)",
@@ -590,7 +603,8 @@ fn rows_are_buffered_by_branch_until_their_time_or_size() {
         "CREATE RELAY r SCHEMA s BRANCHED BY b",
         &ingestor(
             "PARALLEL MAX 8",
-            "BRANCHED BY b SET id = input.id FLUSH EACH 200ms MAX BATCH SIZE 32B ON MESSAGE ERROR LOG",
+            "BRANCHED BY b SET id = input.id FLUSH EACH 200ms MAX BATCH SIZE 32B ON MESSAGE \
+             ERROR LOG",
         ),
     ];
     let mut run = Run::stopped("CREATE PACED DOMAIN d WITH PERIOD 1s SKEW 1s", &statements);
@@ -622,11 +636,11 @@ fn rows_are_buffered_by_branch_until_their_time_or_size() {
 
 // rule: P-3
 #[test]
-fn every_defect_of_a_batch_is_named_and_nothing_of_it_admitted() {
+fn defective_batches_are_refused() {
     let mut run = Run::new(&[
         SCHEMA,
         RELAY,
-        &ingestor("SEQUENTIAL", NOW_ON),
+        &ingestor("SEQUENTIAL", IMMEDIATE_ROUTE),
         "CREATE SCHEMA other (id U32)",
     ]);
     let opened = subscribe(&mut run.world, "CREATE SUBSCRIPTION a TO r");
@@ -634,8 +648,8 @@ fn every_defect_of_a_batch_is_named_and_nothing_of_it_admitted() {
     request.max_outstanding_bytes = 32 << 20;
     let (producer, _) = run.world.open_producer(run.now, OPENER, &request).unwrap();
     let good = run.stream("s", &ids(0..2));
-    let mut spoiled = good.clone();
-    spoiled.truncate(good.len() - 8);
+    let mut corrupt = good.clone();
+    corrupt.truncate(good.len() - 8);
     let mut trailing = good.clone();
     trailing.push(0);
     let schema_only = {
@@ -664,7 +678,7 @@ fn every_defect_of_a_batch_is_named_and_nothing_of_it_admitted() {
     };
     let large = vec![0; (4 << 20) - 255];
     for (stream, expected) in [
-        (&spoiled, "MalformedBatch"),
+        (&corrupt, "MalformedBatch"),
         (&trailing, "MalformedBatch"),
         (&Vec::from(b"not a stream"), "MalformedBatch"),
         (&schema_only, "NotOneBatch"),
@@ -717,29 +731,29 @@ fn compressed(plain: &[u8]) -> Vec<u8> {
 
 // rule: P-3
 #[test]
-fn data_that_is_not_what_it_says_is_refused() {
+fn invalid_data_is_refused() {
     let mut run = Run::new(&[
         "CREATE SCHEMA s (text STRING, n I64 OPTIONAL)",
         RELAY,
-        &ingestor("SEQUENTIAL", NOW_ON),
+        &ingestor("SEQUENTIAL", IMMEDIATE_ROUTE),
     ]);
     let producer = run.producer("i", "s", 8);
     let good = run.stream("s", r#"[{"text": "abcd"}, {"text": "efgh"}]"#);
-    let place = |needle: &[u8]| {
+    let find_offset = |needle: &[u8]| {
         good.windows(needle.len())
             .position(|window| window == needle)
             .unwrap()
     };
-    let spoiled = |at: usize, bytes: &[u8]| {
+    let corrupt = |at: usize, bytes: &[u8]| {
         let mut stream = good.clone();
         stream[at..at + bytes.len()].copy_from_slice(bytes);
         stream
     };
-    let offsets = place(&[0, 0, 0, 0, 4, 0, 0, 0, 8, 0, 0, 0]);
+    let offsets = find_offset(&[0, 0, 0, 0, 4, 0, 0, 0, 8, 0, 0, 0]);
     for (stream, expected) in [
-        (spoiled(place(b"abcd"), &[0xff]), "InvalidData"),
-        (spoiled(offsets + 4, &[9, 0, 0, 0]), "InvalidData"),
-        (spoiled(offsets + 8, &[99, 0, 0, 0]), "InvalidData"),
+        (corrupt(find_offset(b"abcd"), &[0xff]), "InvalidData"),
+        (corrupt(offsets + 4, &[9, 0, 0, 0]), "InvalidData"),
+        (corrupt(offsets + 8, &[99, 0, 0, 0]), "InvalidData"),
         (compressed(&good), "CompressedBatch"),
     ] {
         let tag = run.submit_stream(producer, &stream);
@@ -747,18 +761,17 @@ fn data_that_is_not_what_it_says_is_refused() {
     }
 }
 
-/// The elements of a null fixed list may be written as nulls; they are passed on as if they were not.
 // rule: P-3, EC-3
 #[test]
-fn the_nulls_within_a_null_fixed_list_are_not_passed_on() {
+fn null_fixed_list_padding_is_normalized() {
     use arrow_array::{Array, ArrayRef, FixedSizeListArray, Int16Array, RecordBatch};
     use arrow_buffer::NullBuffer;
     use std::sync::Arc;
     let mut run = Run::new(&[
         "CREATE SCHEMA s (grid ARRAY<I16, 2, 2> OPTIONAL)",
         RELAY,
-        &ingestor("SEQUENTIAL", NOW_ON),
-        &emitter("ATTACHED", "SEQUENTIAL", SIXTEEN),
+        &ingestor("SEQUENTIAL", IMMEDIATE_ROUTE),
+        &emitter("ATTACHED", "SEQUENTIAL", BATCHES_OF_16),
     ]);
     let item = |array: &dyn Array| {
         Arc::new(arrow_schema::Field::new(
@@ -800,7 +813,7 @@ fn the_nulls_within_a_null_fixed_list_are_not_passed_on() {
     let received = run.delivery(consumer);
     run.ack(consumer, &received);
     run.assert_outcome(tag, "Completed");
-    let batch = batch_of(&run, "s", &received);
+    let batch = decode_batch(&run, "s", &received);
     assert_eq!(batch.column(0).null_count(), 1);
     // Written again, no level but the outermost has a null.
     let again = {

@@ -31,7 +31,7 @@ fn field_line(word: &str, field: &RowField) -> String {
     )
 }
 
-/// Publishes a scenario's rows one by one and compares the lines a probe prints of them with the expected report.
+/// Publishes a scenario's rows one by one and compares them with the expected probe report.
 fn compare_with_report(name: &str, relay: &str) {
     let folder = match name {
         "rows" => "../../nervix_ffi/conformance/scenarios",
@@ -85,7 +85,7 @@ fn rows_of_every_scalar_type_arrive_exactly() {
 
 // rule: R-2, R-4, R-5
 #[test]
-fn branch_keys_arrive_with_nulls_and_withheld_values() {
+fn branch_keys_keep_nulls_and_redaction() {
     compare_with_report("keys", "keyed_rows");
 }
 
@@ -96,11 +96,12 @@ fn lists_arrive_exactly() {
 }
 
 #[test]
-fn a_value_that_is_not_of_its_type_is_refused_by_row_and_field() {
+fn type_error_names_row_and_field() {
     let mut world = world(&[
-        "CREATE SCHEMA s (u8v U8 OPTIONAL, i64v I64 OPTIONAL, u64v U64 OPTIONAL, f32v F32 OPTIONAL, f64v F64 OPTIONAL, \
-         flag BOOL OPTIONAL, text STRING OPTIONAL, raw BYTES OPTIONAL, at DATETIME OPTIONAL, pair ARRAY<U8, 2> OPTIONAL, \
-         tags VEC<STRING> OPTIONAL, must U8)",
+        "CREATE SCHEMA s (u8v U8 OPTIONAL, i64v I64 OPTIONAL, u64v U64 OPTIONAL, f32v F32 \
+         OPTIONAL, f64v F64 OPTIONAL, flag BOOL OPTIONAL, text STRING OPTIONAL, raw BYTES \
+         OPTIONAL, at DATETIME OPTIONAL, pair ARRAY<U8, 2> OPTIONAL, tags VEC<STRING> OPTIONAL, \
+         must U8)",
         "CREATE RELAY r SCHEMA s UNBRANCHED",
     ]);
     for (field, value) in [
@@ -176,7 +177,7 @@ const BRANCHED: &[&str] = &[
 ];
 
 #[test]
-fn a_batch_is_told_apart_by_branch_and_keeps_its_order_within_each() {
+fn branches_preserve_row_order() {
     let mut world = world(BRANCHED);
     let opened = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
     let rows = (0..600)
@@ -219,14 +220,20 @@ fn frames_hold_at_most_256_rows() {
 }
 
 #[test]
-fn frames_stay_within_their_limit_and_a_row_that_cannot_is_skipped() {
+fn oversized_rows_are_skipped() {
     let mut world = world(&[
         "CREATE SCHEMA s (id U32, text STRING, l VEC<U8>)",
         "CREATE RELAY r SCHEMA s UNBRANCHED",
     ]);
     let opened = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
     // 1 fits with others, 2 only alone, 3 and 4 not at all: by text, and by elements.
-    let row = |id: u32, text: usize, elements: usize| serde_json::json!({"id": id, "text": "x".repeat(text), "l": vec![1_u8; elements]});
+    let row = |id: u32, text: usize, elements: usize| {
+        serde_json::json!({
+            "id": id,
+            "text": "x".repeat(text),
+            "l": vec![1_u8; elements]
+        })
+    };
     let rows = serde_json::Value::Array(vec![
         row(1, 900_000, 3),
         row(1, 900_000, 3),
@@ -252,7 +259,7 @@ fn frames_stay_within_their_limit_and_a_row_that_cannot_is_skipped() {
 }
 
 #[test]
-fn each_subscription_gets_its_own_and_names_may_repeat() {
+fn same_name_subscriptions_are_independent() {
     let mut world = world(&[
         "CREATE SCHEMA s (id U32)",
         "CREATE RELAY r SCHEMA s UNBRANCHED",
@@ -304,7 +311,7 @@ fn sampling_takes_an_even_share_of_batches() {
 }
 
 #[test]
-fn the_key_of_a_branch_comes_from_fields_that_say_as_much() {
+fn branch_key_requires_matching_fields() {
     let mut world = world(&[
         "CREATE SCHEMA s (id U32, k STRING OPTIONAL, secret STRING SENSITIVE)",
         "CREATE SCHEMA required (k STRING)",
@@ -370,7 +377,7 @@ fn stream(batches: &[RecordBatch]) -> Vec<u8> {
 
 // rule: P-3
 #[test]
-fn one_canonical_stream_is_one_batch_and_everything_else_is_refused() {
+fn only_canonical_streams_are_accepted() {
     let mut world = world(BRANCHED);
     let opened = subscribe(&mut world, "CREATE SUBSCRIPTION n TO r");
     let batch = record_batch(columns());
@@ -445,7 +452,7 @@ fn one_canonical_stream_is_one_batch_and_everything_else_is_refused() {
 #[test]
 fn a_null_in_a_required_field_is_refused() {
     let mut world = world(BRANCHED);
-    // Written as nullable, then the flag is what it must be: arrow itself would not write this.
+    // Arrow refuses to write this, so write the field as nullable and patch the flag.
     let mut nulls = columns();
     nulls[0].1 = Arc::new(UInt32Array::from(vec![Some(1), None, Some(3)]));
     nulls[0].2 = true;
@@ -464,7 +471,7 @@ fn a_null_in_a_required_field_is_refused() {
 fn compressed_and_damaged_streams_never_crash() {
     let mut world = world(BRANCHED);
     let good = stream(&[record_batch(columns())]);
-    // Every byte gone wrong, one after the other: refused or read, and never a panic.
+    // Corrupting any single byte must not cause a panic.
     for at in 0..good.len() {
         for flip in [1, 0x80, 0xff] {
             let mut bad = good.clone();
@@ -478,7 +485,7 @@ fn compressed_and_damaged_streams_never_crash() {
 }
 
 #[test]
-fn every_written_option_of_the_stream_format_is_read_the_same() {
+fn ipc_writer_options_do_not_affect_rows() {
     let mut world = world(BRANCHED);
     let batch = record_batch(columns());
     for alignment in [8, 16, 64] {

@@ -7,7 +7,7 @@ const KEY: &str = "CREATE SCHEMA key (k STRING)";
 const BRANCH: &str = "CREATE PARAMETRIZER b SCHEMA key TTL 10m";
 
 #[test]
-fn the_scenarios_load_as_they_stand() {
+fn scenarios_load() {
     for (folder, name) in [
         ("../../nervix_ffi/conformance/scenarios", "rows.plexus"),
         ("../../tests/conformance/probes/scenarios", "keys.plexus"),
@@ -38,14 +38,17 @@ fn endpoints_with_error_routes_load() {
         "CREATE PACED DOMAIN d WITH PERIOD 100ms SKEW 100ms;
          USE d;
          CREATE SCHEMA reading (id STRING, sensor STRING, occurred_at DATETIME, value I64);
-         CREATE SCHEMA observed (id STRING, sensor STRING, occurred_at DATETIME, admitted_at DATETIME, source STRING, value I64);
-         CREATE SCHEMA rejected (id STRING, occurred_at DATETIME, error_code STRING, error_message STRING);
+         CREATE SCHEMA observed (id STRING, sensor STRING, occurred_at DATETIME,
+             admitted_at DATETIME, source STRING, value I64);
+         CREATE SCHEMA rejected (id STRING, occurred_at DATETIME, error_code STRING,
+             error_message STRING);
          CREATE SCHEMA sensor (sensor STRING);
          CREATE PARAMETRIZER by_sensor SCHEMA sensor TTL 10m;
          CREATE RELAY readings SCHEMA observed BRANCHED BY by_sensor;
          CREATE RELAY rejections SCHEMA rejected UNBRANCHED CAPACITY 1;
          CREATE CLIENT PRODUCER INGESTOR simulated FROM SCHEMA reading
-             MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND
+             MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s
+                 ON QUIESCE SUSPEND
            TIMESTAMP AT occurred_at
            TO readings INHERIT ALL SET source = 'at', admitted_at = now()
            BRANCHED BY by_sensor SET sensor = message.sensor
@@ -62,13 +65,13 @@ fn endpoints_with_error_routes_load() {
     let shown = done(&mut world, "SHOW INGESTORS");
     assert_eq!(
         shown,
-        "simulated from=CLIENT PRODUCER schema=reading owner=node-1 status=running admission=open producers=0 \
-         outstanding_batches=0 outstanding_bytes=0 admitted_batches=0"
+        "simulated from=CLIENT PRODUCER schema=reading owner=node-1 status=running \
+         admission=open producers=0 outstanding_batches=0 outstanding_bytes=0 admitted_batches=0"
     );
 }
 
 #[test]
-fn show_create_answers_with_a_statement_that_makes_the_same() {
+fn show_create_round_trips() {
     let mut world = World::new();
     load(&mut world, &file(SCENARIOS, "io.plexus"));
     let mut again = World::new();
@@ -155,7 +158,7 @@ fn domains_are_listed_with_their_pace_status_and_generation() {
 }
 
 #[test]
-fn describing_a_domain_says_what_its_clock_is() {
+fn describe_domain_reports_clock() {
     let mut world = World::new();
     load(&mut world, &file(SCENARIOS, "clock.plexus"));
     let later = Now(NOW.0 + 500_000_000);
@@ -175,7 +178,7 @@ fn describing_a_domain_says_what_its_clock_is() {
 }
 
 #[test]
-fn what_exists_is_created_again_only_if_asked_not_to() {
+fn duplicate_create_requires_if_not_exists() {
     let mut world = world(&[SCHEMA]);
     assert_eq!(
         fails(&mut world, SCHEMA),
@@ -211,7 +214,7 @@ fn what_exists_is_created_again_only_if_asked_not_to() {
 }
 
 #[test]
-fn a_malformed_statement_has_one_diagnostic_where_something_is_missing() {
+fn incomplete_statement_has_one_diagnostic() {
     let result = run(&mut world(&[]), "CREATE RELAY;");
     assert_eq!(result.disposition, Disposition::Failed);
     let spans: Vec<_> = result
@@ -224,7 +227,7 @@ fn a_malformed_statement_has_one_diagnostic_where_something_is_missing() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_where_it_stands() {
+fn invalid_model_reports_span() {
     let mut world = world(&[
         SCHEMA,
         KEY,
@@ -237,14 +240,16 @@ fn what_does_not_fit_is_refused_where_it_stands() {
     ]);
     let ingestor = |construction: &str| {
         format!(
-            "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s RETRY POLICY BACKOFF 1s MAX 1s \
-             ON QUIESCE SUSPEND TIMESTAMP NOW TO {construction} FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
+            "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s \
+             RETRY POLICY BACKOFF 1s MAX 1s ON QUIESCE SUSPEND TIMESTAMP NOW TO {construction} \
+             FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
         )
     };
     let emitter = |relay: &str, construction: &str| {
         format!(
-            "CREATE CLIENT CONSUMER EMITTER e FROM {relay} TO SCHEMA s MODE ACK SEQUENTIAL ACK TIMEOUT 1s RETRY POLICY BACKOFF 1s \
-             MAX 1s {construction} BATCH MAX MESSAGES 1 MAX SIZE 1KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
+            "CREATE CLIENT CONSUMER EMITTER e FROM {relay} TO SCHEMA s MODE ACK SEQUENTIAL ACK \
+             TIMEOUT 1s RETRY POLICY BACKOFF 1s MAX 1s {construction} BATCH MAX MESSAGES 1 MAX \
+             SIZE 1KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
         )
     };
     for (query, offending) in [
@@ -330,7 +335,7 @@ fn what_does_not_fit_is_refused_where_it_stands() {
 }
 
 #[test]
-fn endpoints_are_described_with_what_runs_in_them() {
+fn describe_reports_endpoint_state() {
     let mut world = World::new();
     load(&mut world, &file(SCENARIOS, "io.plexus"));
     let describe = |world: &mut World, query: &str| {
@@ -367,7 +372,7 @@ fn endpoints_are_described_with_what_runs_in_them() {
 }
 
 #[test]
-fn subscriptions_end_with_their_relay_and_with_its_rows() {
+fn dropping_or_altering_relay_ends_subscriptions() {
     let setup = [
         SCHEMA,
         KEY,
@@ -421,7 +426,7 @@ fn subscriptions_end_with_their_relay_and_with_its_rows() {
 }
 
 #[test]
-fn an_alteration_that_endpoints_do_not_survive_changes_nothing() {
+fn alter_that_breaks_endpoints_is_refused() {
     let mut world = World::new();
     load(&mut world, &file(SCENARIOS, "io.plexus"));
     let opened = world
@@ -442,7 +447,7 @@ fn an_alteration_that_endpoints_do_not_survive_changes_nothing() {
 
 // rule: L-2
 #[test]
-fn requests_of_their_own_and_several_statements_are_no_command() {
+fn non_command_statements_are_refused() {
     let mut world = world(&[]);
     for (query, names) in [
         ("USE d", "domain"),
@@ -467,7 +472,7 @@ fn requests_of_their_own_and_several_statements_are_no_command() {
 }
 
 #[test]
-fn statements_of_a_session_are_not_the_graphs() {
+fn session_statements_are_refused() {
     let mut world = world(&[]);
     for query in [
         "BEGIN",
@@ -477,14 +482,14 @@ fn statements_of_a_session_are_not_the_graphs() {
         "DESCRIBE TRANSACTION",
     ] {
         let (message, _) = fails(&mut world, query);
-        assert!(message.contains("a session's matter"), "{message}");
+        assert!(message.contains("requires a session"), "{message}");
     }
     let (message, _) = fails(&mut world, "BACKUP CLUSTER TO '/x'");
     assert!(message.ends_with("outside of a transaction"), "{message}");
 }
 
 #[test]
-fn a_domain_starts_and_stops_once_a_generation() {
+fn start_and_stop_once_per_generation() {
     let mut world = world(&[]);
     assert!(fails(&mut world, "STOP").0.contains("not running"));
     assert!(fails(&mut world, "START AT NOW TIME RATE 2.0")
@@ -498,7 +503,7 @@ fn a_domain_starts_and_stops_once_a_generation() {
 }
 
 #[test]
-fn followers_serve_the_reads_of_the_table_alone() {
+fn followers_serve_only_listed_reads() {
     for query in [
         "SHOW CLUSTER STATUS",
         "show transactions;",

@@ -1,4 +1,4 @@
-//! Random schemas and rows go in as JSON and as Arrow IPC, through frames, and come out as what they were.
+//! Property test: random rows published as JSON or Arrow IPC round-trip through frames.
 
 use arrow_ipc::writer::StreamWriter;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use crate::plexus::ast::{Field, FieldType, Model, Name, Scalar, Schema};
 use crate::plexus::Span;
 
 /// A value as the control endpoint takes it, and as the probe prints it.
-type Told = (Json, String);
+type Sample = (Json, String);
 
 fn types() -> impl Strategy<Value = FieldType> {
     let scalar = proptest::sample::select(Scalar::ALL.to_vec()).prop_map(FieldType::Scalar);
@@ -26,7 +26,7 @@ fn types() -> impl Strategy<Value = FieldType> {
     })
 }
 
-fn told_list(elements: Vec<Told>) -> Told {
+fn list_sample(elements: Vec<Sample>) -> Sample {
     let (values, shown): (Vec<Json>, Vec<String>) = elements.into_iter().unzip();
     (Json::Array(values), format!("[{}]", shown.join(",")))
 }
@@ -35,7 +35,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn told(field_type: &FieldType) -> BoxedStrategy<Told> {
+fn samples(field_type: &FieldType) -> BoxedStrategy<Sample> {
     macro_rules! integer {
         ($native:ty, $word:literal) => {
             prop_oneof![any::<$native>(), Just(<$native>::MIN), Just(<$native>::MAX)]
@@ -45,13 +45,13 @@ fn told(field_type: &FieldType) -> BoxedStrategy<Told> {
     }
     let scalar = match field_type {
         FieldType::List(element) => {
-            return proptest::collection::vec(told(element), 0..4)
-                .prop_map(told_list)
+            return proptest::collection::vec(samples(element), 0..4)
+                .prop_map(list_sample)
                 .boxed()
         }
         FieldType::FixedList { element, length } => {
-            return proptest::collection::vec(told(element), *length as usize)
-                .prop_map(told_list)
+            return proptest::collection::vec(samples(element), *length as usize)
+                .prop_map(list_sample)
                 .boxed()
         }
         FieldType::Scalar(scalar) => *scalar,
@@ -67,27 +67,27 @@ fn told(field_type: &FieldType) -> BoxedStrategy<Told> {
         Scalar::I64 => integer!(i64, "i64"),
         Scalar::Datetime => integer!(i64, "datetime"),
         Scalar::Duration => integer!(i64, "duration"),
-        // Every bit pattern, NaNs with payloads and both zeros among them; and finite numbers as numbers.
+        // Cover all bit patterns, and also finite values written as JSON numbers.
         Scalar::F32 => (any::<u32>(), any::<bool>())
             .prop_map(|(bits, plain)| {
                 let value = f32::from_bits(bits);
-                let told = if plain && value.is_finite() {
+                let input = if plain && value.is_finite() {
                     serde_json::from_str(&format!("{value:e}")).unwrap()
                 } else {
                     json!({"bits": format!("{bits:08x}")})
                 };
-                (told, format!("f32:{bits:08x}"))
+                (input, format!("f32:{bits:08x}"))
             })
             .boxed(),
         Scalar::F64 => (any::<u64>(), any::<bool>())
             .prop_map(|(bits, plain)| {
                 let value = f64::from_bits(bits);
-                let told = if plain && value.is_finite() {
+                let input = if plain && value.is_finite() {
                     serde_json::from_str(&format!("{value:e}")).unwrap()
                 } else {
                     json!({"bits": format!("{bits:016x}")})
                 };
-                (told, format!("f64:{bits:016x}"))
+                (input, format!("f64:{bits:016x}"))
             })
             .boxed(),
         Scalar::Bool => any::<bool>()
@@ -121,24 +121,24 @@ fn field(index: usize) -> impl Strategy<Value = Field> {
     )
 }
 
-fn row(fields: &[Field]) -> impl Strategy<Value = Vec<Told>> {
+fn row(fields: &[Field]) -> impl Strategy<Value = Vec<Sample>> {
     fields
         .iter()
         .map(|field| {
             if field.optional {
                 prop_oneof![
-                    3 => told(&field.field_type),
+                    3 => samples(&field.field_type),
                     1 => Just((Json::Null, "null".to_string())),
                 ]
                 .boxed()
             } else {
-                told(&field.field_type)
+                samples(&field.field_type)
             }
         })
         .collect::<Vec<_>>()
 }
 
-fn tables() -> impl Strategy<Value = (Vec<Field>, Vec<Vec<Told>>)> {
+fn tables() -> impl Strategy<Value = (Vec<Field>, Vec<Vec<Sample>>)> {
     (1..6_usize)
         .prop_flat_map(|count| (0..count).map(field).collect::<Vec<_>>())
         .prop_flat_map(|fields| {
@@ -150,7 +150,7 @@ fn tables() -> impl Strategy<Value = (Vec<Field>, Vec<Vec<Told>>)> {
 proptest! {
     // rule: R-2, R-3, R-4, R-5
     #[test]
-    fn rows_arrive_as_they_were_published((fields, rows) in tables()) {
+    fn rows_round_trip((fields, rows) in tables()) {
         let schema = Model::Schema(Schema {
             name: Name { text: "s".to_string(), span: Span::default() },
             fields: fields.clone(),
@@ -175,7 +175,8 @@ proptest! {
                     .iter()
                     .zip(row)
                     .map(|(field, (_, shown))| {
-                        format!("{}={}", field.name.text, if field.sensitive { "redacted" } else { shown })
+                        format!("{}={}", field.name.text,
+                            if field.sensitive { "redacted" } else { shown })
                     })
                     .collect();
                 format!("ROW [] {}", cells.join(" "))
@@ -183,7 +184,8 @@ proptest! {
             .collect();
         let objects = Json::Array(objects);
         let published = world.publish_json(NOW, "d", "r", &objects).unwrap();
-        prop_assert_eq!(row_lines(delivery_to(&published, opened.id), &opened.schema), expected.clone());
+        prop_assert_eq!(row_lines(delivery_to(&published, opened.id), &opened.schema),
+            expected.clone());
 
         let batch = json_rows::batch(&fields, &arrow_schema(&fields), &objects).unwrap();
         let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema()).unwrap();

@@ -1,4 +1,4 @@
-//! What the two forms of the protocol differ in, on the wire: limits, openings, refusals, progress, stops and notices.
+//! Wire-level tests of the differences between protocol versions.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -17,9 +17,9 @@ use nervix_wire::types::{
 use nervix_wire::{decode_state_rows, Frame, Limits, ProtocolVersion};
 use serde_json::json;
 use support::archives::{begin, download, tar, upload, upload_start};
-use support::{call_with, command, subscribe, Node, Over, Session};
+use support::{call_with, command, subscribe, CallEnd, Node, Session};
 
-const TODAY: [&str; 2] = ["--protocol", "nxel"];
+const NXEL_ARGS: [&str; 2] = ["--protocol", "nxel"];
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 
 fn completed(disposition: &CommandDisposition) -> bool {
@@ -28,7 +28,7 @@ fn completed(disposition: &CommandDisposition) -> bool {
 
 // rule: F-2, F-10
 #[tokio::test]
-async fn a_node_announces_limits_before_its_first_frame() {
+async fn node_announces_limits_before_its_first_frame() {
     for (protocol, limits) in [("nxsm", None), ("nxel", Some(Limits::default()))] {
         let node = Node::start(&["--protocol", protocol]).await;
         let mut session = Session::open(&node.address(0)).await;
@@ -40,8 +40,8 @@ async fn a_node_announces_limits_before_its_first_frame() {
 
 // rule: F-6, F-7, F-10
 #[tokio::test]
-async fn a_session_keeps_the_limits_that_it_began_with() {
-    let node = Node::start(&TODAY).await.with_relay().await;
+async fn session_keeps_initial_limits() {
+    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
     let mut before = Session::begun(&node.address(0)).await;
     let limits = json!({"node": "node-1", "frame": 1024, "transfer": 100_000, "string": 50_000});
     node.post("limits", limits).await;
@@ -90,8 +90,8 @@ async fn a_session_keeps_the_limits_that_it_began_with() {
 
 // rule: F-10
 #[tokio::test]
-async fn a_test_damages_an_opening() {
-    let node = Node::start(&TODAY).await;
+async fn injected_limit_defects() {
+    let node = Node::start(&NXEL_ARGS).await;
     for damage in ["missing", "repeated", "malformed", "inconsistent"] {
         node.post("opening", json!({"limits": damage})).await;
         assert!(Session::open(&node.address(0)).await.limits().is_err());
@@ -109,17 +109,17 @@ async fn a_test_damages_an_opening() {
 
 // rule: F-10
 #[tokio::test]
-async fn an_archive_is_refused_before_it_is_read_when_its_limits_differ() {
-    let node = Node::start(&TODAY).await.with_relay().await;
+async fn refuses_archive_with_different_limits() {
+    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
     node.execute(Some("d"), &["CREATE RESOURCE x;"]).await;
     let address = node.address(0);
     let mut silent = call_with(&address, UPLOAD, None, None).await.unwrap();
-    assert_eq!(silent.end().await, Over::Status(3));
+    assert_eq!(silent.end().await, CallEnd::Status(3));
     let changed = "nervix-session-bounds-changed";
     node.post("limits", json!({"node": "node-1", "depth": 32}))
         .await;
     let mut refused = begin(&address, "UploadResource").await;
-    assert_eq!(refused.end().await, Over::Status(9));
+    assert_eq!(refused.end().await, CallEnd::Status(9));
     assert_eq!(refused.announced[changed], "1");
     let limits = refused.limits().unwrap().unwrap();
     assert_eq!(limits.depth, 32);
@@ -143,7 +143,7 @@ async fn an_archive_is_refused_before_it_is_read_when_its_limits_differ() {
 
 // rule: U-4
 #[tokio::test]
-async fn an_identity_of_another_archive_is_a_conflict_where_there_is_a_word_for_it() {
+async fn identity_conflict_depends_on_version() {
     for (protocol, failure) in [
         ("nxsm", UploadFailure::InstallationFailed),
         ("nxel", UploadFailure::IdentityConflict),
@@ -178,8 +178,8 @@ async fn refusal(session: &mut Session, request: ClientRequest) -> SubscriptionR
 
 // rule: S-1, S-7
 #[tokio::test]
-async fn a_subscription_is_refused_for_a_reason() {
-    let node = Node::start(&TODAY).await.with_relay().await;
+async fn subscription_refusal_reasons() {
+    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION s TO r;").await;
     let expecting = |schema| {
@@ -238,8 +238,8 @@ async fn a_subscription_is_refused_for_a_reason() {
 
 // rule: C-12
 #[tokio::test]
-async fn a_request_that_takes_long_reports_progress() {
-    let node = Node::start(&TODAY).await;
+async fn slow_request_reports_progress() {
+    let node = Node::start(&NXEL_ARGS).await;
     let mut session = Session::begun(&node.address(0)).await;
     let asking = |request_id, interval| ClientMessage {
         request_id,
@@ -264,7 +264,7 @@ async fn a_request_that_takes_long_reports_progress() {
     while session.reply_to(2).await == ReplyBody::RequestProgress {}
 }
 
-/// The status of the one domain, as it is observed next.
+/// Waits for the next observed status of the only domain.
 async fn status(session: &mut Session) -> DomainStatus {
     session
         .event_where(|event| match event {
@@ -275,8 +275,11 @@ async fn status(session: &mut Session) -> DomainStatus {
 }
 
 #[tokio::test]
-async fn a_domain_is_stopping_until_what_is_in_motion_is_finished() {
-    let node = Node::start(&TODAY).await.with_endpoints("SEQUENTIAL").await;
+async fn stop_drains_batches_in_flight() {
+    let node = Node::start(&NXEL_ARGS)
+        .await
+        .with_endpoints("SEQUENTIAL")
+        .await;
     let rows = json!({"domain": "d", "relay": "r", "rows": [{"n": 1}]});
     node.post("publish", rows).await;
     let mut watching = Session::begun(&node.address(0)).await;
@@ -287,7 +290,7 @@ async fn a_domain_is_stopping_until_what_is_in_motion_is_finished() {
     let start = watching.command(command(Some("d"), "START;")).await;
     assert_eq!(start.disposition, CommandDisposition::RequestFailed);
     assert!(start.message.contains("stopping"), "{}", start.message);
-    // Nobody reads the emitter: it ends with its last batch.
+    // The emitter has no consumer, so drop it together with its last batch.
     node.execute(Some("d"), &["DROP EMITTER e;"]).await;
     assert_eq!(status(&mut watching).await, DomainStatus::Stopped);
     let ReplyBody::CommandOutcome(outcome) = stopping.reply_to(stopped).await else {
@@ -305,7 +308,7 @@ async fn a_domain_is_stopping_until_what_is_in_motion_is_finished() {
 // rule: X-2
 #[tokio::test]
 async fn domains_are_stopped_outside_of_transactions() {
-    let node = Node::start(&TODAY).await.with_relay().await;
+    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
     session.command(command(Some("d"), "BEGIN;")).await;
     let mut stop = command(Some("d"), "STOP;");
@@ -316,19 +319,19 @@ async fn domains_are_stopped_outside_of_transactions() {
 }
 
 #[tokio::test]
-async fn models_are_shown_in_the_words_of_who_asks() {
+async fn show_create_uses_session_version() {
     let node = Node::start(&["--nodes", "3", "--protocol", "nxsm,nxel,nxsm"]).await;
     let node = node.with_relay().await;
     node.execute(Some("d"), &["CREATE PARAMETRIZER b SCHEMA s TTL 10m;"])
         .await;
-    for (place, shown) in [
+    for (index, shown) in [
         "CREATE BRANCH b SCHEMA s TTL 10m;",
         "CREATE PARAMETRIZER b SCHEMA s TTL 10m;",
     ]
     .into_iter()
     .enumerate()
     {
-        let mut session = Session::begun(&node.address(place)).await;
+        let mut session = Session::begun(&node.address(index)).await;
         let (head, _) = shown.split_once(" SCHEMA").unwrap();
         let show = command(Some("d"), &format!("SHOW {head};"));
         assert_eq!(session.command(show).await.message, shown);
@@ -337,13 +340,14 @@ async fn models_are_shown_in_the_words_of_who_asks() {
 
 // rule: B-17
 #[tokio::test]
-async fn rows_that_fail_are_logged_with_their_class_and_node() {
-    let node = Node::start(&TODAY).await.with_relay().await;
+async fn failed_rows_emit_notice() {
+    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
     let mut session = Session::begun(&node.address(0)).await;
     let emitter = "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA s
         MODE ACK SEQUENTIAL ACK TIMEOUT 60s
         RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL WHERE 1 / n AS I64 > 0
-        BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;";
+        BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE \
+         ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;";
     node.execute(Some("d"), &[emitter]).await;
     let rows = json!({"domain": "d", "relay": "r", "rows": [{"n": 0}]});
     node.post("publish", rows).await;
@@ -370,7 +374,7 @@ async fn rows_that_fail_are_logged_with_their_class_and_node() {
 
 // rule: D-2
 #[tokio::test]
-async fn a_node_starts_again_in_another_form() {
+async fn restart_changes_protocol() {
     let node = Node::start(&["--protocol", "nxsm"])
         .await
         .with_relay()
@@ -386,7 +390,7 @@ async fn a_node_starts_again_in_another_form() {
 
 // rule: A-5
 #[tokio::test]
-async fn the_node_that_keeps_an_archive_is_named_by_the_others() {
+async fn download_redirects_to_holder() {
     let node = Node::start(&["--nodes", "3", "--protocol", "nxel"]).await;
     let mut session = Session::begun(&node.address(0)).await;
     let backup = command(None, "BACKUP CLUSTER TO 'all';");
@@ -425,8 +429,8 @@ fn page(result: StateInspectionResult) -> StateInspectionPage {
 }
 
 #[tokio::test]
-async fn the_last_row_of_each_branch_is_shown_page_by_page() {
-    let node = Node::start(&TODAY).await;
+async fn materialized_state_is_paged() {
+    let node = Node::start(&NXEL_ARGS).await;
     node.execute(None, &["CREATE DOMAIN d;"]).await;
     let statements = [
         "CREATE SCHEMA k (desk STRING);",
@@ -440,7 +444,14 @@ async fn the_last_row_of_each_branch_is_shown_page_by_page() {
     let mut session = Session::begun(&node.address(0)).await;
     let (_, empty) = shown(&mut session, "").await;
     assert_eq!(page(empty).counts.rows, 0);
-    let row = |desk: &str, amount: i64| json!({"desk": desk, "amount": amount, "held": 5_400_000_000_000_i64, "code": "x"});
+    let row = |desk: &str, amount: i64| {
+        json!({
+            "desk": desk,
+            "amount": amount,
+            "held": 5_400_000_000_000_i64,
+            "code": "x",
+        })
+    };
     let rows = [row("fx", 1), row("fx", 12), row("eq", 3)];
     node.post(
         "publish",
@@ -448,7 +459,10 @@ async fn the_last_row_of_each_branch_is_shown_page_by_page() {
     )
     .await;
     let (text, all) = shown(&mut session, "").await;
-    let fx = r#"{"branch":{"desk":"fx"},"fields":{"desk":"fx","amount":12,"held":"1h 30m","code":"<masked>"}}"#;
+    let fx = concat!(
+        r#"{"branch":{"desk":"fx"},"#,
+        r#""fields":{"desk":"fx","amount":12,"held":"1h 30m","code":"<masked>"}}"#
+    );
     assert!(text.starts_with("owner: node-1\n"), "{text}");
     assert!(text.lines().any(|line| line == fx), "{text}");
     let all = page(all);
@@ -460,8 +474,8 @@ async fn the_last_row_of_each_branch_is_shown_page_by_page() {
     assert_eq!(section.watermarks.as_ref().unwrap().low, 4);
 
     let key = "FOR BRANCH KEY { desk = 'fx' } FORMAT JSON";
-    let (json, one) = shown(&mut session, key).await;
-    assert_eq!(page(one).counts.rows, 1);
+    let (json, single) = shown(&mut session, key).await;
+    assert_eq!(page(single).counts.rows, 1);
     assert!(json.contains(r#""outcome":"page""#), "{json}");
     let (_, first) = shown(&mut session, "LIMIT 1").await;
     let token = page(first).continuation.unwrap();
@@ -497,7 +511,7 @@ async fn the_last_row_of_each_branch_is_shown_page_by_page() {
 }
 
 #[tokio::test]
-async fn a_type_of_newer_servers_is_refused_where_no_frame_has_a_place_for_it() {
+async fn nxsm_refuses_newer_types() {
     let node = Node::start(&["--protocol", "nxsm"])
         .await
         .with_relay()

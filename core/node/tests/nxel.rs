@@ -1,6 +1,6 @@
-//! Every test once more, with nodes that serve the newer form of the protocol: `support` knows it by the name of this file.
+//! Reruns the tests against `nxel` nodes. `support` selects the protocol by this crate's name.
 
-// Each file brings `support` along.
+// Each test file declares its own `support` module.
 #![allow(clippy::duplicate_mod)]
 
 #[path = "archives.rs"]
