@@ -1,4 +1,4 @@
-"""Fixtures that every part of the suite shares."""
+"""Shared fixtures and hooks."""
 
 from __future__ import annotations
 
@@ -18,32 +18,31 @@ import nervix_ffi
 from nervix_ffi.testing import DemoShop, LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS, build_imitations
 from tests.conformance.wire import reader
-from tests.support import GRAPH, QUIET, SEARCH, connect, node_with
+from tests.support import GRAPH, QUIET, STRESS_SEED, connect, node_with
 from tests.support.both_apis import AsyncioDriver
 from tests.support.plexus import translate_graphs
 
-# Those of them that assert and are no tests, so that a failure says what was compared.
+# Show the compared values when an assertion fails in a helper module.
 pytest.register_assert_rewrite("tests.faults.cuts")
 
 ROOT = Path(__file__).resolve().parent.parent
 
-# What lands must not depend on luck: CI looks at the same examples each time, everybody else at new ones.
+# CI must be deterministic. Local runs explore new examples.
 settings.register_profile("ci", derandomize=True)
 if os.environ.get("CI") == "true":
     settings.load_profile("ci")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """``--protocol nxsm`` has the tests use nodes as older servers are."""
     parser.addoption(
         "--protocol",
         choices=("nxsm", "nxel"),
-        help="which form of the protocol nodes speak, unless a test says it",
+        help="default protocol version of loopback nodes",
     )
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Tests start programs, which start nodes, so that the form is in the environment."""
+    """Export the protocol version, so that nodes started by subprocesses use it too."""
     # A shell starts background jobs with SIGINT ignored, and child processes would inherit that.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -55,9 +54,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The tests in Rust take longest, so they begin first. A long search takes as long as it takes."""
+    """Start the slow Rust tests first, and disable timeouts in stress runs."""
     items.sort(key=lambda item: item.path.name != "test_rust.py")
-    for item in items if SEARCH is not None else []:
+    for item in items if STRESS_SEED is not None else []:
         item.add_marker(pytest.mark.timeout(0), append=False)
 
 
@@ -94,14 +93,13 @@ def each_api(request: pytest.FixtureRequest) -> Iterator[AsyncioDriver | None]:
 
 @pytest.fixture
 def cluster() -> Iterator[LoopbackNode]:
-    """Three nodes with the graph, the first of them leading."""
+    """A three-node cluster whose first node is the leader."""
     with LoopbackNode(3, load=GRAPH) as three:
         yield three
 
 
 @pytest.fixture
 def session(node: LoopbackNode) -> Iterator[nervix_ffi.Session]:
-    """A session with the node."""
     with connect(node) as opened:
         yield opened
 
@@ -114,13 +112,13 @@ def root() -> Path:
 
 @pytest.fixture(scope="session")
 def generated(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """The classes of the second reader and writer, which flatc makes from the schema."""
+    """Generate the FlatBuffers classes of the independent decoder."""
     reader.generate(tmp_path_factory.mktemp("wire"))
 
 
 @pytest.fixture(scope="session")
 def fake_library(tmp_path_factory: pytest.TempPathFactory, root: Path) -> Path:
-    """A library of the interface without a server behind it, compiled."""
+    """Compile the fake C library."""
     compiler = shutil.which("cc")
     assert compiler is not None, "the tests need a C compiler"
     path = tmp_path_factory.mktemp("fake") / "libfake.so"
@@ -146,13 +144,12 @@ def fake_library(tmp_path_factory: pytest.TempPathFactory, root: Path) -> Path:
 
 @pytest.fixture
 def run_python(tmp_path: Path) -> Callable[..., subprocess.CompletedProcess[str]]:
-    """Runs a script in a fresh interpreter, warnings being errors, and returns what it printed and its status."""
+    """Run a script in a fresh interpreter, with warnings as errors."""
 
     def run(
         script: str, *, timeout: float = 60.0, **environment: str
     ) -> subprocess.CompletedProcess[str]:
         path = tmp_path / "script.py"
-        # What the package logs would go to the standard error.
         path.write_text(f"{QUIET}\n{script}", encoding="utf-8")
         return subprocess.run(
             [sys.executable, "-W", "error", "-X", "faulthandler", str(path)],

@@ -1,7 +1,4 @@
-"""An echo of the session protocol in Rust, for measuring the client without a node's work.
-
-Owns its build and its process.
-"""
+"""A session protocol echo server in Rust, for measuring the client in isolation."""
 
 from __future__ import annotations
 
@@ -18,10 +15,10 @@ import pytest
 
 @cache
 def build(core: Path) -> Path:
-    """The compiled program."""
+    """Build the server and return its path."""
     cargo = os.environ.get("CARGO") or shutil.which("cargo")
     if cargo is None:
-        pytest.skip("the echo of the protocol needs Rust's cargo, which is not on PATH")
+        pytest.skip("the echo server needs cargo, which is not on PATH")
     subprocess.run(
         [cargo, "build", "--release", "--locked", "-p", "nervix-loopback", "--example", "echo"],
         cwd=core,
@@ -34,11 +31,11 @@ def build(core: Path) -> Path:
 
 @contextmanager
 def protocol_echo(root: Path, rows: int) -> Iterator[str]:
-    """The address of a server that hands out what is submitted to it, batches of so many rows."""
+    """Run a server that echoes batches of `rows` rows, and yield its URI."""
     program = [build(root / "core"), str(rows)]
     with subprocess.Popen(
         program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as process:
         assert process.stdout is not None
         yield f"http://127.0.0.1:{int(process.stdout.readline())}"
-        process.communicate()  # It ends with its input.
+        process.communicate()  # It exits when stdin closes.

@@ -1,7 +1,4 @@
-"""The yardstick for reading rows: the interface's column accessors called with ctypes, as a host without extensions would.
-
-Owns a minimal binding of five functions. Knows the scalar types only.
-"""
+"""Baseline for reading rows: the C column accessors through ctypes. Scalar types only."""
 
 from __future__ import annotations
 
@@ -17,20 +14,36 @@ from nervix_ffi._native.library import ffi
 from nervix_ffi.enums import Part, Type
 
 WIDTHS = {
-    Type.U8: 1, Type.I8: 1, Type.BOOL: 1, Type.U16: 2, Type.I16: 2, Type.U32: 4, Type.I32: 4, Type.F32: 4,
-    Type.U64: 8, Type.I64: 8, Type.F64: 8, Type.DATETIME: 8,
-}  # fmt: skip
+    Type.U8: 1,
+    Type.I8: 1,
+    Type.BOOL: 1,
+    Type.U16: 2,
+    Type.I16: 2,
+    Type.U32: 4,
+    Type.I32: 4,
+    Type.F32: 4,
+    Type.U64: 8,
+    Type.I64: 8,
+    Type.F64: 8,
+    Type.DATETIME: 8,
+}
 
 ARROW = {
-    Type.U8: pa.uint8(), Type.I8: pa.int8(), Type.U16: pa.uint16(), Type.I16: pa.int16(), Type.U32: pa.uint32(),
-    Type.I32: pa.int32(), Type.U64: pa.uint64(), Type.I64: pa.int64(), Type.F32: pa.float32(), Type.F64: pa.float64(),
+    Type.U8: pa.uint8(),
+    Type.I8: pa.int8(),
+    Type.U16: pa.uint16(),
+    Type.I16: pa.int16(),
+    Type.U32: pa.uint32(),
+    Type.I32: pa.int32(),
+    Type.U64: pa.uint64(),
+    Type.I64: pa.int64(),
+    Type.F32: pa.float32(),
+    Type.F64: pa.float64(),
     Type.DATETIME: pa.timestamp("ns", tz="+00:00"),
-}  # fmt: skip
+}
 
 
-class Read(NamedTuple):
-    """The buffers of one column."""
-
+class ColumnBuffers(NamedTuple):
     states: Any
     values: Any
     offsets: Any
@@ -60,10 +73,10 @@ class Columns:
             function.argtypes, function.restype = arguments, pointer
         self._library = library
 
-    def read(self, event: Rows) -> list[Read]:
-        """Every column of the rows as states, values and offsets."""
+    def read(self, event: Rows) -> list[ColumnBuffers]:
+        """Read the states, values and offsets of every column."""
         library, rows = self._library, len(event)
-        found = []
+        columns = []
         handle = event._event
         pointer = int(ffi.cast("uintptr_t", handle))
         for index, field in enumerate(event.schema.fields):
@@ -75,7 +88,7 @@ class Columns:
                 assert not library.nx_event_column_fixed(
                     pointer, Part.ROWS, index, values, rows * width
                 )
-                found.append(Read(states, values, None))
+                columns.append(ColumnBuffers(states, values, None))
                 continue
             length = ctypes.c_size_t()
             assert not library.nx_event_column_varlen(
@@ -93,21 +106,19 @@ class Columns:
                 length.value,
                 ctypes.byref(length),
             )
-            found.append(Read(states, data, offsets))
-        return found
+            columns.append(ColumnBuffers(states, data, offsets))
+        return columns
 
     def to_arrow(self, event: Rows) -> pa.RecordBatch:
-        """The same columns as an Arrow batch."""
         arrays, fields = [], []
         for field, column in zip(event.schema.fields, self.read(event)):
-            array = made(field, column, len(event))
+            array = to_array(field, column, len(event))
             arrays.append(array)
             fields.append(pa.field(field.name, array.type, field.nullable or field.sensitive))
         return pa.record_batch(arrays, schema=pa.schema(fields))
 
 
-def made(field: Field, column: Read, rows: int) -> pa.Array:
-    """One column as Arrow."""
+def to_array(field: Field, column: ColumnBuffers, rows: int) -> pa.Array:
     import numpy as np
 
     valid = np.frombuffer(column.states, np.uint8) == 1

@@ -1,7 +1,4 @@
-"""Measures the package and its peers by turns, and prints one table of all of it at the end.
-
-A line of the table comes from one call of `compare`.
-"""
+"""Benchmark the package against its peers. Each `compare` call adds a row to the final table."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ import pytest
 #: Takes one sample: seconds, or bytes.
 Sample = Callable[[], float]
 
-#: How the values of each unit are written, the largest first. Ratios have none.
+#: Display scales for each unit, largest first.
 UNITS = {
     "s": [(" s", 1.0), (" ms", 1e-3), (" µs", 1e-6)],
     "B": [(" MiB", 1024.0**2), (" KiB", 1024.0), (" B", 1.0)],
@@ -24,9 +21,9 @@ UNITS = {
 
 
 class Line(NamedTuple):
-    """What was measured of one thing."""
+    """The results of one comparison."""
 
-    what: str
+    label: str
     ours: list[float]
     peer: str
     theirs: list[float]
@@ -34,8 +31,8 @@ class Line(NamedTuple):
     unit: str
 
     def cells(self) -> list[str]:
-        """The line of the table. Goals are either a speed, at least so many times the peer's, or a time, at most so much of it."""
-        cells = [self.what, spread(self.ours, self.unit), self.peer, "", "", self.goal]
+        """Format the table row. The ratio is a speed or a time, to match the goal."""
+        cells = [self.label, spread(self.ours, self.unit), self.peer, "", "", self.goal]
         if self.theirs:
             fast = self.goal.startswith("speed")
             ratios = [
@@ -50,7 +47,7 @@ LINES: list[Line] = []
 
 
 def spread(values: list[float], unit: str = "") -> str:
-    """The median, and the quartiles in brackets, in the unit in which the median has few digits."""
+    """Format the median, with the quartiles in brackets."""
     middle = median(values)
     name, size = next((step for step in UNITS[unit] if middle >= step[1]), UNITS[unit][-1])
     texts = [
@@ -61,14 +58,14 @@ def spread(values: list[float], unit: str = "") -> str:
 
 
 def quartiles(values: list[float]) -> list[float]:
-    """The first and the third. None of few values."""
+    """Return the first and third quartiles, if there are enough values."""
     return quantiles(values, n=4, method="inclusive")[::2] if len(values) > 2 else []
 
 
 def timed(
     call: Callable[[], object], calls: int = 1, parts: int = 1, percentile: int = 50
 ) -> Sample:
-    """The median time of so many calls, or another percentile, divided by the parts that a call deals with."""
+    """Return a sampler for a percentile of the call's duration, divided by `parts`."""
 
     def sample() -> float:
         times = []
@@ -83,10 +80,10 @@ def timed(
 
 @pytest.fixture
 def compare(benchmark: Any) -> Callable[..., None]:
-    """Takes samples of ours and of the peer's by turns, and keeps them for the table."""
+    """Sample the package and its peer alternately, and record the results."""
 
     def run(
-        what: str,
+        label: str,
         ours: Sample,
         peer: str = "",
         theirs: Sample | None = None,
@@ -95,7 +92,7 @@ def compare(benchmark: Any) -> Callable[..., None]:
         rounds: int = 15,
         unit: str = "s",
     ) -> None:
-        line = Line(what, [], peer, [], goal, unit)
+        line = Line(label, [], peer, [], goal, unit)
         sides = [(ours, line.ours)] + ([(theirs, line.theirs)] if theirs else [])
         for number in range(-1 if rounds > 1 else 0, rounds):
             for sample, samples in sides:
@@ -110,14 +107,14 @@ def compare(benchmark: Any) -> Callable[..., None]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """The table replaces that of pytest-benchmark. Behind it stands why a benchmark was skipped."""
+    """Disable pytest-benchmark's own table, and report skip reasons."""
     config.option.benchmark_quiet = True
     config.option.reportchars += "s"
     config.addinivalue_line("filterwarnings", "ignore:Benchmark fixture was not used")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """The table, in Markdown."""
+    """Print the results as a Markdown table."""
     if not LINES:
         return
     terminalreporter.section("benchmarks")
@@ -133,5 +130,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         )
     terminalreporter.write_line("")
     terminalreporter.write_line(
-        "Medians, and quartiles in brackets. `time` is our time divided by the peer's, `speed` the reverse."
+        "Medians, and quartiles in brackets. `time` is our time divided by the peer's, "
+        "`speed` the reverse."
     )

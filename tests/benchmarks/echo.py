@@ -1,7 +1,4 @@
-"""A unary gRPC echo on 127.0.0.1, the yardstick for a command's round trip.
-
-Owns the server and the call. Frames are bytes; nothing here knows what they hold.
-"""
+"""A unary gRPC echo server: the baseline for command latency."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ class _Echo(grpc.GenericRpcHandler):  # type: ignore[misc]
 
 @contextmanager
 def echo() -> Iterator[Callable[[bytes], bytes]]:
-    """Serve an echo and give the function that calls it."""
+    """Start the server and yield a function that calls it."""
     server = grpc.server(futures.ThreadPoolExecutor(max_workers=2), handlers=[_Echo()])
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()

@@ -1,7 +1,4 @@
-"""An Arrow Flight server that keeps what it is given, the yardstick for batches there and back.
-
-Owns the server and its process. Run as a program it serves, and prints its port.
-"""
+"""An Arrow Flight server: the baseline for batch round trips. As a script, it prints its port."""
 
 from __future__ import annotations
 
@@ -14,8 +11,8 @@ import pyarrow as pa
 from pyarrow import flight
 
 
-class Keeper(flight.FlightServerBase):  # type: ignore[misc]
-    """Keeps the batches of each put by its path, and hands them out."""
+class StoreServer(flight.FlightServerBase):  # type: ignore[misc]
+    """Stores batches by path until they are fetched."""
 
     def __init__(self) -> None:
         super().__init__("grpc://127.0.0.1:0")
@@ -28,13 +25,11 @@ class Keeper(flight.FlightServerBase):  # type: ignore[misc]
         reader: flight.MetadataRecordBatchReader,
         _writer: flight.FlightMetadataWriter,
     ) -> None:
-        """Keep every batch."""
         self._kept[descriptor.path[0]] = (reader.schema, [chunk.data for chunk in reader])
 
     def do_get(
         self, _context: flight.ServerCallContext, ticket: flight.Ticket
     ) -> flight.RecordBatchStream:
-        """Hand them out, and forget them."""
         schema, batches = self._kept.pop(ticket.ticket)
         return flight.RecordBatchStream(pa.RecordBatchReader.from_batches(schema, batches))
 
@@ -45,8 +40,8 @@ class Client:
     def __init__(self, port: int) -> None:
         self._client = flight.FlightClient(f"grpc://127.0.0.1:{port}")
 
-    def there_and_back(self, batches: Sequence[pa.RecordBatch]) -> int:
-        """The rows that came back."""
+    def round_trip(self, batches: Sequence[pa.RecordBatch]) -> int:
+        """Put and get the batches, and return the number of rows received."""
         writer, _ = self._client.do_put(
             flight.FlightDescriptor.for_path("batches"), batches[0].schema
         )
@@ -58,8 +53,8 @@ class Client:
 
 
 @contextmanager
-def keeper() -> Iterator[Client]:
-    """A server in a process of its own, and its client."""
+def flight_client() -> Iterator[Client]:
+    """Run the server in a subprocess and yield a client."""
     process = subprocess.Popen(
         [sys.executable, __file__], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
@@ -72,6 +67,6 @@ def keeper() -> Iterator[Client]:
 
 
 if __name__ == "__main__":
-    with Keeper() as server:
+    with StoreServer() as server:
         print(server.port, flush=True)
         server.serve()

@@ -1,7 +1,4 @@
-"""A NATS server with JetStream on 127.0.0.1, the yardstick for small batches there and back.
-
-Owns the server's process, the connection and the event loop it runs in.
-"""
+"""A local NATS JetStream server: the baseline for small batches."""
 
 from __future__ import annotations
 
@@ -21,8 +18,8 @@ SUBJECT = "batches"
 class Client:
     """Publishes messages and gets them back."""
 
-    def __init__(self, port: int, under_way: int) -> None:
-        self._port, self._under_way = port, under_way
+    def __init__(self, port: int, in_flight: int) -> None:
+        self._port, self._in_flight = port, in_flight
         self._loop = asyncio.new_event_loop()
         self._loop.run_until_complete(self._open())
 
@@ -33,7 +30,7 @@ class Client:
         self._nats = await nats.connect(
             f"nats://127.0.0.1:{self._port}", max_reconnect_attempts=50, reconnect_time_wait=0.1
         )
-        self._stream = self._nats.jetstream(publish_async_max_pending=self._under_way)
+        self._stream = self._nats.jetstream(publish_async_max_pending=self._in_flight)
         await self._stream.add_stream(
             name=SUBJECT,
             subjects=[SUBJECT],
@@ -42,8 +39,8 @@ class Client:
         )
         self._subscription = await self._stream.pull_subscribe(SUBJECT, durable=SUBJECT)
 
-    def there_and_back(self, payload: bytes, count: int) -> None:
-        """Publish so many messages, and at the same time fetch and acknowledge them."""
+    def round_trip(self, payload: bytes, count: int) -> None:
+        """Publish `count` messages while fetching and acknowledging them."""
         self._round_trip([payload] * count, count, len)
 
     def round_trip_json(self, rows: Sequence[object]) -> None:
@@ -65,7 +62,7 @@ class Client:
 
     async def _consume(self, count: int, decode: Callable[[bytes], object]) -> None:
         while count:
-            messages = await self._subscription.fetch(min(self._under_way, count), timeout=30)
+            messages = await self._subscription.fetch(min(self._in_flight, count), timeout=30)
             for message in messages:
                 decode(message.data)
                 await message.ack()
@@ -77,8 +74,8 @@ class Client:
 
 
 @contextmanager
-def jetstream(folder: str, under_way: int) -> Iterator[Client]:
-    """A server that stores in this folder, and its client with so many messages under way."""
+def jetstream(folder: str, in_flight: int) -> Iterator[Client]:
+    """Run a server that stores its data in `folder`, and yield a client."""
     program = shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin")
     if program is None:
         pytest.skip("nats-server is not installed: apt-get install nats-server")
@@ -91,7 +88,7 @@ def jetstream(folder: str, under_way: int) -> Iterator[Client]:
         stderr=subprocess.DEVNULL,
     )
     try:
-        with closing(Client(port, under_way)) as client:
+        with closing(Client(port, in_flight)) as client:
             yield client
     finally:
         process.terminate()

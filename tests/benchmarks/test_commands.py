@@ -1,7 +1,4 @@
-"""How long a command takes, alone and beside many subscriptions. Run with
-
-python -m pytest tests/benchmarks/test_commands.py --benchmark-only
-"""
+"""Command latency, with and without many open subscriptions."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ def command(session: nervix_ffi.Session) -> Callable[[], object]:
     return lambda: session.execute("SHOW CLUSTER STATUS;")
 
 
-def test_a_command(compare: Callable[..., None]) -> None:
+def test_command(compare: Callable[..., None]) -> None:
     with (
         LoopbackNode() as node,
         nervix_ffi.connect(node.uri, timeout=TIMEOUT_S) as session,
@@ -41,14 +38,14 @@ def test_a_command(compare: Callable[..., None]) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_a_command_beside_subscriptions(compare: Callable[..., None]) -> None:
+def test_command_with_subscriptions(compare: Callable[..., None]) -> None:
     with LoopbackNode(load=GRAPH) as node, connect(node) as alone, connect(node) as busy:
         subscriptions = [
             busy.subscribe("readings", name=f"s{number}") for number in range(SUBSCRIPTIONS)
         ]
         for subscription in subscriptions:
             with suppress(nervix_ffi.DeadlineError):
-                subscription.next(timeout=0)  # From its first read on, its events come to it.
+                subscription.next(timeout=0)  # The first read starts routing events to it.
         ours, theirs = timed(command(busy), calls=100), timed(command(alone), calls=100)
         compare(
             f"a command beside {SUBSCRIPTIONS:,} subscriptions",

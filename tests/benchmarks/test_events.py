@@ -1,7 +1,4 @@
-"""How fast rows of events become Arrow, and what an event costs from the socket on. Run with
-
-python -m pytest tests/benchmarks/test_events.py --benchmark-only
-"""
+"""The cost of receiving subscription events and converting them to Arrow."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ from tests.benchmarks.conftest import timed
 from tests.conformance.probes import golden
 from tests.support import TIMEOUT_S, counts
 
-#: Events a sample, and rows an event. A session drops what is more than 32 MiB of unread events.
+#: Events per sample and rows per event. A session buffers at most 32 MiB of unread events.
 EVENTS, BATCH = 30, 256
 
 NARROW = """
@@ -39,7 +36,7 @@ START;
 
 
 def wide_rows() -> list[dict[str, Any]]:
-    """Rows of the conformance scenario, of one branch."""
+    """Return rows of the conformance scenario, all in one branch."""
     rows = golden.read_rows("rows")
     return [{**rows[index % len(rows)], "id": index, "tenant": "acme"} for index in range(BATCH)]
 
@@ -49,7 +46,7 @@ def narrow_rows() -> list[dict[str, Any]]:
 
 
 class Source(NamedTuple):
-    """A subscription, and how events come to it."""
+    """A subscription and the means to publish to it."""
 
     name: str
     node: LoopbackNode
@@ -60,7 +57,7 @@ class Source(NamedTuple):
     def sender(
         self, rows: list[dict[str, Any]], times: int
     ) -> tuple[nervix_ffi.Rows, Callable[[], object]]:
-        """An event with these rows, and what has the node send it so many times. It is made only once, as the data of a peer is."""
+        """Return an event and a function that replays it. It is encoded only once."""
         self.node.control("publish", domain="conformance", relay=self.relay, rows=rows)
         event = self.subscription.next(timeout=TIMEOUT_S)
         assert isinstance(event, Rows)
@@ -94,12 +91,12 @@ def source(request: pytest.FixtureRequest) -> Iterator[Source]:
 
 
 def to_arrow(events: list[Rows]) -> object:
-    """As ``Subscription.to_arrow`` reads the rows of several events."""
+    """Convert events the way ``Subscription.to_arrow`` does."""
     return pa.Table.from_batches(join([event._event for event in events]))
 
 
 def test_rows_to_arrow(compare: Callable[..., None], source: Source) -> None:
-    """Both sides get events that nobody has read yet."""
+    """Both sides get unread events."""
     columns = Columns()
 
     def sample(read: Callable[[list[Rows]], object]) -> float:
@@ -120,8 +117,7 @@ def test_rows_to_arrow(compare: Callable[..., None], source: Source) -> None:
 
 
 @contextmanager
-def connected() -> Iterator[tuple[socket.socket, socket.socket]]:
-    """Both ends of a connection, as a peer has them."""
+def socket_pair() -> Iterator[tuple[socket.socket, socket.socket]]:
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         socket.create_connection(server.getsockname()) as sender,
@@ -131,8 +127,8 @@ def connected() -> Iterator[tuple[socket.socket, socket.socket]]:
             yield sender, receiver
 
 
-def test_a_loop_over_rows(compare: Callable[..., None], source: Source) -> None:
-    """Each row comes in an event of its own."""
+def test_row_iteration(compare: Callable[..., None], source: Source) -> None:
+    """Each event has one row."""
     if source.name == "wide":
         pytest.skip("JSON has no bytes")
     count = 2000
@@ -149,7 +145,7 @@ def test_a_loop_over_rows(compare: Callable[..., None], source: Source) -> None:
         assert sum(1 for line in islice(lines, count) if json.loads(line)) == count
         writing.join()
 
-    with connected() as (sender, receiver), receiver.makefile("rb") as lines:
+    with socket_pair() as (sender, receiver), receiver.makefile("rb") as lines:
         compare(
             "a row in a loop over rows",
             timed(ours, parts=count),
@@ -158,7 +154,7 @@ def test_a_loop_over_rows(compare: Callable[..., None], source: Source) -> None:
         )
 
 
-def test_from_the_socket_to_pyarrow(compare: Callable[..., None], source: Source) -> None:
+def test_socket_to_pyarrow(compare: Callable[..., None], source: Source) -> None:
     event, send = source.sender(source.rows, EVENTS)
     batch = event.to_arrow()
     stream = pa.BufferOutputStream()
@@ -167,7 +163,7 @@ def test_from_the_socket_to_pyarrow(compare: Callable[..., None], source: Source
     data = stream.getvalue()
 
     def ours() -> float:
-        """The CPU time of every thread, but for asking the node to send events."""
+        """Measure the CPU time of all threads, excluding the control request."""
         began, publishing = time.process_time(), time.thread_time()
         send()
         began += time.thread_time() - publishing
@@ -177,7 +173,7 @@ def test_from_the_socket_to_pyarrow(compare: Callable[..., None], source: Source
         return (time.process_time() - began) / EVENTS
 
     def theirs() -> float:
-        """The CPU time of the thread that reads."""
+        """Measure the CPU time of the reading thread."""
         writing = threading.Thread(target=sender.sendall, args=[data.to_pybytes() * EVENTS])
         writing.start()
         began = time.thread_time()
@@ -188,6 +184,6 @@ def test_from_the_socket_to_pyarrow(compare: Callable[..., None], source: Source
         writing.join()
         return taken / EVENTS
 
-    with connected() as (sender, receiver):
-        what = f"the same {source.name} rows from the socket to pyarrow, CPU time"
-        compare(what, ours, "recv and ipc.open_stream of the same rows", theirs, goal="time ≤ 3")
+    with socket_pair() as (sender, receiver):
+        label = f"the same {source.name} rows from the socket to pyarrow, CPU time"
+        compare(label, ours, "recv and ipc.open_stream of the same rows", theirs, goal="time ≤ 3")

@@ -1,7 +1,4 @@
-"""Loading and recording files, beside pyarrow's readers. Run with
-
-python -m pytest tests/benchmarks/test_files.py --benchmark-only
-"""
+"""Loading and recording files, compared with pyarrow's readers."""
 
 from __future__ import annotations
 
@@ -115,8 +112,8 @@ def test_memory(
         return max(sizes)
 
     baseline = peak(small)
-    what = f"peak memory for 10 million rows of {suffix}, above one million"
-    compare(what, lambda: max(0, peak(large) - baseline), goal="flat", unit="B", rounds=1)
+    label = f"peak memory for 10 million rows of {suffix}, above one million"
+    compare(label, lambda: max(0, peak(large) - baseline), goal="flat", unit="B", rounds=1)
 
 
 def test_recording(compare: Compare, tmp_path: Path) -> None:

@@ -1,7 +1,4 @@
-"""What a reply waits behind a node that sends rows as fast as it can, replies first, to a host that reads none. Run with
-
-python -m pytest tests/benchmarks/test_flood.py --benchmark-only
-"""
+"""Command latency while the node floods the client with rows that it never reads."""
 
 from __future__ import annotations
 
@@ -15,13 +12,13 @@ from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.conftest import timed
 from tests.support import DOMAIN, GRAPH, TIMEOUT_S, connect, counts, reading
 
-#: Bytes of a frame, by what it is called.
+#: Frame sizes in bytes.
 SIZES = {"64 KiB": 64 << 10, "4 MiB": (4 << 20) - 4096, "tiny": 256}
 
 
 @pytest.mark.parametrize("percentile", [50, 99])
 @pytest.mark.parametrize("size", SIZES)
-def test_a_reply_behind_a_flood(compare: Callable[..., None], size: str, percentile: int) -> None:
+def test_latency_under_flood(compare: Callable[..., None], size: str, percentile: int) -> None:
     with (
         LoopbackNode(load=GRAPH) as node,
         connect(node) as session,
@@ -50,5 +47,6 @@ def test_a_reply_behind_a_flood(compare: Callable[..., None], size: str, percent
                     "SHOW CLUSTER STATUS;", timeout=TIMEOUT_S
                 )  # Behind the last frame of the flood.
 
-        what = f"a command behind a flood of {size} frames, {'median' if percentile == 50 else '99th percentile'}"
-        compare(what, flooded, "without the flood", quiet, rounds=5)
+        statistic = "median" if percentile == 50 else "99th percentile"
+        label = f"a command behind a flood of {size} frames, {statistic}"
+        compare(label, flooded, "without the flood", quiet, rounds=5)

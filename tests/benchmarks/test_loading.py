@@ -1,7 +1,4 @@
-"""How fast a table is loaded, and how much memory long work takes. Run with
-
-python -m pytest tests/benchmarks/test_loading.py --benchmark-only
-"""
+"""Table load throughput, and memory growth in long runs."""
 
 from __future__ import annotations
 
@@ -15,8 +12,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.conftest import timed
-from tests.stress.test_memory import SLACK
-from tests.stress.test_memory_endpoints import run_apart
+from tests.stress.memory import SLACK, measure_endpoints
 from tests.support import connect
 from tests.support.endpoints import BOTH
 
@@ -54,20 +50,27 @@ def test_memory_stays_flat(compare: Callable[..., None], quick: nervix_ffi.Produ
     def memory() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
-    def growth() -> int:
+    def test_consumer_memory() -> int:
         before = memory()
         assert quick.load(TABLE for _ in range(10)).rows == 10 * ROWS
         return memory() - before
 
     quick.load(TABLE)
-    compare("memory of loading 10 million rows, above one million", growth, unit="B", rounds=1)
+    compare(
+        "memory of loading 10 million rows, above one million",
+        test_consumer_memory,
+        unit="B",
+        rounds=1,
+    )
 
 
 @pytest.mark.timeout(1200)
 def test_a_consumer_held_for_a_million_rows(compare: Callable[..., None], root: Path) -> None:
-    def growth() -> int:
-        before, after = run_apart(root, ROWS)
+    def test_consumer_memory() -> int:
+        before, after = measure_endpoints(root, ROWS)
         assert after - before < SLACK
         return after - before
 
-    compare("growth of a consumer that takes a million rows", growth, unit="B", rounds=1)
+    compare(
+        "growth of a consumer that takes a million rows", test_consumer_memory, unit="B", rounds=1
+    )

@@ -1,7 +1,4 @@
-"""Dicts to a batch and back, beside pyarrow. Run with
-
-python -m pytest tests/benchmarks/test_rows.py --benchmark-only
-"""
+"""Converting between dicts and batches, compared with pyarrow."""
 
 from __future__ import annotations
 

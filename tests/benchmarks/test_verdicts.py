@@ -1,7 +1,4 @@
-"""What a journal costs: a write against a bare insert into SQLite that is as durable, and a journal of 100,000 writes. Run with
-
-python -m pytest tests/benchmarks/test_verdicts.py --benchmark-only
-"""
+"""Write journal overhead, compared with an equally durable SQLite insert."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ def quick() -> Iterator[nervix_ffi.Producer]:
 
 @pytest.fixture
 def full(tmp_path: Path) -> Path:
-    """A journal of many writes: most were accepted, and some of each other state."""
+    """A large journal of mostly accepted writes, with a few in every other state."""
     path = tmp_path / "full.journal"
     WriteJournal(path).close()
     states = ["accepted"] * 96 + ["rejected", "undetermined", "waiting", "waiting"]
@@ -39,7 +36,8 @@ def full(tmp_path: Path) -> Path:
     db = sqlite3.connect(path)
     with db:
         db.executemany(
-            "INSERT INTO writes (batch_id, destination, kind, note, data, idempotent, written_at, state, attempts, attempted_at,"
+            "INSERT INTO writes (batch_id, destination, kind, note, data, idempotent,"
+            " written_at, state, attempts, attempted_at,"
             " reported)"
             " VALUES (?, 'ingestor lab.held', 'hold', '', x'00', 0, 0, ?, 1, ?, 1)",
             values,
@@ -61,14 +59,14 @@ def insert(quick: nervix_ffi.Producer, tmp_path: Path) -> Iterator[Callable[[], 
 
 
 @pytest.mark.parametrize(
-    "what", ["send", "a journalled write", "a journalled write with its verdict"]
+    "operation", ["send", "a journalled write", "a journalled write with its verdict"]
 )
-def test_a_write(
+def test_write(
     compare: Callable[..., None],
     quick: nervix_ffi.Producer,
     insert: Callable[[], object],
     tmp_path: Path,
-    what: str,
+    operation: str,
 ) -> None:
     with WriteJournal(tmp_path / "journal") as journal:
         calls: dict[str, Callable[[], object]] = {
@@ -79,13 +77,16 @@ def test_a_write(
             ),
         }
         compare(
-            what, timed(calls[what], calls=20), "a bare insert into SQLite", timed(insert, calls=20)
+            operation,
+            timed(calls[operation], calls=20),
+            "a bare insert into SQLite",
+            timed(insert, calls=20),
         )
 
 
-@pytest.mark.parametrize("what", ["a verdict", "a write", "the undetermined ones"])
-def test_a_full_journal(
-    compare: Callable[..., None], quick: nervix_ffi.Producer, full: Path, what: str
+@pytest.mark.parametrize("operation", ["a verdict", "a write", "the undetermined ones"])
+def test_large_journal(
+    compare: Callable[..., None], quick: nervix_ffi.Producer, full: Path, operation: str
 ) -> None:
     with WriteJournal(full) as journal:
         calls: dict[str, Callable[[], object]] = {
@@ -93,4 +94,4 @@ def test_a_full_journal(
             "a write": lambda: journal.submit(quick, rows(1)).wait(),
             "the undetermined ones": journal.undetermined,
         }
-        compare(f"{what} of a journal of {WRITES:,}", timed(calls[what], calls=10))
+        compare(f"{operation} of a journal of {WRITES:,}", timed(calls[operation], calls=10))

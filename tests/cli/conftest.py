@@ -1,4 +1,4 @@
-"""A shop, and the command ``nervix`` in a pipe and in a terminal, both connected with it."""
+"""Fixtures that run ``nervix`` against a shop graph, in a pipe or a terminal."""
 
 from __future__ import annotations
 
@@ -18,13 +18,15 @@ from tests.support.terminal import Terminal
 GRAPH = """
 CREATE UNPACED DOMAIN shop;
 USE shop;
-CREATE SCHEMA sale (item STRING, cents I64 OPTIONAL, at DATETIME OPTIONAL, card STRING OPTIONAL SENSITIVE);
+CREATE SCHEMA sale (item STRING, cents I64 OPTIONAL, at DATETIME OPTIONAL,
+  card STRING OPTIONAL SENSITIVE);
 CREATE RELAY sales SCHEMA sale UNBRANCHED;
 CREATE SCHEMA entry (item STRING, cents I64 OPTIONAL);
 CREATE RELAY entries SCHEMA entry UNBRANCHED;
 CREATE CLIENT PRODUCER INGESTOR till FROM SCHEMA entry
     MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND
-  TIMESTAMP NOW TO entries INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
+  TIMESTAMP NOW TO entries INHERIT ALL UNBRANCHED FLUSH IMMEDIATE
+  ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
 CREATE CLIENT CONSUMER EMITTER ledger FROM entries DETACHED TO SCHEMA entry
     MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s
   INHERIT ALL WHERE input.cents > 1000
@@ -37,13 +39,13 @@ Nervix = Callable[..., "subprocess.CompletedProcess[str]"]
 
 @pytest.fixture
 def node() -> Iterator[LoopbackNode]:
-    with LoopbackNode(load=GRAPH) as one:
-        yield one
+    with LoopbackNode(load=GRAPH) as running:
+        yield running
 
 
 @pytest.fixture
 def environment(node: LoopbackNode, tmp_path: Path) -> dict[str, str]:
-    """What the command finds: the shop's server, and an empty home."""
+    """Point the command at the node and an empty home directory."""
     return {"NERVIX_SERVER": node.uri, "HOME": str(tmp_path)}
 
 
@@ -51,15 +53,15 @@ def environment(node: LoopbackNode, tmp_path: Path) -> dict[str, str]:
 def started(
     environment: dict[str, str], root: Path
 ) -> Iterator[Callable[..., subprocess.Popen[str]]]:
-    """Starts the command with pipes. It is ended with the test."""
+    """Start the command with pipes, and stop it when the test ends."""
     with ExitStack() as running:
 
-        def start(*arguments: str | Path, **more: str) -> subprocess.Popen[str]:
+        def start(*arguments: str | Path, **extra: str) -> subprocess.Popen[str]:
             process = subprocess.Popen(
                 [sys.executable, "-m", "nervix_ffi.cli", *map(str, arguments)],
                 **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE),
                 text=True,
-                env={**os.environ, "PYTHONPATH": str(root), **environment, **more},
+                env={**os.environ, "PYTHONPATH": str(root), **environment, **extra},
             )
             running.enter_context(process)
             running.callback(process.kill)
@@ -70,14 +72,14 @@ def started(
 
 @pytest.fixture
 def nervix(started: Callable[..., subprocess.Popen[str]]) -> Nervix:
-    """Runs the command to its end."""
+    """Run the command to completion."""
 
     def run(
         *arguments: str | Path,
         input: str = "",  # noqa: A002
-        **more: str,
+        **extra: str,
     ) -> subprocess.CompletedProcess[str]:
-        process = started(*arguments, **more)
+        process = started(*arguments, **extra)
         output, errors = process.communicate(input, timeout=60)
         return subprocess.CompletedProcess(process.args, process.returncode, output, errors)
 
@@ -86,12 +88,12 @@ def nervix(started: Callable[..., subprocess.Popen[str]]) -> Nervix:
 
 @pytest.fixture
 def terminal(environment: dict[str, str]) -> Iterator[Callable[..., Terminal]]:
-    """Starts the command in a terminal."""
+    """Start the command in a terminal."""
     with ExitStack() as open_terminals:
 
-        def start(*arguments: str, **more: Any) -> Terminal:
+        def start(*arguments: str, **extra: Any) -> Terminal:
             return open_terminals.enter_context(
-                Terminal(*arguments, environment=environment, **more)
+                Terminal(*arguments, environment=environment, **extra)
             )
 
         yield start

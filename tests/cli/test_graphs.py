@@ -1,4 +1,4 @@
-"""Somebody runs, plans and draws graphs, and a script looks at the exit status."""
+"""Tests for the graph commands and exit statuses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ from nervix_ffi.testing import LoopbackNode
 from tests.cli.conftest import Nervix
 from tests.support.terminal import CTRL_C, Terminal
 
-CHANGE = "CREATE SCHEMA refund (item STRING);\nCREATE RELAY refunds SCHEMA refund UNBRANCHED;\nDROP EMITTER ledger;\n"
+CHANGE = """\
+CREATE SCHEMA refund (item STRING);
+CREATE RELAY refunds SCHEMA refund UNBRANCHED;
+DROP EMITTER ledger;
+"""
 
 
 @pytest.fixture
@@ -23,7 +27,7 @@ def change(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_plan_changes_nothing_and_apply_does_what_it_said(nervix: Nervix, change: Path) -> None:
+def test_plan_then_apply(nervix: Nervix, change: Path) -> None:
     before = nervix("graph", "--json").stdout
     planned = nervix("plan", change)
     assert planned.returncode == 0
@@ -36,7 +40,7 @@ def test_a_plan_changes_nothing_and_apply_does_what_it_said(nervix: Nervix, chan
 
 
 @pytest.mark.unix
-def test_in_a_terminal_apply_asks_first(
+def test_apply_confirms_in_terminal(
     terminal: Callable[..., Terminal], nervix: Nervix, change: Path
 ) -> None:
     for answer, status, kept in (("n", 1, True), ("y", 0, False)):
@@ -47,19 +51,17 @@ def test_in_a_terminal_apply_asks_first(
         assert ("ledger" in nervix("graph").stdout) is kept
 
 
-def test_a_refusal_names_the_file_and_the_line(
-    nervix: Nervix, change: Path, tmp_path: Path
-) -> None:
+def test_error_names_file_and_line(nervix: Nervix, change: Path, tmp_path: Path) -> None:
     second = tmp_path / "second.plexus"
     second.write_text("// Not yet\nCREATE RELAY;\n")
     for command in ("plan", "run"):
-        done = nervix(command, change, second)
-        assert done.returncode == 1
-        assert f"In {second}:" in done.stderr
-        assert "2 | CREATE RELAY;\n  |             ^" in done.stderr
+        result = nervix(command, change, second)
+        assert result.returncode == 1
+        assert f"In {second}:" in result.stderr
+        assert "2 | CREATE RELAY;\n  |             ^" in result.stderr
 
 
-def test_the_status_says_what_became_of_a_statement(nervix: Nervix, node: LoopbackNode) -> None:
+def test_exit_status_reflects_outcome(nervix: Nervix, node: LoopbackNode) -> None:
     assert nervix("-c", "LIST DOMAINS;").returncode == 0
     assert nervix("-c", "CREATE RELAY;").returncode == 1
     assert nervix("wach", "sales").returncode == 2
@@ -68,7 +70,7 @@ def test_the_status_says_what_became_of_a_statement(nervix: Nervix, node: Loopba
     assert nervix("-c", "CREATE SCHEMA refund (item STRING);").returncode == 4
 
 
-def test_a_password_in_a_statement_is_shown_nowhere(nervix: Nervix, tmp_path: Path) -> None:
+def test_passwords_are_redacted(nervix: Nervix, tmp_path: Path) -> None:
     script = tmp_path / "users.plexus"
     script.write_text("CREATE USER ada PASSWORD 'sesame'; STOP;")
     for arguments in (
@@ -77,15 +79,13 @@ def test_a_password_in_a_statement_is_shown_nowhere(nervix: Nervix, tmp_path: Pa
         ["plan", script, "--json"],
         ["-c", script.read_text()],
     ):
-        done = nervix(*arguments)
-        assert "PASSWORD '******'" in done.stdout + done.stderr
-        assert "sesame" not in done.stdout + done.stderr
+        result = nervix(*arguments)
+        assert "PASSWORD '******'" in result.stdout + result.stderr
+        assert "sesame" not in result.stdout + result.stderr
 
 
 @pytest.mark.unix
-def test_ctrl_c_has_a_status_of_its_own(
-    terminal: Callable[..., Terminal], node: LoopbackNode
-) -> None:
+def test_ctrl_c_exit_status(terminal: Callable[..., Terminal], node: LoopbackNode) -> None:
     node.control("delay", kind="CommandRequest", when="after")
     screen = terminal("-c", "CREATE SCHEMA refund (item STRING);")
     node.wait(frames={"in": {"CommandRequest": 1}})
@@ -94,17 +94,17 @@ def test_ctrl_c_has_a_status_of_its_own(
     assert screen.status() == 130
 
 
-def test_statements_come_from_a_pipe_and_leave_as_json(nervix: Nervix) -> None:
-    done = nervix("--json", input="SHOW INGESTORS; DESCRIBE DOMAIN;")
-    ingestors, domain = map(json.loads, done.stdout.splitlines())
+def test_piped_statements_with_json_output(nervix: Nervix) -> None:
+    result = nervix("--json", input="SHOW INGESTORS; DESCRIBE DOMAIN;")
+    ingestors, domain = map(json.loads, result.stdout.splitlines())
     assert ingestors["rows"][0]["schema"] == "entry"
     assert {"name": "status", "value": "running"} in domain["rows"]
 
 
-def test_there_is_no_graph_of_a_domain_that_is_not_there(nervix: Nervix) -> None:
-    done = nervix("-d", "shopp", "graph")
-    assert done.returncode == 1
-    assert "shopp" in done.stderr
+def test_graph_of_unknown_domain(nervix: Nervix) -> None:
+    result = nervix("-d", "shopp", "graph")
+    assert result.returncode == 1
+    assert "shopp" in result.stderr
 
 
 def test_graph_export(nervix: Nervix, tmp_path: Path) -> None:
@@ -113,20 +113,21 @@ def test_graph_export(nervix: Nervix, tmp_path: Path) -> None:
 
 
 @pytest.mark.unix
-def test_the_clock_of_a_domain_runs(terminal: Callable[..., Terminal], nervix: Nervix) -> None:
-    made = nervix(
+def test_clock_advances(terminal: Callable[..., Terminal], nervix: Nervix) -> None:
+    created = nervix(
         "-c",
-        "CREATE PACED DOMAIN fast WITH PERIOD 100ms SKEW 100ms; USE fast; START AT '2030-01-01T00:00:00Z' TIME RATE 60;",
+        "CREATE PACED DOMAIN fast WITH PERIOD 100ms SKEW 100ms; USE fast; "
+        "START AT '2030-01-01T00:00:00Z' TIME RATE 60;",
     )
-    assert made.returncode == 0, made.stderr
+    assert created.returncode == 0, created.stderr
     screen = terminal("clock", "-d", "fast")
-    first = screen.expect("2030-01-01T", "60 seconds of it a second")
+    first = screen.expect("2030-01-01T", "60x real time")
     screen.expect("2030-01-01T", instead_of=first)
     screen.type(CTRL_C)
     assert screen.status() == 0
 
 
-def test_a_backup_survives_a_lost_connection_and_comes_back(
+def test_backup_survives_reconnect_and_restores(
     nervix: Nervix, node: LoopbackNode, tmp_path: Path
 ) -> None:
     (tmp_path / "prices").mkdir()
@@ -149,10 +150,10 @@ def test_a_backup_survives_a_lost_connection_and_comes_back(
     assert "ledger" in nervix("graph", "-d", "copy").stdout
 
 
-def test_help_is_quick_and_names_every_command(
+def test_help_lists_commands_without_slow_imports(
     run_python: Callable[..., subprocess.CompletedProcess[str]],
 ) -> None:
-    done = run_python("""
+    result = run_python("""
 import sys
 from click.testing import CliRunner
 from nervix_ffi.cli._app import COMMANDS, nervix
@@ -162,16 +163,17 @@ assert all(f"  {name} " in shown for section in COMMANDS.values() for name in se
 slow = {"rich", "prompt_toolkit", "pyarrow", "nervix_ffi.testing"} & set(sys.modules)
 assert not slow, slow
 """)
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
 
 
-def test_without_its_packages_the_command_says_what_to_install(
+def test_missing_dependencies_message(
     run_python: Callable[..., subprocess.CompletedProcess[str]],
 ) -> None:
-    done = run_python(
+    result = run_python(
         "import sys; sys.modules['click'] = None\nfrom nervix_ffi.cli import main\nmain()"
     )
-    assert done.returncode == 1
+    assert result.returncode == 1
     assert (
-        done.stderr == "nervix needs more packages: pip install click prompt_toolkit pyarrow rich\n"
+        result.stderr
+        == "nervix needs more packages: pip install click prompt_toolkit pyarrow rich\n"
     )

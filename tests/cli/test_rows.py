@@ -1,4 +1,4 @@
-"""Somebody watches, loads and takes rows."""
+"""Tests for ``nervix watch``, ``load`` and ``consume``."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ROWS: list[dict[str, Any]] = [
 def sell(
     node: LoopbackNode, watcher: subprocess.Popen[str], rows: list[dict[str, Any]] = ROWS
 ) -> str:
-    """Publishes rows as soon as somebody watches, and returns what the watcher prints."""
+    """Wait for a subscriber, publish rows, and return the watcher's output."""
     node.wait(subscriptions=1)
     node.publish("sales", rows)
     output, errors = watcher.communicate(timeout=60)
@@ -41,15 +41,15 @@ def sell(
     return output
 
 
-def test_in_a_pipe_rows_are_json_lines(node: LoopbackNode, started: Started) -> None:
+def test_watch_pipes_json_lines(node: LoopbackNode, started: Started) -> None:
     lines = sell(node, started("watch", "sales", "--count", 2)).splitlines()
     assert list(map(json.loads, lines)) == [
         {"item": 'a "lamp", lit', "cents": 4200, "at": "2023-11-14T22:13:20.123456789Z"},
         {"item": "Öl", "cents": None, "at": None},
-    ], "what is withheld is not there, and what is missing is null"
+    ], "redacted fields are omitted and missing values are null"
 
 
-def test_the_suffix_says_how_a_file_is_written(
+def test_watch_infers_format_from_suffix(
     node: LoopbackNode, started: Started, tmp_path: Path
 ) -> None:
     for suffix in ("csv", "arrow", "parquet"):
@@ -70,18 +70,18 @@ def test_the_suffix_says_how_a_file_is_written(
         assert table["at"].cast("int64").to_pylist() == [1_700_000_000_123_456_789, None]
 
 
-def test_the_count_is_exact_and_the_condition_holds(node: LoopbackNode, started: Started) -> None:
+def test_watch_count_and_filter(node: LoopbackNode, started: Started) -> None:
     many = [{"item": "lamp", "cents": cents} for cents in range(10)]
     output = sell(node, started("watch", "sales", "-n", 3, "--where", "cents > 4"), many)
     assert [json.loads(line)["cents"] for line in output.splitlines()] == [5, 6, 7]
 
 
 @pytest.mark.unix
-def test_a_service_that_is_stopped_leaves_a_complete_file(
+def test_watch_finishes_file_when_stopped(
     terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
     screen = terminal("watch", "sales", "-o", str(tmp_path / "sales.parquet"))
-    screen.expect("0 rows. Ctrl-C ends.")
+    screen.expect("0 rows. Ctrl-C to stop.")
     screen.terminate()
     assert screen.status() == 0
     assert pyarrow.parquet.read_table(tmp_path / "sales.parquet").column_names == [
@@ -93,90 +93,86 @@ def test_a_service_that_is_stopped_leaves_a_complete_file(
 
 
 @pytest.mark.unix
-def test_a_terminal_shows_a_table_with_its_gaps(
-    node: LoopbackNode, terminal: Callable[..., Terminal]
-) -> None:
+def test_watch_table_shows_gaps(node: LoopbackNode, terminal: Callable[..., Terminal]) -> None:
     screen = terminal("watch", "sales")
     node.wait(subscriptions=1)
     node.publish("sales", ROWS)
-    screen.expect("item", "2023-11-14T22:13:20.123456789Z", "2 rows. Ctrl-C ends.")
+    screen.expect("item", "2023-11-14T22:13:20.123456789Z", "2 rows. Ctrl-C to stop.")
     node.control("cut")
-    screen.expect("Rows may be missing here", "connected again")
+    screen.expect("Rows may be missing here", "reconnected")
     screen.resize(12, 40)
     node.publish("sales", [{"item": "lamp " * 20, "cents": cents} for cents in range(1000)])
-    screen.expect("more rows", "la…   999", "1,002 rows. Ctrl-C ends.")
+    screen.expect("more rows", "la…   999", "1,002 rows. Ctrl-C to stop.")
     screen.type(CTRL_C)
     assert screen.status() == 0
 
 
-def test_a_file_is_loaded_and_what_was_refused_is_named(nervix: Nervix, tmp_path: Path) -> None:
+def test_load_reports_results_and_errors(nervix: Nervix, tmp_path: Path) -> None:
     good, bad = tmp_path / "good.csv", tmp_path / "bad.csv"
     good.write_text("cents,item\n100,lamp\n200,desk\n")
     bad.write_text("item,cents\nlamp,cheap\n")
-    done = nervix("load", "till", good)
-    assert (done.returncode, done.stdout, done.stderr) == (
+    result = nervix("load", "till", good)
+    assert (result.returncode, result.stdout, result.stderr) == (
         0,
         f"{good}: 2 rows were processed\n",
         "",
     )
-    done = nervix("load", "till", good, bad, good, "--json")
-    assert done.returncode == 1
-    reports = list(map(json.loads, done.stdout.splitlines()))
+    result = nervix("load", "till", good, bad, good, "--json")
+    assert result.returncode == 1
+    reports = list(map(json.loads, result.stdout.splitlines()))
     assert [report["status"] for report in reports] == ["completed", "stopped", "not_started"]
     assert [report["resume_offset"] for report in reports] == [2, 0, 0]
     assert (reports[1]["error"]["line"], reports[1]["error"]["column"]) == (2, "cents")
-    done = nervix("load", "till", good, "--skip", 1)
-    assert done.stdout == f"{good}: 1 row was processed\n"
+    result = nervix("load", "till", good, "--skip", 1)
+    assert result.stdout == f"{good}: 1 row was processed\n"
     assert nervix("load", "till", good, bad, "--skip", 1).returncode == 2
-    done = nervix("load", "tull", good)
-    assert done.returncode == 1
-    assert "'tull' does not exist" in done.stderr
+    result = nervix("load", "tull", good)
+    assert result.returncode == 1
+    assert "'tull' does not exist" in result.stderr
 
 
-def test_rows_go_from_one_command_to_the_next(nervix: Nervix) -> None:
-    done = nervix("load", "till", "-", input='{"item": "lamp", "cents": 1}\n{"item": "desk"}')
-    assert (done.returncode, done.stdout) == (0, "-: 2 rows were processed\n")
+def test_load_from_stdin(nervix: Nervix) -> None:
+    result = nervix("load", "till", "-", input='{"item": "lamp", "cents": 1}\n{"item": "desk"}')
+    assert (result.returncode, result.stdout) == (0, "-: 2 rows were processed\n")
 
 
-def test_when_the_connection_is_cut_each_loaded_row_is_accounted_for(
+def test_load_accounts_for_rows_after_disconnect(
     node: LoopbackNode, nervix: Nervix, tmp_path: Path
 ) -> None:
     path = tmp_path / "many.csv"
     path.write_text("item,cents\n" + "lamp,1\n" * 200_000)
     node.control("cut", direction="in", kind="SubmitBatchRequest", when="after", nth=3)
-    done = nervix("load", "till", path, "--json")
-    said = json.loads(done.stdout)
-    lost = [part["count"] for part in said["failed"] + said["unknown"]]
-    assert said["unknown"]
-    assert said["rows"] + sum(lost) == 200_000
-    assert done.returncode == (1 if said["failed"] else 4)
-    assert "lost the connection" in done.stderr
+    result = nervix("load", "till", path, "--json")
+    report = json.loads(result.stdout)
+    lost = [part["count"] for part in report["failed"] + report["unknown"]]
+    assert report["unknown"]
+    assert report["rows"] + sum(lost) == 200_000
+    assert result.returncode == (1 if report["failed"] else 4)
+    assert "lost the connection" in result.stderr
 
 
-def test_a_delivery_that_comes_again_replaces_its_file(
+def test_redelivery_replaces_file(
     node: LoopbackNode, started: Started, nervix: Nervix, tmp_path: Path
 ) -> None:
-    # The file is there, and its acknowledgement never arrives.
+    # Drop the acknowledgement after the file is written.
     node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when="before")
     taker = started("consume", "ledger", "-o", tmp_path / "ledger", "-n", 3)
     for cents in (2000, 3000):
-        done = nervix("load", "till", "-", input=json.dumps({"item": "lamp", "cents": cents}))
-        assert done.returncode == 0
+        result = nervix("load", "till", "-", input=json.dumps({"item": "lamp", "cents": cents}))
+        assert result.returncode == 0
     output, errors = taker.communicate(timeout=60)
     assert taker.returncode == 0
     assert "may be redelivered" in errors
     files = output.split()
     assert len(files) == 3
     assert {Path(file) for file in files} == set((tmp_path / "ledger").iterdir()), (
-        "nothing else is left there"
+        "no temporary files remain"
     )
-    taken = [json.loads(Path(file).read_text())["cents"] for file in set(files)]
-    assert sorted(taken) == [2000, 3000]
+    consumed = [json.loads(Path(file).read_text())["cents"] for file in set(files)]
+    assert sorted(consumed) == [2000, 3000]
 
 
-def test_somebody_with_a_csv_file_sees_it_arrive(
-    started: Started, nervix: Nervix, tmp_path: Path
-) -> None:
+def test_csv_quickstart(started: Started, nervix: Nervix, tmp_path: Path) -> None:
     path = tmp_path / "bike trips.csv"
     path.write_text("day;Station name;minutes\n2024-05-01;Harbour;12.5\n2024-05-02;Mill;\n")
     trial = started("node", path, "--port", 0, "--json")
@@ -236,7 +232,7 @@ def test_a_gap_fails_a_recording(node: LoopbackNode, started: Started) -> None:
 def test_csv_through_standard_input_and_output(nervix: Nervix, started: Started) -> None:
     taker = started("consume", "ledger", "-o", "-", "-f", "csv", "-n", 1)
     load = "load", "till", "-", "-f", "csv", "--rename", "Price=cents", "--ignore-extra", "--json"
-    done = nervix(*load, "--dry-run", input="ITEM,Price,x\ndesk,3000,\n")
-    assert json.loads(done.stdout)["valid_rows"] == 1
+    result = nervix(*load, "--dry-run", input="ITEM,Price,x\ndesk,3000,\n")
+    assert json.loads(result.stdout)["valid_rows"] == 1
     assert nervix(*load, input="ITEM,Price,x\nlamp,2000,\n").returncode == 0
     assert taker.communicate(timeout=60)[0] == "item,cents\nlamp,2000\n"

@@ -8,7 +8,7 @@ import pytest
 
 from nervix_ffi._results.snapshot import Snapshot
 from nervix_ffi.cli._graph import render_dot, render_mermaid
-from nervix_ffi.cli._output import listed
+from nervix_ffi.cli._output import parse_listing
 from nervix_ffi.errors import ProtocolError
 
 
@@ -34,13 +34,13 @@ def test_malformed_graph(graph: str) -> None:
 
 
 def test_listing() -> None:
-    orders, till = listed(sample("show_ingestors.txt"))
+    orders, till = parse_listing(sample("show_ingestors.txt"))
     assert (orders["from"], orders["codec"]) == ("KAFKA TOPIC", "order_json")
     assert (till["name"], till["admitted_batches"]) == ("till", "0")
 
 
 def test_description() -> None:
-    values = {row["name"]: row["value"] for row in listed(sample("describe_ingestor.txt"))}
+    values = {row["name"]: row["value"] for row in parse_listing(sample("describe_ingestor.txt"))}
     assert values["from"] == "CLIENT PRODUCER SCHEMA sale"
     assert values["output 0"].startswith("into=sales")
     assert "total=7" in values["metrics"]

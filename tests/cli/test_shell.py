@@ -1,4 +1,4 @@
-"""Somebody types at the shell."""
+"""Tests for the interactive shell."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def shell(terminal: Start) -> Terminal:
 
 
 @pytest.mark.unix
-def test_the_server_completes_what_is_typed(shell: Terminal) -> None:
+def test_completion(shell: Terminal) -> None:
     shell.type("DESCRIBE RE")
     shell.expect("RELAY", "RESOURCE")
     shell.type("LAY ent")
@@ -34,7 +34,7 @@ def test_the_server_completes_what_is_typed(shell: Terminal) -> None:
 
 
 @pytest.mark.unix
-def test_a_statement_goes_on_until_its_semicolon_and_an_error_is_drawn_under_it(
+def test_multiline_statement_with_diagnostic(
     shell: Terminal,
 ) -> None:
     shell.enter("CREATE SCHEMA refund (")
@@ -44,12 +44,12 @@ def test_a_statement_goes_on_until_its_semicolon_and_an_error_is_drawn_under_it(
 
 
 @pytest.mark.unix
-def test_ctrl_c_ends_the_statement_and_not_the_shell(shell: Terminal, node: LoopbackNode) -> None:
+def test_ctrl_c_interrupts_only_the_statement(shell: Terminal, node: LoopbackNode) -> None:
     node.control("delay", kind="CommandRequest", when="after")
     shell.enter("CREATE SCHEMA refund (item STRING);")
     node.wait(frames={"in": {"CommandRequest": 1}})
     shell.type(CTRL_C)
-    shell.expect("\\r finds out")
+    shell.expect("\\r to check")
     node.control("release")
     shell.enter("\\r")
     shell.expect("stored model 'refund'")
@@ -61,7 +61,7 @@ def test_ctrl_c_ends_the_statement_and_not_the_shell(shell: Terminal, node: Loop
 
 
 @pytest.mark.unix
-def test_shortcuts_show_what_people_look_at_most(shell: Terminal) -> None:
+def test_shortcuts(shell: Terminal) -> None:
     shell.enter("\\?")
     shell.expect("\\d [NAME]", "\\w RELAY [CONDITION]")
     shell.enter("\\l")
@@ -75,7 +75,7 @@ def test_shortcuts_show_what_people_look_at_most(shell: Terminal) -> None:
 
 
 @pytest.mark.unix
-def test_rows_are_watched_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> None:
+def test_watch_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> None:
     shell.enter("\\w sales cents > 1000")
     node.wait(subscriptions=1)
     node.publish(
@@ -89,7 +89,7 @@ def test_rows_are_watched_until_ctrl_c(shell: Terminal, node: LoopbackNode) -> N
 
 
 @pytest.mark.unix
-def test_a_lost_connection_shows_while_nobody_types(shell: Terminal, node: LoopbackNode) -> None:
+def test_disconnect_is_shown_while_idle(shell: Terminal, node: LoopbackNode) -> None:
     node.control("cut")
     shell.expect("lost the connection")
     shell.enter("LIST DOMAINS;")
@@ -97,7 +97,7 @@ def test_a_lost_connection_shows_while_nobody_types(shell: Terminal, node: Loopb
 
 
 @pytest.mark.unix
-def test_an_open_transaction_shows_and_does_not_outlive_the_shell(
+def test_open_transaction_is_shown_and_reverted_on_exit(
     shell: Terminal, node: LoopbackNode
 ) -> None:
     shell.enter("BEGIN; CREATE SCHEMA refund (item STRING);")
@@ -108,9 +108,7 @@ def test_an_open_transaction_shows_and_does_not_outlive_the_shell(
 
 
 @pytest.mark.unix
-def test_the_history_is_for_its_owner_and_without_passwords(
-    shell: Terminal, tmp_path: Path
-) -> None:
+def test_history_is_private_and_omits_passwords(shell: Terminal, tmp_path: Path) -> None:
     shell.enter("LIST DOMAINS;")
     shell.expect("running, unpaced")
     shell.enter("CREATE USER ada PASSWORD 'sesame';")

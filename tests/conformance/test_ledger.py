@@ -1,4 +1,4 @@
-"""The ledger knows every rule of the manual, and says which has no test."""
+"""The ledger that maps the manual's rules to tests."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ def ledger() -> ModuleType:
     return module
 
 
-def test_a_rule_needs_a_test_or_a_reason() -> None:
+def test_rule_needs_test_or_reason() -> None:
     module = ledger()
     rules = [
-        module.Rule(name, "about", why, "section")
-        for name, why in (("F-1", ""), ("F-2", ""), ("F-3", "not ours"))
+        module.Rule(name, "about", reason, "section")
+        for name, reason in (("F-1", ""), ("F-2", ""), ("F-3", "not ours"))
     ]
     assert module.problems(rules, {"F-1": ["a test"]}) == ["F-2 has neither a test nor a reason"]
     assert module.problems(rules, {"F-1": ["a test"], "F-2": ["a test"]}) == []
@@ -44,7 +44,7 @@ def test_marks_are_found_in_both_languages(tmp_path: Path) -> None:
         "@pytest.mark.rule('F-2', 'F-3')\ndef test_a(): ...\n"
         "class TestB:\n    @pytest.mark.rule('F-4')\n    def test_c(self): ...\n"
     )
-    assert [tuple(found) for found in module.python_tests(python, "t")] == [
+    assert [tuple(test) for test in module.python_tests(python, "t")] == [
         ("F-1", "t::test_a"),
         ("F-2", "t::test_a"),
         ("F-3", "t::test_a"),
@@ -55,7 +55,7 @@ def test_marks_are_found_in_both_languages(tmp_path: Path) -> None:
     rust.write_text(
         "    // rule: C-1, C-2\n    #[test]\n    fn counts() {}\n    #[test]\n    fn other() {}\n"
     )
-    assert [tuple(found) for found in module.rust_tests(rust, "r")] == [
+    assert [tuple(test) for test in module.rust_tests(rust, "r")] == [
         ("C-1", "r::counts"),
         ("C-2", "r::counts"),
     ]

@@ -1,4 +1,4 @@
-"""The paced simulation: its reports, its files and its exit statuses, against a node that tests disturb."""
+"""The paced simulation's reports, files and exit statuses, including under faults."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ DOMAIN = "paced_simulation"
 
 
 class Driver:
-    """A run of the driver as a program. Lines that begin with a key of `steps` make its next step happen, once each."""
+    """Runs the simulation in a subprocess."""
 
     def __init__(self, folder: Path, *options: str, node: LoopbackNode | None = None) -> None:
         server = ["--node"] if node is None else ["--server", node.uri]
@@ -42,14 +42,17 @@ class Driver:
         self.lines: list[str] = []
 
     def read(self) -> Iterator[str]:
-        """The lines as they come."""
+        """Yield output lines as they are printed."""
         assert self.process.stdout is not None
         for line in self.process.stdout:
             self.lines.append(line.rstrip("\n"))
             yield self.lines[-1]
 
     def finish(self, steps: dict[str, Callable[[], object]] | None = None) -> tuple[int, str]:
-        """Reads to the end: exit status, and standard error."""
+        """Wait for exit and return (status, stderr).
+
+        Each callback in `steps` runs once, when a line starts with its key.
+        """
         waiting = dict(steps or {})
         try:
             for line in self.read():
@@ -66,15 +69,15 @@ class Driver:
             self.process.communicate()
 
     def kinds(self) -> Counter[str]:
-        """How often each first word came."""
+        """Count the output lines by their first word."""
         return Counter(line.split()[0] for line in self.lines)
 
-    def starting(self, words: str) -> list[str]:
-        """The lines that begin with some words."""
-        return [line for line in self.lines if line.startswith(words)]
+    def starting(self, prefix: str) -> list[str]:
+        """Return the lines with this prefix."""
+        return [line for line in self.lines if line.startswith(prefix)]
 
     def summary(self) -> dict[str, int]:
-        """The counts of the last line."""
+        """Parse the counts in the last line."""
         assert self.lines[-1].startswith("SUMMARY "), self.lines[-10:]
         return {
             name: int(value)
@@ -88,7 +91,7 @@ def records(folder: Path, name: str) -> list[dict[str, Any]]:
 
 
 def applied(folder: Path) -> Counter[str]:
-    """How often each reading was applied."""
+    """Count how often each reading was applied."""
     return Counter(
         record["reading_id"] for record in records(folder, "effects") if record["kind"] == "reading"
     )
@@ -108,8 +111,8 @@ def graph(rate: float = 4.0) -> str:
 
 @pytest.fixture
 def node() -> Iterator[LoopbackNode]:
-    with LoopbackNode(load=GRAPH) as made:
-        yield made
+    with LoopbackNode(load=GRAPH) as started:
+        yield started
 
 
 def execute(node: LoopbackNode, statement: str) -> None:
@@ -118,9 +121,7 @@ def execute(node: LoopbackNode, statement: str) -> None:
 
 @pytest.mark.rule("B-11", "B-14", "B-15")
 @pytest.mark.parametrize("timestamps", ["at", "now"])
-def test_a_run_completes_every_reading_and_writes_what_it_did(
-    tmp_path: Path, timestamps: str
-) -> None:
+def test_run_completes_and_records_readings(tmp_path: Path, timestamps: str) -> None:
     driver = Driver(
         tmp_path,
         "--timestamps",
@@ -174,44 +175,54 @@ def test_a_run_completes_every_reading_and_writes_what_it_did(
     assert {effect["timestamp_source"] for effect in effects} == {timestamps}
 
 
-#: The ledger and the effects of a driver in another language. It lost its session after tick 0, and crashed after tick 1.
+#: Files from a driver in another language, which lost its session after tick 0 and crashed after
+#: tick 1.
 OTHER_LEDGER = """\
 {"record":"generation","generation":1}
-{"record":"reading","reading_id":"g1-t0-s0-0","generation":1,"tick":0,"sensor":"sensor-0","occurred_at":"2030-01-01T00:00:00Z",\
+{"record":"reading","reading_id":"g1-t0-s0-0","generation":1,"tick":0,"sensor":"sensor-0",\
+"occurred_at":"2030-01-01T00:00:00Z",\
 "value":5,"ingestor":"simulated_readings","timestamps":"at","stamp":"center"}
-{"record":"reading","reading_id":"g1-t0-s1-0","generation":1,"tick":0,"sensor":"sensor-1","occurred_at":"2030-01-01T00:00:00Z",\
+{"record":"reading","reading_id":"g1-t0-s1-0","generation":1,"tick":0,"sensor":"sensor-1",\
+"occurred_at":"2030-01-01T00:00:00Z",\
 "value":6,"ingestor":"simulated_readings","timestamps":"at","stamp":"center"}
 {"record":"outcome","reading_ids":["g1-t0-s0-0"],"outcome":"completed","cause":""}
 {"record":"outcome","reading_ids":["g1-t0-s1-0"],"outcome":"outcome_unknown","cause":"session_lost"}
 {"record":"of a later version","reading_id":"g1-t0-s9-0"}
 {"record":"reading","reading_id":"g1-t1-s0-0","generation":1,"tick":1,"sensor":"sensor-0",\
-"occurred_at":"2029-12-31T23:59:59.899999999Z","value":7,"ingestor":"simulated_readings","timestamps":"at","stamp":"before_window"}
+"occurred_at":"2029-12-31T23:59:59.899999999Z","value":7,\
+"ingestor":"simulated_readings","timestamps":"at","stamp":"before_window"}
 {"record":"reading","reading_id":"g1-t1-s1-0","generation":1,"tick":1,"sensor":"sensor-1",\
-"occurred_at":"2030-01-01T00:00:00.100Z","value":8,"ingestor":"simulated_readings","timestamps":"at","stamp":"center"}
+"occurred_at":"2030-01-01T00:00:00.100Z","value":8,\
+"ingestor":"simulated_readings","timestamps":"at","stamp":"center"}
 """
 OTHER_EFFECTS = """\
-{"kind":"reading","reading_id":"g1-t0-s0-0","sensor":"sensor-0","tick":0,"occurred_at":"2030-01-01T00:00:00Z",\
+{"kind":"reading","reading_id":"g1-t0-s0-0","sensor":"sensor-0","tick":0,\
+"occurred_at":"2030-01-01T00:00:00Z",\
 "admitted_at":"2030-01-01T00:00:00.012345678Z","timestamp_source":"at","value":5,"generation":1}
-{"kind":"reading","reading_id":"g1-t0-s1-0","sensor":"sensor-1","tick":0,"occurred_at":"2030-01-01T00:00:00Z",\
+{"kind":"reading","reading_id":"g1-t0-s1-0","sensor":"sensor-1","tick":0,\
+"occurred_at":"2030-01-01T00:00:00Z",\
 "admitted_at":"2030-01-01T00:00:00.012345678Z","timestamp_source":"at","value":6,"generation":1}
-{"kind":"rejection","reading_id":"g1-t0-s8-0","occurred_at":"2029-12-31T23:59:59.899999999Z","error_code":"validation",\
+{"kind":"rejection","reading_id":"g1-t0-s8-0",\
+"occurred_at":"2029-12-31T23:59:59.899999999Z","error_code":"validation",\
 "error_message":"too late","generation":1}
 """
 
-#: The fields of each line of the two files, by its record or kind.
+#: The expected keys of each record type.
 LINES = {
     "generation": "record generation",
-    "reading": "record reading_id generation tick sensor occurred_at value ingestor timestamps stamp",
+    "reading": "record reading_id generation tick sensor occurred_at value ingestor "
+    "timestamps stamp",
     "outcome": "record reading_ids outcome cause",
 }
 EFFECT_LINES = {
-    "reading": "kind reading_id sensor tick occurred_at admitted_at timestamp_source value generation",
+    "reading": "kind reading_id sensor tick occurred_at admitted_at timestamp_source "
+    "value generation",
     "rejection": "kind reading_id occurred_at error_code error_message generation",
 }
 
 
 @pytest.mark.rule("B-15", "N-8")
-def test_a_run_of_another_driver_is_continued(tmp_path: Path) -> None:
+def test_resumes_run_of_other_driver(tmp_path: Path) -> None:
     (tmp_path / "paced-simulation-ledger.jsonl").write_text(OTHER_LEDGER, encoding="utf-8")
     (tmp_path / "paced-simulation-effects.jsonl").write_text(OTHER_EFFECTS, encoding="utf-8")
     with LoopbackNode(
@@ -277,7 +288,7 @@ def test_a_run_of_another_driver_is_continued(tmp_path: Path) -> None:
 
 
 @pytest.mark.rule("B-11")
-def test_readings_out_of_the_window_come_back_as_notices(tmp_path: Path) -> None:
+def test_out_of_window_readings_are_reported(tmp_path: Path) -> None:
     driver = Driver(tmp_path, "--ticks", "9", "--invalid-every", "3")
     status, errors = driver.finish()
     assert (status, errors) == (0, ""), errors
@@ -303,7 +314,7 @@ def test_readings_out_of_the_window_come_back_as_notices(tmp_path: Path) -> None
 
 
 @pytest.mark.rule("B-15", "EC-6", "N-6")
-def test_consumers_compete_and_one_that_leaves_loses_nothing(tmp_path: Path) -> None:
+def test_departing_consumer_loses_nothing(tmp_path: Path) -> None:
     driver = Driver(
         tmp_path,
         "--ticks",
@@ -334,7 +345,7 @@ def test_consumers_compete_and_one_that_leaves_loses_nothing(tmp_path: Path) -> 
 
 
 @pytest.mark.rule("P-4", "B-14")
-def test_consumers_that_come_late_make_the_producer_wait_for_credit(tmp_path: Path) -> None:
+def test_late_consumers_cause_backpressure(tmp_path: Path) -> None:
     driver = Driver(tmp_path, "--ticks", "10", "--consumer-delay", "700ms", "--credit-batches", "2")
     status, errors = driver.finish()
     assert (status, errors) == (0, ""), errors
@@ -344,9 +355,7 @@ def test_consumers_that_come_late_make_the_producer_wait_for_credit(tmp_path: Pa
 
 
 @pytest.mark.rule("K-5", "P-8", "B-9", "B-14", "B-15", "B-16", "N-8")
-def test_a_session_that_is_cut_loses_outcomes_and_no_effect(
-    tmp_path: Path, node: LoopbackNode
-) -> None:
+def test_disconnect_loses_outcomes_but_not_effects(tmp_path: Path, node: LoopbackNode) -> None:
     driver = Driver(tmp_path, "--ticks", "30", "--processing-time", "20ms", node=node)
     status, errors = driver.finish({"DELIVERY consumer=output-1": lambda: node.control("cut")})
     assert (status, errors) == (3, ""), errors
@@ -357,11 +366,11 @@ def test_a_session_that_is_cut_loses_outcomes_and_no_effect(
     assert driver.starting("INTERRUPTED consumer=output-1")
     assert any(line.endswith("outcome_unknown session_lost") for line in driver.starting("OUTCOME"))
     assert set(applied(tmp_path).values()) == {1}
-    assert len(driver.starting("SUBMITTED")) == 30, "nothing is sent again by itself"
+    assert len(driver.starting("SUBMITTED")) == 30, "nothing is resent automatically"
 
 
 @pytest.mark.rule("B-14", "B-15", "N-8")
-def test_what_was_lost_is_replayed_once_under_its_identity(tmp_path: Path) -> None:
+def test_lost_readings_are_replayed_once(tmp_path: Path) -> None:
     with LoopbackNode(load=graph(1.0)) as node:
         driver = Driver(tmp_path, "--ticks", "6", "--processing-time", "20ms", node=node)
         assert driver.finish({"DELIVERY consumer=output-1": lambda: node.control("cut")})[0] == 3
@@ -387,9 +396,7 @@ def test_what_was_lost_is_replayed_once_under_its_identity(tmp_path: Path) -> No
 
 
 @pytest.mark.rule("P-8", "B-11", "B-16")
-def test_a_run_follows_the_domain_into_its_next_generation(
-    tmp_path: Path, node: LoopbackNode
-) -> None:
+def test_follows_domain_restart(tmp_path: Path, node: LoopbackNode) -> None:
     def restart() -> None:
         execute(node, "STOP;")
         execute(node, "START AT NOW TIME RATE 4.0;")
@@ -406,7 +413,7 @@ def test_a_run_follows_the_domain_into_its_next_generation(
 
 
 @pytest.mark.rule("B-11", "B-16")
-def test_without_following_a_stop_ends_the_run(tmp_path: Path, node: LoopbackNode) -> None:
+def test_stop_ends_run_without_follow(tmp_path: Path, node: LoopbackNode) -> None:
     driver = Driver(tmp_path, "--ticks", "500", node=node)
     status, _ = driver.finish({"OUTCOME": lambda: execute(node, "STOP;")})
     assert status in (0, 3)
@@ -416,9 +423,7 @@ def test_without_following_a_stop_ends_the_run(tmp_path: Path, node: LoopbackNod
 
 @pytest.mark.unix
 @pytest.mark.rule("B-14")
-def test_ctrl_c_stops_the_planning_and_the_run_ends_in_order(
-    tmp_path: Path, node: LoopbackNode
-) -> None:
+def test_ctrl_c_shuts_down_gracefully(tmp_path: Path, node: LoopbackNode) -> None:
     driver = Driver(tmp_path, "--ticks", "5000", node=node)
     status, errors = driver.finish({"OUTCOME": lambda: driver.process.send_signal(signal.SIGINT)})
     assert driver.starting("STOPPING") == ["STOPPING reason=interrupted"]
@@ -430,9 +435,7 @@ def test_ctrl_c_stops_the_planning_and_the_run_ends_in_order(
 
 @pytest.mark.unix
 @pytest.mark.rule("B-14")
-def test_ctrl_c_leaves_a_batch_that_waits_for_credit_unsent(
-    tmp_path: Path, node: LoopbackNode
-) -> None:
+def test_ctrl_c_drops_batch_waiting_for_credit(tmp_path: Path, node: LoopbackNode) -> None:
     driver = Driver(
         tmp_path, "--ticks", "50", "--credit-batches", "1", "--consumer-delay", "1s", node=node
     )
@@ -459,7 +462,7 @@ def test_ctrl_c_leaves_a_batch_that_waits_for_credit_unsent(
         (None, ["--timestamps", "then"], "invalid choice"),
     ],
 )
-def test_what_cannot_be_used_is_status_2(
+def test_invalid_options_exit_2(
     tmp_path: Path, node: LoopbackNode, statement: str | None, options: list[str], words: str
 ) -> None:
     if statement is not None:
@@ -469,9 +472,7 @@ def test_what_cannot_be_used_is_status_2(
 
 
 @pytest.mark.rule("P-5")
-def test_outcomes_that_are_outstanding_at_the_deadline_are_status_1(
-    tmp_path: Path, node: LoopbackNode
-) -> None:
+def test_outstanding_outcomes_exit_1(tmp_path: Path, node: LoopbackNode) -> None:
     driver = Driver(
         tmp_path, "--ticks", "2", "--consumer-delay", "1m", "--deadline", "200ms", node=node
     )
@@ -483,7 +484,7 @@ def test_outcomes_that_are_outstanding_at_the_deadline_are_status_1(
 @pytest.mark.parametrize(
     "options", [["--server", "http://127.0.0.1:1"], ["--username", "guest", "--password", "wrong"]]
 )
-def test_a_failed_connection_is_status_2(tmp_path: Path, options: list[str]) -> None:
+def test_connection_failure_exits_2(tmp_path: Path, options: list[str]) -> None:
     with LoopbackNode(load=GRAPH, user="guest", password="sesame") as node:
         driver = Driver(tmp_path, *options, node=node)
         status, errors = driver.finish()
@@ -493,7 +494,7 @@ def test_a_failed_connection_is_status_2(tmp_path: Path, options: list[str]) -> 
 
 @pytest.mark.unix
 @pytest.mark.rule("B-15", "N-6", "N-8")
-def test_a_kill_at_any_moment_loses_no_reading_and_applies_none_twice(tmp_path: Path) -> None:
+def test_kill_neither_loses_nor_duplicates(tmp_path: Path) -> None:
     chance = random.Random(20)
     # Arrival timestamps keep every reading replayable, however slow the machine is.
     options = ["--replay", "--timestamps", "now", "--consumers", "2"]
@@ -624,7 +625,7 @@ metrics:
         (-1, "1969-12-31T23:59:59.999999999Z"),
     ],
 )
-def test_times_have_the_digits_that_they_need(nanoseconds: int, text: str) -> None:
+def test_timestamp_format(nanoseconds: int, text: str) -> None:
     assert _records.format_time(nanoseconds) == text
     assert _records.parse_time(text) == nanoseconds
 
@@ -639,24 +640,24 @@ def test_times_have_the_digits_that_they_need(nanoseconds: int, text: str) -> No
         (1001, "1001ns"),
     ],
 )
-def test_durations_have_the_largest_unit_that_divides_them(nanoseconds: int, text: str) -> None:
+def test_duration_format(nanoseconds: int, text: str) -> None:
     assert _records.format_duration(nanoseconds) == text
 
 
 @given(nanoseconds=st.integers(-(2**63), 2**63 - 1))
-def test_a_time_comes_back_to_the_nanosecond(nanoseconds: int) -> None:
+def test_timestamp_round_trip(nanoseconds: int) -> None:
     assert _records.parse_time(_records.format_time(nanoseconds)) == nanoseconds
 
 
-def test_a_line_that_was_cut_short_is_dropped(tmp_path: Path) -> None:
+def test_truncated_line_is_dropped(tmp_path: Path) -> None:
     path = tmp_path / "effects"
     path.write_bytes(
         b'{"kind": "reading", "reading_id": "a"}\n{"kind": "reading", "reading_id": "b"'
     )
     store = _records.Effects(path)
     assert [
-        one["reading_id"]
-        for one in store.apply([{"kind": "reading", "reading_id": name} for name in "ab"])
+        effect["reading_id"]
+        for effect in store.apply([{"kind": "reading", "reading_id": name} for name in "ab"])
     ] == ["b"]
     store.close()
     assert [json.loads(line)["reading_id"] for line in path.read_text().splitlines()] == ["a", "b"]

@@ -1,4 +1,4 @@
-"""The documentation builds without a warning, and nothing public is missing in it."""
+"""The documentation builds without warnings and covers the public API."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def public_names() -> Iterator[str]:
                 yield name
 
 
-def test_the_site_builds_without_a_warning_and_has_every_public_name() -> None:
+def test_site_builds_and_covers_public_api() -> None:
     pytest.importorskip("zensical", reason="it needs Python 3.11")
     command = [sys.executable, "-m", "zensical", "build", "--strict", "--clean"]
     build = subprocess.run(
@@ -63,11 +63,11 @@ def test_every_page_is_in_the_navigation() -> None:
     navigation = "\n".join(line for line in lines if not line.strip().startswith("#"))
     for page in (ROOT / "docs").rglob("*.md"):
         assert f'"{page.relative_to(ROOT / "docs").as_posix()}"' in navigation, (
-            "zensical.toml has a place for it, as a comment"
+            "add the page to zensical.toml"
         )
 
 
-def test_every_error_has_its_next_step() -> None:
+def test_every_error_is_documented() -> None:
     page = (ROOT / "docs" / "guide" / "errors.md").read_text(encoding="utf-8")
     for name, value in vars(errors).items():
         if inspect.isclass(value) and issubclass(value, errors.Error):

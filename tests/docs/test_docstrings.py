@@ -1,4 +1,4 @@
-"""The examples in docstrings do what they say."""
+"""Run the examples in docstrings."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import nervix_ffi
 from nervix_ffi._data.column import Column
 from nervix_ffi.testing import LoopbackNode
 
-#: The classes whose use needs an example. Exceptions are shown where they are raised, and an enum is a list of words.
+#: Classes that need an example. Exceptions and enums are exempt.
 CLASSES = {
     name: value
     for name, value in sorted(
@@ -26,7 +26,7 @@ CLASSES = {
 
 
 @pytest.mark.parametrize("name", CLASSES)
-def test_a_class_opens_with_an_example_that_works(name: str, shop: dict[str, object]) -> None:
+def test_class_example(name: str, shop: dict[str, object]) -> None:
     shown = CLASSES[name]
     finder = doctest.DocTestFinder(exclude_empty=True)
     tests = [test for test in finder.find(shown, name, globs=shop) if test.examples]
@@ -35,7 +35,7 @@ def test_a_class_opens_with_an_example_that_works(name: str, shop: dict[str, obj
         f"the docstring of {name} has no example"
     )
     for test in tests:
-        said: list[str] = []
+        output: list[str] = []
         runner = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE)
-        runner.run(test, out=said.append, clear_globs=False)
-        assert not said, "".join(said)
+        runner.run(test, out=output.append, clear_globs=False)
+        assert not output, "".join(output)

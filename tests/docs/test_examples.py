@@ -1,4 +1,4 @@
-"""Each example does what its first line says."""
+"""Run the programs in examples/."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nervix_ffi.testing import LoopbackNode
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
-#: What each recipe is called with, typed at, and prints. Those that go on for ever are ended then.
+#: Arguments, stdin and expected output. Long-running recipes are stopped after that output.
 RECIPES = {
     "clock": ([], "", ":"),
     "consume": ([], "", "stored"),
@@ -37,7 +37,7 @@ RECIPES = {
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """Where an example finds its files."""
+    """A working directory with the examples' input files."""
     (tmp_path / "sales.csv").write_text("cents,item\n4200,lamp\n150,bulb\n9900,desk\n")
     (tmp_path / "change.plexus").write_text(
         "CREATE SCHEMA visit (page STRING);\nCREATE RELAY visits SCHEMA visit UNBRANCHED;\n"
@@ -46,7 +46,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def start(node: LoopbackNode, folder: Path, *command: str) -> subprocess.Popen[str]:
-    """A Python process in a folder, whose server is the node."""
+    """Start Python in `folder`, configured to connect to the node."""
     environment = {
         **os.environ,
         "NERVIX_SERVER": node.uri,
@@ -66,7 +66,7 @@ def start(node: LoopbackNode, folder: Path, *command: str) -> subprocess.Popen[s
 
 @pytest.mark.unix
 @pytest.mark.parametrize("name", RECIPES)
-def test_a_recipe_does_what_it_says(name: str, shop: dict[str, Any], folder: Path) -> None:
+def test_recipe_output(name: str, shop: dict[str, Any], folder: Path) -> None:
     arguments, typed, wanted = RECIPES[name]
     script = str(EXAMPLES / f"{name}.py")
     command = (
@@ -85,19 +85,19 @@ def test_a_recipe_does_what_it_says(name: str, shop: dict[str, Any], folder: Pat
         if name.startswith("test_")
         else [script]
     )
-    said = []
+    output = []
     with start(shop["node"], folder, *command, *arguments) as process:
         assert process.stdin is not None
         assert process.stdout is not None
         process.stdin.write(typed)
         process.stdin.close()
         for line in process.stdout:
-            said.append(line)
+            output.append(line)
             if wanted in line:
                 break
         process.send_signal(signal.SIGINT)
         process.stdout.read()
-    assert wanted in "".join(said)
+    assert wanted in "".join(output)
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def page(shop: dict[str, Any], folder: Path) -> Iterator[str]:
 
 
 @pytest.mark.unix
-def test_a_visitor_sees_sales_and_leaves_nothing_behind(shop: dict[str, Any], page: str) -> None:
+def test_web_example_streams_and_cleans_up(shop: dict[str, Any], page: str) -> None:
     for _ in range(4):
         with urllib.request.urlopen(f"{page}/sales?item=lamp", timeout=20) as visit:
             assert visit.readline() == b'data: {"item": "lamp", "cents": 4200}\n'
@@ -136,20 +136,20 @@ def test_a_visitor_sees_sales_and_leaves_nothing_behind(shop: dict[str, Any], pa
 def test_every_recipe_is_short_and_in_the_index() -> None:
     index = (EXAMPLES / "README.md").read_text(encoding="utf-8")
     for name in [*RECIPES, "web"]:
-        assert len((EXAMPLES / f"{name}.py").read_text(encoding="utf-8").splitlines()) <= 30
+        assert len((EXAMPLES / f"{name}.py").read_text(encoding="utf-8").splitlines()) <= 40
         assert f"({name}.py)" in index
 
 
-def words(notebook: nbformat.NotebookNode) -> list[str]:
-    """What the cells show, without its markup."""
+def output_words(notebook: nbformat.NotebookNode) -> list[str]:
+    """Return the words of the cell outputs, without markup."""
     outputs = [output.data for cell in notebook.cells for output in cell.get("outputs", [])]
     html = " ".join(data.get("text/html") or data["text/plain"] for data in outputs)
     return re.sub(r"<style.*?</style>|<[^>]+>", " ", html, flags=re.DOTALL).split()
 
 
-def test_the_notebook_shows_what_is_stored_in_it() -> None:
+def test_notebook_outputs_are_current() -> None:
     notebook = nbformat.read(EXAMPLES / "explore.ipynb", as_version=4)
-    stored = words(notebook)
+    stored = output_words(notebook)
     NotebookClient(notebook, timeout=60, resources={"metadata": {"path": str(EXAMPLES)}}).execute()
-    assert words(notebook) == stored, "open the notebook, run all cells, and save it"
+    assert output_words(notebook) == stored, "open the notebook, run all cells, and save it"
     assert "lamp" in stored

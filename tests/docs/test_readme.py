@@ -1,4 +1,4 @@
-"""What the README and the documentation show is what happens."""
+"""Check the examples and claims in the README and the guides."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def blocks(page: str, language: str) -> list[str]:
-    """The code blocks of one language. Those that include a file of examples/ have tests of their own."""
-    found = re.findall(
+    """Return a page's code blocks, except includes from examples/, which are tested separately."""
+    matches = re.findall(
         rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(encoding="utf-8"), re.M | re.S
     )
-    return [block for block in found if not block.startswith("--8<--")]
+    return [block for block in matches if not block.startswith("--8<--")]
 
 
 PAGES = [
@@ -32,7 +32,7 @@ PAGES = [
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if blocks(page, "python")])
-def test_the_examples_print_what_their_comments_say(
+def test_example_output_matches_comments(
     page: str,
     run_python: RunPython,
     shop: dict[str, Any],
@@ -48,7 +48,7 @@ def test_the_examples_print_what_their_comments_say(
             assert (run.returncode, run.stderr) == (0, "")
             shown = run.stdout
         elif re.search(r"^node = ", example, re.M) or "nervix://" in example:
-            continue  # The fixture has opened a shop, and connected.
+            continue  # The fixture already provides the node and the session.
         else:
             exec(example, shop)
             shown = capsys.readouterr().out
@@ -69,17 +69,18 @@ def test_nothing_installs_the_package_by_name() -> None:
         assert not re.search(r"pip install\W+nervix", text), path
 
 
-#: What would be such a promise if no word of its sentence took it back.
+#: Guarantees that the documentation may mention only to deny them.
 PROMISE = re.compile(
-    r"exactly[- ]once|deliver\w* (every|all) row|roll(s|ed)? back|undo(es|ne)?\b|surviv\w+|guaranteed\b|resum\w+ from a position"
+    r"exactly[- ]once|deliver\w* (every|all) row|roll(s|ed)? back|undo(es|ne)?\b"
+    r"|surviv\w+|guaranteed\b|resum\w+ from a position"
 )
 DENIAL = re.compile(r"\b(no|not|never|neither|none|nor|nothing|cannot|without)\b", re.I)
 
 
 def texts(root: Path) -> Iterator[tuple[str, str]]:
-    """What tells users what to expect: README, documentation, the docstrings of the package, and the comments of the headers."""
+    """Yield all user-facing prose: the README, guides, docstrings and header comments."""
     for page in PAGES:
-        if "recipes" not in page:  # There it is the reader's program that promises something.
+        if "recipes" not in page:  # Recipes describe the application's guarantees.
             yield page, (root / page).read_text(encoding="utf-8")
     for path in sorted((root / "nervix_ffi").glob("[a-z]*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
@@ -93,7 +94,7 @@ def texts(root: Path) -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.rule("N-1", "N-2", "N-3", "N-4", "N-5", "N-6", "N-7", "N-8")
-def test_what_a_client_must_not_promise_is_denied_and_promised_nowhere(root: Path) -> None:
+def test_no_unsupported_guarantees(root: Path) -> None:
     seen = 0
     for name, text in texts(root):
         for sentence in re.split(r"(?<=[.;:!?])\s+", re.sub(r"\s+[*#]?\s*", " ", text)):

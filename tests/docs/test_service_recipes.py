@@ -86,7 +86,7 @@ def test_web_handler_survives_faults(node: LoopbackNode) -> None:
         answer(node, SUBMIT, "Draining")
         assert post(4) == 503
         execute(node, "STOP;", "START;", domain="shop")
-        # A request that overtakes the news of the STOP is refused, and is safe to retry.
+        # A request that races with the STOP notification is refused, and is safe to retry.
         assert (status := post(5)) == 204 or (status, post(5)) == (503, 204)
         server.terminate()
         assert "Application shutdown complete" in server.stderr.read()

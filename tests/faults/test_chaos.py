@@ -1,4 +1,4 @@
-"""Faults at random, from a seed: commands happen once, calls come back, and no gap between rows goes unreported."""
+"""Under seeded random faults, commands execute once, calls return and gaps are reported."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ STEPS = 60
 HOW = ["close", "abort", "reset", "goaway", "status"]
 
 
-def disturb(node: LoopbackNode, dice: random.Random, nodes: list[str]) -> None:
-    """Arm or do one thing that goes wrong."""
-    kind = dice.choice(
+def inject_fault(node: LoopbackNode, rng: random.Random, nodes: list[str]) -> None:
+    """Inject or arm one random fault."""
+    kind = rng.choice(
         [
             "CommandOutcome",
             "SubscribeOutcome",
@@ -29,53 +29,53 @@ def disturb(node: LoopbackNode, dice: random.Random, nodes: list[str]) -> None:
             "DomainsObserved",
         ]
     )
-    direction, when = dice.choice(["in", "out"]), dice.choice(["before", "after"])
+    direction, when = rng.choice(["in", "out"]), rng.choice(["before", "after"])
     faults: list[tuple[str, dict[str, Any]]] = [
-        ("cut", {"how": dice.choice(HOW)}),
+        ("cut", {"how": rng.choice(HOW)}),
         (
             "cut",
             {
-                "how": dice.choice(HOW),
+                "how": rng.choice(HOW),
                 "direction": direction,
                 "when": when,
-                "nth": dice.randint(1, 4),
+                "nth": rng.randint(1, 4),
             },
         ),
         (
             "corrupt",
             {
-                "what": dice.choice(
+                "what": rng.choice(
                     ["identifier", "truncated", "union_tag", "required", "oversize"]
                 ),
                 "kind": kind,
             },
         ),
-        ("parts", {"bytes": dice.randint(1, 40), "notices": True, "count": 3}),
+        ("parts", {"bytes": rng.randint(1, 40), "notices": True, "count": 3}),
         (
             "parts",
-            {"bad": dice.choice(["offset_gap", "other_total", "malformed", "other_request"])},
+            {"bad": rng.choice(["offset_gap", "other_total", "malformed", "other_request"])},
         ),
         (
             "reject",
             {
-                "reason": dice.choice(["TooManyRequestsInFlight", "ServerBusy"]),
-                "count": dice.randint(1, 3),
+                "reason": rng.choice(["TooManyRequestsInFlight", "ServerBusy"]),
+                "count": rng.randint(1, 3),
             },
         ),
-        ("refuse_subscribe", {"count": dice.randint(1, 2)}),
-        ("disposition", {"disposition": "OutcomeUnknown", "execute": dice.random() < 0.5}),
+        ("refuse_subscribe", {"count": rng.randint(1, 2)}),
+        ("disposition", {"disposition": "OutcomeUnknown", "execute": rng.random() < 0.5}),
         ("wrong_reference", {}),
-        ("auth", {"answer": "unavailable", "count": dice.randint(1, 3)}),
-        ("delay", {"millis": dice.randint(1, 30), "when": dice.choice(["before", "after"])}),
-        ("end", {"reason": dice.choice(["ServerShuttingDown", "ProtocolViolated"])}),
-        ("leader", {"leader": dice.choice(nodes)}),
+        ("auth", {"answer": "unavailable", "count": rng.randint(1, 3)}),
+        ("delay", {"millis": rng.randint(1, 30), "when": rng.choice(["before", "after"])}),
+        ("end", {"reason": rng.choice(["ServerShuttingDown", "ProtocolViolated"])}),
+        ("leader", {"leader": rng.choice(nodes)}),
     ]
-    action, body = dice.choice(faults)
+    action, body = rng.choice(faults)
     node.control(action, **body)
 
 
 def follow(subscription: nervix_ffi.Subscription, last: int, stopped: threading.Event) -> list[int]:
-    """Read until row `last` came. Two rows in a row that are not neighbours fail the test, unless a gap was told between."""
+    """Read up to row `last`, checking that rows are consecutive unless a gap was reported."""
     seen: list[int] = []
     gap = True
     while not seen or seen[-1] != last:
@@ -97,10 +97,8 @@ def follow(subscription: nervix_ffi.Subscription, last: int, stopped: threading.
 @pytest.mark.rule("E-2", "E-3", "S-5", "S-7", "D-6", "F-8", "SM-2", "SM-4", "N-1")
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("seed", seeds(sample=3, search=100))
-def test_whatever_goes_wrong_nothing_happens_twice_and_no_gap_is_silent(
-    seed: int, nodes: int
-) -> None:
-    dice = random.Random(seed)
+def test_random_faults(seed: int, nodes: int) -> None:
+    rng = random.Random(seed)
     with LoopbackNode(nodes, load=GRAPH) as node:
         names = list(node.nodes)
         with connect(node, node.uris) as session:
@@ -109,17 +107,17 @@ def test_whatever_goes_wrong_nothing_happens_twice_and_no_gap_is_silent(
             reader = Running(lambda: follow(subscription, STEPS, stopped))
             references = []
             for step in range(STEPS):
-                disturb(node, dice, names)
+                inject_fault(node, rng, names)
                 publish(node, step)
                 outcome = session.execute(f"CREATE SCHEMA made{step} (id U32);", timeout=TIMEOUT_S)
                 assert outcome.completed
                 references.append(outcome.reference)
             node.control("clear")
-            # The last row is published until it is read: the subscription may just now be between two sessions.
+            # Republish the last row until it is read, since the client may be reconnecting.
             while not stopped.wait(0.05):
                 wait(node, subscriptions=1)
                 publish(node, STEPS)
             assert reader.result()[-1] == STEPS
-        found = counts(node)
-        assert [found["executed"][reference] for reference in references] == [1] * STEPS
-        assert found["sessions"]["ended"]["end_stream"] == 0
+        stats = counts(node)
+        assert [stats["executed"][reference] for reference in references] == [1] * STEPS
+        assert stats["sessions"]["ended"]["end_stream"] == 0

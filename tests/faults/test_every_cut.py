@@ -1,8 +1,7 @@
-"""One scripted host, cut off or redirected at every frame of its session: nothing lost, nothing twice, no gap untold.
+"""Disconnect or redirect a scripted client before and after every frame of its session.
 
-The script (``tests/faults/cuts/host.py``) runs once to count its frames of each kind in each direction, ticks aside, and then once for each
-side of each frame. What holds after each run is in ``tests/faults/cuts/invariants.py``. An ordinary run takes a sample of the places;
-``python tools/stress.py cuts`` tries every variation of every place.
+The script is in ``cuts/host.py`` and the checks are in ``cuts/invariants.py``. A normal run samples
+the fault sites; ``python tools/stress.py cuts`` tries them all.
 """
 
 from __future__ import annotations
@@ -14,8 +13,17 @@ from collections.abc import Callable, Iterable, Sequence
 import pytest
 
 from tests.faults.cuts.cluster import Cluster
-from tests.faults.cuts.places import Fault, Place, away, cuts, moves, next_places, otherwise, places
-from tests.support import SEARCH
+from tests.faults.cuts.sites import (
+    Fault,
+    FaultSite,
+    cuts,
+    leader_changes,
+    next_sites,
+    sites,
+    with_outage,
+    with_random_close,
+)
+from tests.support import STRESS_SEED
 
 pytestmark = [
     pytest.mark.rule(
@@ -68,93 +76,91 @@ pytestmark = [
     ),
 ]
 
-SEED = SEARCH or 0
+SEED = STRESS_SEED or 0
 
-#: How many places of a variation are tried in an ordinary run.
+#: Sites per variation in a normal run.
 SAMPLE = 8
 
-#: Of how many frames behind a cut one is chosen for the second.
+#: The second cut falls within this many frames of the first.
 RECOVERY = 24
 
 
 def sample(faults: Sequence[Fault]) -> list[Fault]:
-    """Some of the faults, or all of them in a search."""
-    return list(faults) if SEARCH is not None else random.Random(SEED).sample(faults, SAMPLE)
+    """Sample the faults, or return them all in a stress run."""
+    return list(faults) if STRESS_SEED is not None else random.Random(SEED).sample(faults, SAMPLE)
 
 
-def count(cluster: Cluster) -> list[Place]:
-    """Both sides of every frame of the script, which has the same frames each time."""
-    counted = cluster.census()
-    assert cluster.census() == counted
-    return places(counted)
+def find_sites(cluster: Cluster) -> list[FaultSite]:
+    """Return all fault sites, checking that the script is deterministic."""
+    counted = cluster.count_frames()
+    assert cluster.count_frames() == counted
+    return sites(counted)
 
 
-def make_all(cluster: Cluster, faults: Iterable[Fault]) -> None:
-    """Runs the script once for each fault, which must be made, and says how many there were."""
-    started, made, uncertain = time.monotonic(), 0, 0
+def run_faults(cluster: Cluster, faults: Iterable[Fault]) -> None:
+    """Run the script once per fault and check that the fault triggered."""
+    started, injected, uncertain = time.monotonic(), 0, 0
     for fault in faults:
         try:
-            story = cluster.run(fault).story
-            assert len(story.made) == 1, "the frame never came"
-        except BaseException as failure:
-            raise AssertionError(f"{fault}: {failure}") from failure
-        made += 1
-        uncertain += sum(command.uncertain for command in story.commands)
-    took = time.monotonic() - started
-    print(
-        f"\n{made} faults at {made} places, {uncertain} commands uncertain and recovered, {took:.0f} s"
-    )
+            history = cluster.run(fault).history
+            assert len(history.injected) == 1, "the frame never came"
+        except BaseException as error:
+            raise AssertionError(f"{fault}: {error}") from error
+        injected += 1
+        uncertain += sum(command.uncertain for command in history.commands)
+    elapsed = time.monotonic() - started
+    print(f"\n{injected} faults, {uncertain} commands uncertain and recovered, {elapsed:.0f} s")
 
 
 @pytest.mark.parametrize(("nodes", "follower"), [(1, False), (3, True)])
-def test_a_cut_at_any_frame_loses_nothing(nodes: int, follower: bool) -> None:
+def test_cut_at_any_frame(nodes: int, follower: bool) -> None:
     with Cluster(nodes, follower=follower) as cluster:
-        make_all(cluster, sample(cuts(count(cluster))))
+        run_faults(cluster, sample(cuts(find_sites(cluster))))
 
 
-def test_leadership_that_moves_at_any_frame_loses_nothing() -> None:
+def test_leader_change_at_any_frame() -> None:
     with Cluster(3) as cluster:
-        make_all(cluster, sample(moves(count(cluster), list(cluster.node.nodes)[1])))
+        run_faults(
+            cluster, sample(leader_changes(find_sites(cluster), list(cluster.node.nodes)[1]))
+        )
 
 
-def test_leadership_that_moves_on_from_where_the_session_was_led_loses_nothing() -> None:
+def test_leader_change_after_redirect() -> None:
     with Cluster(3, follower=True) as cluster:
-        make_all(cluster, sample(moves(count(cluster), list(cluster.node.nodes)[2])))
+        run_faults(
+            cluster, sample(leader_changes(find_sites(cluster), list(cluster.node.nodes)[2]))
+        )
 
 
-def every_way(places: list[Place]) -> list[Fault]:
-    """The connection ended in other ways than a reset of it."""
-    return otherwise(cuts(places), random.Random(SEED))
+def other_close_modes(sites: list[FaultSite]) -> list[Fault]:
+    return with_random_close(cuts(sites), random.Random(SEED))
 
 
-def nobody_there(places: list[Place]) -> list[Fault]:
-    """Nobody to connect to until the host was told that it cannot go on."""
-    return away(cuts(places))
+def outages(sites: list[FaultSite]) -> list[Fault]:
+    return with_outage(cuts(sites))
 
 
-@pytest.mark.parametrize("variation", [every_way, nobody_there])
-def test_however_a_session_ends_nothing_is_lost(
-    variation: Callable[[list[Place]], list[Fault]],
+@pytest.mark.parametrize("variation", [other_close_modes, outages])
+def test_cut_variations(
+    variation: Callable[[list[FaultSite]], list[Fault]],
 ) -> None:
     with Cluster(1) as cluster:
-        make_all(cluster, sample(variation(count(cluster))))
+        run_faults(cluster, sample(variation(find_sites(cluster))))
 
 
 @pytest.mark.parametrize(("nodes", "follower"), [(1, False), (3, True)])
-def test_a_second_cut_while_the_first_is_recovered_from_loses_nothing(
-    nodes: int, follower: bool
-) -> None:
-    dice = random.Random(SEED)
+def test_second_cut_during_recovery(nodes: int, follower: bool) -> None:
+    rng = random.Random(SEED)
     with Cluster(nodes, follower=follower) as cluster:
-        found, second = count(cluster), 0
-        for first in sample(cuts(found)):
-            then = next_places(cluster.run(first).journal.entries, first.place, RECOVERY)
+        sites, second = find_sites(cluster), 0
+        for first in sample(cuts(sites)):
+            then = next_sites(cluster.run(first).trace.entries, first.site, RECOVERY)
             if not then:
                 continue
-            fault = Fault(dice.choice(then))
+            fault = Fault(rng.choice(then))
             try:
-                second += len(cluster.run(first, fault).story.made) == 2
-            except BaseException as failure:
-                raise AssertionError(f"{first}, {fault}: {failure}") from failure
-        print(f"\n{second} cuts behind a cut")
+                second += len(cluster.run(first, fault).history.injected) == 2
+            except BaseException as error:
+                raise AssertionError(f"{first}, {fault}: {error}") from error
+        print(f"\n{second} cuts during recovery")
         assert second

@@ -1,6 +1,6 @@
-"""A producer and a consumer against models of their state machines, while everything around them fails in random order.
+"""Model-based tests of the producer and consumer under random faults.
 
-Time stands still in the node, so timeouts happen when a step says so. A step knows what must be true after it, or what may be.
+The node's time is frozen, so its timeouts only expire when a rule advances the clock.
 """
 
 from __future__ import annotations
@@ -37,34 +37,33 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S, connect, counts, wait
 from tests.support.endpoints import GRAPH, answer, consumer, describe, ids, ingestor, producer, rows
 
-#: What a wait for something that must not come may take.
-MOMENT = 0.03
+#: Timeout for calls that are expected to block.
+SHORT_TIMEOUT_S = 0.03
 
 
 class Machine(RuleBasedStateMachine):
-    """A node whose time stands still, a session that lasts and one that is cut."""
+    """A node with frozen time, a stable session and a session that suffers the faults."""
 
     def __init__(self, graph: str) -> None:
         super().__init__()
         self.node = LoopbackNode(load=graph, options=["--frozen-time"])
-        self.steady = connect(self.node)
-        self.shaken = connect(self.node)
+        self.stable = connect(self.node)
+        self.faulty = connect(self.node)
         self.numbers = itertools.count(1)
 
     def cut(self) -> None:
-        """Lose the shaken session, and wait until its client has noticed."""
+        """Cut the faulty session and wait for it to reconnect."""
         for session in counts(self.node)["sessions"]["list"][1:]:
             if session["ended"] is None:
                 self.node.control("cut", session=session["id"], how="abort")
-        self.noticed()
+        self.await_reconnect()
 
-    def noticed(self) -> None:
-        """A command is answered by a session that is open, whatever became of the one before."""
-        assert self.shaken.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
+    def await_reconnect(self) -> None:
+        assert self.faulty.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
     def stop(self) -> None:
-        self.shaken.close()
-        self.steady.close()
+        self.faulty.close()
+        self.stable.close()
         self.node.stop()
 
 
@@ -75,7 +74,7 @@ CREDIT = 3
 
 @dataclass
 class Submitted:
-    """A submission, and what may have happened to it."""
+    """The model of a submission."""
 
     handle: nervix_ffi.Submission
     ids: list[int]
@@ -83,7 +82,7 @@ class Submitted:
     outcome: SubmissionOutcome | None = None
 
 
-#: Outcomes that the node gives to the next batch without carrying it out, and whether nothing came of it by its own word.
+#: Outcomes that the node can return without processing the batch.
 FORCED = ["InvalidData", "AckTimedOut", "Rejected", "Interrupted", "OwnerLost"]
 
 
@@ -98,10 +97,10 @@ class ProducerMachine(Machine):
                 ingestor("held", "watched"), ingestor("held", "watched", window="PARALLEL MAX 2")
             )
         )
-        self.consumer = consumer(self.steady)
-        self.producer = producer(self.shaken, "held", credit_batches=CREDIT)
+        self.consumer = consumer(self.stable)
+        self.producer = producer(self.faulty, "held", credit_batches=CREDIT)
         self.all: list[Submitted] = []
-        #: Batches by id, as a consumer saw them: the identity under which, and whether it acknowledged or rejected them.
+        #: The delivery identity of each row ID that the consumer saw.
         self.seen: dict[int, bytes] = {}
         self.acknowledged: set[int] = set()
         self.rejected: set[int] = set()
@@ -110,65 +109,68 @@ class ProducerMachine(Machine):
         self.closed = False
         self.suspended = False
 
-    def held(self) -> list[Submitted]:
-        """What is under way, or failed without anybody knowing."""
+    def outstanding(self) -> list[Submitted]:
+        """Return the submissions that are in flight or have an unobserved failure."""
         pending = self.producer.pending()
-        return [one for one in self.all if one.handle in pending]
+        return [entry for entry in self.all if entry.handle in pending]
 
-    def submitted(self, size: int) -> Submitted | None:
+    def try_submit(self, size: int) -> Submitted | None:
         chosen = [next(self.numbers) for _ in range(size)]
-        held = self.held()
-        full = len(held) >= CREDIT
+        outstanding = self.outstanding()
+        full = len(outstanding) >= CREDIT
         try:
-            handle = self.producer.submit(rows(*chosen), timeout=MOMENT if full else TIMEOUT_S)
+            handle = self.producer.submit(
+                rows(*chosen), timeout=SHORT_TIMEOUT_S if full else TIMEOUT_S
+            )
         except nervix_ffi.DeadlineError:
             assert full, "credit leaked"
             return None
-        except nervix_ffi.BatchFailed as failure:
-            assert full, "nobody has to know yet"
-            self.took(
-                next(one for one in held if one.handle.outcome is failure.outcome), failure.outcome
+        except nervix_ffi.BatchFailed as error:
+            assert full, "failure raised while credit was available"
+            self.record_outcome(
+                next(entry for entry in outstanding if entry.handle.outcome is error.outcome),
+                error.outcome,
             )
             return None
-        assert not full or any(one.handle.outcome for one in held), (
-            "more is under way than was granted"
+        assert not full or any(entry.handle.outcome for entry in outstanding), (
+            "batches in flight exceed the grant"
         )
-        made = Submitted(handle, chosen, self.producer)
-        self.all.append(made)
-        return made
+        submission = Submitted(handle, chosen, self.producer)
+        self.all.append(submission)
+        return submission
 
     @precondition(lambda self: not self.closed)
     @rule(target=submissions, size=st.integers(1, 3))
     def submit(self, size: int) -> Any:
-        made = self.submitted(size)
-        return made if made is not None else self.all[-1]
+        submission = self.try_submit(size)
+        return submission if submission is not None else self.all[-1]
 
     @precondition(lambda self: self.closed)
     @rule()
-    def submit_to_what_is_closed(self) -> None:
+    def submit_after_close(self) -> None:
         with pytest.raises(nervix_ffi.ClosedError):
             self.producer.submit(rows(next(self.numbers)), timeout=TIMEOUT_S)
 
-    @rule(one=submissions)
-    def take(self, one: Submitted) -> None:
-        # An outcome that is not there yet may arrive while it is looked for.
-        patience = TIMEOUT_S if one.handle.done() else 0
+    @rule(entry=submissions)
+    def take(self, entry: Submitted) -> None:
+        # A pending outcome may arrive during the call.
+        timeout = TIMEOUT_S if entry.handle.done() else 0
         try:
-            outcome = one.handle.result(timeout=patience, check=False)
+            outcome = entry.handle.result(timeout=timeout, check=False)
         except nervix_ffi.DeadlineError:
-            assert patience == 0, "an outcome that was there did not come"
+            assert timeout == 0, "result() timed out although done() was true"
         else:
-            self.took(one, outcome)
+            self.record_outcome(entry, outcome)
 
-    def took(self, one: Submitted, outcome: SubmissionOutcome) -> None:
-        """Take an outcome; there is one, and it is possible."""
-        if one.outcome is not None:
-            assert outcome is one.outcome
+    def record_outcome(self, entry: Submitted, outcome: SubmissionOutcome) -> None:
+        """Record an outcome and check that it is stable and consistent with the model."""
+        if entry.outcome is not None:
+            assert outcome is entry.outcome
             return
-        one.outcome = outcome
-        seen = [number for number in one.ids if number in self.seen]
+        entry.outcome = outcome
+        seen = [number for number in entry.ids if number in self.seen]
         if outcome.result == SubmissionResult.NOT_ADMITTED:
-            assert not seen, "what was not admitted was processed"
+            assert not seen, "a refused batch was processed"
             assert outcome.refusal in (
                 SubmissionRefusal.INVALID_BATCH,
                 SubmissionRefusal.PRODUCER_ENDED,
@@ -178,9 +180,9 @@ class ProducerMachine(Machine):
                 outcome.refusal != SubmissionRefusal.INVALID_BATCH or "InvalidData" in self.forced
             )
         elif outcome.result == SubmissionResult.COMPLETED:
-            assert self.acknowledged.issuperset(one.ids), "what completed was not processed"
+            assert self.acknowledged.issuperset(entry.ids), "a completed batch was not processed"
         elif outcome.failure == ProcessingFailure.REJECTED:
-            assert self.rejected & set(one.ids) or "Rejected" in self.forced
+            assert self.rejected & set(entry.ids) or "Rejected" in self.forced
         elif outcome.failure == ProcessingFailure.ACK_TIMED_OUT:
             assert self.advances or "AckTimedOut" in self.forced
         elif outcome.uncertainty == SubmissionUncertainty.SESSION_LOST:
@@ -193,7 +195,7 @@ class ProducerMachine(Machine):
         answer(self.node, "SubmitBatchRequest", "Busy", count=count, domain=DOMAIN, ingestor="held")
 
     @rule(with_=st.sampled_from(FORCED))
-    def decide(self, with_: str) -> None:
+    def force_outcome(self, with_: str) -> None:
         self.forced.add(with_)
         answer(self.node, "SubmitBatchRequest", with_, domain=DOMAIN, ingestor="held")
 
@@ -203,11 +205,11 @@ class ProducerMachine(Machine):
         self.node.control("suspend" if suspend else "resume", domain=DOMAIN, ingestor="held")
 
     @rule()
-    def keep_outcomes_back(self) -> None:
+    def delay_outcomes(self) -> None:
         self.node.control("delay", kind="SubmitBatchRequest", when="after", count=2)
 
     @rule()
-    def let_outcomes_go(self) -> None:
+    def release_outcomes(self) -> None:
         self.node.control("release")
 
     @rule()
@@ -220,8 +222,8 @@ class ProducerMachine(Machine):
                 EndpointState.RESTORING,
                 EndpointState.ACTIVE,
             )
-        for one in self.held():
-            assert one.handle.done(), "its outcome is known: unknown, or not admitted"
+        for entry in self.outstanding():
+            assert entry.handle.done(), "its outcome is known: unknown, or not admitted"
 
     @rule(when=st.sampled_from(["before", "after"]))
     def lose_the_session_at_a_batch(self, when: str) -> None:
@@ -242,7 +244,7 @@ class ProducerMachine(Machine):
     def process(self, accept: bool, most: int) -> None:
         for _ in range(most):
             try:
-                delivery = self.consumer.next(timeout=MOMENT)
+                delivery = self.consumer.next(timeout=SHORT_TIMEOUT_S)
             except nervix_ffi.DeadlineError:
                 return
             self.processed(delivery, accept)
@@ -253,7 +255,7 @@ class ProducerMachine(Machine):
                 "it was sent twice"
             )
         settled = self.acknowledged if accept else self.rejected
-        # Told before it is settled: the outcome may be there at once.
+        # Record first, because the outcome may arrive immediately.
         settled |= set(ids(delivery))
         delivery.ack(timeout=TIMEOUT_S, check=False) if accept else delivery.reject(
             "no", timeout=TIMEOUT_S, check=False
@@ -265,50 +267,50 @@ class ProducerMachine(Machine):
         self.ends += 1
         self.closed = True
         with contextlib.suppress(nervix_ffi.DeadlineError, nervix_ffi.BatchFailed):
-            self.producer.close(timeout=MOMENT if wait_for_it else 0)
+            self.producer.close(timeout=SHORT_TIMEOUT_S if wait_for_it else 0)
         assert self.producer.state is EndpointState.CLOSED
 
     @precondition(lambda self: self.closed)
     @rule()
     def open_another(self) -> None:
-        self.producer = producer(self.shaken, "held", credit_batches=CREDIT)
+        self.producer = producer(self.faulty, "held", credit_batches=CREDIT)
         self.closed = False
 
     @invariant()
-    def nothing_is_sent_again_that_must_not_be(self) -> None:
+    def no_forbidden_resends(self) -> None:
         assert counts(self.node)["batches"]["forbidden_resends"] == 0
 
     @invariant()
-    def what_is_pending_is_what_was_not_taken(self) -> None:
+    def pending_matches_model(self) -> None:
         untaken = [
-            one.handle
-            for one in self.all
-            if one.producer is self.producer and one.handle.outcome is None
+            entry.handle
+            for entry in self.all
+            if entry.producer is self.producer and entry.handle.outcome is None
         ]
-        assert [one for one in self.producer.pending() if one.outcome is None] == untaken
+        assert [entry for entry in self.producer.pending() if entry.outcome is None] == untaken
 
     def teardown(self) -> None:
         try:
             self.node.control("clear")
             self.node.control("resume", domain=DOMAIN, ingestor="held")
-            self.noticed()
-            while not all(one.handle.done() for one in self.all):
+            self.await_reconnect()
+            while not all(entry.handle.done() for entry in self.all):
                 self.process(True, 8)
-            for one in self.all:
-                self.took(one, one.handle.result(timeout=TIMEOUT_S, check=False))
-                assert one.handle.result(timeout=TIMEOUT_S, check=False) is one.outcome
+            for entry in self.all:
+                self.record_outcome(entry, entry.handle.result(timeout=TIMEOUT_S, check=False))
+                assert entry.handle.result(timeout=TIMEOUT_S, check=False) is entry.outcome
             # All credit is back: as many batches as were granted fit at once.
             if not self.closed:
                 last = [
                     self.producer.submit(rows(next(self.numbers)), timeout=TIMEOUT_S)
                     for _ in range(CREDIT)
                 ]
-                while not all(one.done() for one in last):
+                while not all(entry.done() for entry in last):
                     self.process(True, 8)
-                for one in last:
-                    assert one.result(timeout=TIMEOUT_S).completed
+                for entry in last:
+                    assert entry.result(timeout=TIMEOUT_S).completed
             assert self.producer.pending() == []
-            self.nothing_is_sent_again_that_must_not_be()
+            self.no_forbidden_resends()
             self.producer.close(timeout=TIMEOUT_S)
             wait(self.node, producers=0, outstanding_batches=0)
         finally:
@@ -316,14 +318,14 @@ class ProducerMachine(Machine):
 
 
 @pytest.mark.rule("SM-5", "P-4", "P-5", "P-6", "P-7", "P-8", "B-14", "N-7")
-def test_a_producer_under_a_model() -> None:
+def test_producer_model() -> None:
     run_state_machine_as_test(
         ProducerMachine,
         settings=settings(
             max_examples=25,
             stateful_step_count=25,
             deadline=None,
-            # Making a failure smaller takes a node and its waits each time: longer than to read it as it is.
+            # Shrinking is too slow: every attempt starts a node.
             phases=[Phase.reuse, Phase.generate],
             suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
         ),
@@ -334,8 +336,8 @@ def test_a_producer_under_a_model() -> None:
 
 
 @dataclass
-class Fed:
-    """A batch of one row: what is known of it and of its newest attempt."""
+class BatchModel:
+    """The model of a single-row batch and its latest attempt."""
 
     number: int
     identity: bytes | None = None
@@ -343,8 +345,7 @@ class Fed:
     references: set[bytes] = field(default_factory=set)
     #: The attempt that can be settled, None when it waits to be delivered.
     attempt: nervix_ffi.Delivery | None = None
-    #: It waits for its backoff, which only a step ends.
-    resting: bool = False
+    in_backoff: bool = False
     settled: bool = False
 
 
@@ -355,43 +356,43 @@ class ConsumerMachine(Machine):
 
     def __init__(self) -> None:
         super().__init__(GRAPH.replace("MAX MESSAGES 16", "MAX MESSAGES 1"))
-        self.feed = producer(self.steady, "held", credit_batches=1024)
-        self.consumer = consumer(self.shaken, credit_batches=CREDIT)
-        self.batches: dict[int, Fed] = {}
-        #: The attachment ended and no read was told so; ``quietly`` when the client does not know yet either.
-        self.interrupted = self.quietly = False
-        #: A read that nobody waits for any more lies with the node; ``aged`` when attempts ran out since, its own perhaps.
+        self.feed = producer(self.stable, "held", credit_batches=1024)
+        self.consumer = consumer(self.faulty, credit_batches=CREDIT)
+        self.batches: dict[int, BatchModel] = {}
+        #: No read has reported the detachment yet. ``undetected``: the client is unaware too.
+        self.interrupted = self.undetected = False
+        #: An abandoned read is parked on the node. ``aged``: its attempt may have expired.
         self.parked = self.aged = False
-        #: Such a read lay there when the attachment ended quietly: what it got before is still handed out.
+        #: A read was parked at an undetected detachment, so its delivery may still be returned.
         self.kept = False
         self.stale: list[nervix_ffi.Delivery] = []
-        #: Deliveries of attachments that are over.
+        #: Deliveries from ended attachments.
         self.revoked: list[nervix_ffi.Delivery] = []
         self.released: list[nervix_ffi.Delivery] = []
 
-    def unsettled(self) -> list[Fed]:
-        return [one for one in self.batches.values() if one.attempt is not None]
+    def unsettled(self) -> list[BatchModel]:
+        return [entry for entry in self.batches.values() if entry.attempt is not None]
 
-    def available(self) -> list[Fed]:
+    def available(self) -> list[BatchModel]:
         return [
-            one
-            for one in self.batches.values()
-            if not one.settled and one.attempt is None and not one.resting
+            entry
+            for entry in self.batches.values()
+            if not entry.settled and entry.attempt is None and not entry.in_backoff
         ]
 
     def lost(self) -> None:
-        """The attachment is over: what it delivered comes again."""
+        """Model a detachment: unsettled batches will be redelivered."""
         self.interrupted = True
-        self.kept = self.quietly and self.parked
+        self.kept = self.undetected and self.parked
         self.parked = self.aged = False
         self.revoked += self.stale
         self.stale.clear()
-        for one in self.unsettled():
-            assert one.attempt is not None
-            self.revoked.append(one.attempt)
-            one.attempt = None
-        for one in self.batches.values():
-            one.resting = False
+        for entry in self.unsettled():
+            assert entry.attempt is not None
+            self.revoked.append(entry.attempt)
+            entry.attempt = None
+        for entry in self.batches.values():
+            entry.in_backoff = False
 
     @rule(count=st.integers(1, 3))
     def feed_some(self, count: int) -> None:
@@ -400,7 +401,7 @@ class ConsumerMachine(Machine):
             received = counts(self.node)["batches"]["received"]
             self.feed.submit(rows(number), timeout=TIMEOUT_S)
             wait(self.node, batches=received + 1)
-            self.batches[number] = Fed(number)
+            self.batches[number] = BatchModel(number)
 
     @rule(target=deliveries)
     def read(self) -> Any:
@@ -408,21 +409,21 @@ class ConsumerMachine(Machine):
         return (
             delivery
             if delivery is not None
-            else (self.stale + self.revoked + [one.attempt for one in self.unsettled()] or [None])[
-                -1
-            ]
+            else (
+                self.stale + self.revoked + [entry.attempt for entry in self.unsettled()] or [None]
+            )[-1]
         )
 
     def read_one(self) -> nervix_ffi.Delivery | None:
-        # A read behind an interruption attaches the consumer anew, which has to be done when the read is over.
-        moment = 0.5 if self.interrupted else MOMENT
+        # The read after an interruption needs time to reattach.
+        moment = 0.5 if self.interrupted else SHORT_TIMEOUT_S
         if self.interrupted:
             with contextlib.suppress(nervix_ffi.InterruptedReadError):
                 self.revoked.append(self.consumer.next(timeout=TIMEOUT_S))
-                assert self.kept, "a delivery came before the interruption was told"
+                assert self.kept, "a delivery came before the interruption was reported"
                 with pytest.raises(nervix_ffi.InterruptedReadError):
                     self.consumer.next(timeout=TIMEOUT_S)
-            self.interrupted = self.quietly = self.kept = False
+            self.interrupted = self.undetected = self.kept = False
         possible = bool(self.available()) and len(self.unsettled()) < CREDIT
         try:
             delivery = self.consumer.next(timeout=TIMEOUT_S if possible else moment)
@@ -433,26 +434,26 @@ class ConsumerMachine(Machine):
         aged, self.parked, self.aged = self.aged, False, False
         assert len(self.unsettled()) < CREDIT, "more is unsettled than was granted"
         (number,) = ids(delivery)
-        one = self.batches[number]
-        assert not one.settled, "what was settled came again"
-        assert one.attempt is None, "it was delivered twice at once"
-        assert one.identity in (None, delivery.identity)
-        assert one.stream in (b"", bytes(delivery.batch().ipc))
-        assert delivery.reference not in one.references
+        entry = self.batches[number]
+        assert not entry.settled, "a settled batch was redelivered"
+        assert entry.attempt is None, "it was delivered twice at once"
+        assert entry.identity in (None, delivery.identity)
+        assert entry.stream in (b"", bytes(delivery.batch().ipc))
+        assert delivery.reference not in entry.references
         assert all(
             other.identity != delivery.identity
             for other in self.batches.values()
-            if other is not one
+            if other is not entry
         )
-        one.identity, one.stream, one.attempt, one.resting = (
+        entry.identity, entry.stream, entry.attempt, entry.in_backoff = (
             delivery.identity,
             bytes(delivery.batch().ipc),
             delivery,
             False,
         )
-        one.references.add(delivery.reference)
+        entry.references.add(delivery.reference)
         if aged:
-            # Whether the read lying there got it before attempts ran out or after cannot be told from here: make it so.
+            # The parked read's attempt may or may not have expired. Expire it to be sure.
             self.let_attempts_time_out()
         return delivery
 
@@ -460,7 +461,7 @@ class ConsumerMachine(Machine):
     def settle(self, delivery: nervix_ffi.Delivery | None, how: str) -> None:
         if delivery is None or delivery in self.released:
             return
-        one = self.batches[ids(delivery)[0]]
+        entry = self.batches[ids(delivery)[0]]
         before = counts(self.node)["frames"]["in"].get("SettleEmitterBatchRequest", 0)
         arguments = ["because"] if how == "reject" else []
         try:
@@ -471,68 +472,68 @@ class ConsumerMachine(Machine):
                 counts(self.node)["frames"]["in"].get("SettleEmitterBatchRequest", 0) == before
             ), "nothing is sent"
             return
-        if delivery is one.attempt:
+        if delivery is entry.attempt:
             assert settlement is Settlement.CONFIRMED
-            one.attempt = None
-            one.settled, one.resting = how != "retry", how == "retry"
+            entry.attempt = None
+            entry.settled, entry.in_backoff = how != "retry", how == "retry"
             self.stale.append(delivery)
         elif delivery in self.revoked:
-            assert self.quietly
+            assert self.undetected
             assert settlement is Settlement.CONSUMER_ENDED
         else:
             # Repeating what was confirmed may be confirmed; nothing else is.
             assert settlement in (Settlement.STALE_REFERENCE, Settlement.CONFIRMED)
-            assert settlement is Settlement.STALE_REFERENCE or one.settled
+            assert settlement is Settlement.STALE_REFERENCE or entry.settled
 
     @rule(delivery=deliveries, when=st.sampled_from(["before", "after"]))
     def settle_and_lose_the_answer(self, delivery: nervix_ffi.Delivery | None, when: str) -> None:
-        if delivery is None or delivery in self.released or self.quietly:
+        if delivery is None or delivery in self.released or self.undetected:
             return
-        one = self.batches[ids(delivery)[0]]
-        if delivery is not one.attempt:
+        entry = self.batches[ids(delivery)[0]]
+        if delivery is not entry.attempt:
             return
         self.node.control(
             "cut", direction="in", kind="SettleEmitterBatchRequest", when=when, how="abort"
         )
         with pytest.raises(nervix_ffi.UncertainError):
             delivery.ack(timeout=TIMEOUT_S)
-        self.noticed()
+        self.await_reconnect()
         if when == "after":
-            one.attempt, one.settled = None, True
+            entry.attempt, entry.settled = None, True
             self.revoked.append(delivery)
         self.lost()
 
     @rule()
     def lose_the_session(self) -> None:
         self.cut()
-        self.quietly = False
+        self.undetected = False
         self.lost()
 
     @precondition(lambda self: not self.interrupted)
     @rule()
     def end_the_attachment(self) -> None:
         if not counts(self.node)["consumers"]:
-            # The one before ended a moment ago, and the next waits for its time.
+            # The consumer is waiting to reattach.
             return
         self.node.control("end_consumer")
-        self.quietly = True
+        self.undetected = True
         self.lost()
 
     @rule()
     def let_backoffs_pass(self) -> None:
         self.node.control("clock", advance="100ms")
-        for one in self.batches.values():
-            one.resting = False
+        for entry in self.batches.values():
+            entry.in_backoff = False
 
     @rule()
     def let_attempts_time_out(self) -> None:
         self.node.control("clock", advance="21s")
         self.aged = self.parked
-        for one in self.batches.values():
-            one.resting = False
-            if one.attempt is not None:
-                self.stale.append(one.attempt)
-                one.attempt = None
+        for entry in self.batches.values():
+            entry.in_backoff = False
+            if entry.attempt is not None:
+                self.stale.append(entry.attempt)
+                entry.attempt = None
 
     @rule()
     def close_and_open_another(self) -> None:
@@ -541,12 +542,12 @@ class ConsumerMachine(Machine):
         with pytest.raises(nervix_ffi.ClosedError):
             self.consumer.next(timeout=TIMEOUT_S)
         self.lost()
-        self.interrupted = self.quietly = False
-        self.consumer = consumer(self.shaken, credit_batches=CREDIT)
+        self.interrupted = self.undetected = False
+        self.consumer = consumer(self.faulty, credit_batches=CREDIT)
 
     @rule(delivery=consumes(deliveries))
-    def let_go(self, delivery: nervix_ffi.Delivery | None) -> None:
-        """Releasing settles nothing; the attempt stays until its time is over."""
+    def release(self, delivery: nervix_ffi.Delivery | None) -> None:
+        """Releasing does not settle; the attempt remains until it times out."""
         if delivery is None:
             return
         self.released.append(delivery)
@@ -555,7 +556,7 @@ class ConsumerMachine(Machine):
             delivery.ack(timeout=TIMEOUT_S)
 
     @invariant()
-    def the_handle_lives(self) -> None:
+    def consumer_is_usable(self) -> None:
         assert self.consumer.state in (
             EndpointState.ACTIVE,
             EndpointState.INTERRUPTED,
@@ -563,39 +564,39 @@ class ConsumerMachine(Machine):
         )
 
     def teardown(self) -> None:
-        """Whatever was not settled comes again, under its identity."""
+        """Check that every unsettled batch is redelivered with the same identity."""
         try:
             self.node.control("clear")
-            while not all(one.settled for one in self.batches.values()):
+            while not all(entry.settled for entry in self.batches.values()):
                 for _ in range(CREDIT):
                     delivery = self.read_one()
                     if delivery is not None and delivery not in self.stale:
                         assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
-                        one = self.batches[ids(delivery)[0]]
-                        one.attempt, one.settled = None, True
+                        entry = self.batches[ids(delivery)[0]]
+                        entry.attempt, entry.settled = None, True
                 self.let_attempts_time_out()
             assert self.read_one() is None
             assert describe(self.node, "EMITTER out")["retained batches"] == "0"
             self.consumer.close(timeout=TIMEOUT_S)
             wait(self.node, consumers=0, parked_reads=0)
         finally:
-            for one in self.unsettled():
-                assert one.attempt is not None
-                one.attempt.close()
+            for entry in self.unsettled():
+                assert entry.attempt is not None
+                entry.attempt.close()
             for delivery in self.stale + self.revoked:
                 delivery.close()
             self.stop()
 
 
 @pytest.mark.rule("EC-2", "EC-4", "EC-5", "EC-6", "B-15", "B-16", "N-6")
-def test_a_consumer_under_a_model() -> None:
+def test_consumer_model() -> None:
     run_state_machine_as_test(
         ConsumerMachine,
         settings=settings(
             max_examples=25,
             stateful_step_count=25,
             deadline=None,
-            # Making a failure smaller takes a node and its waits each time: longer than to read it as it is.
+            # Shrinking is too slow: every attempt starts a node.
             phases=[Phase.reuse, Phase.generate],
             suppress_health_check=[HealthCheck.too_slow, HealthCheck.filter_too_much],
         ),

@@ -48,7 +48,7 @@ def decisions(node):
 
 
 def spans(ranges):
-    return [(one.first, one.stop) for one in ranges]
+    return [(item.first, item.stop) for item in ranges]
 
 
 @both_apis
@@ -82,7 +82,7 @@ async def test_unfinished_batches_are_reported(node, api, caplog, monkeypatch, e
                     if ending == "timeout":
                         await producer.close(timeout=0)
                     raise KeyError
-            assert [one.identity for one in producer.pending()] == [1, 2]
+            assert [item.identity for item in producer.pending()] == [1, 2]
         assert reports(caplog)[-1] == (0, 1, 1)
 
 

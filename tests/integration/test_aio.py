@@ -1,4 +1,4 @@
-"""asyncio: the same objects, awaited. Cancelling a task ends its wait and loses nothing."""
+"""The asyncio API. Cancelling a task ends its wait without losing data."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from tests.support.endpoints import BOTH, rows
 node = node_with(BOTH)
 
 
-def awaited(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Runs a test in an event loop, with a session."""
+def with_async_session(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Run a test in an event loop, with a session."""
 
     @wraps(test)
     def run(node: LoopbackNode) -> None:
@@ -35,8 +35,8 @@ def awaited(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     return run
 
 
-async def give_up(waiting: Awaitable[object]) -> None:
-    """Has a task wait, and cancels it."""
+async def start_and_cancel(waiting: Awaitable[object]) -> None:
+    """Start a task and cancel it while it waits."""
     task = asyncio.ensure_future(waiting)
     await asyncio.sleep(0.02)
     task.cancel()
@@ -44,10 +44,8 @@ async def give_up(waiting: Awaitable[object]) -> None:
         await task
 
 
-@awaited
-async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(
-    node: LoopbackNode, session: aio.Session
-) -> None:
+@with_async_session
+async def test_cancelled_read_loses_no_item(node: LoopbackNode, session: aio.Session) -> None:
     async with (
         session.subscribe("readings") as readings,
         session.open_consumer("out") as out,
@@ -55,8 +53,8 @@ async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(
     ):
         for number in range(20):
             for stream in (readings, out):
-                await give_up(stream.next())
-            # Cancelled while the item is on its way.
+                await start_and_cancel(stream.next())
+            # Cancel while the item is in flight.
             tasks = [asyncio.ensure_future(readings.next()), asyncio.ensure_future(out.next())]
             submission = await held.submit(rows(number))
             publish(node, number)
@@ -69,15 +67,13 @@ async def test_what_arrives_for_a_cancelled_task_goes_to_the_next(
             delivery = delivery or await out.next(timeout=TIMEOUT_S)
             assert [row["id"] for row in event.rows()] == [number]
             assert [row["id"] for row in delivery.rows()] == [number]
-            await give_up(submission.result())
+            await start_and_cancel(submission.result())
             await delivery.ack()
             assert (await submission.result(timeout=TIMEOUT_S)).completed
 
 
-@awaited
-async def test_a_cancelled_command_can_be_run_again(
-    node: LoopbackNode, session: aio.Session
-) -> None:
+@with_async_session
+async def test_cancelled_command_can_be_rerun(node: LoopbackNode, session: aio.Session) -> None:
     node.control("delay", kind="CommandRequest", when="after")
     task = asyncio.ensure_future(session.execute("CREATE SCHEMA visit (page STRING);"))
     await asyncio.to_thread(node.wait, held=1)
@@ -90,13 +86,11 @@ async def test_a_cancelled_command_can_be_run_again(
     assert node.counts()["executed"][again.reference] == 1
 
 
-@awaited
-async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(
-    node: LoopbackNode, session: aio.Session
-) -> None:
+@with_async_session
+async def test_cancelled_submit_is_atomic(node: LoopbackNode, session: aio.Session) -> None:
     producer = await session.open_producer("held", credit_batches=1)
     first = await producer.submit(rows(1))
-    await give_up(producer.submit(rows(2)))
+    await start_and_cancel(producer.submit(rows(2)))
     assert producer.pending() == [first]
     with pytest.raises(nervix_ffi.DeadlineError):
         await producer.submit(rows(3), timeout=0.02)
@@ -108,10 +102,8 @@ async def test_a_batch_is_submitted_or_not_when_its_task_is_cancelled(
 
 
 @pytest.mark.unix
-@awaited
-async def test_many_tasks_wait_without_a_thread_for_each(
-    node: LoopbackNode, session: aio.Session
-) -> None:
+@with_async_session
+async def test_waiting_tasks_need_no_threads(node: LoopbackNode, session: aio.Session) -> None:
     threads = len(os.listdir("/proc/self/task"))
     subscriptions = [await session.subscribe("readings") for _ in range(60)]
     tasks = [asyncio.ensure_future(subscription.next()) for subscription in subscriptions]
@@ -122,8 +114,8 @@ async def test_many_tasks_wait_without_a_thread_for_each(
         assert [row["id"] for row in event.rows()] == [7]
 
 
-@awaited
-async def test_a_loop_over_what_has_arrived_lets_other_tasks_run(
+@with_async_session
+async def test_iterating_ready_events_yields_to_loop(
     node: LoopbackNode, session: aio.Session
 ) -> None:
     turns = 0
@@ -144,10 +136,8 @@ async def test_a_loop_over_what_has_arrived_lets_other_tasks_run(
     assert turns >= 20
 
 
-@awaited
-async def test_a_consumer_runs_a_coroutine_function(
-    node: LoopbackNode, session: aio.Session
-) -> None:
+@with_async_session
+async def test_consumer_runs_async_handler(node: LoopbackNode, session: aio.Session) -> None:
     seen: list[Any] = []
 
     async def handle(delivery: aio.Delivery) -> None:
@@ -162,14 +152,14 @@ async def test_a_consumer_runs_a_coroutine_function(
     assert sorted(seen) == list(range(100))
 
 
-@awaited
-async def test_a_clock_is_followed(node: LoopbackNode, session: aio.Session) -> None:
+@with_async_session
+async def test_attach_clock(node: LoopbackNode, session: aio.Session) -> None:
     async with session.attach_clock(timeout=TIMEOUT_S) as clock:
         assert clock.read() is not None
 
 
 @pytest.mark.unix
-def test_each_event_loop_has_its_own_waits(node: LoopbackNode) -> None:
+def test_event_loops_are_independent(node: LoopbackNode) -> None:
     async def once() -> str:
         async with (
             aio.connect(node.uri, domain=DOMAIN) as session,
@@ -177,7 +167,7 @@ def test_each_event_loop_has_its_own_waits(node: LoopbackNode) -> None:
         ):
             await transaction.execute("CREATE SCHEMA visit (page STRING);")
             await transaction.revert()
-        return session.connection
+        return session.connection_state
 
     before = len(os.listdir("/proc/self/fd"))
     assert {asyncio.run(once()) for _ in range(20)} == {"closed"}

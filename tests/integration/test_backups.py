@@ -16,7 +16,16 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import GIVES_UP, TIMEOUT_S, Running, connect, counts, executed, full_disk, wait
+from tests.support import (
+    RETRY_TIMEOUT_S,
+    TIMEOUT_S,
+    Running,
+    connect,
+    counts,
+    executed,
+    full_disk,
+    wait,
+)
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -25,7 +34,7 @@ RESTORED = "RESTORE DOMAIN lab AS copy FROM '{}';"
 
 @pytest.fixture
 def target(tmp_path: Path) -> Path:
-    """Where a backup goes, and an earlier one of that name."""
+    """A backup destination that already contains an earlier backup."""
     path = tmp_path / "lab.backup"
     path.write_text("an earlier backup")
     return path
@@ -33,7 +42,7 @@ def target(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def session(node: LoopbackNode, tmp_path: Path) -> Iterator[nervix_ffi.Session]:
-    """A session with a domain that has a resource worth some chunks."""
+    """A session whose domain has a resource spanning several chunks."""
     tree = tmp_path / "tree"
     tree.mkdir()
     (tree / "data").write_bytes(os.urandom(700_000))
@@ -62,14 +71,14 @@ def restore(session: nervix_ffi.Session, path: Path, **options: Any) -> nervix_f
 
 
 def calls(node: LoopbackNode, kind: str) -> int:
-    """How many calls of a kind reached the node."""
-    found: int = counts(node)["calls"].get(kind, 0)
-    return found
+    """Count the calls of one kind that reached the node."""
+    count: int = counts(node)["calls"].get(kind, 0)
+    return count
 
 
-def only(folder: Path, path: Path) -> bool:
-    """Whether nothing of the download is left beside its file."""
-    return [one.name for one in folder.iterdir() if "backup" in one.name] == [path.name]
+def no_temp_files(folder: Path, path: Path) -> bool:
+    """Return whether the download left only its destination file."""
+    return [entry.name for entry in folder.iterdir() if "backup" in entry.name] == [path.name]
 
 
 # ---- backups
@@ -77,16 +86,14 @@ def only(folder: Path, path: Path) -> bool:
 
 @pytest.mark.unix
 @pytest.mark.rule("A-1", "A-3", "A-4", "B-8")
-def test_a_backup_replaces_its_file_once_it_is_whole(
-    session: nervix_ffi.Session, target: Path
-) -> None:
+def test_backup_replaces_file_atomically(session: nervix_ffi.Session, target: Path) -> None:
     seen: list[tuple[int, int]] = []
-    outcome = backup(session, target, progress=lambda done, total: seen.append((done, total)))
+    outcome = backup(session, target, progress=lambda result, total: seen.append((result, total)))
     report = outcome.backup
     assert report is not None
     assert target.stat().st_size == report.total_bytes == seen[-1][0] == seen[-1][1]
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
-    assert only(target.parent, target)
+    assert no_temp_files(target.parent, target)
     assert len(report.digest) == 64
     assert report.retained_until > report.captured_at
     assert report.with_resources
@@ -99,7 +106,7 @@ def test_a_backup_replaces_its_file_once_it_is_whole(
     "change",
     ["OtherSize", "OtherDigest", "TamperedChunk", "Short", "Long", "ChunkFirst", "SecondStart"],
 )
-def test_an_archive_that_is_not_the_one_that_was_made_is_fetched_again(
+def test_corrupt_download_is_retried(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path, change: str
 ) -> None:
     node.control("call", kind="DownloadBackup", change=change)
@@ -112,7 +119,7 @@ def test_an_archive_that_is_not_the_one_that_was_made_is_fetched_again(
 
 @pytest.mark.rule("A-5", "B-8")
 @pytest.mark.parametrize("failure", ["Expired", "NotOwner", "NotRetained", "InvalidRequest"])
-def test_an_archive_that_is_not_given_leaves_the_earlier_file(
+def test_refused_download_keeps_existing_file(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path, failure: str
 ) -> None:
     node.control("call", kind="DownloadBackup", **{"with": failure})
@@ -120,14 +127,14 @@ def test_an_archive_that_is_not_given_leaves_the_earlier_file(
         backup(session, target)
     assert target.read_text() == "an earlier backup"
     assert caught.value.execution is not None
-    # The refusal is forgotten here, so the same execution fetches what the node still has.
+    # The refusal is not cached, so rerunning the execution retries the download.
     assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None
-    assert only(target.parent, target)
+    assert no_temp_files(target.parent, target)
 
 
 @pytest.mark.rule("A-5", "A-6")
 @pytest.mark.blocking_only
-def test_a_download_goes_on_after_each_loss_and_a_failed_reading(
+def test_download_retries_after_disconnect_and_read_failure(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
 ) -> None:
     for frames in range(1, 9):
@@ -139,15 +146,15 @@ def test_a_download_goes_on_after_each_loss_and_a_failed_reading(
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("A-6", "A-7", "D-4")
-def test_a_download_that_stalls_is_begun_again(node: LoopbackNode, target: Path) -> None:
-    with connect(node, request_timeout=0.5, retry_timeout=GIVES_UP) as session:
+def test_stalled_download_restarts(node: LoopbackNode, target: Path) -> None:
+    with connect(node, request_timeout=0.5, retry_timeout=RETRY_TIMEOUT_S) as session:
         node.control("call", kind="DownloadBackup", hold=True, frames=3)
         assert backup(session, target).backup is not None
         assert calls(node, "DownloadBackup") == 2
 
 
 @pytest.mark.rule("A-1", "A-7", "E-3")
-def test_a_backup_whose_outcome_was_lost_is_made_once(
+def test_backup_with_lost_outcome_runs_once(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
 ) -> None:
     node.control("cut", how="abort", direction="out", when="before", kind="CommandOutcome")
@@ -157,7 +164,7 @@ def test_a_backup_whose_outcome_was_lost_is_made_once(
 
 
 @pytest.mark.rule("A-8")
-def test_another_session_fetches_the_backup_into_another_file(
+def test_backup_recovered_by_another_session(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
 ) -> None:
     node.control("call", kind="DownloadBackup", **{"with": "Expired"})
@@ -175,24 +182,24 @@ def test_another_session_fetches_the_backup_into_another_file(
 
 @pytest.mark.unix
 @pytest.mark.rule("A-4", "B-8")
-def test_a_place_that_cannot_be_written_is_found_before_anything_is_sent(
+def test_unwritable_destination_fails_before_sending(
     node: LoopbackNode, session: nervix_ffi.Session, tmp_path: Path
 ) -> None:
     before = counts(node)["frames"]["in"].get("CommandRequest", 0)
     read_only = Path("/proc/sys")
-    for place, why in (
+    for destination, message in (
         (tmp_path, "is a directory"),
-        (tmp_path / "missing" / "file", "no file can be made"),
-        (read_only / "file", "no file can be made"),
+        (tmp_path / "missing" / "file", "cannot create a file"),
+        (read_only / "file", "cannot create a file"),
     ):
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match=why):
-            backup(session, place)
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=message):
+            backup(session, destination)
     assert counts(node)["frames"]["in"].get("CommandRequest", 0) == before
 
 
 @pytest.mark.unix
 @pytest.mark.rule("A-4", "A-6")
-def test_a_full_disk_leaves_the_earlier_file_and_the_backup_can_be_fetched_later(
+def test_backup_is_recoverable_after_disk_full(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
 ) -> None:
     with full_disk(after=500_000), pytest.raises(nervix_ffi.Error) as caught:
@@ -201,12 +208,12 @@ def test_a_full_disk_leaves_the_earlier_file_and_the_backup_can_be_fetched_later
     assert caught.value.execution is not None
     assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None
     assert executed(node, caught.value.execution.reference) == 1
-    assert only(target.parent, target)
+    assert no_temp_files(target.parent, target)
 
 
 @pytest.mark.rule("U-2", "RP-5")
 @pytest.mark.blocking_only
-def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
+def test_large_archive_survives_cuts_and_leader_change(
     cluster: LoopbackNode, tmp_path: Path
 ) -> None:
     size, seed = 12_000_000, 5
@@ -216,7 +223,7 @@ def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
     path = tmp_path / "lab.backup"
     leaders = list(cluster.nodes)[1:]
 
-    def disturbed(kind: str, run: Callable[[], nervix_ffi.Outcome]) -> nervix_ffi.Outcome:
+    def run_with_faults(kind: str, run: Callable[[], nervix_ffi.Outcome]) -> nervix_ffi.Outcome:
         for how in ("reset", "abort", "close"):
             cluster.control("call", kind=kind, how=how, bytes=chance.randrange(size))
         cluster.control("call", kind=kind, hold=True, bytes=chance.randrange(size))
@@ -229,12 +236,12 @@ def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
     with connect(cluster) as session:
         session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         upload = session.prepare(f"UPLOAD RESOURCE prices VERSION '{path.parent / 'tree'}';")
-        uploaded = disturbed("UploadResource", lambda: upload.run(timeout=TIMEOUT_S))
+        uploaded = run_with_faults("UploadResource", lambda: upload.run(timeout=TIMEOUT_S))
         assert uploaded.upload == nervix_ffi.Upload(version=1)
         for how in ("reset", "abort", "close"):
             cluster.control("call", kind="DownloadBackup", how=how, bytes=chance.randrange(size))
         backup(session, path)
-        restored = disturbed("RestoreBackup", lambda: restore(session, path))
+        restored = run_with_faults("RestoreBackup", lambda: restore(session, path))
         assert restored.restore is not None
         assert [domain.resource_versions for domain in restored.restore.domains] == [1]
 
@@ -242,7 +249,7 @@ def test_a_large_archive_arrives_through_cuts_anywhere_and_a_new_leader(
 @pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.rule("A-4", "A-6", "C-10", "N-9")
-def test_ctrl_c_ends_a_download_and_the_execution_fetches_it_later(
+def test_download_is_recoverable_after_ctrl_c(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
 ) -> None:
     node.control("call", kind="DownloadBackup", hold=True, frames=3)
@@ -256,20 +263,19 @@ def test_ctrl_c_ends_a_download_and_the_execution_fetches_it_later(
         backup(session, target)
     sending.result()
     assert target.read_text() == "an earlier backup"
-    assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None  # type: ignore[attr-defined]
-    assert only(target.parent, target)
+    execution = caught.value.execution  # type: ignore[attr-defined]
+    assert execution.run(timeout=TIMEOUT_S).backup is not None
+    assert no_temp_files(target.parent, target)
 
 
 # ---- restores
 
 
 @pytest.mark.rule("RP-1", "RP-2", "RP-4", "B-10")
-def test_a_restore_brings_a_domain_back_under_another_name(
-    session: nervix_ffi.Session, archive: Path
-) -> None:
+def test_restore_under_new_name(session: nervix_ffi.Session, archive: Path) -> None:
     seen: list[tuple[int, int]] = []
     report = restore(
-        session, archive, progress=lambda done, total: seen.append((done, total))
+        session, archive, progress=lambda result, total: seen.append((result, total))
     ).restore
     assert report is not None
     assert seen[-1] == (archive.stat().st_size, archive.stat().st_size)
@@ -285,7 +291,7 @@ def test_a_restore_brings_a_domain_back_under_another_name(
 
 
 @pytest.mark.rule("RP-4")
-def test_a_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -> None:
+def test_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -> None:
     outcome = session.execute(
         f"RESTORE DOMAIN lab AS copy FROM '{archive}' DRY RUN;", timeout=TIMEOUT_S
     )
@@ -296,7 +302,7 @@ def test_a_dry_run_changes_nothing(session: nervix_ffi.Session, archive: Path) -
 
 
 @pytest.mark.rule("RP-4", "N-10")
-def test_a_step_that_fails_leaves_those_before_it_applied(
+def test_failed_step_keeps_earlier_steps(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path
 ) -> None:
     node.control("call", kind="RestoreBackup", failed_step=2)
@@ -318,7 +324,7 @@ def test_a_step_that_fails_leaves_those_before_it_applied(
         "StagingFailed",
     ],
 )
-def test_each_refusal_of_a_restore_is_told_and_nothing_is_sent_again(
+def test_refused_restore_is_not_retried(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path, failure: str
 ) -> None:
     node.control("call", kind="RestoreBackup", **{"with": failure})
@@ -329,7 +335,7 @@ def test_each_refusal_of_a_restore_is_told_and_nothing_is_sent_again(
 
 @pytest.mark.rule("RP-3", "RP-4", "RP-5", "B-10")
 @pytest.mark.blocking_only
-def test_a_restore_is_sent_again_until_its_outcome_is_known(
+def test_restore_retries_until_outcome_is_known(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path
 ) -> None:
     for frames in range(1, 5):
@@ -343,9 +349,7 @@ def test_a_restore_is_sent_again_until_its_outcome_is_known(
 
 
 @pytest.mark.rule("RP-4", "D-1")
-def test_a_restore_follows_a_leader_that_moves_meanwhile(
-    cluster: LoopbackNode, tmp_path: Path
-) -> None:
+def test_restore_follows_leader_change(cluster: LoopbackNode, tmp_path: Path) -> None:
     path = tmp_path / "lab.backup"
     with connect(cluster) as session:
         backup(session, path)
@@ -359,10 +363,10 @@ def test_a_restore_follows_a_leader_that_moves_meanwhile(
 
 @pytest.mark.rule("RP-2")
 @pytest.mark.blocking_only
-def test_an_archive_that_changes_while_it_is_sent_is_not_restored(
+def test_archive_modified_during_restore(
     node: LoopbackNode, session: nervix_ffi.Session, tmp_path: Path
 ) -> None:
-    # More than the transport takes at once.
+    # Larger than the transport's buffers.
     (tmp_path / "tree" / "more").write_bytes(os.urandom(20_000_000))
     session.execute(f"UPLOAD RESOURCE prices VERSION '{tmp_path / 'tree'}';", timeout=TIMEOUT_S)
     archive = tmp_path / "large.backup"
@@ -380,7 +384,7 @@ def test_an_archive_that_changes_while_it_is_sent_is_not_restored(
 
 
 @pytest.mark.rule("RP-1")
-def test_a_file_that_is_no_archive_is_refused(session: nervix_ffi.Session, tmp_path: Path) -> None:
+def test_invalid_archive_file(session: nervix_ffi.Session, tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
     (tmp_path / "text").write_text("no archive")
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="is empty"):
@@ -392,12 +396,12 @@ def test_a_file_that_is_no_archive_is_refused(session: nervix_ffi.Session, tmp_p
 
 
 @pytest.mark.blocking_only
-def test_the_example_of_archives_runs(root: Path) -> None:
-    done = subprocess.run(
+def test_archives_example(root: Path) -> None:
+    result = subprocess.run(
         [sys.executable, root / "examples" / "archives.py"],
         capture_output=True,
         text=True,
         timeout=60,
     )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines()[-1] == "shop is back as copy, STOPPED"
+    assert result.returncode == 0, result.stderr
+    assert result.stdout.splitlines()[-1] == "shop is back as copy, STOPPED"

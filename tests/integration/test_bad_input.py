@@ -1,4 +1,4 @@
-"""What bad input gets: an exception of its own that says what to do, and a session that goes on."""
+"""Invalid input raises a specific error and leaves the session usable."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("each_api")
 
 @pytest.fixture
 def usable(session: nervix_ffi.Session) -> Iterator[nervix_ffi.Session]:
-    """A session that must still work when the test is over."""
+    """A session that must still work after the test."""
     yield session
     assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
 
@@ -57,7 +57,7 @@ def rows(node: LoopbackNode, usable: nervix_ffi.Session) -> Iterator[Rows]:
         "http://127.0.0.1\0/",
     ],
 )
-def test_a_server_that_is_no_origin(server: str) -> None:
+def test_invalid_server_address(server: str) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError) as caught:
         nervix_ffi.connect(server, timeout=TIMEOUT_S)
     assert isinstance(caught.value, ValueError)
@@ -65,7 +65,7 @@ def test_a_server_that_is_no_origin(server: str) -> None:
 
 
 @pytest.mark.rule("T-2")
-def test_an_origin_may_end_in_a_slash(node: LoopbackNode) -> None:
+def test_address_with_trailing_slash(node: LoopbackNode) -> None:
     with connect(node, f"{node.uri}/") as session:
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
@@ -76,7 +76,7 @@ def test_username_needs_a_password(node: LoopbackNode) -> None:
         connect(node, username="ada")
 
 
-def test_a_port_where_nobody_listens() -> None:
+def test_connection_refused() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
     with pytest.raises(nervix_ffi.ConnectError) as caught:
@@ -84,12 +84,12 @@ def test_a_port_where_nobody_listens() -> None:
     assert str(port) in str(caught.value)
 
 
-def test_a_name_that_is_no_host() -> None:
+def test_unresolvable_host() -> None:
     with pytest.raises(nervix_ffi.ConnectError):
         nervix_ffi.connect("http://no-such-host.invalid:47391", timeout=TIMEOUT_S)
 
 
-def test_a_peer_that_speaks_something_else() -> None:
+def test_peer_with_wrong_protocol() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         from tests.support import Running
 
@@ -106,9 +106,7 @@ def test_a_peer_that_speaks_something_else() -> None:
 
 
 @pytest.mark.parametrize("domain", ["no domain", "a;b", "\0", "ü"])
-def test_a_domain_that_is_no_name_fails_where_it_is_used_or_before(
-    node: LoopbackNode, domain: str
-) -> None:
+def test_invalid_domain_name(node: LoopbackNode, domain: str) -> None:
     with pytest.raises(nervix_ffi.Error):
         connect(node, domain=domain).execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
 
@@ -126,7 +124,7 @@ def test_a_domain_that_is_no_name_fails_where_it_is_used_or_before(
         ("CREATE SCHEMA é (id U99);", (14, 16)),
     ],
 )
-def test_a_syntax_error_is_drawn_under_the_statement(
+def test_syntax_error_is_underlined(
     usable: nervix_ffi.Session, text: str, span: tuple[int, int]
 ) -> None:
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
@@ -134,21 +132,23 @@ def test_a_syntax_error_is_drawn_under_the_statement(
     (diagnostic,) = caught.value.outcome.diagnostics
     assert diagnostic.message
     assert diagnostic.span == span
-    drawn = str(caught.value).splitlines()
-    place = next(index for index, line in enumerate(drawn) if text.rstrip() in line)
-    column = drawn[place].index(text[0]) + len(text.encode()[: span[0]].decode())
-    assert drawn[place + 1][column] == "^"
-    assert drawn[place + 1].count("^") == max(1, len(text.encode()[span[0] : span[1]].decode()))
+    rendered = str(caught.value).splitlines()
+    position = next(index for index, line in enumerate(rendered) if text.rstrip() in line)
+    column = rendered[position].index(text[0]) + len(text.encode()[: span[0]].decode())
+    assert rendered[position + 1][column] == "^"
+    assert rendered[position + 1].count("^") == max(
+        1, len(text.encode()[span[0] : span[1]].decode())
+    )
 
 
 @pytest.mark.rule("B-4")
 @pytest.mark.parametrize("text", ["SHOW CREATE RELAY \udcff;", "\ud800"])
-def test_text_without_utf_8(usable: nervix_ffi.Session, text: str) -> None:
+def test_unencodable_query(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         usable.execute(text, timeout=TIMEOUT_S)
 
 
-def test_an_empty_command(usable: nervix_ffi.Session) -> None:
+def test_empty_command(usable: nervix_ffi.Session) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         usable.execute("", timeout=TIMEOUT_S)
 
@@ -157,22 +157,20 @@ def test_an_empty_command(usable: nervix_ffi.Session) -> None:
 @pytest.mark.parametrize(
     "text", ["SHOW CREATE RELAY read\0ings;", "CREATE SUBSCRIPTION a\0b TO readings;", "USE la\0b;"]
 )
-def test_a_nul_in_a_name(usable: nervix_ffi.Session, text: str) -> None:
+def test_nul_in_name(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises((nervix_ffi.CommandFailed, nervix_ffi.InvalidArgumentError)):
         usable.execute(text, timeout=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("text", [" ", ";", "// nothing", "x" * 100_000, "'unended"])
 @pytest.mark.blocking_only
-def test_text_that_is_no_statement(usable: nervix_ffi.Session, text: str) -> None:
+def test_invalid_statement(usable: nervix_ffi.Session, text: str) -> None:
     with pytest.raises((nervix_ffi.CommandFailed, nervix_ffi.InvalidArgumentError)):
         usable.execute(text, timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("F-6")
-def test_a_command_too_large_for_a_frame_is_refused_and_not_sent(
-    node: LoopbackNode, usable: nervix_ffi.Session
-) -> None:
+def test_oversized_command_is_not_sent(node: LoopbackNode, usable: nervix_ffi.Session) -> None:
     from tests.support import counts, sent
 
     with pytest.raises(nervix_ffi.InvalidArgumentError):
@@ -213,7 +211,7 @@ def test_connect_options_out_of_range(node: LoopbackNode, options: dict[str, Any
 # ---- tokens
 
 
-def test_a_token_that_was_triggered_already(usable: nervix_ffi.Session) -> None:
+def test_already_cancelled_token(usable: nervix_ffi.Session) -> None:
     cancel = nervix_ffi.CancelToken()
     cancel.trigger()
     execution = usable.prepare("SHOW CLUSTER STATUS;")
@@ -226,7 +224,7 @@ def test_a_token_that_was_triggered_already(usable: nervix_ffi.Session) -> None:
         usable.next_event(cancel=cancel)
 
 
-def test_a_token_whose_time_is_over(node: LoopbackNode, usable: nervix_ffi.Session) -> None:
+def test_expired_token(node: LoopbackNode, usable: nervix_ffi.Session) -> None:
     cancel = nervix_ffi.CancelToken(timeout=0)
     for _ in range(2):
         with pytest.raises(nervix_ffi.DeadlineError) as caught:
@@ -240,7 +238,7 @@ def test_a_token_whose_time_is_over(node: LoopbackNode, usable: nervix_ffi.Sessi
 # ---- rows
 
 
-def test_an_index_out_of_range(rows: Rows) -> None:
+def test_index_out_of_range(rows: Rows) -> None:
     for read in (
         lambda: rows.column(3),
         lambda: rows.column(-1),
@@ -251,11 +249,11 @@ def test_an_index_out_of_range(rows: Rows) -> None:
             read()
 
 
-# ---- objects that are over
+# ---- closed objects
 
 
 @pytest.mark.rule("B-2")
-def test_a_closed_session(node: LoopbackNode) -> None:
+def test_closed_session(node: LoopbackNode) -> None:
     session = connect(node)
     execution = session.prepare("SHOW CLUSTER STATUS;")
     subscription = session.subscribe("sites")
@@ -276,12 +274,12 @@ def test_a_closed_session(node: LoopbackNode) -> None:
     ):
         with pytest.raises(nervix_ffi.ClosedError):
             call()
-    # What was read from it stays.
+    # Events outlive their session.
     assert isinstance(event, Rows)
     assert event.rows()[0]["site"] == "a"
 
 
-def test_a_closed_subscription(usable: nervix_ffi.Session) -> None:
+def test_closed_subscription(usable: nervix_ffi.Session) -> None:
     subscription = usable.subscribe("readings")
     subscription.close()
     subscription.close()

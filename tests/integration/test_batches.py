@@ -1,4 +1,4 @@
-"""Typed rows go from the host through the graph and back, equal and uncopied; what is no batch is refused before it is sent."""
+"""Batch round trips through a graph, zero-copy reads, and validation before sending."""
 
 from __future__ import annotations
 
@@ -37,39 +37,40 @@ def lab() -> Iterator[tuple[LoopbackNode, nervix_ffi.Session]]:
         yield node, session
 
 
-# ---- there and back
+# ---- round trips
 
 
-def way(
+def create_pipeline(
     session: nervix_ffi.Session, fields: list[Field], size: int
 ) -> tuple[nervix_ffi.Producer, nervix_ffi.Consumer]:
-    """An ingestor and an emitter of the fields, and their two ends."""
+    """Create an ingestor and emitter for the fields, and open a producer and consumer."""
     number = next(SERIAL)
-    spelled = ", ".join(field.plexus() for field in fields)
+    declarations = ", ".join(field.plexus() for field in fields)
     hidden = [field.name for field in fields if field.sensitive]
     leaked = ", ".join(f"{name} = leak_sensitive(input.{name})" for name in hidden)
-    taken = f"INHERIT ALL EXCEPT {', '.join(hidden)} SET {leaked}" if hidden else "INHERIT ALL"
+    projection = f"INHERIT ALL EXCEPT {', '.join(hidden)} SET {leaked}" if hidden else "INHERIT ALL"
     mode = "MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms MAX 40ms"
     for statement in (
-        f"CREATE SCHEMA s{number} ({spelled});",
+        f"CREATE SCHEMA s{number} ({declarations});",
         f"CREATE RELAY r{number} SCHEMA s{number} UNBRANCHED;",
         f"CREATE CLIENT PRODUCER INGESTOR i{number} FROM SCHEMA s{number} {mode} ON QUIESCE"
         f" SUSPEND TIMESTAMP NOW TO r{number} INHERIT ALL UNBRANCHED"
         " FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
-        f"CREATE CLIENT CONSUMER EMITTER e{number} FROM r{number} TO SCHEMA s{number} {mode} {taken} BATCH MAX MESSAGES {size}"
+        f"CREATE CLIENT CONSUMER EMITTER e{number} FROM r{number} TO SCHEMA s{number}"
+        f" {mode} {projection} BATCH MAX MESSAGES {size}"
         " MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
     ):
         session.execute(for_protocol(statement), timeout=TIMEOUT_S)
     return (
-        session.open_producer(f"i{number}", spelled, credit_bytes=1 << 20, timeout=TIMEOUT_S),
+        session.open_producer(f"i{number}", declarations, credit_bytes=1 << 20, timeout=TIMEOUT_S),
         session.open_consumer(
-            f"e{number}", Schema(spelled), credit_bytes=1 << 20, timeout=TIMEOUT_S
+            f"e{number}", Schema(declarations), credit_bytes=1 << 20, timeout=TIMEOUT_S
         ),
     )
 
 
-def arrow_of(case: Case) -> pa.RecordBatch:
-    """The rows as Arrow, made without the package; floats by their bits."""
+def to_arrow_batch(case: Case) -> pa.RecordBatch:
+    """Build the rows with pyarrow alone, preserving float bits."""
     arrays = []
     for field in case.fields:
         values = [row[field.name] for row in case.rows]
@@ -106,7 +107,7 @@ def arrow_array(kind: Any, values: list[Any]) -> pa.Array:
     )
 
 
-def python_of(case: Case) -> list[dict[str, Any]]:
+def to_python_rows(case: Case) -> list[dict[str, Any]]:
     """The rows as Python values."""
 
     def value(kind: Any, given_value: Any) -> Any:
@@ -125,7 +126,7 @@ def python_of(case: Case) -> list[dict[str, Any]]:
     ]
 
 
-def stream_of(batch: pa.RecordBatch) -> bytes:
+def to_ipc_stream(batch: pa.RecordBatch) -> bytes:
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batch.schema) as writer:
         writer.write_batch(batch)
@@ -133,19 +134,21 @@ def stream_of(batch: pa.RecordBatch) -> bytes:
     return data
 
 
-WAYS: dict[str, Callable[[nervix_ffi.Producer, Case], nervix_ffi.Submission]] = {
-    "rows": lambda feed, case: feed.submit(python_of(case), timeout=TIMEOUT_S),
-    "arrow": lambda feed, case: feed.submit(arrow_of(case), timeout=TIMEOUT_S),
-    "table": lambda feed, case: feed.submit(pa.table(arrow_of(case)), timeout=TIMEOUT_S),
+SUBMIT_METHODS: dict[str, Callable[[nervix_ffi.Producer, Case], nervix_ffi.Submission]] = {
+    "rows": lambda feed, case: feed.submit(to_python_rows(case), timeout=TIMEOUT_S),
+    "arrow": lambda feed, case: feed.submit(to_arrow_batch(case), timeout=TIMEOUT_S),
+    "table": lambda feed, case: feed.submit(pa.table(to_arrow_batch(case)), timeout=TIMEOUT_S),
     "slice": lambda feed, case: feed.submit(
-        pa.Table.from_batches([arrow_of(case)] * 3)
+        pa.Table.from_batches([to_arrow_batch(case)] * 3)
         .combine_chunks()
         .to_batches()[0]
         .slice(len(case.rows), len(case.rows)),
         timeout=TIMEOUT_S,
     ),
-    "batch": lambda feed, case: feed.submit(feed.batch(arrow_of(case)), timeout=TIMEOUT_S),
-    "ipc": lambda feed, case: feed.submit_ipc(stream_of(arrow_of(case)), timeout=TIMEOUT_S),
+    "batch": lambda feed, case: feed.submit(feed.batch(to_arrow_batch(case)), timeout=TIMEOUT_S),
+    "ipc": lambda feed, case: feed.submit_ipc(
+        to_ipc_stream(to_arrow_batch(case)), timeout=TIMEOUT_S
+    ),
 }
 
 
@@ -159,18 +162,16 @@ def canonical(case: Case, batch: pa.RecordBatch) -> list[list[Any]]:
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
-@given(case=cases(), name=st.sampled_from(sorted(WAYS)))
-def test_what_is_submitted_is_what_is_delivered(
-    lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, name: str
-) -> None:
-    """Whatever way rows come in, they come out equal in every way to read them, and what is sensitive has its values."""
+@given(case=cases(), name=st.sampled_from(sorted(SUBMIT_METHODS)))
+def test_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, name: str) -> None:
+    """Every input and output format yields equal rows, including sensitive values."""
     _, session = lab
-    feed, taking = way(session, case.fields, 16)
-    with feed, taking:
-        submission = WAYS[name](feed, case)
-        delivery = taking.next(timeout=TIMEOUT_S)
+    feed, receiver = create_pipeline(session, case.fields, 16)
+    with feed, receiver:
+        submission = SUBMIT_METHODS[name](feed, case)
+        delivery = receiver.next(timeout=TIMEOUT_S)
         with delivery:
-            lossy = name == "rows"  # Python's floats keep no payload of a NaN.
+            lossy = name == "rows"  # Python floats do not preserve NaN payloads.
             columns = [[row[field.name] for row in case.rows] for field in case.fields]
             plain = [
                 [without_payload(field.kind, value) for value in column]
@@ -183,13 +184,13 @@ def test_what_is_submitted_is_what_is_delivered(
             own = pa.ipc.open_stream(pa.py_buffer(delivery.batch().ipc)).read_next_batch()
             for batch in (delivery.to_arrow(), pa.record_batch(delivery), own):
                 batch.validate(full=True)
-                found = canonical(case, batch)
+                actual = canonical(case, batch)
                 if lossy:
-                    found = [
+                    actual = [
                         [without_payload(f.kind, value) for value in column]
-                        for f, column in zip(case.fields, found)
+                        for f, column in zip(case.fields, actual)
                     ]
-                assert found == (plain if lossy else columns)
+                assert actual == (plain if lossy else columns)
                 for index, field in enumerate(case.fields):
                     described = batch.schema.field(index)
                     assert (
@@ -216,24 +217,22 @@ def test_what_is_submitted_is_what_is_delivered(
 
 
 @pytest.mark.rule("P-3", "EC-3")
-def test_a_batch_without_rows_completes_and_a_batch_of_the_most_rows_is_cut_up(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    feed, taking = producer(session, "held"), consumer(session)
+def test_empty_and_maximum_size_batches(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    feed, receiver = producer(session, "held"), consumer(session)
     assert feed.send([], timeout=TIMEOUT_S).completed
     submission = feed.submit(rows(*range(100)), timeout=TIMEOUT_S)
-    found: list[Any] = []
-    while len(found) < 100:
-        delivery = taking.next(timeout=TIMEOUT_S)
+    actual: list[Any] = []
+    while len(actual) < 100:
+        delivery = receiver.next(timeout=TIMEOUT_S)
         assert len(delivery) <= 16
-        found += ids(delivery)
+        actual += ids(delivery)
         delivery.ack(timeout=TIMEOUT_S)
-    assert found == list(range(100))
+    assert actual == list(range(100))
     assert submission.result(timeout=TIMEOUT_S).completed
 
 
 def buffers(column: pa.Array) -> list[pa.Buffer]:
-    """The buffers that hold the cells of a column, at every level; those of no cells are nobody's."""
+    """Return a column's buffers at every nesting level, skipping those without cells."""
     if not len(column):
         return []
     if isinstance(column, (pa.ListArray, pa.FixedSizeListArray)):
@@ -249,15 +248,15 @@ def buffers(column: pa.Array) -> list[pa.Buffer]:
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(case=cases())
-def test_reading_a_delivery_as_arrow_copies_nothing(
+def test_delivery_to_arrow_is_zero_copy(
     lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case
 ) -> None:
-    """Every buffer lies inside of the delivery's stream, and keeps it."""
+    """Every buffer points into the delivery's stream and keeps it alive."""
     _, session = lab
-    feed, taking = way(session, case.fields, 16)
-    with feed, taking:
-        feed.submit(arrow_of(case), timeout=TIMEOUT_S)
-        delivery = taking.next(timeout=TIMEOUT_S)
+    feed, receiver = create_pipeline(session, case.fields, 16)
+    with feed, receiver:
+        feed.submit(to_arrow_batch(case), timeout=TIMEOUT_S)
+        delivery = receiver.next(timeout=TIMEOUT_S)
         stream = pa.py_buffer(delivery.batch().ipc)
         inside = range(stream.address, stream.address + stream.size + 1)
         batches = [delivery.to_arrow(), pa.record_batch(delivery), delivery.batch().to_arrow()]
@@ -269,25 +268,23 @@ def test_reading_a_delivery_as_arrow_copies_nothing(
                     assert buffer.address % 8 == 0
         delivery.ack(timeout=TIMEOUT_S)
         delivery.close()
-        expected = canonical(case, arrow_of(case))
+        expected = canonical(case, to_arrow_batch(case))
         del stream, delivery
         assert [canonical(case, batch) for batch in batches] == [expected] * 3
 
 
 @pytest.mark.rule("B-15")
-def test_references_are_not_shared_out_again(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    feed, taking = producer(session, "held"), consumer(session)
+def test_delivery_batch_is_cached(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    feed, receiver = producer(session, "held"), consumer(session)
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = taking.next(timeout=TIMEOUT_S)
+    delivery = receiver.next(timeout=TIMEOUT_S)
     assert delivery.batch() is delivery.batch()
     delivery.ack(timeout=TIMEOUT_S)
 
 
-# ---- batches that are none: refused before anything is sent
+# ---- invalid batches
 
-EVERYTHING = (
+ALL_TYPES = (
     "id U64, maybe I32 OPTIONAL, flag BOOL, text STRING, raw BYTES OPTIONAL, real F32, at DATETIME,"
     " tags VEC<STRING>, grid ARRAY<I16, 2, 2>, spans VEC<ARRAY<DATETIME, 2>> OPTIONAL"
 )
@@ -295,20 +292,22 @@ EVERYTHING = (
 
 @pytest.fixture
 def wide(node: LoopbackNode, session: nervix_ffi.Session) -> Iterator[nervix_ffi.Producer]:
-    """A producer of a column of everything. Nothing reached the node when the test is over, and the session works on."""
+    """A producer with every column type. Checks that nothing is sent and the session survives."""
     for statement in (
-        f"CREATE SCHEMA everything ({EVERYTHING});",
+        f"CREATE SCHEMA everything ({ALL_TYPES});",
         "CREATE RELAY all SCHEMA everything UNBRANCHED;",
-        "CREATE CLIENT PRODUCER INGESTOR wide FROM SCHEMA everything MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
-        " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO all INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
+        "CREATE CLIENT PRODUCER INGESTOR wide FROM SCHEMA everything"
+        " MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
+        " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO all INHERIT ALL UNBRANCHED"
+        " FLUSH IMMEDIATE ON MESSAGE ERROR LOG"
         " ON GENERAL ERROR LOG;",
     ):
         session.execute(for_protocol(statement), timeout=TIMEOUT_S)
-    made = session.open_producer("wide", EVERYTHING, timeout=TIMEOUT_S)
-    yield made
+    sender = session.open_producer("wide", ALL_TYPES, timeout=TIMEOUT_S)
+    yield sender
     assert counts(node)["batches"]["received"] == 0
-    assert made.pending() == []
-    assert made.send(table(), timeout=TIMEOUT_S).completed
+    assert sender.pending() == []
+    assert sender.send(table(), timeout=TIMEOUT_S).completed
 
 
 def arrow_schema() -> pa.Schema:
@@ -329,17 +328,18 @@ def arrow_schema() -> pa.Schema:
 
 
 def table(**columns: Any) -> pa.Table:
-    """One good row of everything, columns replaced by others."""
+    """Build one valid row, overriding the given columns."""
     good: dict[str, Any] = {
-        "id": 1, "maybe": 2, "flag": True, "text": "t", "raw": b"r", "real": 1.5, "at": 0, "tags": ["a"],
+        "id": 1, "maybe": 2, "flag": True, "text": "t", "raw": b"r", "real": 1.5, "at": 0,
+        "tags": ["a"],
         "grid": [[1, 2], [3, 4]], "spans": [[0, 1]],
     }  # fmt: skip
-    made = pa.table(
+    result = pa.table(
         {name: pa.array([value], arrow_schema().field(name).type) for name, value in good.items()}
     )
     for name, column in columns.items():
-        made = made.set_column(made.schema.get_field_index(name), name, column)
-    return made
+        result = result.set_column(result.schema.get_field_index(name), name, column)
+    return result
 
 
 BAD_ARROW: dict[str, tuple[Callable[[], Any], str]] = {
@@ -362,7 +362,7 @@ BAD_ARROW: dict[str, tuple[Callable[[], Any], str]] = {
 
 @pytest.mark.rule("P-3", "B-13")
 @pytest.mark.parametrize("name", BAD_ARROW)
-def test_arrow_of_another_schema_is_refused_by_name(wide: nervix_ffi.Producer, name: str) -> None:
+def test_schema_mismatch_names_column(wide: nervix_ffi.Producer, name: str) -> None:
     make, field = BAD_ARROW[name]
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=field):
         wide.submit(make(), timeout=TIMEOUT_S)
@@ -370,14 +370,14 @@ def test_arrow_of_another_schema_is_refused_by_name(wide: nervix_ffi.Producer, n
 
 
 @pytest.mark.rule("P-3")
-def test_too_many_rows_are_none(wide: nervix_ffi.Producer) -> None:
+def test_too_many_rows(wide: nervix_ffi.Producer) -> None:
     many = table().take([0] * 65_537)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"65,?536"):
         wide.submit(many, timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("P-3")
-def test_a_batch_of_another_endpoint(
+def test_batch_from_another_endpoint(
     node: LoopbackNode, session: nervix_ffi.Session, wide: nervix_ffi.Producer
 ) -> None:
     other = producer(session)
@@ -390,13 +390,14 @@ def test_a_batch_of_another_endpoint(
 
 
 @pytest.mark.rule("B-12")
-def test_fields_that_a_frame_holds_and_fields_that_it_does_not(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_field_nesting_limit(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     def deep(levels: int) -> str:
         return "VEC<" * levels + "U8" + ">" * levels
 
-    mode = "MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW"
+    mode = (
+        "MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms MAX 40ms"
+        " ON QUIESCE SUSPEND TIMESTAMP NOW"
+    )
     execute(
         node,
         f"CREATE SCHEMA deep (nested {deep(16)});",
@@ -439,7 +440,7 @@ def test_fields_that_a_frame_holds_and_fields_that_it_does_not(
         "id VEC<>",
     ],
 )
-def test_fields_that_are_none(node: LoopbackNode, session: nervix_ffi.Session, fields: str) -> None:
+def test_invalid_fields(node: LoopbackNode, session: nervix_ffi.Session, fields: str) -> None:
     for call in (session.open_producer, session.open_consumer):
         with pytest.raises(nervix_ffi.InvalidArgumentError):
             call("quick", fields, timeout=TIMEOUT_S)
@@ -453,12 +454,12 @@ def test_fields_that_are_none(node: LoopbackNode, session: nervix_ffi.Session, f
 @pytest.mark.rule("B-2", "X-7")
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
-def test_a_fork_while_endpoints_are_open(node: LoopbackNode) -> None:
-    """The child's copies are closed at once, and let go of nothing; the parent's go on; the child may open its own."""
+def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
+    """Inherited handles are closed in the child only, and the child can open its own."""
     session = connect(node)
-    feed, taking, followed = producer(session, "held"), consumer(session), producer(session)
+    feed, receiver, followed = producer(session, "held"), consumer(session), producer(session)
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = taking.next(timeout=TIMEOUT_S)
+    delivery = receiver.next(timeout=TIMEOUT_S)
     batch = delivery.batch()
     child = os.fork()
     if child == 0:
@@ -467,7 +468,7 @@ def test_a_fork_while_endpoints_are_open(node: LoopbackNode) -> None:
             for call in (
                 lambda: feed.submit(rows(2), timeout=TIMEOUT_S),
                 lambda: submission.result(timeout=TIMEOUT_S),
-                lambda: taking.next(timeout=TIMEOUT_S),
+                lambda: receiver.next(timeout=TIMEOUT_S),
                 lambda: delivery.ack(timeout=TIMEOUT_S),
                 lambda: session.domain_clock("lab"),
                 lambda: followed.close(timeout=TIMEOUT_S),
@@ -481,9 +482,9 @@ def test_a_fork_while_endpoints_are_open(node: LoopbackNode) -> None:
             delivery.close()
             with (
                 nervix_ffi.connect(node.uri, domain=DOMAIN, timeout=TIMEOUT_S) as own,
-                producer(own) as made,
+                producer(own) as child_producer,
             ):
-                status = 0 if made.send(rows(3), timeout=TIMEOUT_S).completed else 3
+                status = 0 if child_producer.send(rows(3), timeout=TIMEOUT_S).completed else 3
         finally:
             os._exit(status)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0

@@ -1,4 +1,4 @@
-"""Domain clocks: following them, what they project, sleeping by them, and gaps."""
+"""Domain clocks: attaching, projections, sleeping and gaps."""
 
 from __future__ import annotations
 
@@ -54,24 +54,24 @@ START AT '2030-01-01T00:00:00Z' TIME RATE 2.0;
 
 @pytest.fixture
 def node() -> Iterator[LoopbackNode]:
-    """A node whose time stands still."""
-    with LoopbackNode(load=GRAPH, options=["--frozen-time"]) as one:
-        yield one
+    """A node with frozen time."""
+    with LoopbackNode(load=GRAPH, options=["--frozen-time"]) as running:
+        yield running
 
 
 @pytest.fixture
 def clock(session: nervix_ffi.Session) -> nervix_ffi.Clock:
-    """The followed clock of the domain, its first tick unread."""
+    """The domain's attached clock, with its first tick unread."""
     return session.attach_clock(timeout=TIMEOUT_S)
 
 
 def advance(node: LoopbackNode, by: str) -> int:
-    """Move the node's time; what it is then."""
+    """Advance the node's time and return the new value."""
     now: int = node.control("clock", advance=by)["now_unix_nanos"]
     return now
 
 
-def event_of(source: nervix_ffi.Clock, kind: type[ClockEvent]) -> Any:
+def expect_event(source: nervix_ffi.Clock, kind: type[ClockEvent]) -> Any:
     """The next event, which must be of this kind."""
     event = source.next(timeout=TIMEOUT_S)
     assert isinstance(event, kind), event
@@ -79,7 +79,7 @@ def event_of(source: nervix_ffi.Clock, kind: type[ClockEvent]) -> Any:
 
 
 def until_changed(source: nervix_ffi.Clock) -> ClockChanged:
-    """The next change, whatever ticks come before it."""
+    """Return the next state change, skipping ticks."""
     while True:
         event = source.next(timeout=TIMEOUT_S)
         if isinstance(event, ClockChanged):
@@ -87,8 +87,8 @@ def until_changed(source: nervix_ffi.Clock) -> ClockChanged:
         assert isinstance(event, ClockTick), event
 
 
-def lose(node: LoopbackNode) -> None:
-    """Lose the session, with no new one to be had."""
+def disconnect(node: LoopbackNode) -> None:
+    """Drop the session and prevent reconnecting."""
     node.control("accept", mode="refuse")
     node.control("cut", how="abort")
     wait(node, sessions=0)
@@ -98,7 +98,7 @@ def lose(node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("K-1", "K-2", "K-4", "B-11")
-def test_an_attached_clock_is_read_before_any_event(
+def test_clock_is_readable_before_first_event(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     assert session.domain_clock() is None
@@ -109,7 +109,7 @@ def test_an_attached_clock_is_read_before_any_event(
     assert now.pacing == Pacing(PERIOD, SKEW, ORIGIN, anchor, 2.0)
     assert now.logical_time_at(anchor + SECOND) == ORIGIN + 2 * SECOND
     # The first event of a running clock is its newest tick.
-    assert event_of(clock, ClockTick).id == 1
+    assert expect_event(clock, ClockTick).id == 1
     assert (sent(node, "AttachDomainClockRequest"), counts(node)["clocks"]) == (1, 1)
 
 
@@ -117,11 +117,11 @@ def test_an_attached_clock_is_read_before_any_event(
 def test_clocks_of_several_domains(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     execute(node, "CREATE UNPACED DOMAIN free;", domain="free")
     execute(node, "START;", domain="free")
-    lab, idle, free = (
+    lab, idle, shared_clock = (
         session.attach_clock(name, timeout=TIMEOUT_S) for name in (DOMAIN, "idle", "free")
     )
     assert (idle.read().state, idle.read().generation) == (ClockState.STOPPED, 0)
-    unpaced = free.read()
+    unpaced = shared_clock.read()
     assert (unpaced.state, unpaced.pacing, unpaced.tick) == (ClockState.UNPACED, None, None)
     assert unpaced.logical_time_at(7) == 7
     assert (unpaced.admission_window(), unpaced.admits(FIRST)) == (None, True)
@@ -129,15 +129,13 @@ def test_clocks_of_several_domains(node: LoopbackNode, session: nervix_ffi.Sessi
     execute(node, "START;", domain="idle")
     changed = until_changed(idle)
     assert (changed.domain, changed.generation, changed.state) == ("idle", 1, ClockState.PACED)
-    assert event_of(lab, ClockTick).domain == DOMAIN
+    assert expect_event(lab, ClockTick).domain == DOMAIN
     assert session.domain == DOMAIN
     assert counts(node)["clocks"] == 3
 
 
 @pytest.mark.rule("K-1")
-def test_a_clock_is_attached_once_and_detached_once(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_attach_and_detach_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.CommandFailed):
         session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
@@ -154,24 +152,22 @@ def test_a_clock_is_attached_once_and_detached_once(
 
 @pytest.mark.rule("K-1")
 @pytest.mark.parametrize("with_", ["RequestFailed", "DomainNotFound"])
-def test_a_refused_attach_follows_nothing(
-    node: LoopbackNode, session: nervix_ffi.Session, with_: str
-) -> None:
+def test_refused_attach(node: LoopbackNode, session: nervix_ffi.Session, with_: str) -> None:
     answer(
         node,
         "AttachDomainClockRequest",
         with_,
-        message="that is why",
+        message="injected failure",
         **({"domain": DOMAIN} if with_ == "DomainNotFound" else {}),
     )
-    with pytest.raises(nervix_ffi.CommandFailed, match="that is why"):
+    with pytest.raises(nervix_ffi.CommandFailed, match="injected failure"):
         session.execute("ATTACH DOMAIN CLOCK;", timeout=TIMEOUT_S)
     assert session.domain_clock() is None
     assert session.attach_clock(timeout=TIMEOUT_S).read().generation == 1
 
 
 @pytest.mark.rule("K-1")
-def test_an_attach_to_no_domain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_attach_to_missing_domain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with pytest.raises(nervix_ffi.RejectedError, match="nowhere"):
         session.attach_clock("nowhere", timeout=TIMEOUT_S)
     assert session.domain == DOMAIN
@@ -182,7 +178,7 @@ def test_an_attach_to_no_domain(node: LoopbackNode, session: nervix_ffi.Session)
 
 @pytest.mark.rule("K-1")
 @pytest.mark.parametrize("with_", ["DomainClockNotAttached", "DomainClockDetached"])
-def test_a_clock_that_is_not_attached_there_is_followed_no_longer(
+def test_not_attached_reply_detaches_clock(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock, with_: str
 ) -> None:
     answer(node, "DetachDomainClockRequest", with_, domain=DOMAIN)
@@ -196,7 +192,7 @@ def test_a_clock_that_is_not_attached_there_is_followed_no_longer(
 
 
 @pytest.mark.rule("K-1")
-def test_a_failed_detach_follows_on(
+def test_failed_detach_keeps_clock_attached(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
     answer(node, "DetachDomainClockRequest", "RequestFailed")
@@ -208,9 +204,7 @@ def test_a_failed_detach_follows_on(
 
 
 @pytest.mark.rule("K-1", "B-11")
-def test_an_attach_that_was_given_up_is_found_by_the_next(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_attach_after_abandoned_attach(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="AttachDomainClockRequest", when="after")
     attach = session.prepare("ATTACH DOMAIN CLOCK;")
     with pytest.raises(nervix_ffi.DeadlineError):
@@ -223,7 +217,7 @@ def test_an_attach_that_was_given_up_is_found_by_the_next(
 
 @pytest.mark.rule("K-1", "K-5")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_an_attach_whose_session_is_lost_is_sent_again(
+def test_attach_is_retried_after_disconnect(
     node: LoopbackNode, session: nervix_ffi.Session, when: str
 ) -> None:
     node.control("cut", direction="in", kind="AttachDomainClockRequest", when=when, how="abort")
@@ -232,7 +226,7 @@ def test_an_attach_whose_session_is_lost_is_sent_again(
 
 
 @pytest.mark.rule("K-2")
-def test_the_end_of_a_domain_is_the_end_of_its_clock(
+def test_domain_removal_ends_clock(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
     execute(node, "STOP;")
@@ -254,20 +248,20 @@ def test_ticks_and_generations(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
     anchor = clock.read().pacing.utc_anchor  # type: ignore[union-attr]
-    assert event_of(clock, ClockTick).id == 1
+    assert expect_event(clock, ClockTick).id == 1
     now = advance(node, "50ms")
-    tick = event_of(clock, ClockTick)
+    tick = expect_event(clock, ClockTick)
     assert tick == ClockTick(
         DOMAIN, 1, 2, ORIGIN + PERIOD, tick.authority_utc, tick.serving_logical
     )
     assert tick.authority_utc == now == anchor + PERIOD // 2
     assert tick.serving_logical >= tick.logical_boundary
     assert clock.read().tick == tick
-    # What a reader does not read is coalesced to the newest.
+    # Unread ticks are coalesced into the newest.
     for _ in range(5):
         advance(node, "1s")
     session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    newest = event_of(clock, ClockTick)
+    newest = expect_event(clock, ClockTick)
     assert (newest.id, newest.logical_boundary) == (102, ORIGIN + 101 * PERIOD)
     execute(node, "STOP;")
     stopped = until_changed(clock)
@@ -281,16 +275,16 @@ def test_ticks_and_generations(
         ORIGIN + 365 * 86_400 * SECOND,
         4.0,
     )
-    first = event_of(clock, ClockTick)
+    first = expect_event(clock, ClockTick)
     assert (first.generation, first.id) == (2, 1)
     assert (clock.read().generation, clock.read().pacing) == (2, started.pacing)
 
 
 @pytest.mark.rule("K-2", "K-3")
-def test_ticks_are_held_to_their_clock(
+def test_ticks_are_matched_to_generation(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
-    """Late ones, duplicates, and those of another generation are dropped; one that came early waits for its clock."""
+    """Stale and duplicate ticks are dropped. An early tick waits for its generation."""
 
     def frame(**fields: Any) -> None:
         node.control("clock_frame", domain=DOMAIN, **fields)
@@ -298,9 +292,9 @@ def test_ticks_are_held_to_their_clock(
     def settled() -> None:
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
 
-    assert event_of(clock, ClockTick).id == 1
+    assert expect_event(clock, ClockTick).id == 1
     frame(what="tick", generation=1, tick_id=5)
-    assert event_of(clock, ClockTick).id == 5
+    assert expect_event(clock, ClockTick).id == 5
     for tick_id in (5, 4, 1):
         frame(what="tick", generation=1, tick_id=tick_id)
     settled()
@@ -315,7 +309,7 @@ def test_ticks_are_held_to_their_clock(
     changed = until_changed(clock)
     assert (changed.generation, changed.pacing) == (2, Pacing(PERIOD, 0, 0, 0, 1.0))
     frame(what="tick", generation=2, tick_id=2)
-    assert event_of(clock, ClockTick).generation == 2
+    assert expect_event(clock, ClockTick).generation == 2
     settled()
     assert clock.read().tick.id == 2  # type: ignore[union-attr]
     frame(what="state", generation=2, state="unpaced")
@@ -327,7 +321,7 @@ def test_ticks_are_held_to_their_clock(
 def test_frames_about_other_domains_are_ignored(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
-    event_of(clock, ClockTick)
+    expect_event(clock, ClockTick)
     node.control("clock_frame", what="state", domain="idle", generation=9, state="stopped")
     node.control("clock_frame", what="tick", domain="idle", generation=9, tick_id=1)
     node.control("clock_frame", what="ended", domain="idle")
@@ -338,9 +332,7 @@ def test_frames_about_other_domains_are_ignored(
 
 
 @pytest.mark.rule("K-3", "K-4")
-def test_a_clock_that_is_not_installed_has_no_time(
-    node: LoopbackNode, clock: nervix_ffi.Clock
-) -> None:
+def test_uninstalled_clock_has_no_time(node: LoopbackNode, clock: nervix_ffi.Clock) -> None:
     node.control("clock_installed", domain=DOMAIN, installed=False)
     assert until_changed(clock).state is ClockState.UNINSTALLED
     now = clock.read()
@@ -363,32 +355,32 @@ def test_a_clock_that_is_not_installed_has_no_time(
 
 
 @pytest.mark.rule("K-3", "K-5", "B-9", "B-11")
-def test_a_lost_session_is_a_gap_and_then_the_clock_as_it_is(
+def test_reconnect_reports_gap_then_state(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
-    event_of(clock, ClockTick)
-    lose(node)
-    assert event_of(clock, ClockGap) == ClockGap(DOMAIN, ClockEventKind.INTERRUPTED)
+    expect_event(clock, ClockTick)
+    disconnect(node)
+    assert expect_event(clock, ClockGap) == ClockGap(DOMAIN, ClockEventKind.INTERRUPTED)
     last = clock.read()
     assert (last.generation, last.tick) == (1, None)
     execute(node, "STOP;", "START;", "STOP;", "START AT '2031-01-01T00:00:00Z';")
     node.control("accept", mode="accept")
-    restored = event_of(clock, ClockChanged)
+    restored = expect_event(clock, ClockChanged)
     assert (restored.generation, restored.state) == (3, ClockState.PACED)
     assert clock.read().generation == 3
-    assert event_of(clock, ClockTick).generation == 3
+    assert expect_event(clock, ClockTick).generation == 3
     assert counts(node)["clocks"] == 1
 
 
 @pytest.mark.rule("K-5", "B-9")
-def test_a_refused_restoration_is_reported_and_repeated(
+def test_refused_restoration_is_reported_and_retried(
     node: LoopbackNode, clock: nervix_ffi.Clock
 ) -> None:
-    event_of(clock, ClockTick)
+    expect_event(clock, ClockTick)
     answer(node, "AttachDomainClockRequest", "RequestFailed", count=2)
     node.control("cut")
-    event_of(clock, ClockGap)
-    failed = event_of(clock, ClockGap)
+    expect_event(clock, ClockGap)
+    failed = expect_event(clock, ClockGap)
     assert (failed.domain, failed.kind) == (DOMAIN, ClockEventKind.RESTORATION_FAILED)
     assert None not in (failed.cause, failed.message, failed.retry_after)
     event: ClockEvent = failed
@@ -399,11 +391,11 @@ def test_a_refused_restoration_is_reported_and_repeated(
 
 
 @pytest.mark.rule("K-5")
-def test_a_domain_that_is_gone_ends_the_clock(
+def test_restoration_ends_if_domain_is_missing(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
-    event_of(clock, ClockTick)
-    lose(node)
+    expect_event(clock, ClockTick)
+    disconnect(node)
     execute(node, "STOP;")
     node.control("remove_domain", domain="lab")
     node.control("accept", mode="accept")
@@ -412,34 +404,34 @@ def test_a_domain_that_is_gone_ends_the_clock(
 
 
 @pytest.mark.rule("K-5")
-def test_an_attachment_that_the_session_holds_already_is_kept(
+def test_already_attached_reply_keeps_clock(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
-    """The clock last received stays, without a tick, until the session says more."""
-    event_of(clock, ClockTick)
+    """The last state is kept, without a tick, until the server sends an update."""
+    expect_event(clock, ClockTick)
     answer(node, "AttachDomainClockRequest", "DomainClockAlreadyAttached", domain=DOMAIN)
     node.control("cut")
-    event_of(clock, ClockGap)
+    expect_event(clock, ClockGap)
     wait(node, frames={"out": {"DomainClockAttachOutcome": 2}})
     session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     assert (clock.read().generation, clock.read().tick) == (1, None)
     node.control("clock_frame", what="tick", domain=DOMAIN, generation=1, tick_id=3)
-    assert event_of(clock, ClockTick).id == 3
+    assert expect_event(clock, ClockTick).id == 3
     node.control("clock_frame", what="state", domain=DOMAIN, generation=1, state="stopped")
     assert until_changed(clock).state is ClockState.STOPPED
     assert sent(node, "AttachDomainClockRequest") == 2
 
 
 @pytest.mark.rule("K-5")
-def test_a_redirect_moves_the_attachment_without_a_gap() -> None:
+def test_redirect_moves_attachment_without_gap() -> None:
     with (
         LoopbackNode(3, load=GRAPH, options=["--frozen-time"]) as cluster,
         connect(cluster, cluster.followers[0]) as session,
     ):
         clock = session.attach_clock(timeout=TIMEOUT_S)
-        assert event_of(clock, ClockTick).id == 1
+        assert expect_event(clock, ClockTick).id == 1
         advance(cluster, "50ms")
-        assert event_of(clock, ClockTick).id == 2
+        assert expect_event(clock, ClockTick).id == 2
         session.execute("CREATE SCHEMA made (n U8);", timeout=TIMEOUT_S)
         assert clock.read().tick.id == 2  # type: ignore[union-attr]
         advance(cluster, "50ms")
@@ -449,30 +441,30 @@ def test_a_redirect_moves_the_attachment_without_a_gap() -> None:
         wait(cluster, clocks={"exactly": 1})
 
 
-# ---- projections, against a computation of our own
+# ---- projections, checked against a reference model
 
 
-class Beyond(Exception):
-    """The result is no 64-bit number."""
+class OutOfRange(Exception):
+    """The result does not fit in 64 bits."""
 
 
 def within(value: int, low: int = FIRST, high: int = LAST) -> int:
     if not low <= value <= high:
-        raise Beyond
+        raise OutOfRange
     return value
 
 
-def whole(value: float, rounded: Callable[[float], int]) -> int:
+def to_integer(value: float, rounded: Callable[[float], int]) -> int:
     try:
         return rounded(value)
     except OverflowError:  # Infinity.
-        raise Beyond from None
+        raise OutOfRange from None
 
 
 def logical(pacing: Pacing, utc: int) -> int:
     elapsed = max(0, utc - pacing.utc_anchor)
     if pacing.time_rate != 1.0:
-        elapsed = whole(float(elapsed) * pacing.time_rate, math.floor)
+        elapsed = to_integer(float(elapsed) * pacing.time_rate, math.floor)
     return within(pacing.logical_origin + elapsed)
 
 
@@ -482,17 +474,17 @@ def wall(pacing: Pacing, utc: int, target: int) -> int:
         return 0
     if pacing.time_rate != 1.0:
         quotient = float(delta) / pacing.time_rate
-        delta = max(1, whole(quotient, math.ceil))
+        delta = max(1, to_integer(quotient, math.ceil))
     return within(delta, 0, 2**64 - 1)
 
 
-def kept(pacing: Pacing, utc: int) -> range:
+def kept_centers(pacing: Pacing, utc: int) -> range:
     newest = (logical(pacing, utc) - pacing.logical_origin) // pacing.period
     return range(max(0, newest - 255), newest + 1)
 
 
 def window(pacing: Pacing, utc: int) -> tuple[int, int]:
-    centers = kept(pacing, utc)
+    centers = kept_centers(pacing, utc)
     return pacing.logical_origin + centers[0] * pacing.period, pacing.logical_origin + centers[
         -1
     ] * pacing.period
@@ -501,15 +493,15 @@ def window(pacing: Pacing, utc: int) -> tuple[int, int]:
 def admits(pacing: Pacing, utc: int, event: int) -> bool:
     return any(
         abs(pacing.logical_origin + index * pacing.period - event) <= pacing.skew
-        for index in kept(pacing, utc)
+        for index in kept_centers(pacing, utc)
     )
 
 
-def outcome(call: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-    """What a call returns, or that the result is out of range."""
+def outcome(call: Callable[..., Any], *arguments: Any, **kwargs: Any) -> Any:
+    """Return the call's result, or "out of range" on overflow."""
     try:
-        return call(*arguments, **named)
-    except (Beyond, nervix_ffi.InvalidArgumentError):
+        return call(*arguments, **kwargs)
+    except (OutOfRange, nervix_ffi.InvalidArgumentError):
         return "out of range"
 
 
@@ -548,8 +540,8 @@ SERIAL = itertools.count(2)
 
 
 @pytest.fixture(scope="module")
-def free() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
-    """One node and followed clock for every example."""
+def shared_clock() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
+    """One node and attached clock, shared by all examples."""
     with LoopbackNode(load=GRAPH, options=["--frozen-time"]) as node, connect(node) as session:
         yield node, session.attach_clock(timeout=TIMEOUT_S)
 
@@ -573,15 +565,15 @@ def free() -> Iterator[tuple[LoopbackNode, nervix_ffi.Clock]]:
 @example(Pacing(2**64 - 1, 2**64 - 1, FIRST, FIRST, 1.0), [LAST], [FIRST, LAST], None)
 @example(Pacing(1, 0, LAST, FIRST, 1.0), [FIRST, FIRST + 1], [LAST, FIRST], None)
 @example(Pacing(1, 0, FIRST, FIRST, 5e-324), [LAST], [LAST], None)
-def test_a_paced_clock_projects_as_anyone_computes(
-    free: tuple[LoopbackNode, nervix_ffi.Clock],
+def test_projections_match_model(
+    shared_clock: tuple[LoopbackNode, nervix_ffi.Clock],
     pacing: Pacing,
     utc: list[int],
     events: list[int],
     near: Any,
 ) -> None:
-    """Python integers, and a Python float for the one product or quotient."""
-    node, clock = free
+    """The model uses exact integers, and floats only to scale by the rate."""
+    node, clock = shared_clock
     generation = next(SERIAL)
     node.control(
         "clock_frame",
@@ -599,27 +591,29 @@ def test_a_paced_clock_projects_as_anyone_computes(
         pass
     now = clock.read()
     assert now.pacing == pacing
-    for instant in utc:
-        assert outcome(now.logical_time_at, instant) == outcome(logical, pacing, instant)
-        centers = outcome(window, pacing, instant)
-        assert outcome(now.admission_window, instant) == centers
+    for timestamp in utc:
+        assert outcome(now.logical_time_at, timestamp) == outcome(logical, pacing, timestamp)
+        centers = outcome(window, pacing, timestamp)
+        assert outcome(now.admission_window, timestamp) == centers
         close = []
         if near is not None and centers != "out of range":
-            # Events about the edges of what is admitted.
-            index = near.draw(st.integers(kept(pacing, instant)[0], kept(pacing, instant)[-1]))
+            # Probe the boundaries of admission.
+            index = near.draw(
+                st.integers(kept_centers(pacing, timestamp)[0], kept_centers(pacing, timestamp)[-1])
+            )
             for edge in (-pacing.skew - 1, -pacing.skew, 0, pacing.skew, pacing.skew + 1):
                 event = pacing.logical_origin + index * pacing.period + edge
                 close += [event] if FIRST <= event <= LAST else []
         for event in [*events, *close]:
-            waits = outcome(now.wall_duration_until, event, utc=instant)
-            assert waits == outcome(wall, pacing, instant, event), (instant, event)
-            assert outcome(now.admits, event, utc=instant) == outcome(
-                admits, pacing, instant, event
-            ), (instant, event)
+            waits = outcome(now.wall_duration_until, event, utc=timestamp)
+            assert waits == outcome(wall, pacing, timestamp, event), (timestamp, event)
+            assert outcome(now.admits, event, utc=timestamp) == outcome(
+                admits, pacing, timestamp, event
+            ), (timestamp, event)
 
 
-def test_the_worked_values(free: tuple[LoopbackNode, nervix_ffi.Clock]) -> None:
-    node, clock = free
+def test_known_values(shared_clock: tuple[LoopbackNode, nervix_ffi.Clock]) -> None:
+    node, clock = shared_clock
 
     def paced(rate: float, period: int = SECOND) -> nervix_ffi.ClockReading:
         generation = next(SERIAL)
@@ -648,7 +642,7 @@ def test_the_worked_values(free: tuple[LoopbackNode, nervix_ffi.Clock]) -> None:
 
 
 @pytest.mark.parametrize("value", [FIRST - 1, LAST + 1])
-def test_an_instant_that_is_none(clock: nervix_ffi.Clock, value: int) -> None:
+def test_timestamp_out_of_range(clock: nervix_ffi.Clock, value: int) -> None:
     now = clock.read()
     calls: list[Callable[[], object]] = [
         lambda: now.logical_time_at(value),
@@ -663,7 +657,7 @@ def test_an_instant_that_is_none(clock: nervix_ffi.Clock, value: int) -> None:
 
 
 @pytest.mark.parametrize("value", [1.0, "5", None, b"1"])
-def test_what_is_no_instant_is_refused_at_once(clock: nervix_ffi.Clock, value: Any) -> None:
+def test_invalid_timestamp_type(clock: nervix_ffi.Clock, value: Any) -> None:
     now = clock.read()
     calls: list[Callable[[], object]] = [
         lambda: now.wall_duration_until(value),
@@ -684,13 +678,13 @@ def test_what_is_no_instant_is_refused_at_once(clock: nervix_ffi.Clock, value: A
         clock.sleep_until(1_700_000_000)
 
 
-def test_an_instant_may_be_a_datetime_or_any_whole_number(clock: nervix_ffi.Clock) -> None:
+def test_timestamp_accepts_datetime_and_integers(clock: nervix_ffi.Clock) -> None:
     now = clock.read()
     day = datetime(2030, 1, 1, tzinfo=timezone.utc)
     assert now.logical_time_at(day) == now.logical_time_at(nervix_ffi.from_datetime(day))
     assert now.sleep_until(datetime(2000, 1, 1, tzinfo=timezone.utc), timeout=TIMEOUT_S)
-    instant = numpy.int64(LAST)
-    assert now.admits(instant) == now.admits(LAST)
+    timestamp = numpy.int64(LAST)
+    assert now.admits(timestamp) == now.admits(LAST)
     assert now.wall_duration_until(numpy.int32(0), utc=numpy.int64(0)) == now.wall_duration_until(
         0, utc=0
     )
@@ -702,7 +696,7 @@ def test_an_instant_may_be_a_datetime_or_any_whole_number(clock: nervix_ffi.Cloc
 def running_clock(
     session: nervix_ffi.Session, node: LoopbackNode
 ) -> tuple[nervix_ffi.Clock, nervix_ffi.ClockReading]:
-    """A clock that runs by this machine's time, at a hundred times its speed."""
+    """Return a clock that runs at 100 times real time."""
     clock = session.attach_clock(timeout=TIMEOUT_S)
     node.control(
         "clock_frame",
@@ -721,15 +715,13 @@ def running_clock(
 
 
 @pytest.mark.rule("B-11")
-def test_a_sleep_ends_when_its_time_has_come(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_sleep_until_target(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + 20 * SECOND
     assert repr(now).startswith(f"<ClockReading {DOMAIN} generation=7 PACED 1970-01-01 00:")
     assert now.sleep_until(target, timeout=TIMEOUT_S)
     assert now.logical_time_at() >= target
-    assert clock.sleep_until(target, timeout=TIMEOUT_S), "what is past needs no sleep"
+    assert clock.sleep_until(target, timeout=TIMEOUT_S), "a past target returns immediately"
     with pytest.raises(nervix_ffi.DeadlineError):
         now.sleep_until(now.logical_time_at() + 3600 * SECOND, timeout=0.05)
     cancel = nervix_ffi.CancelToken()
@@ -775,22 +767,20 @@ ENDS: dict[str, Callable[[LoopbackNode, nervix_ffi.Session], object]] = {
 @pytest.mark.rule("B-11")
 @pytest.mark.parametrize("how", ENDS)
 @pytest.mark.parametrize("sleepers", [1, 3])
-def test_a_sleep_ends_with_the_clock_that_it_is_by(
+def test_sleep_ends_with_its_clock(
     node: LoopbackNode, session: nervix_ffi.Session, how: str, sleepers: int
 ) -> None:
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + FAR
     asleep = [Running(lambda: now.sleep_until(target, timeout=TIMEOUT_S)) for _ in range(sleepers)]
     ENDS[how](node, session)
-    assert [one.result() for one in asleep] == [False] * sleepers
+    assert [running.result() for running in asleep] == [False] * sleepers
     assert not now.sleep_until(target, timeout=TIMEOUT_S) or how == "a lost session"
     del clock
 
 
 @pytest.mark.rule("B-9", "B-11")
-def test_what_a_sleeper_reads_is_kept_for_the_readers(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_sleep_does_not_consume_events(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     clock, now = running_clock(session, node)
     asleep = Running(lambda: now.sleep_until(now.logical_time_at() + FAR, timeout=TIMEOUT_S))
     node.control("clock_frame", what="tick", domain=DOMAIN, generation=7, tick_id=4)
@@ -802,7 +792,7 @@ def test_what_a_sleeper_reads_is_kept_for_the_readers(
     assert event == ClockChanged(DOMAIN, 9, ClockState.STOPPED, None)
 
 
-def test_a_closed_session_ends_sleeps_and_reads(node: LoopbackNode) -> None:
+def test_session_close_ends_sleeps_and_reads(node: LoopbackNode) -> None:
     session = connect(node)
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + FAR
@@ -812,18 +802,18 @@ def test_a_closed_session_ends_sleeps_and_reads(node: LoopbackNode) -> None:
         Running(lambda: session.next_clock_event(timeout=TIMEOUT_S)),
     ]
     session.close()
-    for one in waiting:
+    for running in waiting:
         with pytest.raises(nervix_ffi.ClosedError):
-            one.result()
-    assert now.logical_time_at(0) == 0, "what was read stays"
+            running.result()
+    assert now.logical_time_at(0) == 0, "a reading outlives its session"
 
 
 # ---- subscriptions by domain time
 
 
 @pytest.mark.rule("CL-1", "S-4")
-def test_a_filter_by_domain_time_waits_for_the_start() -> None:
-    """Opened before START it skips what it cannot judge; after that it filters, without having been opened again."""
+def test_domain_time_filter_opened_before_start() -> None:
+    """Rows are skipped until START, then filtered without reopening the subscription."""
     graph = """
         CREATE PACED DOMAIN lab WITH PERIOD 100ms SKEW 100ms;
         USE lab;
@@ -872,18 +862,18 @@ def test_a_filter_by_domain_time_waits_for_the_start() -> None:
 
 @pytest.mark.rule("L-1", "K-1")
 @pytest.mark.parametrize("timeout", [0, 0.001, 0.01])
-def test_an_attach_that_is_given_up_leaves_the_selected_domain(
+def test_abandoned_attach_keeps_selected_domain(
     session: nervix_ffi.Session, timeout: float
 ) -> None:
     with contextlib.suppress(nervix_ffi.DeadlineError):
         session.attach_clock("idle", timeout=timeout)
-    # The library has it as the session does.
+    # The library and the session agree on the domain.
     assert session.domain == DOMAIN
     assert f"domain: {DOMAIN}\n" in session.execute("DESCRIBE DOMAIN;", timeout=TIMEOUT_S).message
 
 
 @pytest.mark.rule("L-1", "K-1")
-def test_a_clock_of_another_domain_moves_no_command_of_another_thread(
+def test_attach_does_not_change_domain_of_concurrent_commands(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     def attach() -> None:

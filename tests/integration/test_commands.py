@@ -1,4 +1,4 @@
-"""Commands keep one reference, and whatever happens on the way, each happens once."""
+"""Commands keep their reference and take effect once, despite faults."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import nervix_ffi
 from nervix_ffi.enums import Disposition, Origin
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
-    GIVES_UP,
-    SILENCE,
+    REQUEST_TIMEOUT_S,
+    RETRY_TIMEOUT_S,
     TIMEOUT_S,
     Running,
     connect,
@@ -29,7 +29,7 @@ CREATE = "CREATE SCHEMA made (id U32);"
 
 
 def recover(node: LoopbackNode, session: nervix_ffi.Session) -> nervix_ffi.Outcome:
-    """Runs CREATE under whatever is armed, and checks that it completed and was carried out exactly once."""
+    """Run CREATE under the armed faults and check that it completes exactly once."""
     outcome = session.execute(CREATE, timeout=TIMEOUT_S)
     assert outcome.completed
     assert executed(node, outcome.reference) == 1
@@ -37,7 +37,7 @@ def recover(node: LoopbackNode, session: nervix_ffi.Session) -> nervix_ffi.Outco
 
 
 @pytest.mark.rule("E-1")
-def test_every_command_has_a_reference_of_its_own_made_of_the_present_time(
+def test_references_are_unique_and_timestamped(
     session: nervix_ffi.Session,
 ) -> None:
     before = time.time()
@@ -45,19 +45,19 @@ def test_every_command_has_a_reference_of_its_own_made_of_the_present_time(
     after = time.time()
     assert len(set(references)) == 50
     for reference in references:
-        made = uuid.UUID(reference)
-        assert made.version == 7
-        assert made.variant == uuid.RFC_4122
-        assert before - 0.002 <= (made.int >> 80) / 1000 <= after
+        parsed = uuid.UUID(reference)
+        assert parsed.version == 7
+        assert parsed.variant == uuid.RFC_4122
+        assert before - 0.002 <= (parsed.int >> 80) / 1000 <= after
 
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-3", "E-8", "B-1")
-def test_a_command_whose_reply_never_came_is_recovered(node: LoopbackNode) -> None:
+def test_recovers_after_missing_reply(node: LoopbackNode) -> None:
     node.control("drop_reply")
-    with connect(node, request_timeout=SILENCE) as session:
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
         outcome = recover(node, session)
-    # The session on which the reply stayed out is over; the recovered outcome is the command's own.
+    # The first session timed out, so the outcome was recovered on a new one.
     assert outcome.origin == Origin.RECOVERED
     assert counts(node)["sessions"]["opened"] == 2
 
@@ -73,7 +73,7 @@ def test_a_command_whose_reply_never_came_is_recovered(node: LoopbackNode) -> No
         ("out", "after", Origin.EXECUTED),
     ],
 )
-def test_a_session_cut_around_a_command_costs_nothing(
+def test_recovers_after_disconnect(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     how: str,
@@ -89,7 +89,7 @@ def test_a_session_cut_around_a_command_costs_nothing(
 
 
 @pytest.mark.rule("E-2", "D-6")
-def test_sessions_cut_again_and_again_are_opened_again_until_the_outcome_is_known(
+def test_recovers_after_repeated_disconnects(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("cut", direction="in", when="before", kind="CommandRequest", how="reset", count=3)
@@ -101,8 +101,8 @@ def test_sessions_cut_again_and_again_are_opened_again_until_the_outcome_is_know
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-3", "D-4", "B-1", "N-4")
-def test_an_uncertain_command_names_its_reference_and_runs_again(node: LoopbackNode) -> None:
-    with connect(node, retry_timeout=GIVES_UP) as session:
+def test_uncertain_command_can_be_rerun(node: LoopbackNode) -> None:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
         node.control("accept", mode="refuse")
         with pytest.raises(nervix_ffi.UncertainError) as caught:
@@ -126,7 +126,7 @@ def test_an_uncertain_command_names_its_reference_and_runs_again(node: LoopbackN
 
 @pytest.mark.rule("D-4", "C-10", "B-1", "N-2", "N-3")
 @pytest.mark.parametrize("way", ["deadline", "cancel"])
-def test_a_command_that_is_no_longer_waited_for_still_happens_once(
+def test_abandoned_command_takes_effect_once(
     node: LoopbackNode, session: nervix_ffi.Session, way: str
 ) -> None:
     node.control("delay", when="after")
@@ -143,7 +143,7 @@ def test_a_command_that_is_no_longer_waited_for_still_happens_once(
             call.result()
     assert caught.value.reference == execution.reference
     assert caught.value.execution is execution
-    # It did happen, and giving up the wait took nothing back.
+    # Abandoning the wait did not undo the command.
     with connect(node) as other:
         assert "made" in other.execute("SHOW CREATE SCHEMA made;", timeout=TIMEOUT_S).message
     node.control("release")
@@ -152,7 +152,7 @@ def test_a_command_that_is_no_longer_waited_for_still_happens_once(
 
 
 @pytest.mark.rule("C-3", "C-10")
-def test_a_reply_that_comes_after_its_caller_left_completes_no_other_request(
+def test_late_reply_does_not_complete_another_request(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", when="after")
@@ -168,9 +168,7 @@ def test_a_reply_that_comes_after_its_caller_left_completes_no_other_request(
 
 
 @pytest.mark.rule("B-1", "E-3")
-def test_an_execution_with_an_outcome_gives_an_equal_one_again(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_rerun_returns_same_outcome(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     execution = session.prepare(CREATE)
     first = execution.run(timeout=TIMEOUT_S)
     second = execution.run(timeout=TIMEOUT_S)
@@ -185,7 +183,7 @@ def test_an_execution_with_an_outcome_gives_an_equal_one_again(
 
 @pytest.mark.rule("T-6")
 @pytest.mark.parametrize("code", [11, 13])
-def test_a_command_that_the_server_calls_malformed_is_not_sent_again(
+def test_malformed_command_is_not_retried(
     node: LoopbackNode, session: nervix_ffi.Session, code: int
 ) -> None:
     node.control(
@@ -199,17 +197,17 @@ def test_a_command_that_the_server_calls_malformed_is_not_sent_again(
     )
     with pytest.raises(nervix_ffi.UncertainError) as caught:
         session.execute(CREATE, timeout=TIMEOUT_S)
-    # The node ended the call in place of the frame, and saw no other.
+    # The node ended the call without counting the frame, and received no retry.
     assert sent(node, "CommandRequest") == 0
     assert executed(node, caught.value.reference) == 0
-    # The session is over, the object is not.
+    # The session reconnects.
     assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("T-6")
 @pytest.mark.parametrize("how", ["reset", "goaway"])
 @pytest.mark.parametrize("code", [1, 2, 11, 13])
-def test_a_reset_with_any_code_is_only_a_lost_session(
+def test_stream_reset_is_a_disconnect(
     node: LoopbackNode, session: nervix_ffi.Session, how: str, code: int
 ) -> None:
     node.control("cut", direction="in", when="before", kind="CommandRequest", how=how, code=code)
@@ -217,7 +215,7 @@ def test_a_reset_with_any_code_is_only_a_lost_session(
 
 
 @pytest.mark.rule("E-5", "F-8")
-def test_an_outcome_under_another_reference_ends_the_session_and_is_not_taken(
+def test_outcome_with_wrong_reference_is_a_violation(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("wrong_reference", reference="0199aaaa-0000-7000-8000-000000000000")
@@ -233,7 +231,7 @@ def test_an_outcome_under_another_reference_ends_the_session_and_is_not_taken(
 @pytest.mark.rule("E-6", "E-8a", "N-4")
 @pytest.mark.parametrize("cause", ["LeadershipLost", "StillApplying", "NotYetAuthoritative"])
 @pytest.mark.parametrize("done", [False, True])
-def test_an_unknown_outcome_is_asked_for_again_under_the_same_reference(
+def test_unknown_outcome_is_retried_with_same_reference(
     node: LoopbackNode, session: nervix_ffi.Session, cause: str, done: bool
 ) -> None:
     node.control(
@@ -251,9 +249,9 @@ def test_an_unknown_outcome_is_asked_for_again_under_the_same_reference(
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-6", "N-4")
-def test_an_outcome_that_stays_unknown_is_uncertain_and_never_a_failure(node: LoopbackNode) -> None:
+def test_persistent_unknown_outcome_is_uncertain(node: LoopbackNode) -> None:
     node.control("disposition", disposition="OutcomeUnknown", count=1000)
-    with connect(node, retry_timeout=GIVES_UP) as session:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         with pytest.raises(nervix_ffi.UncertainError) as caught:
             session.execute(CREATE, timeout=TIMEOUT_S)
         node.control("clear")
@@ -277,18 +275,18 @@ FINAL: list[tuple[str, dict[str, Any], Disposition]] = [
 
 @pytest.mark.rule("E-6", "E-4")
 @pytest.mark.parametrize(("name", "details", "disposition"), FINAL)
-def test_a_final_disposition_is_reported_as_it_is_and_not_repeated(
+def test_final_disposition_is_not_retried(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     name: str,
     details: dict[str, Any],
     disposition: Disposition,
 ) -> None:
-    node.control("disposition", disposition=name, message="as told", **details)
+    node.control("disposition", disposition=name, message="injected message", **details)
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
         session.execute(CREATE, timeout=TIMEOUT_S)
     assert caught.value.outcome.disposition == disposition
-    assert caught.value.outcome.message == "as told"
+    assert caught.value.outcome.message == "injected message"
     assert sent(node, "CommandRequest") == 1
     outcome = session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
     assert outcome.completed
@@ -296,14 +294,14 @@ def test_a_final_disposition_is_reported_as_it_is_and_not_repeated(
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-4")
-def test_a_reference_that_expired_says_nothing_of_the_command(node: LoopbackNode) -> None:
+def test_expired_reference_is_uncertain(node: LoopbackNode) -> None:
     node.control("drop_reply")
-    with connect(node, request_timeout=SILENCE) as session:
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
         execution = session.prepare(CREATE)
         with pytest.raises(nervix_ffi.DeadlineError):
             execution.run(timeout=0.5)
         node.control("expire", reference=execution.reference)
-        with pytest.raises(nervix_ffi.errors.ReferenceExpired, match="may have happened") as caught:
+        with pytest.raises(nervix_ffi.errors.ReferenceExpired) as caught:
             execution.run(timeout=TIMEOUT_S)
         assert isinstance(caught.value, nervix_ffi.UncertainError)
         assert caught.value.outcome is not None
@@ -313,7 +311,7 @@ def test_a_reference_that_expired_says_nothing_of_the_command(node: LoopbackNode
 
 
 @pytest.mark.rule("E-6")
-def test_a_completed_command_that_changed_nothing_says_so(session: nervix_ffi.Session) -> None:
+def test_already_existed(session: nervix_ffi.Session) -> None:
     first = session.execute(CREATE, timeout=TIMEOUT_S)
     again = session.execute("CREATE IF NOT EXISTS SCHEMA made (id U32);", timeout=TIMEOUT_S)
     assert (first.already_existed, again.already_existed) == (False, True)
@@ -326,7 +324,7 @@ def test_a_completed_command_that_changed_nothing_says_so(session: nervix_ffi.Se
 @pytest.mark.parametrize(
     "reason", ["InvalidRequest", "UnsupportedRequest", "UnsupportedValue", "DuplicateRequestId"]
 )
-def test_a_request_rejected_as_defective_is_not_sent_again(
+def test_permanent_rejection_is_not_retried(
     node: LoopbackNode, session: nervix_ffi.Session, reason: str
 ) -> None:
     node.control("reject", reason=reason, message="no such thing")
@@ -339,7 +337,7 @@ def test_a_request_rejected_as_defective_is_not_sent_again(
 
 @pytest.mark.rule("C-6", "C-8")
 @pytest.mark.parametrize("reason", ["TooManyRequestsInFlight", "ServerBusy"])
-def test_a_request_rejected_for_now_is_sent_again(
+def test_temporary_rejection_is_retried(
     node: LoopbackNode, session: nervix_ffi.Session, reason: str
 ) -> None:
     node.control("reject", reason=reason, count=2)
@@ -348,9 +346,7 @@ def test_a_request_rejected_for_now_is_sent_again(
 
 
 @pytest.mark.rule("C-8", "N-4")
-def test_a_command_whose_reply_was_too_large_is_uncertain(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_oversized_reply_is_uncertain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("reject", reason="ReplyTooLarge")
     with pytest.raises(nervix_ffi.UncertainError) as caught:
         session.execute(CREATE, timeout=TIMEOUT_S)
@@ -362,7 +358,7 @@ def test_a_command_whose_reply_was_too_large_is_uncertain(
 
 @pytest.mark.rule("C-8")
 @pytest.mark.parametrize("kind", ["SubscribeRequest", "ListDomainsRequest", "UnsubscribeRequest"])
-def test_other_requests_are_rejected_alike(
+def test_rejection_of_other_requests(
     node: LoopbackNode, session: nervix_ffi.Session, kind: str
 ) -> None:
     session.execute("CREATE SUBSCRIPTION here TO readings;", timeout=TIMEOUT_S)
@@ -381,14 +377,14 @@ def test_other_requests_are_rejected_alike(
 
 
 @pytest.mark.rule("C-1", "C-2", "C-3")
-def test_commands_of_several_threads_each_get_their_own_answer(
+def test_concurrent_commands_get_their_own_replies(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     def create(number: int) -> str:
         session.execute(f"CREATE SCHEMA s{number} (id U32);", timeout=TIMEOUT_S)
         return session.execute(f"SHOW CREATE SCHEMA s{number};", timeout=TIMEOUT_S).message
 
-    calls = [Running(lambda number=number: create(number)) for number in range(16)]  # type: ignore[misc]
+    calls = [Running(lambda number=number: create(number)) for number in range(16)]
     for number, call in enumerate(calls):
         assert f"s{number} " in call.result()
     assert counts(node)["sessions"]["opened"] == 1

@@ -1,4 +1,4 @@
-"""Consumers: opening, reading, settling, redelivery, and following an emitter across sessions."""
+"""Consumers: opening, reading, settling, redelivery and restoration."""
 
 from __future__ import annotations
 
@@ -43,28 +43,27 @@ def feed(session: nervix_ffi.Session) -> nervix_ffi.Producer:
 
 
 @pytest.fixture
-def taking(session: nervix_ffi.Session) -> nervix_ffi.Consumer:
+def receiver(session: nervix_ffi.Session) -> nervix_ffi.Consumer:
     """A consumer of the emitter."""
     return consumer(session)
 
 
-def next_of(source: nervix_ffi.Consumer) -> nervix_ffi.Delivery:
-    """The next delivery."""
+def next_delivery(source: nervix_ffi.Consumer) -> nervix_ffi.Delivery:
     return source.next(timeout=TIMEOUT_S)
 
 
-def restored(source: nervix_ffi.Consumer) -> nervix_ffi.Delivery:
-    """The delivery after the interruption, which must come first."""
+def next_after_interruption(source: nervix_ffi.Consumer) -> nervix_ffi.Delivery:
+    """Expect an interruption, then return the next delivery."""
     with pytest.raises(nervix_ffi.InterruptedReadError):
         source.next(timeout=TIMEOUT_S)
     return source.next(timeout=TIMEOUT_S)
 
 
-def ids_of(delivery: nervix_ffi.Delivery) -> list[Any]:
-    """The ids of a delivery, which is acknowledged."""
-    found = ids(delivery)
+def ack_ids(delivery: nervix_ffi.Delivery) -> list[Any]:
+    """Acknowledge a delivery and return its IDs."""
+    received = ids(delivery)
     delivery.ack(timeout=TIMEOUT_S)
-    return found
+    return received
 
 
 def settlements(node: LoopbackNode) -> int:
@@ -75,27 +74,25 @@ def settlements(node: LoopbackNode) -> int:
 
 
 @pytest.mark.rule("EC-1", "B-12")
-def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    made = consumer(session, credit_batches=7, credit_bytes=3 * MIB)
-    assert (made.domain, made.name, made.generation, made.state) == (
+def test_open_reports_contract(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    opened = consumer(session, credit_batches=7, credit_bytes=3 * MIB)
+    assert (opened.domain, opened.name, opened.generation, opened.state) == (
         DOMAIN,
         "out",
         1,
         EndpointState.ACTIVE,
     )
-    assert made.grant == nervix_ffi.Grant(
+    assert opened.grant == nervix_ffi.Grant(
         batches=7, bytes=3 * MIB, max_batch_rows=16, max_batch_bytes=64 * KIB
     )
-    assert made.policy == nervix_ffi.AckPolicy(
+    assert opened.policy == nervix_ffi.AckPolicy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 20 * SECOND, SECOND // 100, SECOND // 25
     )
-    assert made.schema.names == ("id", "note")
+    assert opened.schema.names == ("id", "note")
 
 
 @pytest.mark.rule("EC-1", "B-12")
-def test_an_open_is_refused_for_what_is_wrong_with_it(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_open_refusals(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     def refused(
         name: str = "out", fields: str = FIELDS, domain: str = DOMAIN, **options: Any
     ) -> Any:
@@ -105,7 +102,7 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(
 
     assert refused(domain="nowhere") is OpenRefusal.DOMAIN_NOT_FOUND
     assert refused("nothing") is OpenRefusal.ENDPOINT_NOT_FOUND
-    assert refused("held") is OpenRefusal.ENDPOINT_NOT_FOUND, "an ingestor is no emitter"
+    assert refused("held") is OpenRefusal.ENDPOINT_NOT_FOUND, "an ingestor is not an emitter"
     for fields in (
         "id U64",
         "id U64, note STRING",
@@ -121,9 +118,7 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(
 
 
 @pytest.mark.rule("EC-1")
-def test_sessions_and_nodes_share_their_credit(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_session_and_node_credit_limits(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     def refused(owner: nervix_ffi.Session) -> Any:
         with pytest.raises(nervix_ffi.RejectedError) as caught:
             consumer(owner, credit_bytes=64 * KIB)
@@ -131,8 +126,8 @@ def test_sessions_and_nodes_share_their_credit(
 
     many = [consumer(session, credit_batches=1, credit_bytes=64 * KIB) for _ in range(32)]
     assert refused(session) is OpenRefusal.TOO_MANY_ENDPOINTS
-    for one in many:
-        one.close(timeout=TIMEOUT_S)
+    for item in many:
+        item.close(timeout=TIMEOUT_S)
     big = consumer(session, credit_bytes=32 * MIB)
     assert refused(session) is OpenRefusal.SESSION_CAPACITY_EXHAUSTED
     others = [connect(node) for _ in range(4)]
@@ -154,7 +149,7 @@ def test_sessions_and_nodes_share_their_credit(
         ("InTransaction", OpenRefusal.IN_TRANSACTION),
     ],
 )
-def test_every_other_refusal_reaches_its_caller(
+def test_injected_open_refusals(
     node: LoopbackNode, session: nervix_ffi.Session, name: str, refusal: OpenRefusal
 ) -> None:
     answer(node, "OpenEmitterRequest", name)
@@ -166,7 +161,7 @@ def test_every_other_refusal_reaches_its_caller(
 
 @pytest.mark.rule("EC-1")
 @pytest.mark.parametrize("credit", [(0, MIB), (1, 0), (1025, MIB), (1, 32 * MIB + 1)])
-def test_credit_that_cannot_be_asked_for_is_not_asked_for(
+def test_invalid_credit_is_rejected_locally(
     node: LoopbackNode, session: nervix_ffi.Session, credit: tuple[int, int]
 ) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
@@ -175,9 +170,7 @@ def test_credit_that_cannot_be_asked_for_is_not_asked_for(
 
 
 @pytest.mark.rule("EC-6")
-def test_an_open_that_nobody_waits_for_is_let_go_of(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_abandoned_open_is_released(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="OpenEmitterRequest", when="after")
     cancel = nervix_ffi.CancelToken()
     opening = Running(lambda: session.open_consumer("out", FIELDS, cancel=cancel))
@@ -193,12 +186,12 @@ def test_an_open_that_nobody_waits_for_is_let_go_of(
 
 
 @pytest.mark.rule("EC-3", "B-15")
-def test_what_a_delivery_is(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_delivery_attributes(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
-    given: list[dict[str, Any]] = [{"id": 1, "note": "one"}, {"id": 2, "note": None}]
-    feed.submit(given, timeout=TIMEOUT_S)
-    delivery = next_of(taking)
+    expected: list[dict[str, Any]] = [{"id": 1, "note": "one"}, {"id": 2, "note": None}]
+    feed.submit(expected, timeout=TIMEOUT_S)
+    delivery = next_delivery(receiver)
     assert (len(delivery.identity), len(delivery.reference)) == (16, 16)
     assert (delivery.source_relay, len(delivery), delivery.branch_fingerprint) == (
         "watched",
@@ -206,15 +199,13 @@ def test_what_a_delivery_is(
         None,
     )
     assert delivery.execution_now > 1_700_000_000 * SECOND
-    assert delivery.rows() == given == delivery.to_arrow().to_pylist()
-    assert delivery.to_arrow().schema.names == ["id", "note"], "metadata is no column"
+    assert delivery.rows() == expected == delivery.to_arrow().to_pylist()
+    assert delivery.to_arrow().schema.names == ["id", "note"], "metadata is not a column"
     delivery.ack(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("EC-3")
-def test_branches_are_told_apart_by_a_fingerprint(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_branch_fingerprints(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     execute(
         node,
         "STOP;",
@@ -222,8 +213,10 @@ def test_branches_are_told_apart_by_a_fingerprint(
         "CREATE SCHEMA noted (id U64, note STRING);",
         "CREATE PARAMETRIZER by_note SCHEMA note_key TTL 5m;",
         "CREATE RELAY branched SCHEMA noted BRANCHED BY by_note;",
-        "CREATE CLIENT PRODUCER INGESTOR splitting FROM SCHEMA noted MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
-        " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO branched INHERIT ALL BRANCHED BY by_note SET note = message.note"
+        "CREATE CLIENT PRODUCER INGESTOR splitting FROM SCHEMA noted"
+        " MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms"
+        " MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW TO branched INHERIT ALL"
+        " BRANCHED BY by_note SET note = message.note"
         " FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;",
         emitter("split", "branched", schema="noted"),
         "START;",
@@ -234,50 +227,50 @@ def test_branches_are_told_apart_by_a_fingerprint(
     submission = feeding.submit(
         [{"id": number, "note": "ab"[number % 2]} for number in range(4)], timeout=TIMEOUT_S
     )
-    found: dict[Any, list[Any]] = {}
+    received: dict[Any, list[Any]] = {}
     for _ in range(2):
-        delivery = next_of(reading)
+        delivery = next_delivery(reading)
         assert delivery.branch_fingerprint is not None
         assert len(delivery.branch_fingerprint) == 32
         assert b"a" not in (delivery.branch_fingerprint, delivery.identity)
         (note,) = {row["note"] for row in delivery.rows()}
-        found[note] = [delivery.branch_fingerprint, ids(delivery)]
+        received[note] = [delivery.branch_fingerprint, ids(delivery)]
         delivery.ack(timeout=TIMEOUT_S)
-    assert {note: numbers for note, (_, numbers) in found.items()} == {"a": [0, 2], "b": [1, 3]}
-    assert found["a"][0] != found["b"][0]
+    assert {note: numbers for note, (_, numbers) in received.items()} == {"a": [0, 2], "b": [1, 3]}
+    assert received["a"][0] != received["b"][0]
     assert submission.result(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("EC-2")
-def test_a_parked_read_holds_up_nothing(
+def test_parked_read_does_not_block_session(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     feed: nervix_ffi.Producer,
-    taking: nervix_ffi.Consumer,
+    receiver: nervix_ffi.Consumer,
 ) -> None:
     other = consumer(session)
-    parked = [Running(lambda: next_of(taking)), Running(lambda: next_of(other))]
+    parked = [Running(lambda: next_delivery(receiver)), Running(lambda: next_delivery(other))]
     wait(node, parked_reads=2)
     assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     assert producer(session).send(rows(9), timeout=TIMEOUT_S).completed
     for number in range(2):
         feed.submit(rows(number), timeout=TIMEOUT_S)
-    deliveries = [one.result() for one in parked]
+    deliveries = [item.result() for item in parked]
     assert sorted(ids(delivery)[0] for delivery in deliveries) == [0, 1]
     for delivery in deliveries:
         delivery.ack(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("EC-2")
-def test_a_read_that_was_given_up_stays_for_the_next(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_abandoned_read_is_reused(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
     with pytest.raises(nervix_ffi.DeadlineError):
-        taking.next(timeout=0.05)
+        receiver.next(timeout=0.05)
     wait(node, parked_reads=1)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, frames={"out": {"ReadEmitterBatchOutcome": 1}})
-    assert ids_of(next_of(taking)) == [1]
+    assert ack_ids(next_delivery(receiver)) == [1]
     assert (sent(node, "ReadEmitterBatchRequest"), sent(node, "CancelRequest")) == (1, 0)
 
 
@@ -287,26 +280,26 @@ def test_consumers_compete(
     with connect(node) as another:
         readers = [consumer(session), consumer(another)]
         submissions = [feed.submit(rows(number), timeout=TIMEOUT_S) for number in range(8)]
-        found: list[list[Any]] = [[], []]
+        received: list[list[Any]] = [[], []]
         for turn in range(8):
-            delivery = next_of(readers[turn % 2])
-            found[turn % 2] += ids(delivery)
+            delivery = next_delivery(readers[turn % 2])
+            received[turn % 2] += ids(delivery)
             delivery.ack(timeout=TIMEOUT_S)
-        assert sorted(found[0] + found[1]) == list(range(8))
-        assert [one.result(timeout=TIMEOUT_S).completed for one in submissions] == [True] * 8
+        assert sorted(received[0] + received[1]) == list(range(8))
+        assert [item.result(timeout=TIMEOUT_S).completed for item in submissions] == [True] * 8
 
 
 # ---- settling
 
 
 @pytest.mark.rule("EC-4", "EC-5", "B-15")
-def test_a_retried_delivery_comes_again_unchanged(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_retry_redelivers_same_batch(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
     submission = feed.submit(rows(1, 2), timeout=TIMEOUT_S)
-    first = next_of(taking)
+    first = next_delivery(receiver)
     assert first.retry(timeout=TIMEOUT_S) is Settlement.CONFIRMED
-    second = next_of(taking)
+    second = next_delivery(receiver)
     assert second.identity == first.identity
     assert second.reference != first.reference
     assert bytes(second.batch().ipc) == bytes(first.batch().ipc)
@@ -324,35 +317,33 @@ def test_a_retried_delivery_comes_again_unchanged(
 
 
 @pytest.mark.rule("EC-4")
-def test_acknowledging_again_changes_nothing(
-    feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
-) -> None:
+def test_ack_is_idempotent(feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer) -> None:
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = next_of(taking)
+    delivery = next_delivery(receiver)
     assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
     assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
     assert submission.result(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("EC-4")
-def test_a_rejected_delivery_does_not_come_again(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_reject_prevents_redelivery(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = next_of(taking)
+    delivery = next_delivery(receiver)
     assert delivery.reject("ü" * 512, timeout=TIMEOUT_S) is Settlement.CONFIRMED
     assert submission.result(timeout=TIMEOUT_S, check=False).failure is ProcessingFailure.REJECTED
     feed.submit(rows(2), timeout=TIMEOUT_S)
-    assert ids_of(next_of(taking)) == [2]
+    assert ack_ids(next_delivery(receiver)) == [2]
 
 
 @pytest.mark.rule("EC-4", "B-15")
 @pytest.mark.parametrize("reason", ["", "x" * 1025, "ü" * 513, "\ud800"])
-def test_a_reason_that_is_none_is_not_sent(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer, reason: str
+def test_invalid_reject_reason_is_not_sent(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer, reason: str
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = next_of(taking)
+    delivery = next_delivery(receiver)
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         delivery.reject(reason, timeout=TIMEOUT_S)
     assert settlements(node) == 0
@@ -370,15 +361,15 @@ def test_a_reason_that_is_none_is_not_sent(
         ("ConsumerEnded", Settlement.CONSUMER_ENDED),
     ],
 )
-def test_every_settlement_reaches_its_caller(
+def test_settlement_failures(
     node: LoopbackNode,
     feed: nervix_ffi.Producer,
-    taking: nervix_ffi.Consumer,
+    receiver: nervix_ffi.Consumer,
     name: str,
     settlement: Settlement,
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = next_of(taking)
+    delivery = next_delivery(receiver)
     answer(node, "SettleEmitterBatchRequest", name, count=2)
     with pytest.raises(SettlementFailed, match=settlement.name) as caught:
         delivery.reject("no", timeout=TIMEOUT_S)
@@ -388,13 +379,13 @@ def test_every_settlement_reaches_its_caller(
 
 
 @pytest.mark.rule("EC-5", "B-15")
-def test_an_attempt_that_is_not_settled_comes_again_after_its_time(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_redelivery_after_ack_timeout(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
     node.control("clock", frozen=True)
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    first = next_of(taking)
-    reading = Running(lambda: next_of(taking))
+    first = next_delivery(receiver)
+    reading = Running(lambda: next_delivery(receiver))
     wait(node, parked_reads=1)
     node.control("clock", advance="19s")
     assert counts(node)["parked_reads"] == 1
@@ -411,11 +402,11 @@ def test_an_attempt_that_is_not_settled_comes_again_after_its_time(
 
 @pytest.mark.rule("EC-6", "B-15")
 @pytest.mark.parametrize("how", ["cut", "drop"])
-def test_a_settlement_whose_answer_is_lost_is_uncertain(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer, how: str
+def test_lost_settlement_reply_is_uncertain(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer, how: str
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = next_of(taking)
+    delivery = next_delivery(receiver)
     if how == "drop":
         node.control("drop_reply", kind="SettleEmitterBatchRequest")
         settling = Running(lambda: delivery.ack(timeout=TIMEOUT_S))
@@ -428,9 +419,9 @@ def test_a_settlement_whose_answer_is_lost_is_uncertain(
         settling = Running(lambda: delivery.ack(timeout=TIMEOUT_S))
     with pytest.raises(nervix_ffi.UncertainError):
         settling.result()
-    # It had been settled: nothing comes again, and nothing was sent to the new attachment.
+    # The settlement took effect, so there is no redelivery. It is not resent either.
     feed.submit(rows(2), timeout=TIMEOUT_S)
-    assert ids_of(restored(taking)) == [2]
+    assert ack_ids(next_after_interruption(receiver)) == [2]
     assert settlements(node) == 2
     with pytest.raises(nervix_ffi.RejectedError):
         delivery.ack(timeout=TIMEOUT_S)
@@ -438,14 +429,14 @@ def test_a_settlement_whose_answer_is_lost_is_uncertain(
 
 
 @pytest.mark.rule("EC-6", "EC-5", "B-16")
-def test_a_lost_session_revokes_what_was_delivered(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_disconnect_revokes_deliveries(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    first = next_of(taking)
+    first = next_delivery(receiver)
     node.control("cut", how="abort")
     wait(node, sessions_ended=1)
-    second = restored(taking)
+    second = next_after_interruption(receiver)
     assert (second.identity, bytes(second.batch().ipc)) == (
         first.identity,
         bytes(first.batch().ipc),
@@ -457,101 +448,101 @@ def test_a_lost_session_revokes_what_was_delivered(
             settle()
     assert settlements(node) == 0
     assert second.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
-    assert first.rows() == second.rows(), "what was read stays"
+    assert first.rows() == second.rows(), "a revoked delivery is still readable"
 
 
 @pytest.mark.rule("EC-3", "EC-5", "B-16")
-def test_an_attachment_that_the_server_ended_is_interrupted_and_restored(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_server_ended_attachment_is_restored(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    first = next_of(taking)
-    reading = Running(lambda: next_of(taking))
+    first = next_delivery(receiver)
+    reading = Running(lambda: next_delivery(receiver))
     wait(node, parked_reads=1)
     node.control("end_consumer")
     with pytest.raises(nervix_ffi.InterruptedReadError):
         reading.result()
     with pytest.raises(nervix_ffi.RejectedError):
         first.ack(timeout=TIMEOUT_S)
-    second = next_of(taking)
+    second = next_delivery(receiver)
     assert second.identity == first.identity
     assert counts(node)["sessions"]["opened"] == 1
     second.ack(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("EC-4")
-def test_a_server_that_says_the_consumer_ended_says_so_to_the_settler(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_settlement_reports_consumer_ended(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    first = next_of(taking)
+    first = next_delivery(receiver)
     node.control("end_consumer")
     assert first.ack(timeout=TIMEOUT_S, check=False) is Settlement.CONSUMER_ENDED
-    again = restored(taking)
+    again = next_after_interruption(receiver)
     assert again.identity == first.identity
     again.ack(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("EC-6")
-def test_a_close_gives_everything_back(
+def test_close_releases_unsettled_deliveries(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     feed: nervix_ffi.Producer,
-    taking: nervix_ffi.Consumer,
+    receiver: nervix_ffi.Consumer,
 ) -> None:
     submissions = [feed.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
-    held = [next_of(taking), next_of(taking)]
+    unsettled = [next_delivery(receiver), next_delivery(receiver)]
     over = nervix_ffi.CancelToken()
     over.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
         consumer(session, "out").next(cancel=over)
-    taking.close(timeout=TIMEOUT_S)
-    assert taking.state is EndpointState.CLOSED
+    receiver.close(timeout=TIMEOUT_S)
+    assert receiver.state is EndpointState.CLOSED
     with pytest.raises(nervix_ffi.ClosedError):
-        taking.next(timeout=TIMEOUT_S)
-    assert list(taking) == []
+        receiver.next(timeout=TIMEOUT_S)
+    assert list(receiver) == []
     with pytest.raises(nervix_ffi.RejectedError):
-        held[0].ack(timeout=TIMEOUT_S)
+        unsettled[0].ack(timeout=TIMEOUT_S)
     assert settlements(node) == 0
     other = consumer(session)
-    found = [next_of(other) for _ in range(3)]
-    assert {one.identity for one in held} <= {one.identity for one in found}
-    assert sorted(number for one in found for number in ids(one)) == [0, 1, 2]
-    for delivery in held:
+    received = [next_delivery(other) for _ in range(3)]
+    assert {item.identity for item in unsettled} <= {item.identity for item in received}
+    assert sorted(number for item in received for number in ids(item)) == [0, 1, 2]
+    for delivery in unsettled:
         delivery.close()
-    for delivery in found:
+    for delivery in received:
         delivery.ack(timeout=TIMEOUT_S)
-    assert [one.result(timeout=TIMEOUT_S).completed for one in submissions] == [True] * 3
+    assert [item.result(timeout=TIMEOUT_S).completed for item in submissions] == [True] * 3
     other.close(timeout=TIMEOUT_S)
     assert describe(node, "EMITTER out")["retained batches"] == "0"
 
 
 @pytest.mark.rule("EC-6", "C-6")
-def test_a_close_that_the_node_has_no_room_for_is_asked_again(
+def test_close_is_retried_when_node_is_busy(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     feed: nervix_ffi.Producer,
-    taking: nervix_ffi.Consumer,
+    receiver: nervix_ffi.Consumer,
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    first = next_of(taking)
+    first = next_delivery(receiver)
     node.control("reject", kind="CloseEmitterRequest", reason="TooManyRequestsInFlight", count=2)
-    taking.close(timeout=TIMEOUT_S)
-    # What it held is free for another one at once, and not when its time is over.
+    receiver.close(timeout=TIMEOUT_S)
+    # Its deliveries are released immediately, without waiting for the ack timeout.
     wait(node, consumers=0)
     assert sent(node, "CloseEmitterRequest") == 3
-    again = next_of(consumer(session))
+    again = next_delivery(consumer(session))
     assert again.identity == first.identity
     first.close()
     again.ack(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("EC-6")
-def test_a_close_ends_a_read_that_waits(node: LoopbackNode, taking: nervix_ffi.Consumer) -> None:
-    reading = Running(lambda: next_of(taking))
-    looping = Running(lambda: list(taking))
+def test_close_ends_pending_read(node: LoopbackNode, receiver: nervix_ffi.Consumer) -> None:
+    reading = Running(lambda: next_delivery(receiver))
+    looping = Running(lambda: list(receiver))
     wait(node, parked_reads=1)
-    taking.close(timeout=TIMEOUT_S)
+    receiver.close(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.ClosedError):
         reading.result()
     assert looping.result() == []
@@ -559,22 +550,22 @@ def test_a_close_ends_a_read_that_waits(node: LoopbackNode, taking: nervix_ffi.C
 
 
 @pytest.mark.rule("EC-6")
-def test_closing_wins_over_a_restoration(node: LoopbackNode, taking: nervix_ffi.Consumer) -> None:
+def test_close_during_restoration(node: LoopbackNode, receiver: nervix_ffi.Consumer) -> None:
     node.control("delay", kind="OpenEmitterRequest", when="after")
     node.control("cut")
     wait(node, sessions_ended=1)
     with pytest.raises(nervix_ffi.InterruptedReadError):
-        next_of(taking)
-    reading = Running(lambda: next_of(taking))
+        next_delivery(receiver)
+    reading = Running(lambda: next_delivery(receiver))
     wait(node, held=1)
-    taking.close(timeout=TIMEOUT_S)
+    receiver.close(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.ClosedError):
         reading.result()
     node.control("release")
     wait(node, consumers=0, frames={"in": {"CloseEmitterRequest": 1}})
 
 
-# ---- following the emitter
+# ---- restoration
 
 
 @pytest.mark.rule("EC-5", "B-16")
@@ -593,10 +584,10 @@ def test_closing_wins_over_a_restoration(node: LoopbackNode, taking: nervix_ffi.
         ("MaxBatchRows", ReopenReason.CONTRACT_CHANGED),
     ],
 )
-def test_a_consumer_is_not_restored_on_another_contract(
+def test_changed_contract_requires_reopen(
     node: LoopbackNode,
     session: nervix_ffi.Session,
-    taking: nervix_ffi.Consumer,
+    receiver: nervix_ffi.Consumer,
     change: str,
     reason: ReopenReason,
 ) -> None:
@@ -604,13 +595,13 @@ def test_a_consumer_is_not_restored_on_another_contract(
     node.control("cut")
     wait(node, sessions_ended=1)
     with pytest.raises(nervix_ffi.InterruptedReadError):
-        next_of(taking)
+        next_delivery(receiver)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        next_of(taking)
+        next_delivery(receiver)
     assert (caught.value.reason, caught.value.refusal) == (reason, None)
     wait(node, consumers=0)
     assert sent(node, "ReadEmitterBatchRequest") == 0
-    taking.close(timeout=TIMEOUT_S)
+    receiver.close(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("EC-5", "B-16")
@@ -623,9 +614,9 @@ def test_a_consumer_is_not_restored_on_another_contract(
         ("InvalidLimits", ReopenReason.REFUSED, OpenRefusal.INVALID_LIMITS),
     ],
 )
-def test_a_restoration_that_is_refused_for_good_ends_the_handle(
+def test_permanent_restoration_refusal_requires_reopen(
     node: LoopbackNode,
-    taking: nervix_ffi.Consumer,
+    receiver: nervix_ffi.Consumer,
     name: str,
     reason: ReopenReason,
     refusal: OpenRefusal | None,
@@ -634,9 +625,9 @@ def test_a_restoration_that_is_refused_for_good_ends_the_handle(
     node.control("cut")
     wait(node, sessions_ended=1)
     with pytest.raises(nervix_ffi.InterruptedReadError):
-        next_of(taking)
+        next_delivery(receiver)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        next_of(taking)
+        next_delivery(receiver)
     assert (caught.value.reason, caught.value.refusal) == (reason, refusal)
 
 
@@ -644,15 +635,15 @@ def test_a_restoration_that_is_refused_for_good_ends_the_handle(
 @pytest.mark.parametrize(
     "name", ["EndpointUnavailable", "SessionCapacityExhausted", "TooManyConsumers"]
 )
-def test_a_restoration_that_is_refused_for_now_is_tried_again(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer, name: str
+def test_temporary_restoration_refusal_is_retried(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer, name: str
 ) -> None:
     answer(node, "OpenEmitterRequest", name, count=3)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("cut")
     wait(node, sessions_ended=1)
-    assert ids_of(restored(taking)) == [1]
+    assert ack_ids(next_after_interruption(receiver)) == [1]
     assert sent(node, "OpenEmitterRequest") == 5
 
 
@@ -665,30 +656,28 @@ def test_a_restoration_that_is_refused_for_now_is_tried_again(
         (["DROP EMITTER out;"], ReopenReason.ENDPOINT_REMOVED),
     ],
 )
-def test_the_graph_ends_a_consumer_for_good(
-    node: LoopbackNode, taking: nervix_ffi.Consumer, statements: list[str], reason: ReopenReason
+def test_graph_change_ends_consumer(
+    node: LoopbackNode, receiver: nervix_ffi.Consumer, statements: list[str], reason: ReopenReason
 ) -> None:
-    reading = Running(lambda: next_of(taking))
+    reading = Running(lambda: next_delivery(receiver))
     wait(node, parked_reads=1)
     execute(node, *statements)
     with pytest.raises(nervix_ffi.InterruptedReadError):
         reading.result()
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        next_of(taking)
+        next_delivery(receiver)
     assert caught.value.reason is reason
 
 
 @pytest.mark.rule("EC-2", "EC-6")
-def test_a_consumer_outlives_its_session_object(
-    node: LoopbackNode, feed: nervix_ffi.Producer
-) -> None:
+def test_consumer_outlives_session_object(node: LoopbackNode, feed: nervix_ffi.Producer) -> None:
     session = connect(node)
     reading = consumer(session)
     session.close()
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = next_of(reading)
+    delivery = next_delivery(reading)
     reading.close(timeout=TIMEOUT_S)
-    # The delivery alone keeps the session; its attachment is closed, so it comes again.
+    # The delivery keeps the session alive. Its consumer is closed, so it is redelivered.
     assert ids(delivery) == [1]
     delivery.close()
     del reading, delivery
@@ -696,34 +685,34 @@ def test_a_consumer_outlives_its_session_object(
 
 
 @pytest.mark.rule("EC-6")
-def test_consumers_stay_where_they_were_opened_when_commands_move() -> None:
+def test_redirect_does_not_move_consumers() -> None:
     with LoopbackNode(3, load=GRAPH) as cluster, connect(cluster, cluster.followers[0]) as session:
         reading, feeding = consumer(session), producer(session, "held")
         submission = feeding.submit(rows(1), timeout=TIMEOUT_S)
-        delivery = next_of(reading)
+        delivery = next_delivery(reading)
         session.execute(
             "CREATE SCHEMA other (n U8);", timeout=TIMEOUT_S
         )  # Redirected to the leader.
         assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
         assert submission.result(timeout=TIMEOUT_S).completed
         again = feeding.submit(rows(2), timeout=TIMEOUT_S)
-        next_of(reading).ack(timeout=TIMEOUT_S)
+        next_delivery(reading).ack(timeout=TIMEOUT_S)
         assert again.result(timeout=TIMEOUT_S).completed
         assert sent(cluster, "OpenEmitterRequest") == 1
 
 
-# ---- settling by itself
+# ---- automatic settlement
 
 
 @pytest.mark.rule("B-15")
-def test_an_automatic_consumer_settles_at_the_end_of_a_block(
+def test_auto_settles_on_block_exit(
     node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer
 ) -> None:
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
     with consumer(session, settle="auto") as reading:
-        with pytest.raises(KeyError), next_of(reading) as first:
+        with pytest.raises(KeyError), next_delivery(reading) as first:
             raise KeyError
-        with next_of(reading) as second:
+        with next_delivery(reading) as second:
             assert second.identity == first.identity
     assert second.settlement is Settlement.CONFIRMED
     assert submission.result(timeout=TIMEOUT_S).completed
@@ -731,7 +720,7 @@ def test_an_automatic_consumer_settles_at_the_end_of_a_block(
 
 @pytest.mark.rule("B-15", "EC-5")
 @pytest.mark.parametrize("end", [KeyError, KeyboardInterrupt])
-def test_a_retry_that_a_block_sent_goes_on_when_it_waits_no_longer(
+def test_auto_retry_continues_in_background(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     feed: nervix_ffi.Producer,
@@ -740,7 +729,7 @@ def test_a_retry_that_a_block_sent_goes_on_when_it_waits_no_longer(
     node.control("clock", frozen=True)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     with consumer(session, settle="auto") as reading:
-        first = next_of(reading)
+        first = next_delivery(reading)
         node.control("delay", kind="SettleEmitterBatchRequest", when="before")
         begun = time.monotonic()
         with pytest.raises(end), first:
@@ -749,44 +738,44 @@ def test_a_retry_that_a_block_sent_goes_on_when_it_waits_no_longer(
         assert (settlements(node), sent(node, "CancelRequest")) == (1, 0)
         node.control("release")
         wait(node, frames={"out": {"SettleEmitterBatchOutcome": 1}})
-        node.control("clock", advance="1s")  # Its own time is over only after 20 s.
-        with next_of(reading) as second:
+        node.control("clock", advance="1s")  # Well below the 20 s ack timeout.
+        with next_delivery(reading) as second:
             assert second.identity == first.identity
 
 
 @pytest.mark.rule("B-16")
-def test_of_several_readers_one_alone_hears_of_an_interruption(
-    node: LoopbackNode, feed: nervix_ffi.Producer, taking: nervix_ffi.Consumer
+def test_interruption_is_reported_to_one_reader(
+    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
-    readers = [Running(lambda: next_of(taking)) for _ in range(3)]
+    readers = [Running(lambda: next_delivery(receiver)) for _ in range(3)]
     wait(node, parked_reads=1)
     node.control("end_consumer")
-    heard: list[BaseException] = []
-    found: list[list[Any]] = []
+    interruptions: list[BaseException] = []
+    received: list[list[Any]] = []
     wait(node, frames={"in": {"OpenEmitterRequest": 2}})
     for number in range(2):
         feed.submit(rows(number), timeout=TIMEOUT_S)
     for reader in readers:
         try:
-            found.append(ids_of(reader.result()))
+            received.append(ack_ids(reader.result()))
         except nervix_ffi.InterruptedReadError as failure:
-            heard.append(failure)
-    assert len(heard) == 1
-    assert sorted(found) == [[0], [1]]
+            interruptions.append(failure)
+    assert len(interruptions) == 1
+    assert sorted(received) == [[0], [1]]
 
 
 @pytest.mark.rule("B-15")
-def test_a_block_settles_nothing_when_its_program_does(
+def test_manual_mode_does_not_settle_on_block_exit(
     node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
-    with consumer(session, settle="manual") as taking:
-        with next_of(taking) as delivery:
+    with consumer(session, settle="manual") as receiver:
+        with next_delivery(receiver) as delivery:
             delivery.rows()
         assert settlements(node) == 0
 
 
-#: What happens between a delivery and its acknowledgement.
+#: Faults injected between a delivery and its acknowledgement.
 FAULTS: list[Callable[[LoopbackNode, nervix_ffi.Delivery], object]] = [
     lambda node, _: node.control("cut", how="abort"),
     lambda node, _: node.control("end_consumer"),
@@ -798,14 +787,14 @@ FAULTS: list[Callable[[LoopbackNode, nervix_ffi.Delivery], object]] = [
 
 
 @pytest.mark.rule("B-15", "B-16")
-def test_a_loop_that_settles_by_itself_goes_on_however_an_acknowledgement_ends(
+def test_auto_settling_loop_survives_failed_acks(
     node: LoopbackNode, session: nervix_ffi.Session, feed: nervix_ffi.Producer
 ) -> None:
     seen: list[int] = []
     for number in range(len(FAULTS)):
         feed.submit(rows(number), timeout=TIMEOUT_S)
-    with consumer(session, settle="auto") as taking:
-        for delivery in taking:
+    with consumer(session, settle="auto") as receiver:
+        for delivery in receiver:
             with delivery:
                 (number,) = ids(delivery)
                 seen.append(number)
@@ -815,4 +804,4 @@ def test_a_loop_that_settles_by_itself_goes_on_however_an_acknowledgement_ends(
                     ):  # An earlier fault may have ended a delivery that was read ahead.
                         FAULTS[number](node, delivery)
             if all(seen.count(number) >= 2 for number in range(len(FAULTS))):
-                break  # Each came again.
+                break  # Every batch was redelivered.

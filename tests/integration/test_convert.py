@@ -1,9 +1,9 @@
-"""Arrow data of any library becomes a batch, or is refused with its column named. What is converted how is tested in tests/integration/files."""
+"""Building batches from Arrow exporters. Value conversion is tested in ``files/``."""
 
 from __future__ import annotations
 
+import json
 import subprocess
-import textwrap
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -15,15 +15,19 @@ import nervix_ffi
 from nervix_ffi import InvalidArgumentError, Producer
 from nervix_ffi._data.arrow import Table
 from nervix_ffi.testing import LoopbackNode
+from tests.integration.programs import read_program
 
 pytestmark = pytest.mark.rule("P-3", "B-13")
 
 GRAPH = """
     CREATE UNPACED DOMAIN shop; USE shop;
-    CREATE SCHEMA sale (id I64, item STRING OPTIONAL, at DATETIME OPTIONAL, tags VEC<STRING> OPTIONAL);
+    CREATE SCHEMA sale (id I64, item STRING OPTIONAL, at DATETIME OPTIONAL,
+      tags VEC<STRING> OPTIONAL);
     CREATE RELAY sales SCHEMA sale UNBRANCHED;
-    CREATE CLIENT PRODUCER INGESTOR till FROM SCHEMA sale MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 10ms MAX 1s
-      ON QUIESCE SUSPEND TIMESTAMP NOW TO sales INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
+    CREATE CLIENT PRODUCER INGESTOR till FROM SCHEMA sale
+      MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 10ms MAX 1s
+      ON QUIESCE SUSPEND TIMESTAMP NOW TO sales INHERIT ALL UNBRANCHED FLUSH IMMEDIATE
+      ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
     START;
 """
 FIELDS = "id I64, item STRING OPTIONAL, at DATETIME OPTIONAL, tags VEC<STRING> OPTIONAL"
@@ -57,7 +61,7 @@ def table() -> pa.Table:
 
 
 class Stream:
-    """A stream of another library, which is gone once it was asked for."""
+    """A third-party stream that can be exported only once."""
 
     def __init__(self, table: pa.Table) -> None:
         self._reader = table.to_reader()
@@ -67,7 +71,7 @@ class Stream:
 
 
 class Chunks(Stream):
-    """Has several chunks, as nanoarrow's arrays can, so it is no single array."""
+    """Chunked data that cannot be exported as one array, as in nanoarrow."""
 
     def __arrow_c_array__(self, requested_schema: object = None) -> object:
         raise ValueError("there are several chunks")
@@ -88,7 +92,7 @@ EXPORTERS: dict[str, Callable[[pa.Table], Any]] = {
 
 
 @pytest.mark.parametrize("name", EXPORTERS)
-def test_whatever_speaks_arrow_is_a_batch(till: Producer, name: str) -> None:
+def test_batch_from_arrow_exporter(till: Producer, name: str) -> None:
     assert till.batch(EXPORTERS[name](table())).rows() == SALES
 
 
@@ -96,30 +100,16 @@ def test_polars_needs_no_pyarrow(
     shop: LoopbackNode, run_python: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
     pytest.importorskip("polars")
-    script = f"""
-        import sys
-        sys.modules["pyarrow"] = None  # An import of it fails.
-        import nervix_ffi, polars
-        with nervix_ffi.connect({shop.uri!r}, domain="shop", timeout=30) as session:
-            producer = session.open_producer("till", {FIELDS!r}, timeout=30)
-            frame = polars.DataFrame({SALES!r}).with_columns(
-                polars.col("at").cast(polars.Datetime("ns", "UTC")), polars.col("item").cast(polars.Categorical)
-            )
-            batch = producer.batch(frame)
-            assert batch.rows() == {SALES!r}, batch.rows()
-            assert polars.DataFrame(batch).height == 3
-            try:
-                batch.to_arrow()
-            except ImportError as failure:
-                assert "pip install" in str(failure)
-            else:
-                raise AssertionError("there was a pyarrow")
-        """
-    done = run_python(textwrap.dedent(script))
-    assert (done.returncode, done.stderr) == (0, "")
+    result = run_python(
+        read_program("polars_without_pyarrow"),
+        SERVER=shop.uri,
+        FIELDS=FIELDS,
+        SALES=json.dumps(SALES),
+    )
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_another_type_is_converted_when_asked_for_and_refused_where_a_value_would_change(
+def test_cast_is_opt_in_and_lossless(
     till: Producer,
 ) -> None:
     def sold(*numbers: float) -> pa.Table:
@@ -133,25 +123,26 @@ def test_another_type_is_converted_when_asked_for_and_refused_where_a_value_woul
     with pytest.raises(InvalidArgumentError, match=r'"id": expected I64: got Float64.* cast=True'):
         till.batch(sold(1))
     assert till.batch(sold(1, 2), cast=True).column("id").to_list() == [1, 2]
-    with pytest.raises(InvalidArgumentError, match=r'row 1, column "id"') as failure:
+    with pytest.raises(nervix_ffi.DataError) as caught:
         till.batch(sold(1, 31415.5), cast=True)
-    assert "31415" not in str(failure.value), "a value may be sensitive"
+    assert (caught.value.row, caught.value.column) == (1, "id")
+    assert "31415" not in str(caught.value), "a value may be sensitive"
 
 
-def test_arrow_data_that_is_no_table_is_refused(till: Producer) -> None:
+def test_non_tabular_data_is_refused(till: Producer) -> None:
     for column in (pa.array([1]), pa.chunked_array([[1]])):
         with pytest.raises(InvalidArgumentError, match="pass a table of columns"):
             till.batch(column)
 
 
-def test_a_stream_whose_columns_do_not_fit_is_not_read(till: Producer) -> None:
+def test_mismatched_stream_is_not_consumed(till: Producer) -> None:
     reader = table().set_column(0, "id", pa.array([1, 2, 3], pa.int32())).to_reader()
     with pytest.raises(InvalidArgumentError, match="cast=True"):
         till.batch(reader)
     assert till.batch(reader, cast=True).rows() == SALES
 
 
-def test_a_stream_that_was_read_is_refused_and_an_empty_table_is_a_batch(till: Producer) -> None:
+def test_consumed_stream_differs_from_empty_table(till: Producer) -> None:
     for make in (pa.Table.to_reader, Stream):
         stream = make(table())
         assert len(till.batch(stream)) == 3
@@ -160,7 +151,7 @@ def test_a_stream_that_was_read_is_refused_and_an_empty_table_is_a_batch(till: P
     assert len(till.batch(table()[:0])) == len(till.batch([])) == 0
 
 
-def test_a_stream_that_fails_says_why(till: Producer) -> None:
+def test_stream_error_is_reported(till: Producer) -> None:
     def batches() -> Iterator[pa.RecordBatch]:
         yield table().to_batches()[0]
         raise OSError("the disk is gone")
@@ -169,7 +160,7 @@ def test_a_stream_that_fails_says_why(till: Producer) -> None:
         till.batch(pa.RecordBatchReader.from_batches(table().schema, batches()))
 
 
-def test_in_pandas_integers_stay_integers_beside_nulls() -> None:
+def test_pandas_keeps_nullable_integers() -> None:
     columns = {
         "id": pa.array([2**53 + 1, None], pa.int64()),
         "small": pa.array([None, 255], pa.uint8()),

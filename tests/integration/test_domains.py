@@ -1,4 +1,4 @@
-"""The domains of a cluster, and the names in them."""
+"""Listing domains and entity names."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ START;
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LoopbackNode]:
-    with LoopbackNode(load=GRAPH) as one:
-        yield one
+    with LoopbackNode(load=GRAPH) as running:
+        yield running
 
 
-def test_domains_are_listed_with_their_status_and_clock(node: LoopbackNode) -> None:
+def test_list_domains(node: LoopbackNode) -> None:
     with nervix_ffi.connect(node.uri) as session:
         assert session.domains() == [
             Domain("shop", "stopped", 0),
@@ -37,7 +37,7 @@ def test_domains_are_listed_with_their_status_and_clock(node: LoopbackNode) -> N
         ]
 
 
-def test_names_are_of_the_domain_and_the_kind_that_one_says(node: LoopbackNode) -> None:
+def test_list_names_by_domain_and_kind(node: LoopbackNode) -> None:
     with nervix_ffi.connect(node.uri, domain="trial") as session:
         assert session.list_names() == []
         assert (
@@ -69,7 +69,7 @@ def test_lost_snapshot_is_requested_again(node: LoopbackNode) -> None:
         assert session.list_names(domain="SHOP") == ["sales"]
 
 
-def test_names_that_change_between_two_pages_are_read_anew(
+def test_listing_restarts_if_names_change_between_pages(
     node: LoopbackNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with nervix_ffi.connect(node.uri, domain="trial") as session:
@@ -78,8 +78,8 @@ def test_names_that_change_between_two_pages_are_read_anew(
         )
         suggest = session.suggest
 
-        def change(*given: object, **named: object) -> object:
-            page = suggest(*given, **named)  # type: ignore[arg-type]
+        def change(*args: object, **kwargs: object) -> object:
+            page = suggest(*args, **kwargs)  # type: ignore[arg-type]
             session.execute("CREATE IF NOT EXISTS SCHEMA s0 (id U32);")
             return page
 

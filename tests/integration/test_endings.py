@@ -1,4 +1,4 @@
-"""However a session ends, the node sees a reset or a lost connection, and never the end of the stream."""
+"""A session always ends with a reset or a lost connection, never a half-close."""
 
 from __future__ import annotations
 
@@ -10,27 +10,37 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import SILENCE, TIMEOUT_S, connect, counts, expect_line, finish, python, wait
+from tests.integration.programs import read_program
+from tests.support import (
+    REQUEST_TIMEOUT_S,
+    TIMEOUT_S,
+    connect,
+    counts,
+    expect_line,
+    finish,
+    python,
+    wait,
+)
 
 pytestmark = [pytest.mark.rule("X-7"), pytest.mark.usefixtures("each_api")]
 
 
-def ended(node: LoopbackNode, sessions: int = 1, how: str = "reset") -> None:
-    """Wait until so many sessions have ended, and check how: reset, as long as the process lived to do it."""
+def assert_ended(node: LoopbackNode, sessions: int = 1, how: str = "reset") -> None:
+    """Wait for the sessions to end, and check how. A live process always sends a reset."""
     wait(node, sessions_ended=sessions)
-    found: dict[str, Any] = counts(node)["sessions"]["ended"]
-    assert found == {"end_stream": 0, "reset": 0, "lost": 0, "server": 0, how: sessions}
+    endings: dict[str, Any] = counts(node)["sessions"]["ended"]
+    assert endings == {"end_stream": 0, "reset": 0, "lost": 0, "server": 0, how: sessions}
 
 
 def test_close(node: LoopbackNode) -> None:
     connect(node).close()
-    ended(node)
+    assert_ended(node)
 
 
-def test_the_end_of_a_with_block_and_of_the_object_inside_it(node: LoopbackNode) -> None:
+def test_context_manager_exit(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings"):
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    ended(node)
+    assert_ended(node)
 
 
 def test_garbage_collection(node: LoopbackNode) -> None:
@@ -39,89 +49,82 @@ def test_garbage_collection(node: LoopbackNode) -> None:
     subscription = session.subscribe("readings")
     del session, subscription
     gc.collect()
-    ended(node)
+    assert_ended(node)
 
 
-def test_a_cycle_with_the_session_in_it(node: LoopbackNode) -> None:
+def test_reference_cycle(node: LoopbackNode) -> None:
     session = connect(node)
     loop: list[Any] = [session]
     loop.append(loop)
     del session, loop
     gc.collect()
-    ended(node)
+    assert_ended(node)
 
 
-CONNECT = """
-    import sys
-    import nervix_ffi
-
-    session = nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30)
-    subscription = session.subscribe("readings")
-    print("OPEN", flush=True)
-"""
+CONNECT = read_program("open_subscription")
 
 
 @pytest.mark.blocking_only
-def test_the_end_of_the_interpreter(node: LoopbackNode) -> None:
+def test_interpreter_exit(node: LoopbackNode) -> None:
     process = python(CONNECT, node.uri)
     expect_line(process, "OPEN")
     assert finish(process) == ("", "")
     assert process.returncode == 0
-    ended(node)
+    assert_ended(node)
 
 
 @pytest.mark.blocking_only
-def test_exit_without_ceremony(node: LoopbackNode) -> None:
-    process = python(CONNECT + "    import os\n    os._exit(0)\n", node.uri)
+def test_abrupt_exit(node: LoopbackNode) -> None:
+    process = python(CONNECT + "import os\nos._exit(0)\n", node.uri)
     expect_line(process, "OPEN")
     finish(process)
-    ended(node, how="lost")
+    assert_ended(node, how="lost")
 
 
 @pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSEGV])
-def test_a_signal_that_ends_the_process(node: LoopbackNode, number: signal.Signals) -> None:
-    process = python(CONNECT + "    sys.stdin.read()\n", node.uri)
+def test_fatal_signal(node: LoopbackNode, number: signal.Signals) -> None:
+    process = python(CONNECT + "sys.stdin.read()\n", node.uri)
     expect_line(process, "OPEN")
     process.send_signal(number)
     finish(process)
     assert process.returncode == -number
-    ended(node, how="lost")
+    assert_ended(node, how="lost")
 
 
 @pytest.mark.rule("F-8")
-def test_a_violation(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_protocol_violation(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("corrupt", what="identifier", kind="CommandOutcome")
     session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    ended(node)
+    assert_ended(node)
 
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("D-4")
-def test_a_request_that_outlived_its_timeout(node: LoopbackNode) -> None:
-    with connect(node, request_timeout=SILENCE) as session:
+def test_request_timeout(node: LoopbackNode) -> None:
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
         node.control("drop_reply")
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-        ended(node)
+        assert_ended(node)
 
 
-def test_a_connect_that_was_given_up(node: LoopbackNode) -> None:
-    # The node keeps its first frame back, so the session is open there and not yet here.
+def test_abandoned_connect(node: LoopbackNode) -> None:
+    # Without the node's first frame, the session is open only on the server side.
     node.control("cut", direction="out", when="before", kind="LeadershipObserved", how="reset")
     with pytest.raises(nervix_ffi.Error):
         connect(node, timeout=TIMEOUT_S)
-    ended(node, how="server")
+    assert_ended(node, how="server")
 
 
-def test_a_redirect(cluster: LoopbackNode) -> None:
+def test_redirect(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.followers[0]) as session:
         session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
-        ended(cluster)
-    ended(cluster, 2)
+        assert_ended(cluster)
+    assert_ended(cluster, 2)
 
 
-def test_a_session_freed_while_a_call_waits_in_it(node: LoopbackNode) -> None:
+def test_session_freed_during_call(node: LoopbackNode) -> None:
     from tests.support import Running
 
     session = connect(node)
@@ -135,4 +138,4 @@ def test_a_session_freed_while_a_call_waits_in_it(node: LoopbackNode) -> None:
     with pytest.raises(nervix_ffi.ClosedError) as caught:
         command.result()
     assert caught.value.reference is not None
-    ended(node)
+    assert_ended(node)

@@ -58,7 +58,7 @@ def session(each_api, node):
         opened.execute("DESCRIBE DOMAIN;", timeout=TIMEOUT_S)  # A transaction would refuse it.
         counts = wait(node, sessions={"exactly": 1}, outstanding_batches=0, **NOTHING_OPEN)
         assert counts["violations"] == {}
-        assert [one for one in node.transactions() if one["state"].lower() == "open"] == []
+        assert [entry for entry in node.transactions() if entry["state"].lower() == "open"] == []
         assert resends(node) == 0
 
 
@@ -79,9 +79,9 @@ def leave(each_api, way, node, session, monkeypatch):
         else:
             task.cancel()
 
-    def notice_waiting(call, is_over=Call.is_over):
+    def notice_waiting(call, poll=Call.poll):
         try:
-            return is_over(call)
+            return poll(call)
         finally:
             waiting.set()
 
@@ -101,7 +101,7 @@ def leave(each_api, way, node, session, monkeypatch):
     def run(call, ready=None, **counts):
         ready = ready or partial(wait, node, **(counts or {"held": 1}))
         options = {"timeout": 0.05 if way == "timeout" else TIMEOUT_S, "cancel": token}
-        monkeypatch.setattr(Call, "is_over", notice_waiting)
+        monkeypatch.setattr(Call, "poll", notice_waiting)
         try:
             if way != "timeout":
                 interrupters.append(Running(partial(interrupt, ready)))

@@ -1,4 +1,4 @@
-"""What a notebook shows: short tables, in which no text of a server is HTML."""
+"""Notebook rendering: truncated tables, with server text escaped."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 import nervix_ffi
 
 
-def test_rows_are_shown_as_a_short_table(shop: dict[str, Any]) -> None:
+def test_rows_table_is_truncated(shop: dict[str, Any]) -> None:
     session = shop["session"]
     with session.open_producer("till", "item STRING, cents I64") as till:
         batch = till.batch([{"item": "<b>lamp</b>", "cents": cents} for cents in range(5000)])
@@ -25,21 +25,21 @@ def test_rows_are_shown_as_a_short_table(shop: dict[str, Any]) -> None:
         assert "<td>lamp</td><td>4200</td>" in delivery._repr_html_()
 
 
-def test_an_outcome_is_shown_with_its_mark_and_its_details(shop: dict[str, Any]) -> None:
+def test_outcome_html(shop: dict[str, Any]) -> None:
     refused = shop["session"].execute("CREATE RELAY <b>;", check=False)
     assert "CREATE RELAY &lt;b&gt;;" in refused._repr_html_()
     opened = shop["session"].execute("CREATE SUBSCRIPTION seen TO sales;")
     assert "<td>subscription.name</td><td>seen</td>" in opened._repr_html_()
 
 
-def test_a_schema_is_shown_with_a_line_for_each_field() -> None:
+def test_schema_html() -> None:
     schema = nervix_ffi.Schema("item STRING, tags VEC<STRING> OPTIONAL")
     assert "<td>tags</td><td>VEC&lt;STRING&gt; OPTIONAL</td>" in schema._repr_html_()
     keyed = nervix_ffi.Schema(schema.fields, schema.fields[:1], "by_item")
     assert "<td>item</td><td>STRING, key of by_item</td>" in keyed._repr_html_()
 
 
-def test_what_is_no_value_looks_different() -> None:
+def test_missing_values_are_styled() -> None:
     from nervix_ffi._data.html import _table
 
     shown = _table(["secret"], [("REDACTED",), (nervix_ffi.REDACTED,), (None,)])

@@ -1,4 +1,4 @@
-"""Loading everything that has rows, and what becomes of them."""
+"""``Producer.load``: sources, results and resuming."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ node = node_with(BOTH)
 
 
 def files(folder: Path) -> dict[str, Path]:
-    """The rows as a file of each kind."""
-    found = {kind: folder / f"rows.{kind}" for kind in ("csv", "parquet", "jsonl")}
-    pyarrow.csv.write_csv(TABLE, found["csv"])
-    pyarrow.parquet.write_table(TABLE, found["parquet"])
-    found["jsonl"].write_text("".join(f"{json.dumps(row)}\n" for row in ROWS))
-    return found
+    """Write the rows in each file format."""
+    paths = {kind: folder / f"rows.{kind}" for kind in ("csv", "parquet", "jsonl")}
+    pyarrow.csv.write_csv(TABLE, paths["csv"])
+    pyarrow.parquet.write_table(TABLE, paths["parquet"])
+    paths["jsonl"].write_text("".join(f"{json.dumps(row)}\n" for row in ROWS))
+    return paths
 
 
-def test_everything_that_has_rows_can_be_loaded(node: LoopbackNode, tmp_path: Path) -> None:
+def test_load_source_types(node: LoopbackNode, tmp_path: Path) -> None:
     sources = {
         "a list": ROWS,
         "a generator": (row for row in ROWS),
@@ -54,14 +54,14 @@ def test_everything_that_has_rows_can_be_loaded(node: LoopbackNode, tmp_path: Pa
             assert (loaded.rows, loaded.completed) == (40_000, True), name
 
 
-def test_rows_are_collected_as_a_frame(node: LoopbackNode) -> None:
+def test_collect_as_frame(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick, session.subscribe("quiet") as quiet:
         for collect in (quiet.to_pandas, quiet.to_polars):
             quick.submit(ROWS[:2])
             assert list(collect(2, timeout=TIMEOUT_S)["id"]) == [0, 1]
 
 
-def test_the_rows_arrive_as_they_were(node: LoopbackNode, tmp_path: Path) -> None:
+def test_load_round_trip(node: LoopbackNode, tmp_path: Path) -> None:
     with (
         connect(node) as session,
         session.open_producer("quick") as quick,
@@ -74,7 +74,7 @@ def test_the_rows_arrive_as_they_were(node: LoopbackNode, tmp_path: Path) -> Non
 
 
 @pytest.mark.rule("P-5", "B-14")
-def test_rows_that_failed_or_are_unknown_are_told_and_never_sent_again(node: LoopbackNode) -> None:
+def test_failed_and_unknown_rows_are_reported_not_resent(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick:
         answer(node, "SubmitBatchRequest", "AckTimedOut")
         assert quick.load(ROWS[:10]).failed[0].count == 10
@@ -88,14 +88,15 @@ def test_rows_that_failed_or_are_unknown_are_told_and_never_sent_again(node: Loo
     assert resends(node) == 0
 
 
-def test_a_source_that_fails_leaves_what_was_sent_before(node: LoopbackNode) -> None:
+def test_source_error_keeps_earlier_rows(node: LoopbackNode) -> None:
     def source() -> Any:
         yield from ROWS
         yield {"id": "no number"}
 
     with connect(node) as session, producer(session) as quick:
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match="row 40000") as caught:
+        with pytest.raises(nervix_ffi.DataError) as caught:
             quick.load(source())
+        assert caught.value.row == 40_000
         loaded = caught.value.load_result
         assert loaded.rows + sum(part.count for part in loaded.unknown) == 32_768
         with pytest.raises(TypeError):
@@ -116,10 +117,8 @@ def test_validate_sends_nothing(node: LoopbackNode) -> None:
 
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
 @pytest.mark.blocking_only
-def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(
-    node: LoopbackNode, tmp_path: Path, kind: str
-) -> None:
-    note, path = "n" * 100, tmp_path / f"rows.{kind}"  # So that the file is read in several parts.
+def test_resume_with_skip_after_bad_value(node: LoopbackNode, tmp_path: Path, kind: str) -> None:
+    note, path = "n" * 100, tmp_path / f"rows.{kind}"  # Long enough to span several chunks.
     line = f"%s,{note}\n" if kind == "csv" else f'{{"id": %s, "note": "{note}"}}\n'
     lines = ["id,note\n" * (kind == "csv"), *(line % number for number in range(40_000))]
     with connect(node) as session, producer(session) as quick, session.subscribe("quiet") as quiet:
@@ -136,16 +135,17 @@ def test_after_a_wrong_value_was_mended_the_rest_is_loaded_with_skip(
         assert sorted(arrived) == [*range(40_000)]
 
 
-def test_skipped_rows_count_in_messages(node: LoopbackNode) -> None:
+def test_error_row_includes_skipped_rows(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick:
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match="row 20000,"):
+        with pytest.raises(nervix_ffi.DataError) as caught:
             quick.load([*ROWS[:20_000], {"id": "no number"}], skip=1)
+        assert caught.value.row == 20_000
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="0 or more, not -1"):
             quick.load(ROWS, skip=-1)
         assert quick.load(ROWS[:5], skip=5).rows == 0
 
 
-def test_a_part_that_is_too_large_for_a_batch_is_cut(node: LoopbackNode) -> None:
+def test_oversized_chunk_is_split(node: LoopbackNode) -> None:
     wide = [{"id": number, "note": "n" * 3000} for number in range(10_000)]
     with connect(node) as session, producer(session) as quick:
         assert quick.load(wide).rows == 10_000

@@ -1,4 +1,4 @@
-"""What a session says about itself: the log, the server's notices, and numbers."""
+"""Session logging, server notices and statistics."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.endpoints import BOTH, consumer, producer, rows
 pytestmark = pytest.mark.usefixtures("each_api")
 
 
-def test_a_lost_connection_and_its_return_are_logged(
+def test_disconnect_and_reconnect_are_logged(
     node: LoopbackNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "nervix_ffi")
@@ -25,18 +25,18 @@ def test_a_lost_connection_and_its_return_are_logged(
         publish(node, 1)
         assert readings.next(timeout=TIMEOUT_S).rows()
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    said = [(record.levelname, record.getMessage()) for record in caplog.records]
-    assert said[0] == ("INFO", f"connected to {node.uri}")
-    lost, gap, back, again = said[1:5]
+    logged = [(record.levelname, record.getMessage()) for record in caplog.records]
+    assert logged[0] == ("INFO", f"connected to {node.uri}")
+    lost, gap, back, again = logged[1:5]
     assert lost[0] == "WARNING"
     assert lost[1].startswith(f"lost the connection to {node.uri}")
     assert "rows may be missing: INTERRUPTED" in gap[1]
-    assert back == ("WARNING", f"connected again, to {node.uri}")
-    assert again[1] == f"opened the subscription {readings.name} again"
+    assert back == ("WARNING", f"reconnected to {node.uri}")
+    assert again[1] == f"reopened subscription {readings.name}"
 
 
 @pytest.mark.blocking_only
-def test_why_a_server_is_not_reached_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_connect_failure_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     with LoopbackNode(nodes=3) as node, nervix_ffi.connect(node.uris) as session:
         node.stop()
         with pytest.raises(nervix_ffi.Error):
@@ -48,7 +48,7 @@ def test_why_a_server_is_not_reached_is_logged_once(caplog: pytest.LogCaptureFix
     )
 
 
-def test_what_the_server_says_is_logged_and_kept(
+def test_notices_are_logged_and_retained(
     node: LoopbackNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     with connect(node) as session:
@@ -61,20 +61,23 @@ def test_what_the_server_says_is_logged_and_kept(
     assert "server notice: emitter out: publish failed" in caplog.text
 
 
-def test_a_session_shows_where_it_is_connected_and_as_whom() -> None:
+def test_session_repr() -> None:
     with LoopbackNode(load="CREATE UNPACED DOMAIN lab;", user="ada", password="secret") as node:
         session = nervix_ffi.connect(node.uri, username="ada", password="secret", domain="lab")
         assert repr(session) == f"<Session {node.uri} user=ada domain=lab>"
-        assert (session.server, session.connection) == (node.uri, "online")
+        assert (session.server, session.connection_state) == (node.uri, "online")
         node.stop()
         with pytest.raises(nervix_ffi.Error):
             session.execute("SHOW CLUSTER STATUS;", timeout=1)
-        assert (session.server, session.connection) == (node.uri, "unreachable")
+        assert (session.server, session.connection_state) == (node.uri, "unreachable")
         session.close()
-        assert (repr(session), session.connection) == (f"<Session {node.uri} closed>", "closed")
+        assert (repr(session), session.connection_state) == (
+            f"<Session {node.uri} closed>",
+            "closed",
+        )
 
 
-def test_numbers_count_what_a_session_did() -> None:
+def test_stats() -> None:
     with LoopbackNode(load=BOTH) as node, connect(node) as session:
         with consumer(session) as out, producer(session, "held") as held:
             submission = held.submit(rows(1, 2), timeout=TIMEOUT_S)

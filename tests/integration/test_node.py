@@ -1,4 +1,4 @@
-"""The package's own life with a node: starting one, sessions, signals, exits, forks, memory."""
+"""``LoopbackNode``, and sessions across signals, exits and forks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import textwrap
 import time
 from collections.abc import Callable, Iterator
 from datetime import datetime, timezone
@@ -22,12 +21,14 @@ import nervix_ffi
 from nervix_ffi import REDACTED, CommandFailed, ConnectError, InvalidArgumentError, Rows, Session
 from nervix_ffi.enums import Origin, Part
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackError, LoopbackNode
+from tests.integration.programs import read_program
 
 GRAPH = """
 CREATE UNPACED DOMAIN garden;
 USE garden;
 CREATE SCHEMA plant (
-  id U32, bed STRING, note STRING OPTIONAL, tags VEC<STRING>, grid ARRAY<I16, 2, 2> OPTIONAL, spans VEC<ARRAY<DATETIME, 2>>,
+  id U32, bed STRING, note STRING OPTIONAL, tags VEC<STRING>, grid ARRAY<I16, 2, 2> OPTIONAL,
+  spans VEC<ARRAY<DATETIME, 2>>,
   heights VEC<F32>, raw BYTES, at DATETIME, alive BOOL, secret VEC<STRING> SENSITIVE
 );
 CREATE SCHEMA bed_key (bed STRING);
@@ -72,17 +73,17 @@ Run = Callable[..., subprocess.CompletedProcess[str]]
 
 @pytest.fixture
 def node() -> Iterator[LoopbackNode]:
-    with LoopbackNode(load=GRAPH) as made:
-        yield made
+    with LoopbackNode(load=GRAPH) as opened:
+        yield opened
 
 
 @pytest.fixture
 def session(node: LoopbackNode) -> Iterator[Session]:
-    with nervix_ffi.connect(node.uri, domain="garden", timeout=30) as made:
-        yield made
+    with nervix_ffi.connect(node.uri, domain="garden", timeout=30) as opened:
+        yield opened
 
 
-def rows_of(subscription: nervix_ffi.Subscription) -> Rows:
+def next_rows(subscription: nervix_ffi.Subscription) -> Rows:
     event = subscription.next(timeout=30)
     assert isinstance(event, Rows), event
     return event
@@ -92,7 +93,7 @@ def rows_of(subscription: nervix_ffi.Subscription) -> Rows:
 
 
 @pytest.mark.unix
-def test_a_node_starts_in_well_under_a_second() -> None:
+def test_startup_time() -> None:
     started = time.monotonic()
     with LoopbackNode() as node:
         took = time.monotonic() - started
@@ -105,13 +106,13 @@ def test_a_node_starts_in_well_under_a_second() -> None:
         os.kill(node.pid, 0)
 
 
-def test_three_nodes_have_a_leader_and_two_followers() -> None:
+def test_cluster_has_one_leader() -> None:
     with LoopbackNode(3) as node:
         assert len(node.uris) == 3
         assert sorted([node.leader, *node.followers]) == sorted(node.uris)
 
 
-def test_a_cluster_is_upgraded_node_by_node_while_a_session_lives() -> None:
+def test_session_survives_rolling_upgrade() -> None:
     def word(session: nervix_ffi.Session, kind: str) -> str:
         return session.execute(f"SHOW CREATE {kind} by_bed;", timeout=30).message.split()[1]
 
@@ -126,7 +127,7 @@ def test_a_cluster_is_upgraded_node_by_node_while_a_session_lives() -> None:
         assert word(session, "PARAMETRIZER") == "PARAMETRIZER"
 
 
-def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
+def test_trace_records_leader_change() -> None:
     with LoopbackNode(3) as node, nervix_ffi.connect(node.leader, timeout=30) as session:
         start = node.trace()["next"]
         to = list(node.nodes)[1]
@@ -137,28 +138,26 @@ def test_leadership_moves_at_one_frame_and_the_journal_tells_where() -> None:
             session.execute(f"CREATE UNPACED DOMAIN d{number};", timeout=30).reference
             for number in range(3)
         ]
-        journal = node.trace(start)
-        told = [
+        trace = node.trace(start)
+        events = [
             (entry["what"], entry["session"], entry.get("reference"), entry.get("when"))
-            for entry in journal["entries"]
+            for entry in trace["entries"]
             if entry["kind"] == "CommandRequest"
         ]
-        assert told == [
+        assert events == [
             ("frame", 1, references[0], None),
             ("frame", 1, references[1], None),
             ("leader", 1, None, "after"),
             ("frame", 1, references[2], None),
             ("frame", 2, references[2], None),
         ]
-        assert [entry["number"] for entry in journal["entries"]] == list(
-            range(start, journal["next"])
-        )
+        assert [entry["number"] for entry in trace["entries"]] == list(range(start, trace["next"]))
         node.wait(session_over=1)
-        with pytest.raises(LoopbackError, match="did not come"):
+        with pytest.raises(LoopbackError, match="the wait timed out"):
             node.wait(session_over=2, timeout=0.01)
 
 
-def test_a_node_that_cannot_start_says_why() -> None:
+def test_startup_error_is_reported() -> None:
     with pytest.raises(LoopbackError, match=r"load:2: .*nonsense"):
         LoopbackNode(load="CREATE UNPACED DOMAIN d;\nnonsense;")
     with pytest.raises(LoopbackError, match=r"no-such\.plexus"):
@@ -166,9 +165,7 @@ def test_a_node_that_cannot_start_says_why() -> None:
 
 
 @pytest.mark.unix
-def test_a_node_that_says_nothing_is_given_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_startup_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     silent = tmp_path / "silent"
     silent.write_text("#!/bin/sh\nexec cat\n", encoding="utf-8")
     silent.chmod(0o755)
@@ -178,59 +175,39 @@ def test_a_node_that_says_nothing_is_given_up(
 
 
 @pytest.mark.unix
-def test_a_node_starts_in_a_process_with_many_open_files(run_python: Run) -> None:
-    done = run_python("""
-import os, resource
-from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-resource.setrlimit(resource.RLIMIT_NOFILE, (2000 if hard == resource.RLIM_INFINITY else min(2000, hard), hard))
-held = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
-with LoopbackNode() as node:
-    assert node.counts()
-""")
-    assert (done.returncode, done.stderr) == (0, "")
+def test_starts_with_many_open_files(run_python: Run) -> None:
+    result = run_python(read_program("many_open_files"))
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_a_node_starts_in_a_process_without_standard_streams(run_python: Run) -> None:
-    done = run_python("""
-import os
-from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-output = os.dup(1)
-os.closerange(0, 2)
-with LoopbackNode(load="CREATE UNPACED DOMAIN lawn;") as node:
-    assert node.counts()
-os.write(output, b"it started")
-""")
-    assert (done.returncode, done.stdout, done.stderr) == (0, "it started", "")
+def test_starts_without_standard_streams(run_python: Run) -> None:
+    result = run_python(read_program("no_standard_streams"))
+    assert (result.returncode, result.stdout, result.stderr) == (0, "it started", "")
 
 
-def test_a_load_may_be_longer_than_a_pipe_holds() -> None:
+def test_graph_larger_than_pipe_buffer() -> None:
     load = "\n" * 1_000_000 + "CREATE UNPACED DOMAIN lawn;"
     with LoopbackNode(load=load) as node, nervix_ffi.connect(node.uri, timeout=30) as session:
         assert "lawn" in session.execute("LIST DOMAINS;", timeout=30).message
 
 
-def test_a_data_frame_is_published_whatever_it_notes_down_about_itself(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_publish_ignores_frame_metadata(node: LoopbackNode, session: Session) -> None:
     subscription = session.subscribe("smalls")
     frame = pandas.DataFrame({"id": pandas.array([1, 2], dtype="uint32"), "note": ["a", "b"]})
-    assert pyarrow.record_batch(frame).schema.metadata, (
-        "the frame says nothing about itself: the test says nothing"
-    )
+    assert pyarrow.record_batch(frame).schema.metadata, "this test needs a frame with metadata"
     node.publish("smalls", frame, domain="garden")
     noted = pyarrow.field("id", pyarrow.uint32(), metadata={"k": "v"})
     schema = pyarrow.schema(
         [noted, pyarrow.field("note", pyarrow.large_string())], metadata={"k": "v"}
     )
     node.publish("smalls", pyarrow.table([[3], ["c"]], schema=schema), domain="garden")
-    assert rows_of(subscription).rows() == [{"id": 1, "note": "a"}, {"id": 2, "note": "b"}]
-    assert rows_of(subscription).rows() == [{"id": 3, "note": "c"}]
+    assert next_rows(subscription).rows() == [{"id": 1, "note": "a"}, {"id": 2, "note": "b"}]
+    assert next_rows(subscription).rows() == [{"id": 3, "note": "c"}]
     with pytest.raises(InvalidArgumentError, match="note"):
         node.publish("smalls", frame.assign(note=["a", None]), domain="garden")
 
 
-def test_a_filtered_frame_has_no_column_for_its_index(root: Path) -> None:
+def test_filtered_frame_index_is_not_a_column(root: Path) -> None:
     frame = pandas.DataFrame(
         {"item": ["lamp", "bulb", "desk", "sofa"], "cents": [4200, 150, 9900, 89900]}
     )
@@ -249,7 +226,7 @@ def test_a_filtered_frame_has_no_column_for_its_index(root: Path) -> None:
             node.publish("sales", dear.rename_axis("number"))
 
 
-def test_what_a_producer_takes_can_be_published(node: LoopbackNode, session: Session) -> None:
+def test_publish_accepts_producer_inputs(node: LoopbackNode, session: Session) -> None:
     session.execute(
         "CREATE SCHEMA visit (bee U32, at DATETIME, flowers VEC<I64>, weight F32 OPTIONAL);"
     )
@@ -261,15 +238,15 @@ def test_what_a_producer_takes_can_be_published(node: LoopbackNode, session: Ses
     ]
     with session.subscribe("visits") as subscription:
         node.publish("visits", visits, cast=True)  # numpy timestamps have no zone.
-        first, second = rows_of(subscription).rows()
+        first, second = next_rows(subscription).rows()
         assert math.isnan(first.pop("weight"))
         assert first == {"bee": 1, "at": 1_893_499_200_000_000_000, "flowers": [1, 2]}
         assert second == {"bee": 2, "at": 7, "flowers": [3], "weight": None}
         node.publish("visits", pyarrow.Table.from_pylist([{**second, "at": noon}]), cast=True)
-        assert rows_of(subscription).rows() == [{**second, "at": 1_893_499_200_000_000_000}]
+        assert next_rows(subscription).rows() == [{**second, "at": 1_893_499_200_000_000_000}]
 
 
-def test_rows_that_do_not_fit_are_refused_with_what_would(node: LoopbackNode) -> None:
+def test_publish_rejects_mismatched_rows(node: LoopbackNode) -> None:
     with pytest.raises(TypeError, match="not dict"):
         node.publish("smalls", {"id": 1, "note": "n"})
     with pytest.raises(InvalidArgumentError, match='column "id"'):
@@ -280,7 +257,7 @@ def test_rows_that_do_not_fit_are_refused_with_what_would(node: LoopbackNode) ->
         node.publish("small", [])
 
 
-def test_the_only_domain_of_a_node_or_the_used_one_need_not_be_named() -> None:
+def test_default_domain() -> None:
     with LoopbackNode(load="CREATE DOMAIN lawn;") as node, node.connect(timeout=30) as session:
         assert session.domain == "lawn"
         session.execute("CREATE DOMAIN pond;")
@@ -292,7 +269,7 @@ def test_the_only_domain_of_a_node_or_the_used_one_need_not_be_named() -> None:
         assert node.domain == "pond"
 
 
-def test_what_the_control_endpoint_refuses_is_an_error_with_its_status(node: LoopbackNode) -> None:
+def test_control_error_has_status(node: LoopbackNode) -> None:
     with pytest.raises(LoopbackError, match="no action") as caught:
         node.control("no_such_action")
     assert caught.value.status == 404
@@ -300,9 +277,7 @@ def test_what_the_control_endpoint_refuses_is_an_error_with_its_status(node: Loo
         node.publish("nowhere", [{"id": 1}], domain="garden")
 
 
-def test_counts_can_be_asked_for_some_references_alone(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_counts_filtered_by_reference(node: LoopbackNode, session: Session) -> None:
     first, second = (session.execute("SHOW CLUSTER STATUS;").reference for _ in range(2))
     assert first is not None
     assert second is not None
@@ -310,11 +285,11 @@ def test_counts_can_be_asked_for_some_references_alone(
         other.execute("SHOW CLUSTER STATUS;")
     node.wait(sessions={"exactly": 1})
     for counts in (
-        node.counts(references=[second, "nobody's"]),
+        node.counts(references=[second, "unknown"]),
         node.wait(references=[second], sessions={"exactly": 1}),
     ):
         assert counts["executed"] == {second: 1}
-        assert [one["ended"] for one in counts["sessions"]["list"]] == [None]
+        assert [entry["ended"] for entry in counts["sessions"]["list"]] == [None]
         assert counts["sessions"]["opened"] == 2
     assert counts["frames"] == node.counts()["frames"]
     assert {first, second} <= node.counts()["executed"].keys()
@@ -323,27 +298,25 @@ def test_counts_can_be_asked_for_some_references_alone(
 
 
 @pytest.mark.unix
-def test_a_node_ends_with_the_process_that_started_it_and_leaves_nothing(tmp_path: Path) -> None:
-    script = "from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode\n"
-    script += f"node = LoopbackNode(load={GRAPH!r})\nprint(node.pid, flush=True)\ninput()\n"
+def test_node_exits_and_cleans_up_with_parent(tmp_path: Path) -> None:
     with subprocess.Popen(
-        [sys.executable, "-c", script],
+        [sys.executable, "-c", read_program("node_parent")],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
-        env={**os.environ, "TMPDIR": str(tmp_path)},
+        env={**os.environ, "TMPDIR": str(tmp_path), "GRAPH": GRAPH},
     ) as parent:
         assert parent.stdout is not None
         pid = int(parent.stdout.readline())
         parent.send_signal(signal.SIGKILL)
     deadline = time.monotonic() + 20
-    while _runs(pid):
+    while _is_running(pid):
         assert time.monotonic() < deadline, "the node outlived its parent"
         time.sleep(0.005)
     assert list(tmp_path.iterdir()) == []
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         with open(f"/proc/{pid}/stat", encoding="ascii") as status:
             return status.read().rpartition(")")[2].split()[0] != "Z"
@@ -351,7 +324,7 @@ def _runs(pid: int) -> bool:
         return False
 
 
-def test_rows_and_arrow_data_can_be_published(node: LoopbackNode, session: Session) -> None:
+def test_publish_rows_and_arrow(node: LoopbackNode, session: Session) -> None:
     subscription = session.subscribe("smalls")
     schema = pyarrow.schema(
         [
@@ -363,16 +336,14 @@ def test_rows_and_arrow_data_can_be_published(node: LoopbackNode, session: Sessi
     node.publish("smalls", [{"id": 1, "note": "a"}], domain="garden")
     node.publish("smalls", table, domain="garden")
     node.publish("smalls", table.to_batches()[0], domain="garden")
-    assert [len(rows_of(subscription)) for _ in range(3)] == [1, 2, 2]
+    assert [len(next_rows(subscription)) for _ in range(3)] == [1, 2, 2]
 
 
 # ---- rows
 
 
 @pytest.mark.rule("R-3", "R-4", "R-5")
-def test_lists_read_the_same_as_python_values_and_as_arrow(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_lists_match_in_python_and_arrow(node: LoopbackNode, session: Session) -> None:
     with session.subscribe("plants") as subscription:
         assert [field.type_name for field in subscription.schema.fields][3:7] == [
             "VEC<STRING>",
@@ -381,7 +352,7 @@ def test_lists_read_the_same_as_python_values_and_as_arrow(
             "VEC<F32>",
         ]
         node.publish("plants", PLANTS, domain="garden")
-        rows = rows_of(subscription)
+        rows = next_rows(subscription)
         assert rows.rows() == [{**plant, "secret": REDACTED} for plant in PLANTS]
         assert rows.key == {"bed": "a\0b"}
         assert [
@@ -402,17 +373,15 @@ def test_lists_read_the_same_as_python_values_and_as_arrow(
         assert batch.column("tags").to_pylist()[0] == PLANTS[0]["tags"], (
             "a batch outlives its event"
         )
-        # A capsule that nobody takes is released with itself.
+        # An unconsumed capsule releases its data when collected.
         node.publish("plants", PLANTS, domain="garden")
-        rows_of(subscription).__arrow_c_array__()
+        next_rows(subscription).__arrow_c_array__()
 
 
-def test_a_column_that_does_not_exist_is_refused_and_the_session_goes_on(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_unknown_column(node: LoopbackNode, session: Session) -> None:
     subscription = session.subscribe("plants")
     node.publish("plants", PLANTS, domain="garden")
-    rows = rows_of(subscription)
+    rows = next_rows(subscription)
     for bad in (lambda: rows.column(99), lambda: rows.column(1, Part.BRANCH_KEY)):
         with pytest.raises(InvalidArgumentError):
             bad()
@@ -432,12 +401,12 @@ def test_a_column_that_does_not_exist_is_refused_and_the_session_goes_on(
         "http://a b",
     ],
 )
-def test_a_malformed_server_is_an_invalid_argument(server: str) -> None:
+def test_malformed_server_address(server: str) -> None:
     with pytest.raises(InvalidArgumentError):
         nervix_ffi.connect(server, timeout=30)
 
 
-def test_a_wrong_password_is_refused_at_once_and_never_shown() -> None:
+def test_wrong_password_is_refused_and_not_shown() -> None:
     with LoopbackNode(user="ann", password="right") as node:
         with pytest.raises(ConnectError) as caught:
             nervix_ffi.connect(node.uri, username="ann", password="not-this-one", timeout=30)
@@ -446,12 +415,12 @@ def test_a_wrong_password_is_refused_at_once_and_never_shown() -> None:
             assert session.execute("LIST DOMAINS;").completed
 
 
-def test_a_port_that_nobody_listens_on_is_a_connect_error() -> None:
+def test_connection_refused() -> None:
     with pytest.raises(ConnectError):
         nervix_ffi.connect("http://127.0.0.1:1", timeout=30)
 
 
-def test_a_syntax_error_is_drawn_under_the_statement_and_the_session_goes_on(
+def test_session_survives_syntax_error(
     session: Session,
 ) -> None:
     with pytest.raises(CommandFailed) as caught:
@@ -467,9 +436,7 @@ def test_a_syntax_error_is_drawn_under_the_statement_and_the_session_goes_on(
 
 
 @pytest.mark.parametrize("text", ["", "a\ud800b", "SHOW CREATE RELAY a\0b;"])
-def test_a_text_that_is_none_is_refused_and_the_session_goes_on(
-    session: Session, text: str
-) -> None:
+def test_session_survives_invalid_query(session: Session, text: str) -> None:
     with pytest.raises((InvalidArgumentError, CommandFailed)):
         session.execute(text, timeout=30)
     assert session.execute("SHOW CREATE RELAY plants;").completed
@@ -477,96 +444,20 @@ def test_a_text_that_is_none_is_refused_and_the_session_goes_on(
 
 # ---- signals, exits, forks
 
-INTERRUPT = f"""
-import os, signal, socket, sys, threading, time
-import nervix_ffi
-from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
 
-node = LoopbackNode(load={GRAPH!r})
-"""
-INTERRUPT += """
-session = nervix_ffi.connect(node.uri, domain="garden", timeout=30)
-
-def interrupted(begun, call):
-    sent = []
-    def send():
-        begun()
-        sent.append(time.monotonic())
-        os.kill(os.getpid(), signal.SIGINT)
-    thread = threading.Thread(target=send)
-    try:
-        thread.start()
-        call()
-    except KeyboardInterrupt:
-        took = time.monotonic() - sent[0]
-        print(f"{took:.3f} s")
-        assert took < 2
-    else:
-        raise AssertionError("it was swallowed")
-    finally:
-        thread.join()
-"""
-
-
-def test_ctrl_c_ends_a_wait_with_a_node_and_the_same_objects_go_on(run_python: Run) -> None:
-    done = run_python(
-        INTERRUPT
-        + textwrap.dedent(
-            """
-            mute = socket.create_server(("127.0.0.1", 0))
-            peers = []
-            interrupted(
-                lambda: peers.append(mute.accept()), lambda: nervix_ffi.connect(f"http://127.0.0.1:{mute.getsockname()[1]}")
-            )
-            peers[0][0].close()
-            mute.close()
-
-            node.control("delay", when="before")
-            execution = session.prepare("SHOW CREATE RELAY plants;")
-            interrupted(lambda: node.wait(held=1), execution.run)
-            node.control("release")
-            node.control("clear")
-            assert execution.run(timeout=30).completed
-
-            subscription = session.subscribe("smalls")
-            interrupted(lambda: node.wait(subscriptions=1), subscription.next)
-            node.publish("smalls", [{"id": 1, "note": "after"}], domain="garden")
-            assert subscription.next(timeout=30).rows() == [{"id": 1, "note": "after"}]
-            session.close()
-            node.stop()
-            """
-        )
-    )
-    assert (done.returncode, done.stderr) == (0, "")
-    print(done.stdout)
-    assert len(done.stdout.splitlines()) == 3
+def test_handles_survive_ctrl_c(run_python: Run) -> None:
+    result = run_python(read_program("interrupt_waits"), GRAPH=GRAPH)
+    assert (result.returncode, result.stderr) == (0, "")
+    print(result.stdout)
+    assert len(result.stdout.splitlines()) == 3
 
 
 @pytest.mark.unix
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("end", ["close", "collect", "exit", "kill", "daemon threads"])
-def test_however_a_process_lets_go_the_node_sees_no_half_close(
-    node: LoopbackNode, run_python: Run, end: str
-) -> None:
-    how = {
-        "close": "session.close()",
-        "collect": "del session, execution",
-        "exit": "",
-        "kill": "os.kill(os.getpid(), 9)",
-        "daemon threads": textwrap.dedent(
-            """
-            for call in (session.next_event, session.subscribe("smalls").next, lambda: session.execute("SHOW CLUSTER STATUS;")):
-                threading.Thread(target=call, daemon=True).start()
-            """
-        ),
-    }[end]
-    done = run_python(
-        "import os, threading, nervix_ffi\n"
-        f"session = nervix_ffi.connect({node.uri!r}, domain='garden', timeout=30)\n"
-        "execution = session.prepare('SHOW CREATE RELAY plants;')\n"
-        "execution.run()\n" + how
-    )
-    assert (done.returncode, done.stderr) == (-9 if end == "kill" else 0, "")
+def test_process_exit_never_half_closes(node: LoopbackNode, run_python: Run, end: str) -> None:
+    result = run_python(read_program("end_session"), SERVER=node.uri, END=end)
+    assert (result.returncode, result.stderr) == (-9 if end == "kill" else 0, "")
     node.wait(sessions={"exactly": 0})
     ended = node.counts()["sessions"]["ended"]
     assert ended["end_stream"] == 0
@@ -574,31 +465,6 @@ def test_however_a_process_lets_go_the_node_sees_no_half_close(
 
 
 @pytest.mark.unix
-def test_after_a_fork_old_handles_are_closed_and_a_new_connect_works(
-    node: LoopbackNode, run_python: Run
-) -> None:
-    script = f"""
-        import os, sys, warnings
-        import nervix_ffi
-        warnings.simplefilter("ignore", DeprecationWarning)  # Forking a process that has threads.
-        session = nervix_ffi.connect({node.uri!r}, domain="garden", timeout=30)
-        subscription = session.subscribe("smalls")
-        for _ in range(3):
-            child = os.fork()
-            if child == 0:
-                for call in (lambda: session.execute("SHOW CLUSTER STATUS;"), subscription.next, session.next_event):
-                    try:
-                        call()
-                    except nervix_ffi.ClosedError:
-                        continue
-                    sys.exit(3)
-                session.close()
-                del session, subscription
-                with nervix_ffi.connect({node.uri!r}, domain="garden", timeout=30) as mine:
-                    sys.exit(0 if mine.execute("SHOW CREATE RELAY plants;", timeout=30).completed else 4)
-            assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-        assert session.execute("SHOW CREATE RELAY plants;", timeout=30).completed
-        subscription.close()
-        """
-    done = run_python(textwrap.dedent(script))
-    assert (done.returncode, done.stderr) == (0, "")
+def test_fork_closes_inherited_handles(node: LoopbackNode, run_python: Run) -> None:
+    result = run_python(read_program("fork_session"), SERVER=node.uri)
+    assert (result.returncode, result.stderr) == (0, "")

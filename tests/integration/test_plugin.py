@@ -1,4 +1,4 @@
-"""The pytest plugin offers a node and loads nothing until it is asked for one."""
+"""The pytest plugin provides a node and imports the package lazily."""
 
 from __future__ import annotations
 
@@ -8,27 +8,13 @@ import sys
 from pathlib import Path
 
 from nervix_ffi.testing import LoopbackNode
+from tests.integration.programs import read_program
 
 
-def test_the_fixture_is_a_running_node(tmp_path: Path, root: Path) -> None:
+def test_fixtures(tmp_path: Path, root: Path) -> None:
     test = tmp_path / "test_it.py"
-    test.write_text(
-        "import sys, pytest\n"
-        "def test_lazy():\n"
-        "    assert 'nervix_ffi' not in sys.modules\n"
-        "def test_node(loopback_node, loopback_session):\n"
-        "    import nervix_ffi\n"
-        "    with nervix_ffi.connect(loopback_node.uri, timeout=30) as session:\n"
-        "        assert session.execute('LIST DOMAINS;').message == loopback_session.execute('LIST DOMAINS;').message\n"
-        "class TestShop:\n"
-        "    @pytest.fixture\n"
-        "    def loopback_graph(self):\n"
-        "        return 'CREATE DOMAIN shop;'\n"
-        "    def test_graph(self, loopback_session):\n"
-        "        assert loopback_session.domain == 'shop'\n",
-        encoding="utf-8",
-    )
-    done = subprocess.run(
+    test.write_text(read_program("plugin_user"), encoding="utf-8")
+    result = subprocess.run(
         [
             sys.executable,
             "-m",
@@ -46,15 +32,15 @@ def test_the_fixture_is_a_running_node(tmp_path: Path, root: Path) -> None:
         encoding="utf-8",
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "3 passed" in done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "3 passed" in result.stdout
 
 
 def test_server_subset_runs_on_a_separate_node(root: Path) -> None:
     with LoopbackNode(password="secret", protocol="nxel") as node, node.connect() as session:
         url = node.uri.replace("http://", "nervix://default:secret@")
         options = ["-m", "real_server", "-p", "no:cacheprovider", f"--nervix-server={url}"]
-        done = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-m", "pytest", "tests/conformance/test_server.py", *options],
             cwd=root,
             # The run must neither start its own node nor connect to NERVIX_SERVER.
@@ -64,6 +50,6 @@ def test_server_subset_runs_on_a_separate_node(root: Path) -> None:
             check=False,
         )
         domains = session.domains()
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert f" {len(domains)} passed in" in done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert f" {len(domains)} passed in" in result.stdout
     assert {domain.status for domain in domains} == {"stopped"}

@@ -1,4 +1,4 @@
-"""Producers: opening, credit, outcomes, suspension, and following an ingestor across sessions."""
+"""Producers: opening, credit, outcomes, suspension and restoration."""
 
 from __future__ import annotations
 
@@ -54,54 +54,54 @@ def quick(session: nervix_ffi.Session) -> nervix_ffi.Producer:
 
 
 @pytest.fixture
-def held(session: nervix_ffi.Session) -> nervix_ffi.Producer:
-    """A producer whose batches wait until a consumer settled them."""
+def gated(session: nervix_ffi.Session) -> nervix_ffi.Producer:
+    """A producer whose batches complete only when a consumer settles them."""
     return producer(session, "held")
 
 
-def suspended(node: LoopbackNode, name: str = "quick") -> None:
+def suspend(node: LoopbackNode, name: str = "quick") -> None:
     node.control("suspend", domain=DOMAIN, ingestor=name)
 
 
-def resumed(node: LoopbackNode, name: str = "quick") -> None:
+def resume(node: LoopbackNode, name: str = "quick") -> None:
     node.control("resume", domain=DOMAIN, ingestor=name)
 
 
 def until(condition: Callable[[], bool], session: nervix_ffi.Session) -> None:
-    """Repeat commands, each a frame that arrives after all that were sent before it, until a condition holds."""
+    """Run commands until the condition holds. Each reply flushes the frames sent before it."""
     for _ in range(1000):
         if condition():
             return
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    raise AssertionError("it never came true")
+    raise AssertionError("the condition was never met")
 
 
-def lose(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    """Cut the session, and wait until the client knows: what is asked of it from then on goes to the next one."""
+def disconnect(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    """Cut the connection and wait for the client to notice, so later calls use a new one."""
     with consumer(session) as watching:
-        told = Running(lambda: watching.next(timeout=TIMEOUT_S))
+        interruption = Running(lambda: watching.next(timeout=TIMEOUT_S))
         wait(node, parked_reads=1)
         node.control("cut")
         with pytest.raises(nervix_ffi.InterruptedReadError):
-            told.result()
+            interruption.result()
 
 
 # ---- opening
 
 
 @pytest.mark.rule("P-1", "B-12")
-def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    made = producer(session, credit_batches=7, credit_bytes=3 * MIB)
-    assert (made.domain, made.name, made.generation) == (DOMAIN, "quick", 1)
-    assert made.grant == nervix_ffi.Grant(
+def test_open_reports_contract(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    opened = producer(session, credit_batches=7, credit_bytes=3 * MIB)
+    assert (opened.domain, opened.name, opened.generation) == (DOMAIN, "quick", 1)
+    assert opened.grant == nervix_ffi.Grant(
         batches=7, bytes=3 * MIB, max_batch_rows=65_536, max_batch_bytes=3 * MIB
     )
     second = 1_000_000_000
-    assert made.policy == nervix_ffi.AckPolicy(
+    assert opened.policy == nervix_ffi.AckPolicy(
         nervix_ffi.enums.AckWindow.PARALLEL, 64, 60 * second, second // 100, second // 25
     )
-    assert (made.state, made.admission) == (EndpointState.ACTIVE, Admission.OPEN)
-    assert [(field.name, field.nullable, field.sensitive) for field in made.schema.fields] == [
+    assert (opened.state, opened.admission) == (EndpointState.ACTIVE, Admission.OPEN)
+    assert [(field.name, field.nullable, field.sensitive) for field in opened.schema.fields] == [
         ("id", False, False),
         ("note", True, False),
     ]
@@ -116,9 +116,7 @@ def test_what_an_open_establishes(node: LoopbackNode, session: nervix_ffi.Sessio
 
 
 @pytest.mark.rule("P-1", "B-12")
-def test_an_open_is_refused_for_what_is_wrong_with_it(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_open_refusals(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     def refused(
         name: str = "quick", fields: str = FIELDS, domain: str = DOMAIN, **options: Any
     ) -> Any:
@@ -146,9 +144,7 @@ def test_an_open_is_refused_for_what_is_wrong_with_it(
 
 
 @pytest.mark.rule("P-1", "P-4")
-def test_sessions_and_nodes_share_their_credit(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_session_and_node_credit_limits(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     def refused(owner: nervix_ffi.Session) -> Any:
         with pytest.raises(nervix_ffi.RejectedError) as caught:
             producer(owner, credit_bytes=1024)
@@ -156,14 +152,14 @@ def test_sessions_and_nodes_share_their_credit(
 
     many = [producer(session, credit_batches=1, credit_bytes=1024) for _ in range(32)]
     assert refused(session) is OpenRefusal.TOO_MANY_ENDPOINTS
-    for one in many:
-        one.close(timeout=TIMEOUT_S)
+    for item in many:
+        item.close(timeout=TIMEOUT_S)
     big = producer(session, credit_bytes=32 * MIB)
     assert refused(session) is OpenRefusal.SESSION_CAPACITY_EXHAUSTED
     others = [connect(node) for _ in range(4)]
     more = [producer(other, credit_bytes=32 * MIB) for other in others[:3]]
     assert refused(others[3]) is OpenRefusal.NODE_CAPACITY_EXHAUSTED
-    # What is closed gives its credit back.
+    # Closing a producer returns its credit.
     big.close(timeout=TIMEOUT_S)
     producer(session, credit_bytes=1024)
     del more
@@ -182,7 +178,7 @@ OTHER_REFUSALS = {
 
 @pytest.mark.rule("P-1", "B-12")
 @pytest.mark.parametrize(("name", "refusal"), OTHER_REFUSALS.items())
-def test_every_other_refusal_reaches_its_caller(
+def test_injected_open_refusals(
     node: LoopbackNode, session: nervix_ffi.Session, name: str, refusal: OpenRefusal
 ) -> None:
     answer(node, "OpenIngestorRequest", name)
@@ -196,7 +192,7 @@ def test_every_other_refusal_reaches_its_caller(
 @pytest.mark.parametrize(
     "credit", [(0, MIB), (1, 0), (1025, MIB), (1, 32 * MIB + 1), (2**32 - 1, 1), (1, 2**64 - 1)]
 )
-def test_credit_that_cannot_be_asked_for_is_not_asked_for(
+def test_invalid_credit_is_rejected_locally(
     node: LoopbackNode, session: nervix_ffi.Session, credit: tuple[int, int]
 ) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
@@ -205,9 +201,7 @@ def test_credit_that_cannot_be_asked_for_is_not_asked_for(
 
 
 @pytest.mark.rule("P-2")
-def test_an_open_that_nobody_waits_for_is_let_go_of(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_abandoned_open_is_released(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
     cancel = nervix_ffi.CancelToken()
     opening = Running(lambda: session.open_producer("quick", FIELDS, cancel=cancel))
@@ -221,28 +215,28 @@ def test_an_open_that_nobody_waits_for_is_let_go_of(
 
 
 @pytest.mark.rule("P-2")
-def test_what_happens_to_a_producer_right_after_its_open_finds_it(
+def test_event_immediately_after_open_is_applied(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
     opening = Running(lambda: producer(session))
     wait(node, held=1)
-    suspended(node)
+    suspend(node)
     node.control("release")
-    made = opening.result()
-    until(lambda: made.admission is Admission.SUSPENDED, session)
+    opened = opening.result()
+    until(lambda: opened.admission is Admission.SUSPENDED, session)
 
 
 @pytest.mark.rule("P-2")
 def test_frames_about_other_producers_are_ignored(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
-    for what in (
+    for frame in (
         {"what": "suspended"},
         {"what": "open"},
         {"what": "ended", "reason": "EndpointRemoved"},
     ):
-        node.control("producer_frame", producer=987_654, **what)
+        node.control("producer_frame", producer=987_654, **frame)
     assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert (quick.state, quick.admission) == (EndpointState.ACTIVE, Admission.OPEN)
 
@@ -251,24 +245,24 @@ def test_frames_about_other_producers_are_ignored(
 
 
 @pytest.mark.rule("P-5")
-def test_a_batch_completes_when_the_graph_is_through_with_it(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+def test_batch_completes_after_processing(
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1, 2), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1, 2), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     assert not submission.done()
     assert submission.outcome is None
-    with consumer(session) as taking:
-        delivery = taking.next(timeout=TIMEOUT_S)
+    with consumer(session) as receiver:
+        delivery = receiver.next(timeout=TIMEOUT_S)
         assert ids(delivery) == [1, 2]
         assert not submission.done(), "delivered is not processed"
         delivery.ack(timeout=TIMEOUT_S)
         outcome = submission.result(timeout=TIMEOUT_S)
     assert outcome == nervix_ffi.SubmissionOutcome(SubmissionResult.COMPLETED)
-    assert held.pending() == []
+    assert gated.pending() == []
 
 
-#: What the node's control endpoint can answer a batch, and what a host must read.
+#: Injected replies and the outcomes expected for them.
 OUTCOMES = {
     "MalformedBatch": BatchDefect.MALFORMED,
     "UnexpectedMessage": BatchDefect.UNEXPECTED_MESSAGE,
@@ -290,10 +284,10 @@ OUTCOMES = {
 
 @pytest.mark.rule("P-5", "B-14")
 @pytest.mark.parametrize("name", OUTCOMES)
-def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
+def test_failed_outcome_is_reported_not_retried(
     node: LoopbackNode, quick: nervix_ffi.Producer, name: str
 ) -> None:
-    answer(node, "SubmitBatchRequest", name, message="that is why")
+    answer(node, "SubmitBatchRequest", name, message="injected failure")
     expected = OUTCOMES[name]
     submission = quick.submit(rows(1), timeout=TIMEOUT_S)
     kind, field = {
@@ -302,11 +296,11 @@ def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
         ProcessingFailure: (ProcessingFailed, "failure"),
         SubmissionUncertainty: (OutcomeUnknown, "uncertainty"),
     }[type(expected)]
-    with pytest.raises(kind, match="that is why") as caught:
+    with pytest.raises(kind, match="injected failure") as caught:
         submission.result(timeout=TIMEOUT_S)
     outcome = caught.value.outcome
     assert getattr(outcome, field) is expected
-    assert outcome.message == "that is why"
+    assert outcome.message == "injected failure"
     assert not outcome.completed
     if isinstance(expected, BatchDefect):
         assert outcome.refusal is SubmissionRefusal.INVALID_BATCH
@@ -314,7 +308,7 @@ def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
         sum(value is not None for value in (outcome.refusal, outcome.failure, outcome.uncertainty))
         == 1
     )
-    # Its credit is back, and the producer goes on.
+    # The credit is returned and the producer remains usable.
     assert quick.send(rows(2), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 2,
@@ -325,7 +319,7 @@ def test_every_outcome_reaches_its_submitter_and_is_sent_no_more(
 
 
 def stream(batch: pa.RecordBatch, batches: int = 1, **options: Any) -> bytes:
-    """An Arrow IPC stream that holds the batch so many times."""
+    """Return an Arrow IPC stream with ``batches`` copies of the batch."""
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batch.schema, options=pa.ipc.IpcWriteOptions(**options)) as writer:
         for _ in range(batches):
@@ -344,7 +338,7 @@ def to_batch(count: int) -> pa.RecordBatch:
 
 
 def broken_text() -> bytes:
-    """A stream whose one string is no UTF-8."""
+    """Return a stream containing invalid UTF-8."""
     data = bytearray(
         stream(pa.record_batch([pa.array([1], pa.uint64()), pa.array(["needle"])], schema=SCHEMA))
     )
@@ -359,11 +353,11 @@ def dictionary() -> bytes:
     return stream(pa.record_batch([pa.array([1], pa.uint64()), note], schema=pa.schema(fields)))
 
 
-#: Streams that a host may write itself, and what the server finds wrong with them.
+#: Invalid IPC streams and the defect that the server reports for each.
 DEFECTS: dict[str, tuple[Callable[[], bytes], BatchDefect]] = {
     "no stream at all": (lambda: b"nothing", BatchDefect.MALFORMED),
     "cut short": (lambda: stream(to_batch(3))[:-9], BatchDefect.MALFORMED),
-    "something behind the end": (lambda: stream(to_batch(3)) + b"\0", BatchDefect.MALFORMED),
+    "trailing bytes": (lambda: stream(to_batch(3)) + b"\0", BatchDefect.MALFORMED),
     "no batch": (lambda: stream(to_batch(3), 0), BatchDefect.NOT_ONE_BATCH),
     "two batches": (lambda: stream(to_batch(3), 2), BatchDefect.NOT_ONE_BATCH),
     "a dictionary": (dictionary, BatchDefect.UNEXPECTED_MESSAGE),
@@ -404,13 +398,13 @@ DEFECTS: dict[str, tuple[Callable[[], bytes], BatchDefect]] = {
 
 @pytest.mark.rule("P-3", "B-13")
 @pytest.mark.parametrize("name", DEFECTS)
-def test_a_stream_of_the_host_is_judged_by_the_server(
+def test_server_validates_raw_ipc(
     node: LoopbackNode, quick: nervix_ffi.Producer, name: str
 ) -> None:
     make, defect = DEFECTS[name]
     data = bytearray(make())
     submission = quick.submit_ipc(data, timeout=TIMEOUT_S)
-    data[:] = bytes(len(data))  # The buffer is the host's again.
+    data[:] = bytes(len(data))  # The caller may reuse the buffer.
     outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert (outcome.refusal, outcome.defect) == (SubmissionRefusal.INVALID_BATCH, defect), outcome
     again = quick.submit_ipc(stream(to_batch(3)), timeout=TIMEOUT_S)
@@ -418,12 +412,12 @@ def test_a_stream_of_the_host_is_judged_by_the_server(
 
 
 @pytest.mark.rule("P-5", "EC-4")
-def test_a_rejection_fails_the_batch(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+def test_rejection_fails_batch(
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
 ) -> None:
-    with consumer(session) as taking:
-        submission = held.submit(rows(1), timeout=TIMEOUT_S)
-        taking.next(timeout=TIMEOUT_S).reject("not like this", timeout=TIMEOUT_S)
+    with consumer(session) as receiver:
+        submission = gated.submit(rows(1), timeout=TIMEOUT_S)
+        receiver.next(timeout=TIMEOUT_S).reject("not like this", timeout=TIMEOUT_S)
         with pytest.raises(ProcessingFailed) as caught:
             submission.result(timeout=TIMEOUT_S)
     assert caught.value.outcome.failure is ProcessingFailure.REJECTED
@@ -431,11 +425,9 @@ def test_a_rejection_fails_the_batch(
 
 
 @pytest.mark.rule("P-5")
-def test_a_batch_that_nobody_acknowledges_times_out(
-    node: LoopbackNode, held: nervix_ffi.Producer
-) -> None:
+def test_unacknowledged_batch_times_out(node: LoopbackNode, gated: nervix_ffi.Producer) -> None:
     node.control("clock", frozen=True)
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("clock", advance="59s")
     assert counts(node)["outstanding_batches"] == 1
@@ -446,9 +438,7 @@ def test_a_batch_that_nobody_acknowledges_times_out(
 
 
 @pytest.mark.rule("P-5")
-def test_a_busy_ingestor_gets_the_batch_again_and_the_host_hears_nothing(
-    node: LoopbackNode, quick: nervix_ffi.Producer
-) -> None:
+def test_busy_is_retried_transparently(node: LoopbackNode, quick: nervix_ffi.Producer) -> None:
     answer(node, "SubmitBatchRequest", "Busy", count=4, domain=DOMAIN, ingestor="quick")
     assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
@@ -460,19 +450,17 @@ def test_a_busy_ingestor_gets_the_batch_again_and_the_host_hears_nothing(
 
 
 @pytest.mark.rule("P-5")
-def test_batches_keep_their_order_where_one_at_a_time_is_outstanding(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    """One that is sent again would come behind those that were sent since: there are none."""
-    feeding, taking = producer(session, "held", credit_batches=1), consumer(session)
+def test_single_credit_preserves_order(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    """A retry cannot be overtaken, because no other batch is in flight."""
+    feeding, receiver = producer(session, "held", credit_batches=1), consumer(session)
     answer(node, "SubmitBatchRequest", "Busy", count=3, domain=DOMAIN, ingestor="held")
     first = feeding.submit(rows(1), timeout=TIMEOUT_S)
     second = Running(lambda: feeding.submit(rows(2), timeout=TIMEOUT_S))
-    delivery = taking.next(timeout=TIMEOUT_S)
+    delivery = receiver.next(timeout=TIMEOUT_S)
     assert ids(delivery) == [1]
     delivery.ack(timeout=TIMEOUT_S)
     assert first.result(timeout=TIMEOUT_S).completed
-    delivery = taking.next(timeout=TIMEOUT_S)
+    delivery = receiver.next(timeout=TIMEOUT_S)
     assert ids(delivery) == [2]
     delivery.ack(timeout=TIMEOUT_S)
     assert second.result().result(timeout=TIMEOUT_S).completed
@@ -480,21 +468,19 @@ def test_batches_keep_their_order_where_one_at_a_time_is_outstanding(
 
 
 @pytest.mark.rule("P-5")
-def test_the_window_of_an_ingestor_makes_it_busy_until_there_is_room(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_full_window_delays_admission(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     execute(node, "STOP;", ingestor("narrow", "watched", window="SEQUENTIAL"), "START;")
     feeding = producer(session, "narrow")
     submissions = [feeding.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
-    with consumer(session) as taking:
+    with consumer(session) as receiver:
         for _ in submissions:
-            taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
-    assert [one.result(timeout=TIMEOUT_S).completed for one in submissions] == [True] * 3
+            receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+    assert [item.result(timeout=TIMEOUT_S).completed for item in submissions] == [True] * 3
     assert resends(node) == 0
 
 
 @pytest.mark.rule("C-8", "P-5")
-def test_a_rejected_submission_was_not_admitted(
+def test_rejected_submission_is_not_admitted(
     node: LoopbackNode, quick: nervix_ffi.Producer
 ) -> None:
     node.control("reject", kind="SubmitBatchRequest", reason="InvalidRequest")
@@ -505,9 +491,7 @@ def test_a_rejected_submission_was_not_admitted(
 
 
 @pytest.mark.rule("P-7", "B-14")
-def test_an_outcome_waits_for_whoever_asks_again(
-    node: LoopbackNode, quick: nervix_ffi.Producer
-) -> None:
+def test_outcome_survives_abandoned_wait(node: LoopbackNode, quick: nervix_ffi.Producer) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after")
     submission = quick.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, held=1)
@@ -527,7 +511,7 @@ def test_an_outcome_waits_for_whoever_asks_again(
 
 
 @pytest.mark.rule("P-4", "B-14")
-def test_credit_bounds_what_is_under_way(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_credit_limits_batches_in_flight(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after", count=2)
     narrow = producer(session, credit_batches=2)
     first, second = (
@@ -551,7 +535,7 @@ def test_credit_bounds_what_is_under_way(node: LoopbackNode, session: nervix_ffi
 
 
 @pytest.mark.rule("P-4", "B-14")
-def test_a_loop_that_asks_for_no_outcome_goes_on_and_its_end_tells_of_every_failure(
+def test_unobserved_failures_are_reported_at_end(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with producer(session, credit_batches=4) as narrow:
@@ -570,22 +554,20 @@ def test_a_loop_that_asks_for_no_outcome_goes_on_and_its_end_tells_of_every_fail
         other.close(timeout=TIMEOUT_S)
     assert (caught.value.count, caught.value.submissions[:2]) == (198, (sent[0], sent[2]))
     assert len(caught.value.submissions) <= 100
-    assert not sent[0].result(check=False).completed, "it can still be looked at"
+    assert not sent[0].result(check=False).completed, "the outcome is still available"
 
 
 @pytest.mark.rule("B-14")
-def test_threads_that_wait_for_one_outcome_all_get_it(session: nervix_ffi.Session) -> None:
-    with producer(session) as one:
+def test_outcome_reaches_all_waiting_threads(session: nervix_ffi.Session) -> None:
+    with producer(session) as sender:
         for number in range(30):
-            submission = one.submit(rows(number), timeout=TIMEOUT_S)
+            submission = sender.submit(rows(number), timeout=TIMEOUT_S)
             waiting = [Running(partial(submission.result, timeout=TIMEOUT_S)) for _ in range(4)]
             assert {thread.result().completed for thread in waiting} == {True}
 
 
 @pytest.mark.rule("P-4", "B-14")
-def test_threads_that_submit_at_once_make_room_for_each_other(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_concurrent_submits_share_credit(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     batch = producer(session).batch([{"id": 1, "note": "x" * 4000}])
     with producer(session, credit_batches=10, credit_bytes=2 * len(batch.ipc)) as narrow:
 
@@ -598,7 +580,7 @@ def test_threads_that_submit_at_once_make_room_for_each_other(
 
 
 @pytest.mark.rule("P-4")
-def test_bytes_are_credit_too(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_byte_credit(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after", count=2)
     roomy = producer(session)
     batch = roomy.batch([{"id": 1, "note": "x" * 4000}])
@@ -609,16 +591,16 @@ def test_bytes_are_credit_too(node: LoopbackNode, session: nervix_ffi.Session) -
         narrow.submit(batch, timeout=0.05)
     wait(node, batches={"exactly": 2})
     node.control("release")
-    for one in held_back:
-        assert one.result(timeout=TIMEOUT_S).completed
+    for item in held_back:
+        assert item.result(timeout=TIMEOUT_S).completed
     assert narrow.submit(batch, timeout=TIMEOUT_S).result(timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("P-4", "P-8")
-def test_credit_that_was_exceeded_ends_the_producer(
+def test_exceeded_credit_ends_producer(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
-    """A correct client never exceeds it, so the node says so."""
+    """The refusal is injected, because a correct client never exceeds its credit."""
     node.control("end_producer", reason="ProtocolViolated")
     until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
@@ -627,9 +609,7 @@ def test_credit_that_was_exceeded_ends_the_producer(
 
 
 @pytest.mark.rule("P-3", "P-4")
-def test_a_batch_above_the_limits_is_not_sent(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_oversized_batch_is_not_sent(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     small = producer(session, credit_bytes=1024)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="1024"):
         small.submit([{"id": 1, "note": "x" * 2000}])
@@ -652,9 +632,7 @@ ONCE: dict[str, Callable[[pa.RecordBatch], Any]] = {
 
 @pytest.mark.rule("P-4", "B-14")
 @pytest.mark.parametrize("name", ONCE)
-def test_data_that_can_be_read_only_once_is_made_a_batch_first(
-    quick: nervix_ffi.Producer, name: str
-) -> None:
+def test_single_use_sources(quick: nervix_ffi.Producer, name: str) -> None:
     data = ONCE[name](to_batch(3))
     batch = quick.batch(data)
     assert batch.column("id").to_list() == [0, 1, 2]
@@ -663,7 +641,7 @@ def test_data_that_can_be_read_only_once_is_made_a_batch_first(
             call(data)
     for _ in range(2):
         assert quick.send(batch, timeout=TIMEOUT_S).completed
-    # An empty batch is one that was asked for.
+    # An explicitly empty batch is valid.
     for empty in ([], pa.table(to_batch(0)), to_batch(0)):
         assert quick.send(empty, timeout=TIMEOUT_S).completed
 
@@ -672,22 +650,22 @@ def test_data_that_can_be_read_only_once_is_made_a_batch_first(
 
 
 @pytest.mark.rule("P-6")
-def test_nothing_new_is_sent_while_admission_is_suspended(
+def test_suspension_queues_new_batches(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
-    suspended(node)
+    suspend(node)
     until(lambda: quick.admission is Admission.SUSPENDED, session)
-    kept = [quick.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
+    queued = [quick.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
     session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
     assert sent(node, "SubmitBatchRequest") == 0
-    assert [one.done() for one in kept] == [False] * 3
-    resumed(node)
-    assert [one.result(timeout=TIMEOUT_S).completed for one in kept] == [True] * 3
+    assert [item.done() for item in queued] == [False] * 3
+    resume(node)
+    assert [item.result(timeout=TIMEOUT_S).completed for item in queued] == [True] * 3
     assert quick.admission is Admission.OPEN
 
 
 @pytest.mark.rule("P-5", "P-6")
-def test_a_batch_that_met_the_suspension_is_sent_again_when_it_is_over(
+def test_suspended_batch_is_resent_on_resume(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
     answer(node, "SubmitBatchRequest", "Suspended", domain=DOMAIN, ingestor="quick")
@@ -703,13 +681,13 @@ def test_a_batch_that_met_the_suspension_is_sent_again_when_it_is_over(
 
 @pytest.mark.rule("P-6")
 def test_outcomes_arrive_during_a_suspension(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
-    suspended(node, "held")
-    with consumer(session) as taking:
-        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+    suspend(node, "held")
+    with consumer(session) as receiver:
+        receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     assert submission.result(timeout=TIMEOUT_S).completed
 
 
@@ -717,10 +695,10 @@ def test_outcomes_arrive_during_a_suspension(
 
 
 @pytest.mark.rule("P-8", "B-14")
-def test_a_lost_session_leaves_sent_batches_unknown_and_sends_them_no_more(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+def test_disconnect_makes_sent_batches_unknown(
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("cut", how="abort")
     outcome = submission.result(timeout=TIMEOUT_S, check=False)
@@ -729,11 +707,11 @@ def test_a_lost_session_leaves_sent_batches_unknown_and_sends_them_no_more(
         SubmissionUncertainty.SESSION_LOST,
     )
     assert outcome.message
-    again = held.submit(rows(2), timeout=TIMEOUT_S)
-    assert (held.state, held.admission) == (EndpointState.ACTIVE, Admission.OPEN)
-    with consumer(session) as taking:
+    again = gated.submit(rows(2), timeout=TIMEOUT_S)
+    assert (gated.state, gated.admission) == (EndpointState.ACTIVE, Admission.OPEN)
+    with consumer(session) as receiver:
         for expected in ([1], [2]):  # It was processed after all.
-            delivery = taking.next(timeout=TIMEOUT_S)
+            delivery = receiver.next(timeout=TIMEOUT_S)
             assert ids(delivery) == expected
             delivery.ack(timeout=TIMEOUT_S)
     assert again.result(timeout=TIMEOUT_S).completed
@@ -741,19 +719,19 @@ def test_a_lost_session_leaves_sent_batches_unknown_and_sends_them_no_more(
 
 
 @pytest.mark.rule("P-8")
-def test_a_lost_session_leaves_kept_batches_not_admitted(
+def test_disconnect_makes_queued_batches_not_admitted(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
-    suspended(node)
+    suspend(node)
     until(lambda: quick.admission is Admission.SUSPENDED, session)
-    kept = quick.submit(rows(1), timeout=TIMEOUT_S)
+    queued = quick.submit(rows(1), timeout=TIMEOUT_S)
     node.control("cut")
-    outcome = kept.result(timeout=TIMEOUT_S, check=False)
+    outcome = queued.result(timeout=TIMEOUT_S, check=False)
     assert (outcome.result, outcome.refusal) == (
         SubmissionResult.NOT_ADMITTED,
         SubmissionRefusal.PRODUCER_ENDED,
     )
-    resumed(node)
+    resume(node)
     assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 1,
@@ -765,19 +743,19 @@ def test_a_lost_session_leaves_kept_batches_not_admitted(
 
 @pytest.mark.rule("P-8", "P-5")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_batch_that_is_cut_off_is_never_sent_again(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer, when: str
+def test_interrupted_batch_is_not_resent(
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer, when: str
 ) -> None:
     node.control("cut", direction="in", kind="SubmitBatchRequest", when=when, how="abort")
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     with pytest.raises(OutcomeUnknown) as caught:
         submission.result(timeout=TIMEOUT_S)
     assert caught.value.outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
-    again = held.submit(rows(2), timeout=TIMEOUT_S)
+    again = gated.submit(rows(2), timeout=TIMEOUT_S)
     taken: list[Any] = []
-    with consumer(session) as taking:
+    with consumer(session) as receiver:
         while 2 not in taken:
-            delivery = taking.next(timeout=TIMEOUT_S)
+            delivery = receiver.next(timeout=TIMEOUT_S)
             taken += ids(delivery)
             delivery.ack(timeout=TIMEOUT_S)
     assert again.result(timeout=TIMEOUT_S).completed
@@ -807,7 +785,7 @@ def test_a_batch_that_is_cut_off_is_never_sent_again(
         ("MaxBatchRows", ReopenReason.CONTRACT_CHANGED),
     ],
 )
-def test_a_producer_is_not_restored_on_another_contract(
+def test_changed_contract_requires_reopen(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     quick: nervix_ffi.Producer,
@@ -822,7 +800,7 @@ def test_a_producer_is_not_restored_on_another_contract(
         quick.send(rows(1), timeout=TIMEOUT_S)
     assert caught.value.reason is reason
     assert (quick.state, caught.value.refusal) == (EndpointState.REOPEN_REQUIRED, None)
-    # What was attached under another contract is let go of.
+    # The mismatched attachment is released.
     wait(node, producers=0)
     assert sent(node, "SubmitBatchRequest") == 0
     assert quick.pending() == []
@@ -842,7 +820,7 @@ def test_a_producer_is_not_restored_on_another_contract(
         ("InvalidLimits", ReopenReason.REFUSED, OpenRefusal.INVALID_LIMITS),
     ],
 )
-def test_a_restoration_that_is_refused_for_good_ends_the_handle(
+def test_permanent_restoration_refusal_requires_reopen(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     quick: nervix_ffi.Producer,
@@ -869,12 +847,12 @@ def test_a_restoration_that_is_refused_for_good_ends_the_handle(
         "TooManyProducers",
     ],
 )
-def test_a_restoration_that_is_refused_for_now_is_tried_again(
+def test_temporary_restoration_refusal_is_retried(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, name: str
 ) -> None:
     answer(node, "OpenIngestorRequest", name, count=3)
     node.control("cut")
-    # Nobody has to submit anything.
+    # Restoration does not wait for a submit.
     wait(node, frames={"in": {"OpenIngestorRequest": 5}})
     until(lambda: quick.state is EndpointState.ACTIVE, session)
     assert quick.admission is Admission.OPEN
@@ -884,10 +862,10 @@ def test_a_restoration_that_is_refused_for_now_is_tried_again(
 
 @pytest.mark.rule("P-6", "P-8")
 @pytest.mark.parametrize("reason", ["Relocated", "OwnerLost", "ShuttingDown"])
-def test_a_producer_that_was_ended_is_opened_again_where_it_is_the_same(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer, reason: str
+def test_server_ended_producer_is_restored(
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer, reason: str
 ) -> None:
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("end_producer", reason=reason)
     outcome = submission.result(timeout=TIMEOUT_S, check=False)
@@ -896,10 +874,10 @@ def test_a_producer_that_was_ended_is_opened_again_where_it_is_the_same(
         SubmissionUncertainty.INTERRUPTED,
         SubmissionUncertainty.OWNER_LOST,
     )
-    second = held.submit(rows(2), timeout=TIMEOUT_S)
-    with consumer(session) as taking:
+    second = gated.submit(rows(2), timeout=TIMEOUT_S)
+    with consumer(session) as receiver:
         for _ in range(2):
-            taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+            receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     assert second.result(timeout=TIMEOUT_S).completed
     assert (sent(node, "OpenIngestorRequest"), resends(node)) == (2, 0)
     assert counts(node)["sessions"]["opened"] == 1
@@ -918,32 +896,32 @@ def test_a_producer_that_was_ended_is_opened_again_where_it_is_the_same(
         ),
     ],
 )
-def test_the_graph_ends_a_producer_for_good(
+def test_graph_change_ends_producer(
     node: LoopbackNode,
     session: nervix_ffi.Session,
-    held: nervix_ffi.Producer,
+    gated: nervix_ffi.Producer,
     statements: list[str],
     reason: ReopenReason,
 ) -> None:
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     execute(node, *statements)
-    until(lambda: held.state is EndpointState.REOPEN_REQUIRED, session)
+    until(lambda: gated.state is EndpointState.REOPEN_REQUIRED, session)
     outcome = submission.result(timeout=TIMEOUT_S, check=False)
     assert outcome.uncertainty is SubmissionUncertainty.INTERRUPTED
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        held.submit(rows(2), timeout=TIMEOUT_S)
+        gated.submit(rows(2), timeout=TIMEOUT_S)
     assert caught.value.reason is reason
-    held.close(timeout=TIMEOUT_S)
+    gated.close(timeout=TIMEOUT_S)
     assert sent(node, "SubmitBatchRequest") == 1
 
 
 @pytest.mark.rule("P-8")
-def test_a_new_generation_is_not_the_old_one(
+def test_new_generation_requires_reopen(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
     node.control("accept", mode="refuse")
-    lose(node, session)
+    disconnect(node, session)
     assert quick.state is EndpointState.INTERRUPTED
     execute(node, "STOP;", "START;")
     node.control("accept", mode="accept")
@@ -954,11 +932,11 @@ def test_a_new_generation_is_not_the_old_one(
 
 
 @pytest.mark.rule("P-8")
-def test_submitting_waits_for_the_restoration_under_its_own_time(
+def test_submit_timeout_applies_during_restoration(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
     node.control("accept", mode="refuse")
-    lose(node, session)
+    disconnect(node, session)
     assert quick.state is EndpointState.INTERRUPTED
     with pytest.raises(nervix_ffi.DeadlineError):
         quick.submit(rows(1), timeout=0.1)
@@ -974,42 +952,42 @@ def test_submitting_waits_for_the_restoration_under_its_own_time(
 
 
 @pytest.mark.rule("P-8")
-def test_a_close_waits_for_every_outcome(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+def test_close_waits_for_outcomes(
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     with pytest.raises(nervix_ffi.DeadlineError):
-        held.close(timeout=0.05)
+        gated.close(timeout=0.05)
     with pytest.raises(nervix_ffi.ClosedError):
-        held.submit(rows(2), timeout=TIMEOUT_S)
-    closing = Running(lambda: held.close(timeout=TIMEOUT_S))
-    with consumer(session) as taking:
-        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+        gated.submit(rows(2), timeout=TIMEOUT_S)
+    closing = Running(lambda: gated.close(timeout=TIMEOUT_S))
+    with consumer(session) as receiver:
+        receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     closing.result()
     assert submission.result(timeout=TIMEOUT_S).completed
-    assert (held.state, sent(node, "CloseIngestorRequest"), counts(node)["producers"]) == (
+    assert (gated.state, sent(node, "CloseIngestorRequest"), counts(node)["producers"]) == (
         EndpointState.CLOSED,
         1,
         0,
     )
-    held.close(timeout=TIMEOUT_S)
+    gated.close(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("P-8", "C-6")
-def test_a_close_that_the_node_has_no_room_for_is_asked_again(
-    node: LoopbackNode, session: nervix_ffi.Session, held: nervix_ffi.Producer
+def test_close_is_retried_when_node_is_busy(
+    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
 ) -> None:
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("reject", kind="CloseIngestorRequest", reason="TooManyRequestsInFlight", count=2)
     with pytest.raises(nervix_ffi.DeadlineError):
-        held.close(timeout=0)
-    closing = Running(lambda: held.close(timeout=TIMEOUT_S))
+        gated.close(timeout=0)
+    closing = Running(lambda: gated.close(timeout=TIMEOUT_S))
     wait(node, frames={"in": {"CloseIngestorRequest": 3}})
     assert not submission.done()
-    with consumer(session) as taking:
-        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+    with consumer(session) as receiver:
+        receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     closing.result()
     assert submission.result(timeout=TIMEOUT_S).completed
     wait(node, producers=0)
@@ -1017,14 +995,14 @@ def test_a_close_that_the_node_has_no_room_for_is_asked_again(
 
 @pytest.mark.rule("P-8")
 @pytest.mark.parametrize("token", ["none", "over", "triggered"])
-def test_a_close_that_nobody_waits_for_goes_on(
+def test_abandoned_close_completes(
     node: LoopbackNode, quick: nervix_ffi.Producer, token: str
 ) -> None:
     if token == "none":
         with pytest.raises(KeyError), quick:
             raise KeyError
     elif token == "over":
-        with contextlib.suppress(nervix_ffi.DeadlineError):  # Unless it is through already.
+        with contextlib.suppress(nervix_ffi.DeadlineError):  # The close may already be done.
             quick.close(timeout=0)
     else:
         cancel = nervix_ffi.CancelToken()
@@ -1037,11 +1015,11 @@ def test_a_close_that_nobody_waits_for_goes_on(
 
 
 @pytest.mark.rule("P-8")
-def test_closing_wins_over_a_restoration(
+def test_close_during_restoration(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
-    lose(node, session)
+    disconnect(node, session)
     wait(node, held=1)
     assert quick.state is EndpointState.RESTORING
     waiting = Running(lambda: quick.submit(rows(1), timeout=TIMEOUT_S))
@@ -1054,14 +1032,12 @@ def test_closing_wins_over_a_restoration(
 
 
 @pytest.mark.rule("P-8")
-def test_a_lost_session_closes_a_producer_that_was_closing(
-    node: LoopbackNode, held: nervix_ffi.Producer
-) -> None:
-    submission = held.submit(rows(1), timeout=TIMEOUT_S)
+def test_disconnect_completes_close(node: LoopbackNode, gated: nervix_ffi.Producer) -> None:
+    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     with pytest.raises(nervix_ffi.DeadlineError):
-        held.close(timeout=0)
-    closing = Running(lambda: held.close(timeout=TIMEOUT_S))
+        gated.close(timeout=0)
+    closing = Running(lambda: gated.close(timeout=TIMEOUT_S))
     wait(node, frames={"in": {"CloseIngestorRequest": 1}})
     node.control("cut", how="abort")
     with pytest.raises(OutcomeUnknown):
@@ -1070,34 +1046,34 @@ def test_a_lost_session_closes_a_producer_that_was_closing(
         submission.result(timeout=TIMEOUT_S, check=False).uncertainty
         is SubmissionUncertainty.SESSION_LOST
     )
-    assert held.state is EndpointState.CLOSED
+    assert gated.state is EndpointState.CLOSED
 
 
 @pytest.mark.rule("B-2")
-def test_a_producer_outlives_its_session_object(node: LoopbackNode) -> None:
+def test_producer_outlives_session_object(node: LoopbackNode) -> None:
     session = connect(node)
-    made = producer(session)
+    opened = producer(session)
     session.close()
-    assert made.send(rows(1), timeout=TIMEOUT_S).completed
-    made.close(timeout=TIMEOUT_S)
-    del made
+    assert opened.send(rows(1), timeout=TIMEOUT_S).completed
+    opened.close(timeout=TIMEOUT_S)
+    del opened
     wait(node, sessions=0, producers=0)
 
 
 @pytest.mark.rule("P-8")
-def test_producers_stay_where_they_were_opened_when_commands_move() -> None:
+def test_redirect_does_not_move_producers() -> None:
     with LoopbackNode(3, load=GRAPH) as cluster, connect(cluster, cluster.followers[0]) as session:
-        made = producer(session, "held")
-        submission = made.submit(rows(1), timeout=TIMEOUT_S)
+        opened = producer(session, "held")
+        submission = opened.submit(rows(1), timeout=TIMEOUT_S)
         wait(cluster, outstanding_batches=1)
         session.execute(
             "CREATE SCHEMA other (n U8);", timeout=TIMEOUT_S
         )  # Redirected to the leader.
         assert not submission.done()
-        second = made.submit(rows(2), timeout=TIMEOUT_S)
-        with consumer(session) as taking:
+        second = opened.submit(rows(2), timeout=TIMEOUT_S)
+        with consumer(session) as receiver:
             for _ in range(2):
-                taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+                receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed
         assert second.result(timeout=TIMEOUT_S).completed
         assert sent(cluster, "OpenIngestorRequest") == 1
@@ -1105,37 +1081,41 @@ def test_producers_stay_where_they_were_opened_when_commands_move() -> None:
 
 
 @pytest.mark.rule("P-4", "P-8", "EC-6")
-def test_what_endpoints_hold_is_nothing_when_all_is_settled(
+def test_endpoints_retain_nothing_after_settlement(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    feeding, taking = producer(session, "held"), consumer(session)
+    feeding, receiver = producer(session, "held"), consumer(session)
     submissions = [feeding.submit(rows(number), timeout=TIMEOUT_S) for number in range(8)]
     wait(node, outstanding_batches=8)
     assert describe(node, "INGESTOR held")["outstanding batches"] == "8"
     assert describe(node, "EMITTER out")["consumers"] == "1"
     for _ in submissions:
-        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
-    for one in submissions:
-        one.result(timeout=TIMEOUT_S)
+        receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+    for item in submissions:
+        item.result(timeout=TIMEOUT_S)
     feeding.close(timeout=TIMEOUT_S)
-    taking.close(timeout=TIMEOUT_S)
-    said = describe(node, "INGESTOR held")
-    assert (said["producers"], said["outstanding batches"], said["outstanding bytes"]) == (
+    receiver.close(timeout=TIMEOUT_S)
+    description = describe(node, "INGESTOR held")
+    assert (
+        description["producers"],
+        description["outstanding batches"],
+        description["outstanding bytes"],
+    ) == (
         "0",
         "0",
         "0",
     )
-    said = describe(node, "EMITTER out")
-    assert (said["consumers"], said["retained batches"]) == ("0", "0")
+    description = describe(node, "EMITTER out")
+    assert (description["consumers"], description["retained batches"]) == ("0", "0")
 
 
-def test_a_detached_emitter_completes_the_batch_at_once(
+def test_detached_emitter_completes_batch_immediately(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     detached = emitter("later", "quiet").replace("TO SCHEMA", "DETACHED TO SCHEMA")
     execute(node, "STOP;", detached, "START;")
     assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
-    with consumer(session, "later") as taking:
-        delivery = taking.next(timeout=TIMEOUT_S)
+    with consumer(session, "later") as receiver:
+        delivery = receiver.next(timeout=TIMEOUT_S)
         assert ids(delivery) == [1]
         delivery.ack(timeout=TIMEOUT_S)

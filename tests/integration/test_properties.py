@@ -1,4 +1,4 @@
-"""Random schemas and rows go from the node to Python and Arrow and come back equal."""
+"""Round trips of random schemas and rows, from the node to Python and Arrow."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ def lab() -> Iterator[tuple[LoopbackNode, nervix_ffi.Session]]:
         yield node, session
 
 
-def wanted(field: Field, value: Any) -> Any:
-    """A cell as `rows()` must give it, floats without their payload."""
+def expected_value(field: Field, value: Any) -> Any:
+    """Return the value expected from `rows()`, ignoring NaN payloads."""
     return REDACTED if field.sensitive else without_payload(field.kind, value)
 
 
-def given_value(field: Field, value: Any) -> Any:
+def actual_value(field: Field, value: Any) -> Any:
     return value if value is REDACTED else from_python(field.kind, value)
 
 
@@ -66,7 +66,7 @@ def levels(kind: Kind) -> list[tuple[Type, int]]:
 
 
 def compare_arrow(field: Field, column: pa.Array, described: pa.Field, values: list[Any]) -> None:
-    """An Arrow column holds exactly the values, floats by their bits; a withheld one is nulls that say so."""
+    """Compare a column bit for bit. A redacted column must be all null and marked as such."""
     assert described.name == field.name
     assert described.type == field.kind.arrow()
     if field.sensitive:
@@ -81,23 +81,23 @@ def compare_arrow(field: Field, column: pa.Array, described: pa.Field, values: l
 
 
 def check_event(case: Case, event: Rows, by_id: dict[int, dict[str, Any]]) -> list[int]:
-    """Every way to read an event gives the rows that were published under its ids."""
+    """Check that every accessor returns the published rows."""
     ids: list[Any] = event.column("id").to_list()
     rows = [by_id[number] for number in ids]
 
     for read, row in zip(event.rows(), rows):
         assert list(read) == [field.name for field in case.fields]
         for field in case.fields:
-            assert given_value(field, read[field.name]) == wanted(field, row[field.name])
+            assert actual_value(field, read[field.name]) == expected_value(field, row[field.name])
 
     batch = event.to_arrow()
     imported = pa.record_batch(event)
-    for made in (batch, imported):
+    for candidate in (batch, imported):
         for index, field in enumerate(case.fields):
             compare_arrow(
                 field,
-                made.column(index),
-                made.schema.field(index),
+                candidate.column(index),
+                candidate.schema.field(index),
                 [row[field.name] for row in rows],
             )
 
@@ -115,7 +115,9 @@ def check_event(case: Case, event: Rows, by_id: dict[int, dict[str, Any]]) -> li
         key = event.key
         assert key is not None
         for field in key_fields:
-            assert given_value(field, key[field.name]) == wanted(field, rows[0][field.name])
+            assert actual_value(field, key[field.name]) == expected_value(
+                field, rows[0][field.name]
+            )
             column = event.column(field.name, Part.BRANCH_KEY)
             assert list(column.states) == [state(field, rows[0][field.name])]
     return ids
@@ -128,7 +130,7 @@ def check_event(case: Case, event: Rows, by_id: dict[int, dict[str, Any]]) -> li
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(case=cases())
-def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case) -> None:
+def test_rows_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case) -> None:
     node, session = lab
     number = next(SERIAL)
     session.execute(
@@ -175,10 +177,8 @@ def test_rows_come_back_equal(lab: tuple[LoopbackNode, nervix_ffi.Session], case
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(case=cases())
-def test_an_arrow_batch_that_is_published_comes_back_as_it_was(
-    lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case
-) -> None:
-    """Arrow in through the control endpoint, typed rows over the wire, Arrow out: cell for cell and bit for bit."""
+def test_arrow_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case) -> None:
+    """Published Arrow data survives the row encoding bit for bit."""
     node, session = lab
     number = next(SERIAL)
     fields = [field._replace(sensitive=False) for field in case.fields]

@@ -1,4 +1,4 @@
-"""Older and newer servers: the client finds out which form of the protocol a server speaks, and a cluster can be upgraded under it."""
+"""Protocol version detection, nxel features and rolling upgrades."""
 
 from __future__ import annotations
 
@@ -14,18 +14,27 @@ import pytest
 import nervix_ffi
 from nervix_ffi.enums import Origin, Type
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, SILENCE, TIMEOUT_S, Running, connect, counts, publish, wait
+from tests.support import (
+    DOMAIN,
+    REQUEST_TIMEOUT_S,
+    TIMEOUT_S,
+    Running,
+    connect,
+    counts,
+    publish,
+    wait,
+)
 from tests.support.endpoints import BOTH, rows
 from tests.support.plexus import for_protocol
 
 T = TypeVar("T")
 
-FORMS = ("nxsm", "nxel")
+PROTOCOLS = ("nxsm", "nxel")
 
 
 @pytest.fixture
 def newer() -> Iterator[LoopbackNode]:
-    """A node as newer servers are, with relays and endpoints."""
+    """An nxel node with relays and endpoints."""
     with LoopbackNode(load=BOTH, protocol="nxel") as node:
         yield node
 
@@ -34,7 +43,7 @@ def newer() -> Iterator[LoopbackNode]:
 @pytest.mark.parametrize(
     ("protocol", "limits", "why"),
     [
-        ("nxsm", "all", "between two"),
+        ("nxsm", "all", "unsupported protocol version"),
         ("nxel", "none", "announces no limits"),
         ("nxel", "missing", "is missing"),
         ("nxel", "repeated", "is repeated"),
@@ -42,12 +51,12 @@ def newer() -> Iterator[LoopbackNode]:
         ("nxel", "inconsistent", "limits"),
     ],
 )
-def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(
-    protocol: str, limits: str, why: str
+def test_invalid_handshake_is_reported_and_retried(
+    protocol: str, limits: str, message: str
 ) -> None:
     with LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node:
         node.control("opening", limits=limits, count=1000)
-        with pytest.raises(nervix_ffi.ConnectError, match=why):
+        with pytest.raises(nervix_ffi.ConnectError, match=message):
             connect(node, timeout=1)
     with (
         LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node,
@@ -59,10 +68,10 @@ def test_a_damaged_opening_is_refused_with_its_reason_and_tried_again(
 
 
 @pytest.mark.rule("C-12", "T-8")
-def test_a_command_that_takes_long_is_waited_for_while_the_server_reports_progress(
+def test_progress_reports_extend_timeout(
     newer: LoopbackNode,
 ) -> None:
-    with connect(newer, request_timeout=SILENCE) as session:
+    with connect(newer, request_timeout=REQUEST_TIMEOUT_S) as session:
         newer.control("delay", when="before")
         call = Running(lambda: session.execute("CREATE SCHEMA late (id U8);", timeout=TIMEOUT_S))
         wait(newer, held=1)
@@ -75,7 +84,7 @@ def test_a_command_that_takes_long_is_waited_for_while_the_server_reports_progre
 
 
 @pytest.mark.rule("R-3", "S-1")
-def test_a_duration_arrives_as_it_was_sent(newer: LoopbackNode) -> None:
+def test_duration_round_trip(newer: LoopbackNode) -> None:
     with connect(newer) as session:
         session.run_script(
             "CREATE SCHEMA trip (took DURATION); CREATE RELAY trips SCHEMA trip UNBRANCHED;"
@@ -89,8 +98,11 @@ def test_a_duration_arrives_as_it_was_sent(newer: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("S-7")
-def test_a_subscription_whose_relay_changed_during_an_outage_ends_and_says_why() -> None:
-    graph = "CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA s ({}); CREATE RELAY readings SCHEMA s UNBRANCHED; START;"
+def test_relay_change_during_outage_ends_subscription() -> None:
+    graph = (
+        "CREATE UNPACED DOMAIN lab; USE lab; CREATE SCHEMA s ({});"
+        " CREATE RELAY readings SCHEMA s UNBRANCHED; START;"
+    )
     with LoopbackNode(load=graph.format("id U32"), protocol="nxel") as node:
         port, session = node.uri.rpartition(":")[2], connect(node)
         readings = session.subscribe("readings")
@@ -107,7 +119,7 @@ def test_a_subscription_whose_relay_changed_during_an_outage_ends_and_says_why()
 
 
 @pytest.mark.rule("B-17")
-def test_a_notice_says_what_it_is_about(newer: LoopbackNode) -> None:
+def test_notice_details(newer: LoopbackNode) -> None:
     with connect(newer) as session:
         about = {"kind": "Runtime", "class": "Codec", "model_kind": "Ingestor", "model": "held"}
         newer.control("notice", level="Error", message="no such column", **about)
@@ -132,8 +144,8 @@ START;
 """
 
 
-@pytest.mark.parametrize("protocol", FORMS)
-def test_the_state_of_a_relay_is_a_table(protocol: str) -> None:
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_relay_state(protocol: str) -> None:
     with (
         LoopbackNode(load=for_protocol(STATE, protocol), protocol=protocol) as node,
         connect(node) as session,
@@ -162,7 +174,7 @@ def test_the_state_of_a_relay_is_a_table(protocol: str) -> None:
 
 @pytest.mark.rule("F-10", "B-1", "X-5")
 @pytest.mark.parametrize("forms", [("nxsm", "nxel"), ("nxel", "nxsm")], ids=" to ".join)
-def test_what_began_on_a_server_of_one_form_ends_on_one_of_the_other(
+def test_recovery_across_versions(
     forms: tuple[str, str],
 ) -> None:
     first, then = forms
@@ -172,24 +184,24 @@ def test_what_began_on_a_server_of_one_form_ends_on_one_of_the_other(
     ):
         old, new, _ = cluster.nodes
 
-        def moved(kind: str) -> None:
-            """Moves the leader once this was carried out, and before it is answered."""
+        def move_leader_after(kind: str) -> None:
+            """Move the leader after the request executes but before its reply."""
             cluster.control("leader", leader=new, direction="in", kind=kind, when="after")
 
         cluster.control("leader", leader=old)
-        moved("CommandRequest")
+        move_leader_after("CommandRequest")
         assert session.execute("CREATE SCHEMA late (id U8);", timeout=TIMEOUT_S).completed
         cluster.control("leader", leader=old)
         with session.transaction(timeout=TIMEOUT_S) as transaction:
             transaction.execute("CREATE SCHEMA later (id U8);")
-            moved("CommandRequest")
+            move_leader_after("CommandRequest")
         assert "later" in session.execute("SHOW CREATE SCHEMA later;", timeout=TIMEOUT_S).message
 
 
 @pytest.mark.rule("F-10", "U-5", "RP-5")
 @pytest.mark.parametrize("forms", [("nxsm", "nxel"), ("nxel", "nxsm")], ids=" to ".join)
 @pytest.mark.parametrize("kind", ["UploadResource", "RestoreBackup"])
-def test_an_archive_that_a_server_of_one_form_took_is_answered_for_by_one_of_the_other(
+def test_archive_recovery_across_versions(
     kind: str, forms: tuple[str, str], tmp_path: Path
 ) -> None:
     first, then = forms
@@ -213,13 +225,13 @@ def test_an_archive_that_a_server_of_one_form_took_is_answered_for_by_one_of_the
         assert outcome.completed
         assert outcome.origin is Origin.RECOVERED
         assert [
-            one["node"] for one in counts(cluster)["sessions"]["list"] if one["ended"] is None
+            entry["node"] for entry in counts(cluster)["sessions"]["list"] if entry["ended"] is None
         ] == ["node-2"]
         assert counts(cluster)["calls"][kind] == 2
 
 
-def opened(opening: Callable[[], T]) -> T:
-    """Opens something, again if the connection is lost meanwhile."""
+def open_with_retry(opening: Callable[[], T]) -> T:
+    """Open a resource, retrying if the connection is lost."""
     while True:
         try:
             return opening()
@@ -228,7 +240,7 @@ def opened(opening: Callable[[], T]) -> T:
 
 
 class Traffic:
-    """Eight threads that use everything, until they are told to stop."""
+    """Eight threads that exercise the whole API until stopped."""
 
     def __init__(self, session: nervix_ffi.Session) -> None:
         self.session = session
@@ -267,18 +279,22 @@ class Traffic:
             self.commands += 1
 
     def produce(self, name: str) -> None:
-        producer = opened(lambda: self.session.open_producer(name, timeout=TIMEOUT_S))
+        producer = open_with_retry(lambda: self.session.open_producer(name, timeout=TIMEOUT_S))
         while not self.over.is_set():
             try:
                 self.submissions.append(producer.submit(rows(1, 2), timeout=TIMEOUT_S))
                 time.sleep(0.005)
             except nervix_ffi.ReopenRequiredError:
-                producer = opened(lambda: self.session.open_producer(name, timeout=TIMEOUT_S))
+                producer = open_with_retry(
+                    lambda: self.session.open_producer(name, timeout=TIMEOUT_S)
+                )
 
     def consume(self) -> None:
         while not self.drained.is_set():
             try:
-                consumer = opened(lambda: self.session.open_consumer("out", timeout=TIMEOUT_S))
+                consumer = open_with_retry(
+                    lambda: self.session.open_consumer("out", timeout=TIMEOUT_S)
+                )
                 while not self.drained.is_set():
                     try:
                         with consumer.next(timeout=0.2):
@@ -305,7 +321,7 @@ class Traffic:
 
 
 @pytest.mark.rule("B-1", "F-10", "N-1")
-def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything() -> None:
+def test_rolling_upgrade_under_load() -> None:
     with (
         LoopbackNode(nodes=3, load=for_protocol(BOTH, "nxsm"), protocol="nxsm") as cluster,
         connect(cluster, cluster.uris) as session,
@@ -317,13 +333,13 @@ def test_a_cluster_is_upgraded_node_by_node_while_eight_threads_use_everything()
         names = list(cluster.nodes)
         for name in names:
             before = traffic.commands
-            other = next(one for one in names if one != name)
+            other = next(entry for entry in names if entry != name)
             cluster.control("leader", leader=other)
             cluster.control("node", node=name, state="stopped")
             cluster.control("node", node=name, state="running", protocol="nxel")
             cluster.control(
                 "leader", leader=name
-            )  # So that the session moves to the new form, too.
+            )  # Move the session to the new protocol version too.
             deadline = time.monotonic() + TIMEOUT_S
             while traffic.commands < before + 20 and time.monotonic() < deadline:
                 publish(cluster, 1)

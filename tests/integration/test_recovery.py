@@ -1,7 +1,7 @@
-"""Sessions that outlive their connections, over real sockets: how they come back, how often they ask, and what they bring along.
+"""Reconnection and restoration over real sockets.
 
-How evenly and how often is measured exactly in simulated time (``core/engine/tests/rules/recovery.rs``). Here nothing is asserted of
-time but that it passed: an attempt is never seen before it was made.
+Only lower bounds on elapsed time are asserted here. ``core/engine/tests/rules/recovery.rs`` checks
+the exact backoff in simulated time.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.conformance.wire import reader
 from tests.support import (
     DOMAIN,
-    SILENCE,
+    REQUEST_TIMEOUT_S,
     TIMEOUT_S,
     Running,
     connect,
@@ -44,25 +44,22 @@ CREATE = "CREATE SCHEMA made (id U32);"
 node = node_with(BOTH)
 
 
-def take(taking: nervix_ffi.Consumer) -> list[Any]:
-    """The ids of the next delivery, which is acknowledged."""
-    delivery = taking.next(timeout=TIMEOUT_S)
-    found = ids(delivery)
+def take(receiver: nervix_ffi.Consumer) -> list[Any]:
+    """Acknowledge the next delivery and return its ids."""
+    delivery = receiver.next(timeout=TIMEOUT_S)
+    row_ids = ids(delivery)
     delivery.ack(timeout=TIMEOUT_S)
-    return found
-
-
-# ---- many at once
+    return row_ids
 
 
 @pytest.mark.rule("D-5", "S-7", "B-7")
 @pytest.mark.blocking_only
-def test_a_hundred_sessions_cut_at_once_all_come_back_with_their_subscriptions(
+def test_mass_reconnect_restores_subscriptions(
     node: LoopbackNode,
 ) -> None:
     hosts = 100
     sessions = [connect(node) for _ in range(hosts)]
-    kept = [session.subscribe("readings") for session in sessions]
+    subscription = [session.subscribe("readings") for session in sessions]
     node.control("cut", how="abort")
     wait(
         node,
@@ -71,52 +68,50 @@ def test_a_hundred_sessions_cut_at_once_all_come_back_with_their_subscriptions(
         subscriptions={"exactly": hosts},
         frames={"out": {"SubscribeOutcome": 2 * hosts}},
     )
-    found = counts(node)
-    # Each of them needed one connection to come back, and none asked for more.
-    assert (found["connections"]["opened"], found["connections"]["refused"]) == (2 * hosts, 0)
-    assert found["sessions"]["opened"] == 2 * hosts
+    counters = counts(node)
+    # Each session reconnected exactly once.
+    assert (counters["connections"]["opened"], counters["connections"]["refused"]) == (2 * hosts, 0)
+    assert counters["sessions"]["opened"] == 2 * hosts
     publish(node, 1)
-    for one in kept:
-        assert is_gap(next_event(one), EventKind.INTERRUPTED)
-        event = next_event(one)
+    for handle in subscription:
+        assert is_gap(next_event(handle), EventKind.INTERRUPTED)
+        event = next_event(handle)
         assert row_ids(event) == [1]
-        assert event.generation == one.generation
+        assert event.generation == handle.generation
     for session in sessions:
         session.close()
 
 
-# ---- a node that stays away
+# ---- backoff
 
 
-def least(attempts: int) -> float:
-    """Seconds that so many attempts take at least: half of waits that double from 100 ms to a second."""
+def min_backoff_s(attempts: int) -> float:
+    """Return the minimum total backoff: half of delays that double from 100 ms to 1 s."""
     return sum(min(0.1 * 2.0**failure, 1.0) / 2 for failure in range(attempts - 1))
 
 
 @pytest.mark.rule("D-2", "D-4", "D-6", "S-7", "B-7")
 @pytest.mark.parametrize("waits", ["events", "command", "delivery"])
 @pytest.mark.blocking_only
-def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(
-    node: LoopbackNode, waits: str
-) -> None:
+def test_backoff_while_node_is_down(node: LoopbackNode, waits: str) -> None:
     attempts = 8
     with Tap(node.uri) as door, connect(node, door.uri) as session:
-        kept = session.subscribe("readings")
-        taking = consumer(session)
+        subscription = session.subscribe("readings")
+        receiver = consumer(session)
         opened = sent(node, "SubscribeRequest")
         since = time.monotonic()
         door.shut()
-        assert is_gap(next_event(kept), EventKind.INTERRUPTED)
+        assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
         with pytest.raises(InterruptedReadError):
-            taking.next(timeout=TIMEOUT_S)
+            receiver.next(timeout=TIMEOUT_S)
         calls: dict[str, Callable[[], object]] = {
-            "events": lambda: row_ids(next_event(kept)),
+            "events": lambda: row_ids(next_event(subscription)),
             "command": lambda: session.execute(CREATE, timeout=TIMEOUT_S).completed,
-            "delivery": lambda: take(taking),
+            "delivery": lambda: take(receiver),
         }
         call = Running(calls[waits])
         door.wait_for(attempts, TIMEOUT_S)
-        took = door.turned_away[attempts - 1] - since
+        elapsed = door.refused_at[attempts - 1] - since
         door.open()
         wait(
             node,
@@ -126,24 +121,24 @@ def test_a_node_that_stays_away_is_asked_at_a_bounded_rate_and_found_again(
         )
         publish(node, 1)
         if waits == "delivery":
-            with producer(session, "held") as giving:
-                giving.submit(rows(7), timeout=TIMEOUT_S)
+            with producer(session, "held") as sender:
+                sender.submit(rows(7), timeout=TIMEOUT_S)
                 assert call.result() == [7]
         else:
             assert call.result() == ([1] if waits == "events" else True)
-        print(f"\n{attempts} attempts in {took:.2f} s, which take {least(attempts):.2f} s at least")
-        assert took >= least(attempts)
+        print(f"\n{attempts} attempts in {elapsed:.2f} s (minimum {min_backoff_s(attempts):.2f} s)")
+        assert elapsed >= min_backoff_s(attempts)
         assert sent(node, "SubscribeRequest") == opened + 1
 
 
 @pytest.mark.rule("D-2", "D-6", "S-7")
 @pytest.mark.blocking_only
-def test_a_node_that_ends_every_session_it_begins_is_asked_at_a_bounded_rate(
+def test_backoff_when_node_drops_every_session(
     node: LoopbackNode,
 ) -> None:
     attempts = 8
-    with connect(node) as session, session.subscribe("readings") as kept:
-        reading = Running(lambda: [next_event(kept), next_event(kept)])
+    with connect(node) as session, session.subscribe("readings") as subscription:
+        reading = Running(lambda: [next_event(subscription), next_event(subscription)])
         node.control(
             "cut",
             direction="out",
@@ -155,40 +150,40 @@ def test_a_node_that_ends_every_session_it_begins_is_asked_at_a_bounded_rate(
         since = time.monotonic()
         node.control("cut", how="abort")
         wait(node, sessions_opened=1 + attempts)
-        took = time.monotonic() - since
+        elapsed = time.monotonic() - since
         wait(node, subscriptions={"exactly": 1})
         publish(node, 1)
         gap, after = reading.result()
-        # Nothing was open on the sessions between, so there was one gap.
+        # Nothing was restored on the intermediate connections, so there is only one gap.
         assert is_gap(gap, EventKind.INTERRUPTED)
         assert row_ids(after) == [1]
-        print(f"\n{attempts} sessions in {took:.2f} s, which take {least(attempts):.2f} s at least")
-        assert took >= least(attempts)
+        print(f"\n{attempts} sessions in {elapsed:.2f} s (minimum {min_backoff_s(attempts):.2f} s)")
+        assert elapsed >= min_backoff_s(attempts)
 
 
 @pytest.mark.rule("S-7", "K-5", "EC-5", "P-8", "B-7", "B-9", "B-16")
-def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
+def test_refused_restoration_is_reported_and_retried(
     node: LoopbackNode,
 ) -> None:
     refusals = 3
     with connect(node) as session:
         clock = session.attach_clock(timeout=TIMEOUT_S)
-        kept = session.subscribe("readings")
-        taking, giving = consumer(session), producer(session)
+        subscription = session.subscribe("readings")
+        receiver, sender = consumer(session), producer(session)
         node.control("refuse_subscribe", count=refusals, message="not now")
         answer(node, "AttachDomainClockRequest", "RequestFailed", count=refusals)
         for kind in ("OpenIngestorRequest", "OpenEmitterRequest"):
             answer(node, kind, "EndpointUnavailable", count=refusals)
-        # Read as they come: those that nobody reads are told as one.
-        events = Running(lambda: [next_event(kept) for _ in range(1 + refusals)])
+        # Read concurrently, because unread failures are coalesced.
+        events = Running(lambda: [next_event(subscription) for _ in range(1 + refusals)])
         clock_events = Running(
             lambda: [clock.next(timeout=TIMEOUT_S) for _ in range(1 + refusals + 1)]
         )
         node.control("cut", how="abort")
         with pytest.raises(InterruptedReadError):
-            taking.next(timeout=TIMEOUT_S)
-        delivery = Running(lambda: take(taking))
-        submission = giving.submit(rows(1), timeout=TIMEOUT_S)
+            receiver.next(timeout=TIMEOUT_S)
+        delivery = Running(lambda: take(receiver))
+        submission = sender.submit(rows(1), timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed
         gap, *failures = events.result()
         assert is_gap(gap, EventKind.INTERRUPTED)
@@ -202,20 +197,20 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
         assert isinstance(changed, ClockChanged)
         wait(node, subscriptions={"exactly": 1}, consumers={"exactly": 1}, parked_reads=1)
         publish(node, 2)
-        assert row_ids(next_event(kept)) == [2]
-        with producer(session, "held") as held:
-            held.submit(rows(3), timeout=TIMEOUT_S)
+        assert row_ids(next_event(subscription)) == [2]
+        with producer(session, "held") as held_producer:
+            held_producer.submit(rows(3), timeout=TIMEOUT_S)
             assert delivery.result() == [3]
-        found = counts(node)
-        assert found["sessions"]["opened"] == 2
-        asked = found["frames"]["in"]
-        # The first one, those that were refused, and the one that was not.
+        counters = counts(node)
+        assert counters["sessions"]["opened"] == 2
+        request_counts = counters["frames"]["in"]
+        # The original request, the refused ones and the successful one.
         for kind in ("SubscribeRequest", "AttachDomainClockRequest", "OpenEmitterRequest"):
-            assert asked[kind] == 1 + refusals + 1, kind
-        assert asked["OpenIngestorRequest"] == 1 + refusals + 1 + 1
+            assert request_counts[kind] == 1 + refusals + 1, kind
+        assert request_counts["OpenIngestorRequest"] == 1 + refusals + 1 + 1
 
 
-# ---- silence
+# ---- idle connections
 
 
 @pytest.mark.blocking_only
@@ -223,38 +218,38 @@ def test_refused_restorations_are_told_and_repeated_on_the_session_that_refused(
 @pytest.mark.parametrize(
     ("protocol", "alive"),
     [
-        # Each of them is asked after a silence of a request timeout, and is the only thing that is asked.
+        # The client probes after each request timeout without traffic.
         ("nxsm", {"in": {"ListDomainsRequest": 4}}),
-        # The server reports about the reads that wait, at most four times within a request timeout.
+        # The server reports progress on pending reads, at most four times per request timeout.
         ("nxel", {"out": {"RequestProgress": 16}}),
     ],
 )
-def test_what_is_idle_outlives_several_request_timeouts_on_one_session(
+def test_idle_session_outlives_request_timeout(
     protocol: str, alive: dict[str, dict[str, int]]
 ) -> None:
     with (
         LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node,
-        connect(node, request_timeout=SILENCE) as session,
+        connect(node, request_timeout=REQUEST_TIMEOUT_S) as session,
     ):
         clock = session.attach_clock(timeout=TIMEOUT_S)
-        kept = session.subscribe("readings")
-        held = producer(session, "held")
-        taking, idle = consumer(session), consumer(session)
-        reading = Running(lambda: next_event(kept))
-        delivery = Running(lambda: taking.next(timeout=TIMEOUT_S))
+        subscription = session.subscribe("readings")
+        held_producer = producer(session, "held")
+        receiver, idle = consumer(session), consumer(session)
+        reading = Running(lambda: next_event(subscription))
+        delivery = Running(lambda: receiver.next(timeout=TIMEOUT_S))
         wait(node, parked_reads=1)
         wait(node, frames=alive)
-        found = counts(node)
-        assert (found["sessions"]["opened"], found["connections"]["opened"]) == (1, 1)
+        counters = counts(node)
+        assert (counters["sessions"]["opened"], counters["connections"]["opened"]) == (1, 1)
         assert (
-            found["clocks"],
-            found["subscriptions"],
-            found["producers"],
-            found["consumers"],
+            counters["clocks"],
+            counters["subscriptions"],
+            counters["producers"],
+            counters["consumers"],
         ) == (1, 1, 1, 2)
         publish(node, 1)
         assert row_ids(reading.result()) == [1]
-        submission = held.submit(rows(2), timeout=TIMEOUT_S)
+        submission = held_producer.submit(rows(2), timeout=TIMEOUT_S)
         taken = delivery.result()
         assert ids(taken) == [2]
         taken.ack(timeout=TIMEOUT_S)
@@ -264,10 +259,10 @@ def test_what_is_idle_outlives_several_request_timeouts_on_one_session(
 
 
 def subscribed(session: nervix_ffi.Session) -> Callable[[], None]:
-    kept = session.subscribe("readings")
+    subscription = session.subscribe("readings")
 
     def gap() -> None:
-        assert is_gap(next_event(kept), EventKind.INTERRUPTED)
+        assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
 
     return gap
 
@@ -283,24 +278,24 @@ def following(session: nervix_ffi.Session) -> Callable[[], None]:
 
 
 def consuming(session: nervix_ffi.Session) -> Callable[[], None]:
-    taking = consumer(session)
+    receiver = consumer(session)
 
     def gap() -> None:
         with pytest.raises(InterruptedReadError):
-            taking.next(timeout=TIMEOUT_S)
-        while taking.state != EndpointState.ACTIVE:
+            receiver.next(timeout=TIMEOUT_S)
+        while receiver.state != EndpointState.ACTIVE:
             session.domains()
 
     return gap
 
 
 def producing(session: nervix_ffi.Session) -> Callable[[], None]:
-    giving = producer(session)
+    sender = producer(session)
 
     def gap() -> None:
-        assert giving.pending() == []
+        assert sender.pending() == []
         assert any(
-            giving.send(rows(n), timeout=TIMEOUT_S, check=False).completed for n in range(20)
+            sender.send(rows(n), timeout=TIMEOUT_S, check=False).completed for n in range(20)
         )
 
     return gap
@@ -311,7 +306,10 @@ def producing(session: nervix_ffi.Session) -> Callable[[], None]:
 @pytest.mark.parametrize("thing", [subscribed, following, consuming, producing])
 @pytest.mark.parametrize(
     "options",
-    [{"request_timeout": SILENCE}, {"keepalive_interval": 0.05, "keepalive_timeout": SILENCE}],
+    [
+        {"request_timeout": REQUEST_TIMEOUT_S},
+        {"keepalive_interval": 0.05, "keepalive_timeout": REQUEST_TIMEOUT_S},
+    ],
     ids=["probe", "keepalive"],
 )
 def test_dead_idle_connection_is_replaced(
@@ -343,12 +341,12 @@ def test_answered_pings_keep_the_connection(node: LoopbackNode) -> None:
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("T-8", "D-6", "E-3", "P-8", "EC-6", "X-6", "N-7")
-def test_whatever_is_in_flight_on_such_a_connection_is_told_or_goes_on(node: LoopbackNode) -> None:
-    with Tap(node.uri) as tap, connect(node, tap.uri, request_timeout=SILENCE) as session:
-        held = producer(session, "held")
-        taking = consumer(session)
-        submission = held.submit(rows(1), timeout=TIMEOUT_S)
-        delivery = taking.next(timeout=TIMEOUT_S)
+def test_in_flight_work_on_dead_connection(node: LoopbackNode) -> None:
+    with Tap(node.uri) as tap, connect(node, tap.uri, request_timeout=REQUEST_TIMEOUT_S) as session:
+        held_producer = producer(session, "held")
+        receiver = consumer(session)
+        submission = held_producer.submit(rows(1), timeout=TIMEOUT_S)
+        delivery = receiver.next(timeout=TIMEOUT_S)
         with session.transaction(DOMAIN) as transaction:
             transaction.execute(CREATE, timeout=TIMEOUT_S)
             tap.black_hole()
@@ -357,34 +355,34 @@ def test_whatever_is_in_flight_on_such_a_connection_is_told_or_goes_on(node: Loo
             assert (outcome.completed, executed(node, outcome.reference)) == (True, 1)
             with pytest.raises((nervix_ffi.UncertainError, nervix_ffi.RejectedError)):
                 settling.result()
-            told = submission.result(timeout=TIMEOUT_S, check=False)
-            assert told.uncertainty is SubmissionUncertainty.SESSION_LOST
+            batch_outcome = submission.result(timeout=TIMEOUT_S, check=False)
+            assert batch_outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
         assert (resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})
 
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("P-5", "P-7", "T-8", "B-14")
-def test_a_batch_that_is_never_answered_is_the_hosts_to_wait_for(node: LoopbackNode) -> None:
+def test_unanswered_batch_stays_pending(node: LoopbackNode) -> None:
     node.control("drop_reply", kind="SubmitBatchRequest")
-    with connect(node, request_timeout=SILENCE) as session, producer(session) as giving:
-        submission = giving.submit(rows(1), timeout=TIMEOUT_S)
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session, producer(session) as sender:
+        submission = sender.submit(rows(1), timeout=TIMEOUT_S)
         wait(node, frames={"in": {"ListDomainsRequest": 3}})
         with pytest.raises(nervix_ffi.DeadlineError):
             submission.result(timeout=0.1)
-        # It may yet come, and it holds its credit until then; nothing is sent again and no session is given up for it.
-        assert [one.done() for one in giving.pending()] == [False]
-        assert giving.send(rows(2), timeout=TIMEOUT_S).completed
+        # The batch keeps its credit. It is not resent, and the connection stays open.
+        assert [handle.done() for handle in sender.pending()] == [False]
+        assert sender.send(rows(2), timeout=TIMEOUT_S).completed
         assert (counts(node)["sessions"]["opened"], resends(node)) == (1, 0)
         node.control("cut", how="abort")
-        told = submission.result(timeout=TIMEOUT_S, check=False)
-        assert told.uncertainty is SubmissionUncertainty.SESSION_LOST
+        outcome = submission.result(timeout=TIMEOUT_S, check=False)
+        assert outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
 
 
-# ---- the order of the restoration
+# ---- restoration order
 
 
 def requests(tap: Tap, connection: int) -> list[tuple[str, Any]]:
-    """What the client asked on one of its connections, in order."""
+    """Return the requests sent on one connection, in order."""
     frames = bytes(tap.connections[connection].from_client)
     return [
         (name, body)
@@ -393,7 +391,7 @@ def requests(tap: Tap, connection: int) -> list[tuple[str, Any]]:
 
 
 def command(body: Any) -> tuple[Any, ...]:
-    """All that a repetition repeats."""
+    """Return the fields that a retry must preserve."""
     preview = body.ExpectedPreview()
     of = None if preview is None else (preview.TransactionId(), preview.Position())
     return (
@@ -409,28 +407,28 @@ def command(body: Any) -> tuple[Any, ...]:
     "D-5", "D-1", "E-2", "X-2", "X-6", "S-7", "K-5", "P-8", "EC-5", "L-3", "B-7", "B-9", "B-16"
 )
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_everything_comes_back_in_its_order(node: LoopbackNode, when: str) -> None:
+def test_restoration_order(node: LoopbackNode, when: str) -> None:
     with Tap(node.uri) as tap, connect(node, tap.uri) as session:
         clock = session.attach_clock(timeout=TIMEOUT_S)
         first, second = (
             session.subscribe("readings", name="first"),
             session.subscribe("sites", name="second"),
         )
-        held, taking = producer(session, "held"), consumer(session)
+        held_producer, receiver = producer(session, "held"), consumer(session)
         with session.transaction(DOMAIN) as transaction:
             transaction.execute("CREATE SCHEMA zero (id U32);", timeout=TIMEOUT_S)
             node.control("cut", direction="in", when=when, kind="CommandRequest")
             node.control("accept", mode="refuse")
             appending = Running(lambda: transaction.execute(CREATE, timeout=TIMEOUT_S))
             assert is_gap(clock.next(timeout=TIMEOUT_S), ClockEventKind.INTERRUPTED)
-            for one in (first, second):
-                assert is_gap(next_event(one), EventKind.INTERRUPTED)
+            for handle in (first, second):
+                assert is_gap(next_event(handle), EventKind.INTERRUPTED)
             with pytest.raises(InterruptedReadError):
-                taking.next(timeout=TIMEOUT_S)
-            delivery = Running(lambda: take(taking))
-            submitting = Running(lambda: held.submit(rows(1), timeout=TIMEOUT_S))
+                receiver.next(timeout=TIMEOUT_S)
+            delivery = Running(lambda: take(receiver))
+            submitting = Running(lambda: held_producer.submit(rows(1), timeout=TIMEOUT_S))
             refused = counts(node)["connections"]["refused"]
-            # Time enough for both calls to wait for their attachments.
+            # Give both calls time to block on their attachments.
             wait(node, connections_refused=refused + 3)
             node.control("accept", mode="accept")
             assert appending.result().completed
@@ -456,7 +454,7 @@ def test_everything_comes_back_in_its_order(node: LoopbackNode, when: str) -> No
     again = [body for name, body in ordered if name == "CommandRequest"]
     assert command(again[0]) == command(lost)
     assert (lost.Query(), lost.ExpectedTransactionPosition()) == (CREATE.encode(), 1)
-    # What was not sent before goes where the newest outcome says.
+    # Unsent commands take their position from the latest outcome.
     assert [body.ExpectedTransactionPosition() for body in again] == [1, 2, 3]
     reference = lost.ExecutionReference().decode()
     assert executed(node, reference) == 1

@@ -10,7 +10,7 @@ import nervix_ffi
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
-    GIVES_UP,
+    RETRY_TIMEOUT_S,
     TIMEOUT_S,
     Running,
     connect,
@@ -41,9 +41,7 @@ def follower(cluster: LoopbackNode) -> Iterator[nervix_ffi.Session]:
 
 
 @pytest.mark.rule("D-1", "E-6")
-def test_a_command_to_a_follower_is_carried_out_by_the_leader(
-    cluster: LoopbackNode, follower: nervix_ffi.Session
-) -> None:
+def test_follower_redirects_command(cluster: LoopbackNode, follower: nervix_ffi.Session) -> None:
     outcome = follower.execute(CREATE, timeout=TIMEOUT_S)
     assert outcome.completed
     assert executed(cluster, outcome.reference) == 1
@@ -55,9 +53,7 @@ def test_a_command_to_a_follower_is_carried_out_by_the_leader(
 
 
 @pytest.mark.rule("D-1")
-def test_a_follower_serves_reads_by_itself(
-    cluster: LoopbackNode, follower: nervix_ffi.Session
-) -> None:
+def test_follower_serves_reads(cluster: LoopbackNode, follower: nervix_ffi.Session) -> None:
     assert (
         "CREATE RELAY readings"
         in follower.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).message
@@ -66,10 +62,8 @@ def test_a_follower_serves_reads_by_itself(
 
 
 @pytest.mark.rule("X-9")
-def test_a_read_is_what_the_node_says_now_and_nothing_is_remembered(
-    cluster: LoopbackNode, follower: nervix_ffi.Session
-) -> None:
-    """Each run asks again, and tells what that node has applied by then; only an execution that ran has its outcome fixed."""
+def test_reads_are_not_cached(cluster: LoopbackNode, follower: nervix_ffi.Session) -> None:
+    """Each read queries the node again. Only an execution's outcome is cached."""
     execution = follower.prepare("SHOW CREATE SCHEMA reading;")
     before = execution.run(timeout=TIMEOUT_S)
     cluster.control(
@@ -82,7 +76,7 @@ def test_a_read_is_what_the_node_says_now_and_nothing_is_remembered(
 
 
 @pytest.mark.rule("D-1", "E-2")
-def test_a_leader_that_moves_is_followed(cluster: LoopbackNode) -> None:
+def test_follows_leader_change(cluster: LoopbackNode) -> None:
     order = names(cluster)
     with connect(cluster, cluster.leader) as session:
         for turn, leader in enumerate([*order[1:], order[0]]):
@@ -93,7 +87,7 @@ def test_a_leader_that_moves_is_followed(cluster: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("D-1", "E-2", "E-3")
-def test_a_leader_that_moves_while_a_command_is_under_way_does_not_make_it_happen_twice(
+def test_leader_change_mid_command_applies_once(
     cluster: LoopbackNode,
 ) -> None:
     with connect(cluster, cluster.leader) as session:
@@ -109,7 +103,7 @@ def test_a_leader_that_moves_while_a_command_is_under_way_does_not_make_it_happe
 
 
 @pytest.mark.rule("D-2", "E-6")
-def test_a_cluster_without_a_leader_is_waited_for(cluster: LoopbackNode) -> None:
+def test_waits_for_election(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control("leader", leader=None)
         call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
@@ -121,10 +115,10 @@ def test_a_cluster_without_a_leader_is_waited_for(cluster: LoopbackNode) -> None
 
 
 @pytest.mark.rule("D-2", "D-4")
-def test_a_command_that_no_leader_takes_in_time_is_reported_and_can_be_run_again(
+def test_retry_after_election_timeout(
     cluster: LoopbackNode,
 ) -> None:
-    with connect(cluster, cluster.leader, retry_timeout=GIVES_UP) as session:
+    with connect(cluster, cluster.leader, retry_timeout=RETRY_TIMEOUT_S) as session:
         cluster.control("leader", leader=None)
         execution = session.prepare(CREATE)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
@@ -136,7 +130,7 @@ def test_a_command_that_no_leader_takes_in_time_is_reported_and_can_be_run_again
 
 
 @pytest.mark.rule("D-2")
-def test_a_redirect_without_an_endpoint_is_not_guessed(cluster: LoopbackNode) -> None:
+def test_redirect_without_endpoint(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control(
             "disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri="", count=2
@@ -151,9 +145,7 @@ def test_a_redirect_without_an_endpoint_is_not_guessed(cluster: LoopbackNode) ->
     "address",
     ["http://127.0.0.1:1/path", "ftp://127.0.0.1:1", "http://user@127.0.0.1:1", "nonsense"],
 )
-def test_a_redirect_to_what_is_no_origin_is_not_followed(
-    cluster: LoopbackNode, address: str
-) -> None:
+def test_redirect_to_invalid_origin_is_ignored(cluster: LoopbackNode, address: str) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control(
             "disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri=address
@@ -162,12 +154,12 @@ def test_a_redirect_to_what_is_no_origin_is_not_followed(
 
 
 @pytest.mark.rule("D-3")
-def test_endpoints_learned_on_the_way_are_tried_when_the_session_is_lost(
+def test_reconnect_tries_discovered_endpoints(
     cluster: LoopbackNode,
 ) -> None:
     with connect(cluster, cluster.followers[0]) as session:
         session.execute(CREATE, timeout=TIMEOUT_S)
-        # The leader goes, and the second follower leads: the first one is still known, and says where.
+        # Leadership moves to the second follower, and the first one redirects there.
         cluster.control("node", node=names(cluster)[0], state="stopped")
         cluster.control("leader", leader=names(cluster)[2])
         outcome = session.execute("CREATE SCHEMA more (id U32);", timeout=TIMEOUT_S)
@@ -176,7 +168,7 @@ def test_endpoints_learned_on_the_way_are_tried_when_the_session_is_lost(
 
 
 @pytest.mark.rule("D-3")
-def test_seeds_are_tried_when_the_session_is_lost(cluster: LoopbackNode) -> None:
+def test_reconnect_tries_seeds(cluster: LoopbackNode) -> None:
     first, second, _ = names(cluster)
     with connect(cluster, [cluster.leader, cluster.nodes[second]]) as session:
         cluster.control("node", node=first, state="stopped")
@@ -185,7 +177,7 @@ def test_seeds_are_tried_when_the_session_is_lost(cluster: LoopbackNode) -> None
 
 
 @pytest.mark.rule("D-3")
-def test_seeds_are_tried_when_the_named_server_does_not_answer(cluster: LoopbackNode) -> None:
+def test_connect_falls_back_to_seeds(cluster: LoopbackNode) -> None:
     cluster.control("node", node=names(cluster)[0], state="stopped")
     cluster.control("leader", leader=names(cluster)[1])
     with connect(cluster, cluster.uris) as session:
@@ -193,30 +185,30 @@ def test_seeds_are_tried_when_the_named_server_does_not_answer(cluster: Loopback
 
 
 @pytest.mark.rule("D-1", "D-5", "S-7")
-def test_a_redirect_moves_subscriptions_and_reports_the_gap(cluster: LoopbackNode) -> None:
+def test_redirect_restores_subscriptions_with_gap(cluster: LoopbackNode) -> None:
     with (
         connect(cluster, cluster.followers[0]) as session,
-        session.subscribe("readings", name="kept") as kept,
+        session.subscribe("readings", name="kept") as subscription,
     ):
         publish(cluster, 1)
-        assert read_ids(kept, 1) == [1]
+        assert read_ids(subscription, 1) == [1]
         session.execute(CREATE, timeout=TIMEOUT_S)
-        gap = next_event(kept)
+        gap = next_event(subscription)
         assert is_gap(gap, EventKind.INTERRUPTED)
         reopened(cluster)
         publish(cluster, 2)
-        event = next_event(kept)
+        event = next_event(subscription)
         assert isinstance(event, nervix_ffi.Rows)
-        assert event.generation == kept.generation
+        assert event.generation == subscription.generation
         assert event.column("id").to_list() == [2]
 
 
 @pytest.mark.rule("D-5", "S-7", "E-2")
-def test_subscriptions_are_sent_before_the_command_that_waits(cluster: LoopbackNode) -> None:
+def test_subscriptions_restore_before_pending_command(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.leader) as session:
         subscriptions = [session.subscribe("readings") for _ in range(3)]
         cluster.control("cut", direction="in", when="before", kind="CommandRequest", how="abort")
-        # The outcome of the repeated command is withheld, and only that: the subscriptions are open by then.
+        # Delay only the retried command. The subscriptions must be open by then.
         cluster.control("delay", when="before", nth=1)
         call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
         wait(cluster, held=1, subscriptions={"exactly": 3}, frames={"in": {"SubscribeRequest": 6}})

@@ -1,4 +1,4 @@
-"""A command that is repeated in another session, or in spite of a server that found it malformed: E-2, E-3, T-6."""
+"""Retrying a command in another session, or after a malformed-request status (E-2, E-3, T-6)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ import pytest
 import nervix_ffi
 from nervix_ffi.enums import Disposition, Origin
 from nervix_ffi.testing import LoopbackNode
-from tests.integration.test_transactions import SCHEMA, applied, exists, forbidden, transactions
-from tests.integration.test_unfinished_transactions import LATER
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
@@ -20,6 +18,7 @@ from tests.support import (
     sent,
     wait,
 )
+from tests.support.transactions import LATER, SCHEMA, applied, exists, forbidden, transactions
 
 Session = nervix_ffi.Session
 
@@ -28,11 +27,9 @@ OUTCOME = {"direction": "out", "kind": "CommandOutcome"}
 
 
 @pytest.mark.rule("E-2", "E-3", "N-2", "X-2")
-@pytest.mark.parametrize("what", ["append", "commit"])
+@pytest.mark.parametrize("operation", ["append", "commit"])
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_an_error_has_what_another_session_has_to_repeat(
-    node: LoopbackNode, what: str, when: str
-) -> None:
+def test_error_carries_recovery_arguments(node: LoopbackNode, operation: str, when: str) -> None:
     session = connect(node)
     tx = session.transaction()
     tx.begin(timeout=TIMEOUT_S)
@@ -42,7 +39,7 @@ def test_an_error_has_what_another_session_has_to_repeat(
     call = Running(
         lambda: (
             tx.execute(LATER, timeout=TIMEOUT_S)
-            if what == "append"
+            if operation == "append"
             else tx.commit(timeout=TIMEOUT_S)
         )
     )
@@ -52,34 +49,32 @@ def test_an_error_has_what_another_session_has_to_repeat(
         call.result()
     lost = caught.value.execution
     assert lost is not None
-    assert (lost.position, lost.preview) == (1, preview if what == "commit" else None)
+    assert (lost.position, lost.preview) == (1, preview if operation == "commit" else None)
     assert f"prepare(query, reference={lost.reference!r})" in str(caught.value)
     wait(node, sessions={"exactly": 0})
     node.control("clear")
     with connect(node) as other:
-        given = {
+        options = {
             "reference": lost.reference,
             "position": lost.position,
             "preview": lost.preview,
         }
-        again = other.prepare(lost.query, **given)  # type: ignore[arg-type]
+        again = other.prepare(lost.query, **options)  # type: ignore[arg-type]
         assert (again.position, again.preview) == (lost.position, lost.preview)
         outcome = again.run(timeout=TIMEOUT_S, check=False)
     if when == "after":
         assert outcome.origin == Origin.RECOVERED
         assert outcome.completed
-        assert (outcome.preview is not None) == (what == "append")
+        assert (outcome.preview is not None) == (operation == "append")
     else:
-        # It never was part of the transaction, and is no command outside of it either.
+        # It never joined the transaction, and must not run outside it.
         assert outcome.disposition != Disposition.COMPLETED
     assert exists(node, "SCHEMA later") is False
-    assert exists(node, "SCHEMA made") == (what == "commit" and when == "after")
+    assert exists(node, "SCHEMA made") == (operation == "commit" and when == "after")
 
 
 @pytest.mark.rule("E-2")
-def test_a_command_says_what_it_was_sent_with_once_it_was(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_execution_exposes_position_after_send(node: LoopbackNode, session: Session) -> None:
     plain = session.prepare(LATER)
     assert (plain.position, plain.preview) == (None, None)
     plain.run(timeout=TIMEOUT_S)
@@ -99,7 +94,7 @@ def test_a_command_says_what_it_was_sent_with_once_it_was(
 @pytest.mark.rule("E-2", "X-2")
 @pytest.mark.parametrize("arrived", [False, True])
 @pytest.mark.parametrize("same", [False, True], ids=["another session", "the same session"])
-def test_what_was_sent_outside_of_a_transaction_is_repeated_inside_of_none(
+def test_plain_command_is_not_retried_in_transaction(
     node: LoopbackNode, session: Session, arrived: bool, same: bool
 ) -> None:
     with connect(node) as first:
@@ -130,11 +125,11 @@ def test_what_was_sent_outside_of_a_transaction_is_repeated_inside_of_none(
 @pytest.mark.parametrize("code", [11, 13])
 @pytest.mark.parametrize("arrived", [False, True])
 @pytest.mark.parametrize("caught", [False, True], ids=["raised", "caught in the block"])
-def test_a_commit_that_the_server_found_malformed_is_sent_again_by_the_host_alone(
+def test_malformed_commit_is_not_retried_automatically(
     node: LoopbackNode, session: Session, code: int, arrived: bool, caught: bool
 ) -> None:
     uncertain = pytest.raises(nervix_ffi.UncertainError, match="may have happened")
-    with uncertain as told, session.transaction(timeout=TIMEOUT_S) as tx:
+    with uncertain as raised, session.transaction(timeout=TIMEOUT_S) as tx:
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control(
             "cut", when="before", how="status", code=code, **(OUTCOME if arrived else REQUEST)
@@ -142,20 +137,20 @@ def test_a_commit_that_the_server_found_malformed_is_sent_again_by_the_host_alon
         if caught:
             with pytest.raises(nervix_ffi.UncertainError):
                 tx.commit(timeout=TIMEOUT_S)
-    commit = told.value.execution
+    commit = raised.value.execution
     assert commit is not None
     requests = sent(node, "CommandRequest")
-    # What comes later is no part of the transaction, which is left to expire unless the commit happened.
+    # Later commands run outside the transaction, which expires unless it was committed.
     assert session.execute(LATER, timeout=TIMEOUT_S).preview is None
     assert sent(node, "CommandRequest") == requests + 1
     assert commit.run(timeout=TIMEOUT_S, check=False).completed == arrived
     assert applied(node) == ({append.reference: 1} if arrived else {})
-    assert [it["state"] for it in transactions(node)] == ["COMMITTED" if arrived else "OPEN"]
+    assert [entry["state"] for entry in transactions(node)] == ["COMMITTED" if arrived else "OPEN"]
 
 
 @pytest.mark.rule("S-1", "S-2", "N-2")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_subscription_whose_opening_was_given_up_is_had_all_the_same(
+def test_interrupted_subscribe_is_recoverable(
     node: LoopbackNode, session: Session, when: str
 ) -> None:
     node.control("delay", kind="SubscribeRequest", when=when)
@@ -173,48 +168,46 @@ def test_a_subscription_whose_opening_was_given_up_is_had_all_the_same(
 
 
 @pytest.mark.rule("X-6", "X-1")
-def test_a_transaction_is_of_the_domain_that_the_server_names(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_transaction_domain_comes_from_server(node: LoopbackNode, session: Session) -> None:
     with session.transaction(timeout=TIMEOUT_S) as tx:
         assert tx.status is not None
         assert tx.domain == tx.status.domain == DOMAIN
 
 
 @pytest.mark.rule("E-2", "X-2", "X-3")
-@pytest.mark.parametrize("what", ["append", "commit", "commit without a preview", "revert"])
+@pytest.mark.parametrize("operation", ["append", "commit", "commit without a preview", "revert"])
 @pytest.mark.parametrize("arrived", [False, True])
-def test_what_was_part_of_another_transaction_does_nothing_to_the_one_under_way(
-    node: LoopbackNode, session: Session, what: str, arrived: bool
+def test_foreign_retry_does_not_affect_open_transaction(
+    node: LoopbackNode, session: Session, operation: str, arrived: bool
 ) -> None:
-    lost = of_a_lost_session(node, what, arrived)
-    given = {
+    lost = orphaned_execution(node, operation, arrived)
+    options = {
         "reference": lost.reference,
         "position": lost.position,
         "preview": lost.preview,
     }
     with session.transaction(timeout=TIMEOUT_S) as tx:
-        made = tx.execute("CREATE SCHEMA mine (id U32);", timeout=TIMEOUT_S)
-        again = session.prepare(lost.query, **given)  # type: ignore[arg-type]
+        appended = tx.execute("CREATE SCHEMA mine (id U32);", timeout=TIMEOUT_S)
+        again = session.prepare(lost.query, **options)  # type: ignore[arg-type]
         with pytest.raises(nervix_ffi.UncertainError, match="not known to belong to transaction"):
             again.run(timeout=TIMEOUT_S)
         assert not tx.finished
     assert tx.finished
-    assert applied(node)[made.reference] == 1
+    assert applied(node)[appended.reference] == 1
     assert exists(node, "SCHEMA mine")
     outcome = again.run(timeout=TIMEOUT_S, check=False)
     assert outcome.completed == arrived
     assert forbidden(node) == {}
 
 
-def of_a_lost_session(node: LoopbackNode, what: str, arrived: bool) -> nervix_ffi.Execution:
-    """A command of a transaction whose session ended before its outcome was known."""
+def orphaned_execution(node: LoopbackNode, operation: str, arrived: bool) -> nervix_ffi.Execution:
+    """Return a transaction's command whose session ended before the outcome arrived."""
     with connect(node) as first:
         tx = first.transaction()
         tx.begin(timeout=TIMEOUT_S)
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        query = {"append": LATER, "revert": "REVERT;"}.get(what, "COMMIT;")
-        execution = first.prepare(f"{LATER} {query}" if "without" in what else query)
+        query = {"append": LATER, "revert": "REVERT;"}.get(operation, "COMMIT;")
+        execution = first.prepare(f"{LATER} {query}" if "without" in operation else query)
         node.control("cut", how="abort", when="before", **(OUTCOME if arrived else REQUEST))
         node.control("accept", mode="refuse")
         with pytest.raises(nervix_ffi.DeadlineError):
@@ -224,9 +217,7 @@ def of_a_lost_session(node: LoopbackNode, what: str, arrived: bool) -> nervix_ff
 
 
 @pytest.mark.rule("E-3", "X-5")
-def test_a_commit_that_was_prepared_before_is_asked_about_too(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_previously_prepared_commit_is_recovered(node: LoopbackNode, session: Session) -> None:
     early = session.prepare("COMMIT;")
     with session.transaction(timeout=TIMEOUT_S) as tx:
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
@@ -242,9 +233,7 @@ def test_a_commit_that_was_prepared_before_is_asked_about_too(
 
 
 @pytest.mark.rule("X-3", "E-7")
-def test_a_revert_behind_a_refused_statement_reverts_nothing(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_revert_after_refused_statement_is_skipped(node: LoopbackNode, session: Session) -> None:
     with session.transaction(timeout=TIMEOUT_S) as tx:
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.CommandFailed):

@@ -1,4 +1,4 @@
-"""Statements that are requests of their own, and what is refused before it is sent."""
+"""Routing of statements to request types, and client-side refusals."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ pytestmark = pytest.mark.usefixtures("each_api")
 
 def requests(node: LoopbackNode) -> dict[str, Any]:
     """Every request the node saw, by kind."""
-    found: dict[str, Any] = counts(node)["frames"]["in"]
-    return found
+    by_kind: dict[str, Any] = counts(node)["frames"]["in"]
+    return by_kind
 
 
 @pytest.mark.rule("L-2", "L-1")
-def test_use_sends_nothing_and_selects_the_domain_of_later_commands(node: LoopbackNode) -> None:
+def test_use_selects_domain_locally(node: LoopbackNode) -> None:
     with connect(node, domain=None) as session:
         before = requests(node)
         outcome = session.execute("use lab; // from here on", timeout=TIMEOUT_S)
@@ -32,7 +32,7 @@ def test_use_sends_nothing_and_selects_the_domain_of_later_commands(node: Loopba
 
 
 @pytest.mark.rule("L-1")
-def test_a_command_without_a_selected_domain_names_none(node: LoopbackNode) -> None:
+def test_command_without_domain(node: LoopbackNode) -> None:
     with connect(node, domain=None) as session:
         with pytest.raises(nervix_ffi.CommandFailed):
             session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
@@ -40,7 +40,7 @@ def test_a_command_without_a_selected_domain_names_none(node: LoopbackNode) -> N
 
 
 @pytest.mark.rule("L-1", "E-2")
-def test_a_prepared_command_keeps_the_domain_of_its_preparation(
+def test_prepare_captures_domain(
     session: nervix_ffi.Session,
 ) -> None:
     session.execute("CREATE UNPACED DOMAIN other;", timeout=TIMEOUT_S)
@@ -52,9 +52,7 @@ def test_a_prepared_command_keeps_the_domain_of_its_preparation(
 
 
 @pytest.mark.rule("L-2")
-def test_list_domains_is_a_request_of_its_own(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_list_domains_request(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     outcome = session.execute("list  domains", timeout=TIMEOUT_S)
     assert outcome.completed
     assert "lab" in outcome.message
@@ -62,9 +60,7 @@ def test_list_domains_is_a_request_of_its_own(
 
 
 @pytest.mark.rule("L-2", "S-1")
-def test_subscriptions_are_requests_of_their_own(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_subscription_requests(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     opened = session.execute(
         "/// comment\ncreate subscription s to readings where note != ';';", timeout=TIMEOUT_S
     )
@@ -93,7 +89,7 @@ MIXED = [
 
 @pytest.mark.rule("L-2")
 @pytest.mark.parametrize("text", MIXED)
-def test_statements_that_must_travel_alone_are_refused_before_anything_is_sent(
+def test_standalone_statements_cannot_be_combined(
     node: LoopbackNode, session: nervix_ffi.Session, text: str
 ) -> None:
     before = requests(node)
@@ -115,7 +111,7 @@ def test_statements_that_must_travel_alone_are_refused_before_anything_is_sent(
         "// LIST DOMAINS;\nSHOW CLUSTER STATUS;",
     ],
 )
-def test_empty_statements_and_comments_do_not_count(
+def test_empty_statements_and_comments_are_ignored(
     node: LoopbackNode, session: nervix_ffi.Session, text: str
 ) -> None:
     assert session.execute(text, timeout=TIMEOUT_S).completed
@@ -123,9 +119,7 @@ def test_empty_statements_and_comments_do_not_count(
 
 
 @pytest.mark.rule("L-2")
-def test_a_semicolon_inside_quotes_ends_no_statement(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_quoted_semicolon(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     session.execute(
         "CREATE SUBSCRIPTION q TO readings WHERE note = 'its; USE lab; // no comment';",
         timeout=TIMEOUT_S,

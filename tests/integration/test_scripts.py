@@ -1,4 +1,4 @@
-"""Files of statements: run one by one, or planned and applied together."""
+"""Running scripts with ``run_script``."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ SCHEMA = "CREATE SCHEMA visit (page STRING);\n"
 RELAY = "CREATE RELAY visits SCHEMA visit UNBRANCHED;\n"
 
 
-def exists(session: nervix_ffi.Session, what: str) -> bool:
-    return session.execute(f"SHOW CREATE {what};", check=False, timeout=TIMEOUT_S).completed
+def exists(session: nervix_ffi.Session, model: str) -> bool:
+    return session.execute(f"SHOW CREATE {model};", check=False, timeout=TIMEOUT_S).completed
 
 
-def test_a_file_runs_statement_by_statement(node: LoopbackNode, tmp_path: Path) -> None:
+def test_runs_file(node: LoopbackNode, tmp_path: Path) -> None:
     script = tmp_path / "new.plexus"
     script.write_text(
-        f"// Everything a new domain needs.\nCREATE UNPACED DOMAIN new;\nUSE new;\n{SCHEMA}{RELAY}START;\n"
+        f"// A comment.\nCREATE UNPACED DOMAIN new;\nUSE new;\n{SCHEMA}{RELAY}START;\n"
     )
     with nervix_ffi.connect(node.uri) as session:
         assert [outcome.completed for outcome in session.run_script(script)] == [True] * 5
@@ -33,7 +33,7 @@ def test_a_file_runs_statement_by_statement(node: LoopbackNode, tmp_path: Path) 
 
 
 @pytest.mark.rule("L-2")
-def test_a_script_stops_at_the_first_statement_that_is_refused_and_says_its_line(
+def test_stops_at_first_refusal_with_line(
     session: nervix_ffi.Session,
 ) -> None:
     done: list[nervix_ffi.Outcome] = []
@@ -44,7 +44,7 @@ def test_a_script_stops_at_the_first_statement_that_is_refused_and_says_its_line
         )
     assert [outcome.query for outcome in done] == [SCHEMA.strip()]
     assert "4 |   SCHEMA vist UNBRANCHED" in str(caught.value)
-    assert exists(session, "SCHEMA visit"), "what ran before stays"
+    assert exists(session, "SCHEMA visit"), "earlier statements remain applied"
 
 
 def test_refusal_names_the_file(session: nervix_ffi.Session, tmp_path: Path) -> None:
@@ -62,7 +62,7 @@ def test_refusal_names_the_file(session: nervix_ffi.Session, tmp_path: Path) -> 
         session.plan(script)
 
 
-def test_a_refused_script_lists_what_it_did_and_suggests_no_loss(
+def test_refusal_lists_applied_statements(
     session: nervix_ffi.Session,
 ) -> None:
     with pytest.raises(CommandFailed) as caught:
@@ -73,9 +73,9 @@ def test_a_refused_script_lists_what_it_did_and_suggests_no_loss(
 
 
 @pytest.mark.rule("X-1", "X-7")
-def test_a_transaction_that_a_refused_script_began_is_reverted(session: nervix_ffi.Session) -> None:
+def test_refusal_reverts_open_transaction(session: nervix_ffi.Session) -> None:
     with pytest.raises(CommandFailed):
         session.run_script(f"BEGIN; {SCHEMA} CREATE RELAY;")
     session.execute("CREATE SCHEMA other (id U32);", timeout=TIMEOUT_S)
     assert not exists(session, "SCHEMA visit")
-    assert exists(session, "SCHEMA other"), "it is in no transaction"
+    assert exists(session, "SCHEMA other"), "the transaction must have ended"

@@ -1,4 +1,4 @@
-"""What a Subscription stands for: one opening of a name, for as long as the server has it."""
+"""The lifetime of Subscription objects."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ START;
 
 @pytest.mark.rule("R-1", "S-3")
 @pytest.mark.parametrize("deleted", [True, False], ids=["deleted before", "still open"])
-def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
+def test_reused_generation_gets_new_schema(
     deleted: bool,
 ) -> None:
     protocol = None if deleted else "nxsm"  # Newer servers end a subscription whose relay changed.
@@ -61,7 +61,7 @@ def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
         if deleted:
             subscription = session.subscribe("prices", name="s", timeout=TIMEOUT_S)
             assert subscription.generation == first.generation, (
-                "the numbers are not the same: the test says nothing"
+                "this test needs a reused generation number"
             )
         else:
             wait(node, subscriptions=1)
@@ -74,7 +74,7 @@ def test_a_generation_number_that_comes_again_has_the_fields_of_its_own_opening(
     assert first.rows() == [{"price": 1, "amount": 2}]
 
 
-def test_a_read_that_may_not_wait_returns_what_is_there(
+def test_zero_timeout_returns_queued_events(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     subscription = session.subscribe("readings")
@@ -82,18 +82,18 @@ def test_a_read_that_may_not_wait_returns_what_is_there(
         subscription.next(timeout=0)
     for number in range(3):
         publish(node, number)
-    found: list[Any] = []
+    received: list[Any] = []
 
     def poll() -> None:
-        # Nothing tells when an event has arrived; a read that never returned one would poll for ever.
-        while len(found) < 3:
+        # There is no arrival signal, so poll until the events appear.
+        while len(received) < 3:
             try:
-                found.extend(row_ids(subscription.next(timeout=0)))
+                received.extend(row_ids(subscription.next(timeout=0)))
             except nervix_ffi.DeadlineError:
                 continue
 
     Running(poll).result()
-    assert found == [0, 1, 2]
+    assert received == [0, 1, 2]
     over = nervix_ffi.CancelToken(0)
     with pytest.raises(nervix_ffi.DeadlineError):
         subscription.next(cancel=over)
@@ -107,9 +107,7 @@ def test_a_read_that_may_not_wait_returns_what_is_there(
         "// gone\nDELETE SUBSCRIPTION s; // now\n",
     ],
 )
-def test_a_subscription_deleted_by_a_statement_ends_its_readers(
-    session: nervix_ffi.Session, statement: str
-) -> None:
+def test_delete_statement_ends_readers(session: nervix_ffi.Session, statement: str) -> None:
     subscription, unread = (
         session.subscribe("readings", name="s"),
         session.subscribe("readings", name="unread"),
@@ -126,12 +124,13 @@ def test_a_subscription_deleted_by_a_statement_ends_its_readers(
         unread.next(timeout=TIMEOUT_S)
 
 
-def test_several_threads_read_their_subscriptions_of_one_session(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_concurrent_readers(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     wheres = [f"id AS I64 BETWEEN {start} AND {start + 39}" for start in range(0, 200, 40)]
     subscriptions = [session.subscribe("readings", where=where) for where in wheres]
-    readers = [Running(lambda one=one: read_ids(one, 40)) for one in subscriptions]
+    readers = [
+        Running(lambda subscription=subscription: read_ids(subscription, 40))
+        for subscription in subscriptions
+    ]
     for start in range(10):
         publish(node, *range(start, 200, 10))
     assert [sorted(reader.result()) for reader in readers] == [
@@ -140,9 +139,7 @@ def test_several_threads_read_their_subscriptions_of_one_session(
 
 
 @pytest.mark.rule("B-7")
-def test_a_subscription_has_its_events_to_itself_and_ends_with_its_object(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_object_owns_events_and_lifetime(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     subscription = session.subscribe("readings", name="s")
     session.execute("CREATE SUBSCRIPTION other TO readings;", timeout=TIMEOUT_S)
     publish(node, 1)
@@ -155,16 +152,14 @@ def test_a_subscription_has_its_events_to_itself_and_ends_with_its_object(
 
 
 @pytest.mark.rule("S-6")
-def test_a_closed_subscription_ends_here_at_once_and_on_the_server_soon(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_close_takes_effect_locally_first(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     old = session.subscribe("readings", name="s")
     waiting = [Running(lambda: list(old)), Running(lambda: old.next(timeout=TIMEOUT_S))]
     old.close()
     assert waiting[0].result() == []
     with pytest.raises(nervix_ffi.ClosedError, match="subscribe again"):
         waiting[1].result()
-    # The name is free, and what was closed does not touch what has it now.
+    # The closed object must not affect a new subscription with the same name.
     new = session.subscribe("readings", name="s", timeout=TIMEOUT_S)
     old.close()
     wait(node, subscriptions={"exactly": 1})
@@ -173,28 +168,26 @@ def test_a_closed_subscription_ends_here_at_once_and_on_the_server_soon(
     assert list(old) == []
 
 
-def test_every_way_to_read_goes_on_where_the_one_before_ended(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_read_methods_share_position(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     subscription = session.subscribe("readings")
     for number in range(200):
         publish(node, number)
-    found = subscription.to_arrow(10, timeout=TIMEOUT_S)["id"].to_pylist()
-    found += [row["id"] for row in itertools.islice(subscription.rows(), 1)]
-    found += row_ids(next_event(subscription))
-    found += [row["id"] for row in itertools.islice(subscription.rows(), 150)]
-    found += [row["id"] for row in itertools.islice(subscription.rows(), 38)]
-    assert found == list(range(200))
+    received = subscription.to_arrow(10, timeout=TIMEOUT_S)["id"].to_pylist()
+    received += [row["id"] for row in itertools.islice(subscription.rows(), 1)]
+    received += row_ids(next_event(subscription))
+    received += [row["id"] for row in itertools.islice(subscription.rows(), 150)]
+    received += [row["id"] for row in itertools.islice(subscription.rows(), 38)]
+    assert received == list(range(200))
 
 
-def test_a_loop_that_closes_its_subscription_ends_although_more_has_arrived(
+def test_close_ends_loop_despite_queued_events(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     subscription = session.subscribe("readings")
     for number in range(3):
         publish(node, number)
     wait(node, frames={"out": {"SubscriptionRows": 3}})
-    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)  # The answer comes after the events.
+    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)  # Replies after the events.
     seen = []
     for event in subscription:
         seen.append(event)
@@ -203,7 +196,7 @@ def test_a_loop_that_closes_its_subscription_ends_although_more_has_arrived(
 
 
 @pytest.mark.rule("S-6", "L-3")
-def test_a_subscription_that_is_closed_in_a_transaction_ends_there_after_it(
+def test_unsubscribe_is_deferred_in_transaction(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     subscription = session.subscribe("readings")
@@ -216,7 +209,7 @@ def test_a_subscription_that_is_closed_in_a_transaction_ends_there_after_it(
 
 
 @pytest.mark.parametrize("how", ["DELETE SUBSCRIPTION s;", "DROP RELAY readings;"])
-def test_leaving_the_block_of_a_subscription_that_is_no_more_is_quiet(
+def test_exit_after_end_does_not_raise(
     node: LoopbackNode, session: nervix_ffi.Session, how: str
 ) -> None:
     with session.subscribe("readings", name="s"):
@@ -228,10 +221,11 @@ def test_leaving_the_block_of_a_subscription_that_is_no_more_is_quiet(
     assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
-def test_a_statement_may_begin_with_a_comment(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    statement = "// the even ones\n  // of all\n CREATE SUBSCRIPTION even TO readings WHERE NOT is_null(value);"
+def test_statement_with_leading_comment(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    statement = (
+        "// the even ones\n  // of all\n "
+        "CREATE SUBSCRIPTION even TO readings WHERE NOT is_null(value);"
+    )
     with session.subscribe(statement, timeout=TIMEOUT_S) as subscription:
         publish(node, 1, 2)
         assert row_ids(next_event(subscription)) == [2]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -30,13 +31,15 @@ from tests.support import (
     wait,
 )
 
+PROGRAMS = Path(__file__).parent / "programs"
+
 pytestmark = pytest.mark.usefixtures("each_api")
 
 # ---- opening and deleting
 
 
 @pytest.mark.rule("S-2")
-def test_a_subscription_has_a_name_a_generation_and_the_schema_of_its_relay(
+def test_name_generation_and_schema(
     session: nervix_ffi.Session,
 ) -> None:
     outcome = session.execute("CREATE SUBSCRIPTION s TO sites;", timeout=TIMEOUT_S)
@@ -52,15 +55,13 @@ def test_a_subscription_has_a_name_a_generation_and_the_schema_of_its_relay(
 
 
 @pytest.mark.rule("S-6")
-def test_a_deleted_name_is_free_at_once_and_hears_nothing_more(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_deleted_name_is_reusable(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     generations = set()
     for turn in range(5):
         subscription = session.subscribe("readings", name="again")
         generations.add(subscription.generation)
         publish(node, turn, turn + 100)
-        # Deleted with rows unread: those of this generation must not turn up in the next.
+        # Unread rows must not leak into the next generation.
         if turn % 2:
             assert read_ids(subscription, 2) == [turn, turn + 100]
         subscription.close()
@@ -72,9 +73,7 @@ def test_a_deleted_name_is_free_at_once_and_hears_nothing_more(
 
 
 @pytest.mark.rule("S-6")
-def test_a_name_in_use_is_refused_and_stays_in_use(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_duplicate_name_is_refused(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with session.subscribe("readings", name="once") as once:
         with pytest.raises(nervix_ffi.CommandFailed):
             session.subscribe("readings", name="once")
@@ -83,7 +82,7 @@ def test_a_name_in_use_is_refused_and_stays_in_use(
 
 
 @pytest.mark.rule("S-1")
-def test_a_subscription_that_cannot_open_says_why(session: nervix_ffi.Session) -> None:
+def test_open_failure_reports_reason(session: nervix_ffi.Session) -> None:
     with pytest.raises(nervix_ffi.CommandFailed) as caught:
         session.subscribe("nowhere")
     assert caught.value.outcome.message
@@ -93,9 +92,7 @@ def test_a_subscription_that_cannot_open_says_why(session: nervix_ffi.Session) -
 
 
 @pytest.mark.rule("S-3")
-def test_a_filter_and_two_subscriptions_each_see_their_own_rows(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_filters_are_independent(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with (
         session.subscribe("readings", where="id AS I64 > 2 AND note = 'x'") as some,
         session.subscribe("readings") as every,
@@ -107,9 +104,7 @@ def test_a_filter_and_two_subscriptions_each_see_their_own_rows(
 
 
 @pytest.mark.rule("CL-1")
-def test_a_filter_may_read_the_clock_and_open_before_start(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_clock_filter_before_start(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     for statement in (
         "CREATE UNPACED DOMAIN later;",
         "USE later;",
@@ -124,75 +119,73 @@ def test_a_filter_may_read_the_clock_and_open_before_start(
         assert read_ids(past, 2) == [1, 3]
 
 
-# ---- the session is lost
+# ---- reconnects
 
 
 @pytest.mark.rule("S-7", "D-5", "D-6", "B-7", "SM-2", "SM-4", "N-7")
 @pytest.mark.parametrize("how", ["close", "abort", "reset", "goaway", "status"])
-def test_lost_session_is_a_gap_even_though_the_generation_repeats(
+def test_reconnect_reports_gap_with_same_generation(
     node: LoopbackNode, session: nervix_ffi.Session, how: str
 ) -> None:
-    with session.subscribe("readings", name="kept") as kept:
+    with session.subscribe("readings", name="kept") as subscription:
         publish(node, 1)
-        first = next_event(kept)
+        first = next_event(subscription)
         assert row_ids(first) == [1]
         node.control("cut", how=how)
-        gap = next_event(kept)
+        gap = next_event(subscription)
         assert is_gap(gap, EventKind.INTERRUPTED)
         assert (gap.subscription, gap.generation) == ("kept", first.generation)
         reopened(node)
         publish(node, 2)
-        again = next_event(kept)
+        again = next_event(subscription)
         assert row_ids(again) == [2]
         assert again.generation == first.generation
 
 
 @pytest.mark.rule("S-7", "D-6")
 @pytest.mark.parametrize("reason", ["ServerShuttingDown", "ProtocolViolated"])
-def test_a_session_that_the_server_ends_is_opened_again(
+def test_restored_after_server_ends_session(
     node: LoopbackNode, session: nervix_ffi.Session, reason: str
 ) -> None:
-    with session.subscribe("readings") as kept:
+    with session.subscribe("readings") as subscription:
         node.control("end", reason=reason)
-        assert is_gap(next_event(kept), EventKind.INTERRUPTED)
+        assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
         reopened(node)
         publish(node, 3)
-        assert read_ids(kept, 1) == [3]
+        assert read_ids(subscription, 1) == [3]
 
 
 @pytest.mark.rule("S-7", "B-7")
-def test_a_refused_reopening_is_reported_and_repeated(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    with session.subscribe("readings", name="kept") as kept:
+def test_refused_restoration_is_retried(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    with session.subscribe("readings", name="kept") as subscription:
         node.control("refuse_subscribe", count=3, message="not now")
         node.control("cut", how="reset")
-        assert is_gap(next_event(kept), EventKind.INTERRUPTED)
+        assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
         for _ in range(3):
-            refused = next_event(kept)
+            refused = next_event(subscription)
             assert is_gap(refused, EventKind.RESTORATION_FAILED)
             assert "not now" in (refused.message or "")
         reopened(node, answers=5)
         publish(node, 4)
-        assert read_ids(kept, 1) == [4]
+        assert read_ids(subscription, 1) == [4]
     assert sent(node, "SubscribeRequest") == 5
 
 
 @pytest.mark.rule("S-7")
-def test_a_deletion_while_the_reopening_is_refused_sends_nothing(
+def test_delete_after_refused_restoration_sends_nothing(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    kept = session.subscribe("readings", name="kept")
+    subscription = session.subscribe("readings", name="kept")
     node.control("refuse_subscribe", count=1000)
     node.control("cut", how="reset")
-    assert is_gap(next_event(kept), EventKind.INTERRUPTED)
-    assert is_gap(next_event(kept), EventKind.RESTORATION_FAILED)
+    assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
+    assert is_gap(next_event(subscription), EventKind.RESTORATION_FAILED)
     assert session.execute("DELETE SUBSCRIPTION kept;", timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
-        next(iter(kept))
+        next(iter(subscription))
     assert sent(node, "UnsubscribeRequest") == 0
     node.control("clear")
-    # The name is free, and what was deleted does not come back.
+    # The name is reusable, and the deleted subscription is not restored.
     with session.subscribe("sites", name="kept") as other:
         assert counts(node)["subscriptions"] == 1
         node.control(
@@ -202,29 +195,25 @@ def test_a_deletion_while_the_reopening_is_refused_sends_nothing(
 
 
 @pytest.mark.rule("S-7")
-def test_a_deletion_whose_session_ends_before_its_answer_is_complete(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    kept = session.subscribe("readings", name="kept")
+def test_delete_completes_on_disconnect(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    subscription = session.subscribe("readings", name="kept")
     node.control("cut", direction="in", when="before", kind="UnsubscribeRequest", how="abort")
     assert session.execute("DELETE SUBSCRIPTION kept;", timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
-        next(iter(kept))
+        next(iter(subscription))
     assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     wait(node, subscriptions={"exactly": 0}, sessions={"exactly": 1})
     session.subscribe("readings", name="kept").close()
 
 
 @pytest.mark.rule("S-7")
-def test_a_deletion_wins_over_a_reopening_in_flight(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    kept = session.subscribe("readings", name="kept")
+def test_delete_during_restoration(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    subscription = session.subscribe("readings", name="kept")
     node.control("delay", kind="SubscribeRequest", when="before")
     node.control("cut", how="reset")
-    assert is_gap(next_event(kept), EventKind.INTERRUPTED)
+    assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
     wait(node, held=1)
-    kept.close()
+    subscription.close()
     node.control("release")
     wait(node, subscriptions={"exactly": 0})
     with session.subscribe("readings", name="kept") as again:
@@ -233,40 +222,38 @@ def test_a_deletion_wins_over_a_reopening_in_flight(
 
 
 @pytest.mark.rule("S-7", "D-6")
-def test_a_subscription_whose_answer_was_lost_is_opened_once(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_lost_reply_opens_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("cut", direction="out", when="before", kind="SubscribeOutcome", how="abort")
-    with session.subscribe("readings", name="kept") as kept:
+    with session.subscribe("readings", name="kept") as subscription:
         reopened(node, answers=1)
         publish(node, 6)
-        events = [next_event(kept)]
+        events = [next_event(subscription)]
         while not isinstance(events[-1], Rows):
             assert is_gap(events[-1], EventKind.INTERRUPTED)
-            events.append(next_event(kept))
+            events.append(next_event(subscription))
         assert row_ids(events[-1]) == [6]
 
 
 @pytest.mark.rule("N-1", "N-7")
-def test_rows_published_while_the_session_is_lost_are_not_delivered_later(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    with session.subscribe("readings") as kept:
+def test_no_replay_after_reconnect(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    with session.subscribe("readings") as subscription:
         node.control("accept", mode="refuse")
         node.control("cut", how="abort")
-        assert is_gap(next_event(kept), EventKind.INTERRUPTED)
+        assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
         publish(node, 1, 2, 3)
         node.control("accept", mode="accept")
         reopened(node)
         publish(node, 4)
-        assert read_ids(kept, 1) == [4]
-    # Nothing that a user could mistake for a position to resume from.
+        assert read_ids(subscription, 1) == [4]
+    # The API must not suggest that a subscription is resumable.
     assert not {
-        name for name in dir(kept) if "seek" in name or "resume" in name or "position" in name
+        name
+        for name in dir(subscription)
+        if "seek" in name or "resume" in name or "position" in name
     }
 
 
-# ---- the server ends it
+# ---- ended by the server
 
 
 @pytest.mark.rule("S-4", "B-7")
@@ -280,7 +267,7 @@ def test_rows_published_while_the_session_is_lost_are_not_delivered_later(
         ),
     ],
 )
-def test_an_ended_generation_is_over(
+def test_ended_subscription_is_not_restored(
     node: LoopbackNode, session: nervix_ffi.Session, statements: list[str], reason: EndReason
 ) -> None:
     ended = session.subscribe("readings", name="kept")
@@ -296,7 +283,7 @@ def test_an_ended_generation_is_over(
         next(iter(ended))
     with pytest.raises(nervix_ffi.ClosedError):
         ended.next(timeout=TIMEOUT_S)
-    # A later session opens the other one again, and not this one.
+    # A reconnect restores only the other subscription.
     subscribed = sent(node, "SubscribeRequest")
     node.control("cut", how="reset")
     assert is_gap(next_event(other), EventKind.INTERRUPTED)
@@ -305,9 +292,7 @@ def test_an_ended_generation_is_over(
 
 
 @pytest.mark.rule("S-4", "R-1")
-def test_after_a_change_a_new_subscription_reads_the_new_schema(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_resubscribe_after_schema_change(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     subscription = session.subscribe("readings", name="kept")
     publish(node, 1)
     before = next_event(subscription)
@@ -338,14 +323,12 @@ def test_deleting_an_ended_subscription_sends_nothing(
     assert sent(node, "UnsubscribeRequest") == 0
 
 
-# ---- more than can be kept
+# ---- overflow and backpressure
 
 
 @pytest.mark.rule("S-5", "N-1")
-def test_rows_that_dropping_delivery_drops_are_counted(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    """A batch of more frames than the node's lane holds: what does not fit is lost, and every row is accounted for."""
+def test_dropped_rows_are_counted(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+    """When a batch overflows the node's queue, every row is delivered or reported lost."""
     total = 40_000
     subscription = session.subscribe("readings", delivery="DROPPING")
     reader = Running(lambda: account(subscription, total))
@@ -362,7 +345,7 @@ def test_rows_that_dropping_delivery_drops_are_counted(
 
 
 def account(subscription: nervix_ffi.Subscription, total: int) -> tuple[list[int], int]:
-    """Read until every row of `total` either came or was reported lost."""
+    """Read until ``total`` rows have been received or reported lost."""
     read: list[int] = []
     lost = 0
     while len(read) + lost < total:
@@ -376,7 +359,7 @@ def account(subscription: nervix_ffi.Subscription, total: int) -> tuple[list[int
 
 
 def flood(node: LoopbackNode) -> None:
-    """Some 30 MiB of rows at once."""
+    """Publish about 30 MiB of rows."""
     rows: list[Any] = [reading(number, "x" * 10_000) for number in range(100)]
     for _ in range(50):
         node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
@@ -384,13 +367,11 @@ def flood(node: LoopbackNode) -> None:
 
 @pytest.mark.rule("C-7", "S-8", "B-7")
 @pytest.mark.blocking_only
-def test_a_subscription_that_is_not_read_overflows_alone(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_overflow_is_isolated(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     session.execute("CREATE SUBSCRIPTION idle TO readings BLOCKING;", timeout=TIMEOUT_S)
     session.execute("CREATE SUBSCRIPTION small TO sites;", timeout=TIMEOUT_S)
     flood(node)
-    # The reader never waited: the node got rid of every frame, and is told that this subscription takes no more.
+    # The client kept reading the connection, and unsubscribed after the overflow.
     wait(node, frames={"in": {"UnsubscribeRequest": 1}})
     assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     node.control(
@@ -400,16 +381,14 @@ def test_a_subscription_that_is_not_read_overflows_alone(
     overflow = next(event for event in events if event.subscription == "idle")
     assert is_gap(overflow, EventKind.CONSUMER_OVERFLOW)
     assert row_ids(next(event for event in events if event.subscription == "small")) == [5]
-    # It is opened again on the next session.
+    # A reconnect restores it.
     node.control("cut", how="reset")
     wait(node, subscriptions=2)
     assert counts(node)["sessions"]["opened"] == 2
 
 
 @pytest.mark.rule("S-8", "S-5", "B-7")
-def test_a_subscription_goes_on_after_an_overflow(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_continues_after_overflow(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     subscription = session.subscribe("readings", delivery="BLOCKING")
     flood(node)
     wait(node, subscriptions={"exactly": 0})
@@ -427,24 +406,20 @@ def test_a_subscription_goes_on_after_an_overflow(
 
 
 @pytest.mark.rule("B-7")
-def test_rows_go_on_where_the_loop_was_left(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_rows_resumes_after_break(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with session.subscribe("readings") as subscription:
         publish(node, 1, 2, 3)
         publish(node, 4)
-        found = []
+        received = []
         for _ in range(4):
             for row in subscription.rows():
-                found.append(row["id"])
+                received.append(row["id"])
                 break
-        assert found == [1, 2, 3, 4]
+        assert received == [1, 2, 3, 4]
 
 
 @pytest.mark.rule("S-8")
-def test_small_events_wait_for_a_reader_that_does_something_else(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_small_events_are_queued(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with session.subscribe("readings") as subscription:
         for start in range(0, 5000, 100):
             publish(node, *range(start, start + 100))
@@ -462,26 +437,13 @@ def test_one_frame_near_the_limit_fits(node: LoopbackNode, session: nervix_ffi.S
     assert event.rows()[0]["note"] == note
 
 
-CLIENT = """
-    import sys
-    import nervix_ffi
-
-    with nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30) as session:
-        with session.subscribe("readings", delivery="BLOCKING") as subscription:
-            print("SUBSCRIBED", flush=True)
-            seen = []
-            while len(seen) < int(sys.argv[2]):
-                event = subscription.next(timeout=60)
-                seen += event.column("id").to_list()
-            assert seen == list(range(len(seen))), "rows are missing"
-            print("ALL", flush=True)
-"""
+CLIENT = (PROGRAMS / "blocking_subscriber.py").read_text(encoding="utf-8")
 
 
 @pytest.mark.blocking_only
 @pytest.mark.unix
 @pytest.mark.rule("S-9")
-def test_a_blocking_subscription_whose_client_stands_still_holds_its_relay_back(
+def test_blocking_subscription_applies_backpressure(
     node: LoopbackNode,
 ) -> None:
     batches, size = 64, 64

@@ -1,4 +1,4 @@
-"""Transactions: appended one by one, carried out together, each operation exactly once, whatever happens on the way."""
+"""Transactions apply each operation exactly once, including under faults."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import os
 import random
 import subprocess
 import sys
-import textwrap
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -19,8 +18,8 @@ from nervix_ffi.enums import Disposition, EventKind, Origin, TransactionState
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
-    GIVES_UP,
-    SILENCE,
+    REQUEST_TIMEOUT_S,
+    RETRY_TIMEOUT_S,
     TIMEOUT_S,
     Running,
     connect,
@@ -34,48 +33,24 @@ from tests.support import (
     sent,
     wait,
 )
+from tests.support.transactions import RELAY, SCHEMA, applied, exists, forbidden, transactions
+
+PROGRAMS = Path(__file__).parent / "programs"
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
-SCHEMA = "CREATE SCHEMA made (id U32);"
-RELAY = "CREATE RELAY made_rows SCHEMA made UNBRANCHED;"
 
-#: What the scripted transaction appends, one command each.
+#: The commands of the scripted transaction.
 STEPS = [
     SCHEMA,
     RELAY,
-    "CREATE RELAY more_rows SCHEMA made UNBRANCHED; ALTER SCHEMA reading ADD FIELD extra STRING OPTIONAL;",
+    "CREATE RELAY more_rows SCHEMA made UNBRANCHED; "
+    "ALTER SCHEMA reading ADD FIELD extra STRING OPTIONAL;",
 ]
 
 
-def exists(node: LoopbackNode, what: str) -> bool:
-    """Whether the graph has a model, asked past every session."""
-    try:
-        node.control("execute", domain=DOMAIN, statement=f"SHOW CREATE {what};")
-    except nervix_ffi.testing.LoopbackError:
-        return False
-    return True
-
-
-def transactions(node: LoopbackNode) -> list[dict[str, Any]]:
-    """The node's transactions."""
-    return node.transactions()
-
-
-def forbidden(node: LoopbackNode) -> dict[str, int]:
-    """What sessions asked for that the transaction they held forbade."""
-    found: dict[str, int] = counts(node)["forbidden_in_transaction"]
-    return found
-
-
-def applied(node: LoopbackNode) -> dict[str, int]:
-    """How many statements of each command's reference a commit carried out."""
-    found: dict[str, int] = counts(node)["applied"]
-    return found
-
-
 def run_script(session: nervix_ffi.Session) -> list[nervix_ffi.Outcome]:
-    """The scripted transaction from BEGIN to COMMIT; its appends' outcomes."""
+    """Run and commit STEPS, and return their outcomes."""
     with session.transaction(timeout=TIMEOUT_S) as tx:
         outcomes = [tx.execute(step, timeout=TIMEOUT_S) for step in STEPS]
         assert tx.status is not None
@@ -85,7 +60,7 @@ def run_script(session: nervix_ffi.Session) -> list[nervix_ffi.Outcome]:
 
 
 def check_script(node: LoopbackNode, outcomes: list[nervix_ffi.Outcome]) -> None:
-    """Every operation took effect exactly once, and nothing was asked for that the transaction forbids."""
+    """Assert that each step was applied once and no forbidden request was sent."""
     assert [outcome.preview.position for outcome in outcomes if outcome.preview is not None] == [
         1,
         2,
@@ -94,15 +69,13 @@ def check_script(node: LoopbackNode, outcomes: list[nervix_ffi.Outcome]) -> None
     assert [applied(node)[outcome.reference or ""] for outcome in outcomes] == [1, 1, 2]
     assert sum(applied(node).values()) == 4
     assert forbidden(node) == {}
-    assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
     assert exists(node, "RELAY made_rows")
     assert exists(node, "RELAY more_rows")
 
 
 @pytest.mark.rule("X-1", "X-2", "X-3", "SM-3")
-def test_what_is_appended_is_carried_out_at_the_end_of_the_block(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_block_commits(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with session.transaction() as tx:
         assert tx.status is not None
         assert (tx.status.state, tx.status.accepted, tx.domain) == (
@@ -120,7 +93,7 @@ def test_what_is_appended_is_carried_out_at_the_end_of_the_block(
         assert tx.preview is not None
         assert tx.preview.position == 2
         assert len(tx.preview.digest) == 32
-        assert [it["state"] for it in transactions(node)] == ["OPEN"]
+        assert [entry["state"] for entry in transactions(node)] == ["OPEN"]
     assert tx.finished
     assert (tx.status.state, tx.status.accepted, tx.status.applied) == (
         TransactionState.COMMITTED,
@@ -129,44 +102,41 @@ def test_what_is_appended_is_carried_out_at_the_end_of_the_block(
     )
     assert exists(node, "RELAY made_rows")
     assert applied(node) == {first.reference: 1, second.reference: 1}
-    # The session goes on outside of any transaction.
     assert session.execute("CREATE SCHEMA after (id U32);", timeout=TIMEOUT_S).transaction is None
 
 
 @pytest.mark.rule("N-2", "X-3")
-def test_a_block_that_raises_reverts(node: LoopbackNode, session: nervix_ffi.Session) -> None:
+def test_block_reverts_on_error(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with pytest.raises(ZeroDivisionError), session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         _ = 1 / 0
     assert tx.finished
-    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert not exists(node, "SCHEMA made")
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.rule("N-2", "E-3", "D-4")
-def test_a_block_that_could_not_begin_in_time_leaves_no_transaction(
+def test_begin_timeout_leaves_no_transaction(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="CommandRequest", when="after", millis=1500)
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
         pytest.fail("it began")
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
-    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert exists(node, "SCHEMA made")
 
 
 @pytest.mark.parametrize("wrong", [5, b"DROP", None])
-def test_what_is_no_statement_is_a_type_error(session: nervix_ffi.Session, wrong: Any) -> None:
+def test_non_string_statement(session: nervix_ffi.Session, wrong: Any) -> None:
     with session.transaction() as tx, pytest.raises(TypeError, match="the command"):
         tx.execute(wrong)
     assert tx.finished
 
 
 @pytest.mark.rule("X-3")
-def test_a_transaction_is_committed_and_reverted_by_hand_and_then_over(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_explicit_commit_and_revert(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with session.transaction() as tx:
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         outcome = tx.commit(timeout=TIMEOUT_S)
@@ -181,16 +151,18 @@ def test_a_transaction_is_committed_and_reverted_by_hand_and_then_over(
     with session.transaction() as tx:
         tx.execute(RELAY, timeout=TIMEOUT_S)
         tx.execute("COMMIT;", timeout=TIMEOUT_S)
-    assert [it["state"] for it in transactions(node)] == ["COMMITTED", "REVERTED", "COMMITTED"]
+    assert [entry["state"] for entry in transactions(node)] == [
+        "COMMITTED",
+        "REVERTED",
+        "COMMITTED",
+    ]
     late = session.transaction()
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="not begun"):
         late.execute(RELAY)
 
 
 @pytest.mark.rule("X-1", "L-1", "L-3")
-def test_a_transaction_of_another_domain_selects_it_until_it_is_over(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_domain_is_selected_temporarily(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     with session.transaction("annex") as tx:
         assert session.domain == "annex"
@@ -199,7 +171,7 @@ def test_a_transaction_of_another_domain_selects_it_until_it_is_over(
             session.use(DOMAIN)
     assert session.domain == DOMAIN
     assert not exists(node, "SCHEMA made")
-    assert "annex" in [it["domain"] for it in transactions(node)]
+    assert "annex" in [entry["domain"] for entry in transactions(node)]
     assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.CommandFailed, match="nowhere"), session.transaction("nowhere"):
         pytest.fail("it began")
@@ -207,19 +179,17 @@ def test_a_transaction_of_another_domain_selects_it_until_it_is_over(
 
 
 @pytest.mark.rule("X-1", "X-2", "L-3", "SM-3")
-def test_a_transaction_inside_of_one_is_refused_and_leaves_it_as_it_was(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_nested_transaction_is_refused(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
     early = session.prepare(RELAY)
     with session.transaction("annex") as tx:
         first = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         reached = sent(node, "CommandRequest")
-        # The server's to refuse.
+        # The server refuses this one.
         with pytest.raises(nervix_ffi.CommandFailed, match="already"), session.transaction("annex"):
             pytest.fail("it began")
         assert sent(node, "CommandRequest") == reached + 1
-        # Every request of a transaction names its domain, so what names another one is not sent.
+        # The client refuses commands for another domain without sending them.
         with pytest.raises(nervix_ffi.CommandFailed, match="annex"), session.transaction(DOMAIN):
             pytest.fail("it began")
         with pytest.raises(nervix_ffi.CommandFailed, match="annex"):
@@ -228,12 +198,12 @@ def test_a_transaction_inside_of_one_is_refused_and_leaves_it_as_it_was(
         second = tx.execute(RELAY, timeout=TIMEOUT_S)
     for outcome in (first, second):
         assert applied(node)[outcome.reference] == 1
-    assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
     assert forbidden(node) == {}
 
 
 @pytest.mark.rule("X-2", "X-3", "E-7")
-def test_a_refused_statement_leaves_the_transaction_as_it_was(
+def test_refused_statement_keeps_transaction_open(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with session.transaction() as tx:
@@ -246,11 +216,11 @@ def test_a_refused_statement_leaves_the_transaction_as_it_was(
         assert tx.preview == before
         failed = tx.execute(f"{RELAY} {SCHEMA} STOP;", check=False, timeout=TIMEOUT_S)
         assert failed.disposition == Disposition.FAILED
-        assert [it.disposition for it in failed.statements] == [
+        assert [entry.disposition for entry in failed.statements] == [
             Disposition.COMPLETED,
             Disposition.FAILED,
         ]
-        # The position follows what the outcome reported, so that the next one goes where it belongs.
+        # The next position comes from the outcome.
         assert tx.status is not None
         assert tx.status.accepted == 2
         tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
@@ -259,16 +229,14 @@ def test_a_refused_statement_leaves_the_transaction_as_it_was(
 
 
 @pytest.mark.rule("X-4")
-def test_a_commit_is_of_the_preview_that_was_reviewed(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_commit_requires_reviewed_preview(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with session.transaction() as tx:
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         reviewed = tx.preview
         assert reviewed is not None
         tx.execute(RELAY, timeout=TIMEOUT_S)
         for _ in range(2):
-            # Refused for as long as that preview is meant: it is not refreshed from the refusal.
+            # A refusal does not refresh an explicit preview.
             with pytest.raises(nervix_ffi.TransactionError) as caught:
                 tx.commit(expected=reviewed, timeout=TIMEOUT_S)
         assert caught.value.outcome.disposition == Disposition.PREVIEW_STALE
@@ -279,9 +247,7 @@ def test_a_commit_is_of_the_preview_that_was_reviewed(
 
 
 @pytest.mark.rule("N-2")
-def test_a_commit_that_fails_says_which_operation_did(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_failed_commit_reports_operation(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with pytest.raises(nervix_ffi.TransactionError) as caught, session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         tx.execute("CREATE RELAY mine SCHEMA reading UNBRANCHED;", timeout=TIMEOUT_S)
@@ -298,9 +264,7 @@ def test_a_commit_that_fails_says_which_operation_did(
 
 
 @pytest.mark.rule("X-8")
-def test_a_transaction_that_expired_says_so(
-    session: nervix_ffi.Session, node: LoopbackNode
-) -> None:
+def test_expiry(session: nervix_ffi.Session, node: LoopbackNode) -> None:
     with pytest.raises(nervix_ffi.TransactionError) as caught, session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("clock", frozen=True, advance="15m")
@@ -313,9 +277,7 @@ def test_a_transaction_that_expired_says_so(
 
 
 @pytest.mark.rule("X-8", "L-3")
-def test_what_a_block_runs_after_its_transaction_expired_does_not_happen_outside(
-    session: nervix_ffi.Session, node: LoopbackNode
-) -> None:
+def test_no_statement_runs_after_expiry(session: nervix_ffi.Session, node: LoopbackNode) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("clock", frozen=True, advance="15m")
@@ -330,16 +292,14 @@ def test_what_a_block_runs_after_its_transaction_expired_does_not_happen_outside
 
 
 @pytest.mark.rule("X-8", "X-6", "D-5")
-def test_a_transaction_that_expired_while_the_session_was_lost_says_so(
-    session: nervix_ffi.Session, node: LoopbackNode
-) -> None:
+def test_expiry_while_disconnected(session: nervix_ffi.Session, node: LoopbackNode) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("transaction", action="expire")
         node.control("cut", how="abort")
         with pytest.raises(nervix_ffi.TransactionError):
             tx.execute(RELAY, timeout=TIMEOUT_S)
-        # A block that swallows it does not end as if it had committed.
+        # Swallowing the error must not make the block appear committed.
     assert not exists(node, "SCHEMA made")
     assert applied(node) == {}
     assert append.completed
@@ -348,9 +308,7 @@ def test_a_transaction_that_expired_while_the_session_was_lost_says_so(
 
 
 @pytest.mark.rule("X-6", "E-6", "SM-3")
-def test_a_transaction_that_was_taken_over_is_not_taken_back(
-    session: nervix_ffi.Session, node: LoopbackNode
-) -> None:
+def test_takeover_is_final(session: nervix_ffi.Session, node: LoopbackNode) -> None:
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("transaction", action="take_over")
@@ -360,9 +318,9 @@ def test_a_transaction_that_was_taken_over_is_not_taken_back(
                 tx.execute(RELAY, timeout=TIMEOUT_S)
             assert caught.value.outcome.disposition == Disposition.TRANSACTION_TAKEN_OVER
     assert sent(node, "AttachTransactionRequest") == attaches
-    one = transactions(node)[0]
-    assert (one["state"], one["session"], one["accepted"]) == ("OPEN", 0, 1)
-    # The session is free for a transaction of its own.
+    entry = transactions(node)[0]
+    assert (entry["state"], entry["session"], entry["accepted"]) == ("OPEN", 0, 1)
+    # The session remains usable.
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
     with session.transaction() as tx:
         tx.execute(RELAY, timeout=TIMEOUT_S)
@@ -371,7 +329,7 @@ def test_a_transaction_that_was_taken_over_is_not_taken_back(
 
 @pytest.mark.rule("X-6", "D-5", "E-2")
 @pytest.mark.parametrize("lose", ["detach", "abort", "reset", "goaway"])
-def test_a_transaction_that_is_not_attached_is_attached_again(
+def test_detached_transaction_is_reattached(
     node: LoopbackNode, session: nervix_ffi.Session, lose: str
 ) -> None:
     with session.transaction() as tx:
@@ -392,17 +350,11 @@ def test_a_transaction_that_is_not_attached_is_attached_again(
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("how", ["close", "collect", "exit"])
-def test_no_way_of_leaving_a_session_reverts_what_it_holds(node: LoopbackNode, how: str) -> None:
+def test_session_exit_does_not_revert(node: LoopbackNode, how: str) -> None:
     if how == "exit":
-        code = f"""
-            import nervix_ffi
-            session = nervix_ffi.connect({node.uri!r}, domain="lab", timeout=30)
-            tx = session.transaction()
-            tx.begin().completed or exit(3)
-            tx.execute({SCHEMA!r})
-            """
+        code = (PROGRAMS / "exit_in_transaction.py").read_text(encoding="utf-8")
         done = subprocess.run(
-            [sys.executable, "-c", textwrap.dedent(code)],
+            [sys.executable, "-c", code, node.uri, SCHEMA],
             env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
             timeout=TIMEOUT_S,
             check=False,
@@ -418,13 +370,11 @@ def test_no_way_of_leaving_a_session_reverts_what_it_holds(node: LoopbackNode, h
         del session, tx
     ended = wait(node, sessions={"exactly": 0})["sessions"]["ended"]
     assert ended["end_stream"] == 0
-    assert [(it["state"], it["accepted"]) for it in transactions(node)] == [("OPEN", 1)]
+    assert [(entry["state"], entry["accepted"]) for entry in transactions(node)] == [("OPEN", 1)]
 
 
 @pytest.mark.rule("L-3", "P-1", "EC-1")
-def test_nothing_is_asked_for_that_a_transaction_forbids(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_forbidden_requests_are_not_sent(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     session.attach_clock(timeout=TIMEOUT_S)
     readings = session.subscribe("readings", name="seen", timeout=TIMEOUT_S)
     before = counts(node)["frames"]["in"]
@@ -442,7 +392,7 @@ def test_nothing_is_asked_for_that_a_transaction_forbids(
             with pytest.raises(nervix_ffi.RejectedError) as caught:
                 call("anything", "id U32", timeout=TIMEOUT_S)
             assert caught.value.refusal == nervix_ffi.enums.OpenRefusal.IN_TRANSACTION
-        # Events go on. A read is refused, and the transaction stays open.
+        # Events still arrive. A read is refused, and the transaction stays open.
         publish(node, 1, 2)
         assert read_ids(readings, 2) == [1, 2]
         with pytest.raises(nervix_ffi.CommandFailed):
@@ -459,7 +409,7 @@ def test_nothing_is_asked_for_that_a_transaction_forbids(
 
 
 @pytest.mark.rule("D-5", "L-3", "S-7", "K-5")
-def test_a_new_session_has_clocks_and_subscriptions_back_before_the_transaction(
+def test_clocks_and_subscriptions_restore_first(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     clock = session.attach_clock(timeout=TIMEOUT_S)
@@ -477,7 +427,7 @@ def test_a_new_session_has_clocks_and_subscriptions_back_before_the_transaction(
 
 
 @pytest.mark.rule("D-5", "L-3", "S-7")
-def test_a_subscription_that_is_refused_again_waits_for_the_end_of_the_transaction(
+def test_refused_restoration_waits_for_transaction(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     readings = session.subscribe("readings", timeout=TIMEOUT_S)
@@ -497,8 +447,8 @@ def test_a_subscription_that_is_refused_again_waits_for_the_end_of_the_transacti
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3", "D-4", "N-4")
-def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode) -> None:
-    with connect(node, retry_timeout=GIVES_UP) as session:
+def test_uncertain_commit_is_recovered(node: LoopbackNode) -> None:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         with (  # noqa: PT012
             pytest.raises(nervix_ffi.UncertainError) as caught,
             session.transaction(timeout=TIMEOUT_S) as tx,
@@ -509,7 +459,7 @@ def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode
             tx.commit(timeout=TIMEOUT_S)
         assert caught.value.reference is not None
         assert caught.value.reference in str(caught.value)
-        assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
+        assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
         node.control("accept", mode="accept")
         assert caught.value.execution is not None
         outcome = caught.value.execution.run(timeout=TIMEOUT_S)
@@ -523,10 +473,8 @@ def test_an_uncertain_commit_reverts_nothing_and_is_recovered(node: LoopbackNode
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-5", "E-3")
 @pytest.mark.parametrize("again", ["block", "commit", "execution"])
-def test_an_uncertain_commit_that_is_caught_is_asked_about_and_not_made_again(
-    node: LoopbackNode, again: str
-) -> None:
-    with connect(node, retry_timeout=GIVES_UP) as session:
+def test_caught_uncertain_commit_is_not_repeated(node: LoopbackNode, again: str) -> None:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         with session.transaction(timeout=TIMEOUT_S) as tx:
             append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
@@ -550,24 +498,22 @@ def test_an_uncertain_commit_that_is_caught_is_asked_about_and_not_made_again(
 
 @pytest.mark.rule("X-2", "X-3", "C-10")
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_block_that_gave_up_on_an_append_reverts(
-    node: LoopbackNode, session: nervix_ffi.Session, when: str
-) -> None:
+def test_append_timeout_reverts(node: LoopbackNode, session: nervix_ffi.Session, when: str) -> None:
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("delay", when=when, millis=1500)
         tx.execute(RELAY, timeout=0.5)
     assert tx.finished
-    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-3", "X-4", "E-3")
-def test_a_reviewed_commit_does_not_take_in_an_append_that_nobody_asked_about(
+def test_reviewed_commit_excludes_uncertain_append(
     node: LoopbackNode,
 ) -> None:
-    with connect(node, retry_timeout=GIVES_UP) as session:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         with (  # noqa: PT012
             pytest.raises(nervix_ffi.TransactionError),
             session.transaction(timeout=TIMEOUT_S) as tx,
@@ -579,15 +525,13 @@ def test_a_reviewed_commit_does_not_take_in_an_append_that_nobody_asked_about(
                 tx.execute(RELAY, timeout=TIMEOUT_S)
             node.control("accept", mode="accept")
             tx.commit(expected=tx.preview, timeout=TIMEOUT_S)
-        assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+        assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
         assert not exists(node, "SCHEMA made")
     assert forbidden(node) == {}
 
 
 @pytest.mark.rule("X-3", "X-6")
-def test_what_the_session_runs_by_itself_is_part_of_the_transaction(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_session_commands_join_transaction(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     with session.transaction() as tx:
         outcome = session.execute(SCHEMA, timeout=TIMEOUT_S)
         assert outcome.preview is not None
@@ -604,15 +548,15 @@ def test_what_the_session_runs_by_itself_is_part_of_the_transaction(
         second = session.transaction()
         second.begin(timeout=TIMEOUT_S)
         second.execute(SCHEMA, timeout=TIMEOUT_S)
-    # Leaving the first block takes nothing from the transaction that the session holds by now.
-    assert [it["state"] for it in transactions(node)] == ["OPEN", "OPEN"]
+    # Exiting the first block must not affect the session's newer transaction.
+    assert [entry["state"] for entry in transactions(node)] == ["OPEN", "OPEN"]
     second.commit(timeout=TIMEOUT_S)
     assert exists(node, "SCHEMA made")
 
 
 @pytest.mark.rule("X-5", "E-6")
 @pytest.mark.parametrize("execute", [True, False])
-def test_a_commit_that_is_under_way_is_waited_for(
+def test_waits_for_commit_in_progress(
     node: LoopbackNode, session: nervix_ffi.Session, execute: bool
 ) -> None:
     with session.transaction() as tx:
@@ -632,8 +576,8 @@ def test_a_commit_that_is_under_way_is_waited_for(
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-3", "X-2", "E-3", "N-4")
-def test_an_uncertain_append_is_recovered_at_its_position(node: LoopbackNode) -> None:
-    with connect(node, retry_timeout=GIVES_UP) as session:
+def test_uncertain_append_keeps_position(node: LoopbackNode) -> None:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         with session.transaction(timeout=TIMEOUT_S) as tx:
             tx.execute(SCHEMA, timeout=TIMEOUT_S)
             node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
@@ -654,7 +598,7 @@ def test_an_uncertain_append_is_recovered_at_its_position(node: LoopbackNode) ->
 
 
 @pytest.mark.rule("E-3", "X-6")
-def test_a_command_of_another_session_is_recovered_under_its_reference(
+def test_recovery_by_reference_in_new_session(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     with session.transaction() as tx:
@@ -681,7 +625,7 @@ def test_a_command_of_another_session_is_recovered_under_its_reference(
 
 
 @pytest.mark.rule("X-6", "D-1", "D-5", "E-2")
-def test_the_leader_moves_between_any_two_commands_of_a_transaction(cluster: LoopbackNode) -> None:
+def test_leader_change_between_commands(cluster: LoopbackNode) -> None:
     order = list(cluster.nodes)
     with connect(cluster, cluster.leader) as session, session.transaction(timeout=TIMEOUT_S) as tx:
         for turn in range(5):
@@ -696,7 +640,7 @@ def test_the_leader_moves_between_any_two_commands_of_a_transaction(cluster: Loo
 
 
 @pytest.mark.rule("X-1", "D-1")
-def test_a_transaction_begun_with_a_follower_is_one_of_the_leader(cluster: LoopbackNode) -> None:
+def test_begin_on_follower(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.followers[0]) as session:
         check_script(cluster, run_script(session))
 
@@ -705,7 +649,7 @@ def test_a_transaction_begun_with_a_follower_is_one_of_the_leader(cluster: Loopb
 @pytest.mark.parametrize(
     ("direction", "when"), [("in", "before"), ("in", "after"), ("out", "before"), ("out", "after")]
 )
-def test_a_cut_around_an_attach_costs_nothing(
+def test_disconnect_during_attach(
     node: LoopbackNode, session: nervix_ffi.Session, direction: str, when: str
 ) -> None:
     kind = "AttachTransactionRequest" if direction == "in" else "AttachOutcome"
@@ -717,9 +661,9 @@ def test_a_cut_around_an_attach_costs_nothing(
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-3", "E-3", "D-4")
 @pytest.mark.parametrize("nth", range(1, len(STEPS) + 3))
-def test_a_lost_reply_of_a_transaction_costs_nothing(node: LoopbackNode, nth: int) -> None:
+def test_lost_reply(node: LoopbackNode, nth: int) -> None:
     node.control("drop_reply", nth=nth)
-    with connect(node, request_timeout=SILENCE) as session:
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
         check_script(node, run_script(session))
 
 
@@ -727,7 +671,7 @@ def test_a_lost_reply_of_a_transaction_costs_nothing(node: LoopbackNode, nth: in
 @pytest.mark.parametrize("nth", range(1, len(STEPS) + 3))
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("cut", [True, False])
-def test_a_leader_that_moves_under_any_command_of_a_transaction_costs_nothing(
+def test_leader_change_during_command(
     cluster: LoopbackNode, nth: int, when: str, cut: bool
 ) -> None:
     cluster.control("delay", nth=nth, when=when)
@@ -741,60 +685,59 @@ def test_a_leader_that_moves_under_any_command_of_a_transaction_costs_nothing(
         check_script(cluster, call.result())
 
 
-def disturb(node: LoopbackNode, dice: random.Random) -> None:
-    """Arm or do one thing that goes wrong, for the next frames of a transaction."""
-    requests = dice.choice(["CommandRequest", "AttachTransactionRequest"])
-    replies = dice.choice(
+def inject_random_fault(node: LoopbackNode, rng: random.Random) -> None:
+    requests = rng.choice(["CommandRequest", "AttachTransactionRequest"])
+    replies = rng.choice(
         ["CommandOutcome", "AttachOutcome", "LeadershipObserved", "SubscribeOutcome"]
     )
-    direction = dice.choice(["in", "out"])
+    direction = rng.choice(["in", "out"])
     kind = requests if direction == "in" else replies
     faults: list[tuple[str, dict[str, Any]]] = [
-        ("cut", {"how": dice.choice(["close", "abort", "reset", "goaway"])}),
+        ("cut", {"how": rng.choice(["close", "abort", "reset", "goaway"])}),
         (
             "cut",
             {
-                "how": dice.choice(["close", "abort", "reset", "goaway", "status"]),
+                "how": rng.choice(["close", "abort", "reset", "goaway", "status"]),
                 "direction": direction,
-                "when": dice.choice(["before", "after"]),
+                "when": rng.choice(["before", "after"]),
                 "kind": kind,
-                "nth": dice.randint(1, 3),
+                "nth": rng.randint(1, 3),
             },
         ),
         (
             "corrupt",
             {
-                "what": dice.choice(["identifier", "truncated", "union_tag", "required"]),
+                "what": rng.choice(["identifier", "truncated", "union_tag", "required"]),
                 "kind": replies,
             },
         ),
-        ("parts", {"bytes": dice.randint(1, 40), "notices": True, "count": 3}),
+        ("parts", {"bytes": rng.randint(1, 40), "notices": True, "count": 3}),
         (
             "reject",
             {
                 "kind": requests,
-                "reason": dice.choice(["TooManyRequestsInFlight", "ServerBusy"]),
-                "count": dice.randint(1, 2),
+                "reason": rng.choice(["TooManyRequestsInFlight", "ServerBusy"]),
+                "count": rng.randint(1, 2),
             },
         ),
         ("refuse_subscribe", {"count": 1}),
-        ("disposition", {"disposition": "OutcomeUnknown", "execute": dice.random() < 0.5}),
+        ("disposition", {"disposition": "OutcomeUnknown", "execute": rng.random() < 0.5}),
         ("disposition", {"disposition": "LeaderRedirect"}),
         (
             "delay",
             {
                 "kind": requests,
-                "millis": dice.randint(1, 20),
-                "when": dice.choice(["before", "after"]),
+                "millis": rng.randint(1, 20),
+                "when": rng.choice(["before", "after"]),
             },
         ),
-        ("end", {"reason": dice.choice(["ServerShuttingDown", "ProtocolViolated"])}),
-        ("leader", {"leader": dice.choice(list(node.nodes))}),
+        ("end", {"reason": rng.choice(["ServerShuttingDown", "ProtocolViolated"])}),
+        ("leader", {"leader": rng.choice(list(node.nodes))}),
         ("transaction", {"action": "detach"}),
     ]
-    action, body = dice.choice(faults)
+    action, body = rng.choice(faults)
     if action == "transaction" and not any(
-        it["state"] == "OPEN" and it["session"] for it in transactions(node)
+        entry["state"] == "OPEN" and entry["session"] for entry in transactions(node)
     ):
         return
     node.control(action, **body)
@@ -803,45 +746,45 @@ def disturb(node: LoopbackNode, dice: random.Random) -> None:
 @pytest.mark.rule("X-2", "X-3", "X-5", "X-6", "D-1", "D-5", "L-3", "E-2", "E-3")
 @pytest.mark.parametrize("seed", seeds(sample=6, search=200))
 @pytest.mark.blocking_only
-def test_faults_at_random_leave_every_transaction_whole(cluster: LoopbackNode, seed: int) -> None:
-    dice = random.Random(seed)
+def test_atomic_under_random_faults(cluster: LoopbackNode, seed: int) -> None:
+    rng = random.Random(seed)
     expected: dict[str, int] = {}
     with connect(cluster, cluster.leader) as session:
         session.attach_clock(timeout=TIMEOUT_S)
         session.subscribe("readings", timeout=TIMEOUT_S)
         for round_ in range(8):
-            kept = dice.random() < 0.8
+            should_commit = rng.random() < 0.8
             with suppress(ZeroDivisionError), session.transaction(timeout=TIMEOUT_S) as tx:
-                for step in range(dice.randint(1, 4)):
-                    if dice.random() < 0.7:
-                        disturb(cluster, dice)
-                    names = [f"s{round_}_{step}_{number}" for number in range(dice.randint(1, 3))]
+                for step in range(rng.randint(1, 4)):
+                    if rng.random() < 0.7:
+                        inject_random_fault(cluster, rng)
+                    names = [f"s{round_}_{step}_{number}" for number in range(rng.randint(1, 3))]
                     query = " ".join(f"CREATE SCHEMA {name} (id U32);" for name in names)
                     outcome = tx.execute(query, timeout=TIMEOUT_S)
                     assert outcome.reference is not None
-                    if kept:
+                    if should_commit:
                         expected[outcome.reference] = len(names)
-                if dice.random() < 0.5:
-                    disturb(cluster, dice)
-                if not kept:
+                if rng.random() < 0.5:
+                    inject_random_fault(cluster, rng)
+                if not should_commit:
                     _ = 1 / 0
             cluster.control("clear")
             assert tx.status is not None
             # A revert that was cut off is recovered like any other command.
             assert tx.status.state == (
-                TransactionState.COMMITTED if kept else TransactionState.REVERTED
+                TransactionState.COMMITTED if should_commit else TransactionState.REVERTED
             )
     assert applied(cluster) == expected
     assert forbidden(cluster) == {}
-    assert not any(it["state"] == "OPEN" for it in transactions(cluster))
+    assert not any(entry["state"] == "OPEN" for entry in transactions(cluster))
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
 
 
 @pytest.mark.rule("E-3", "E-6", "X-1", "SM-3")
-def test_a_begin_of_unknown_outcome_is_asked_about_until_it_is_known(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_uncertain_begin_is_recovered(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("disposition", disposition="OutcomeUnknown", execute=True, count=2)
     with session.transaction(timeout=TIMEOUT_S) as tx:
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
-    assert [(it["state"], it["accepted"]) for it in transactions(node)] == [("COMMITTED", 1)]
+    assert [(entry["state"], entry["accepted"]) for entry in transactions(node)] == [
+        ("COMMITTED", 1)
+    ]

@@ -1,4 +1,4 @@
-"""What a transaction is to whatever else happens on its session: other threads, other blocks, other domains, signals."""
+"""Transactions interacting with other blocks, domains, threads and signals."""
 
 from __future__ import annotations
 
@@ -9,43 +9,34 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.enums import Disposition
-from nervix_ffi.testing import LoopbackError, LoopbackNode
-from tests.integration.test_transactions import SCHEMA, applied, exists, forbidden, transactions
-from tests.integration.test_unfinished_transactions import LATER, leave_unreverted
+from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S, Running, connect, executed, wait
+from tests.support.transactions import (
+    LATER,
+    SCHEMA,
+    annex,
+    applied,
+    domain_of,
+    exists,
+    forbidden,
+    leave_unreverted,
+    transactions,
+)
+
+__all__ = ["annex"]
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
 Session = nervix_ffi.Session
 
 
-def domain_of(node: LoopbackNode, model: str) -> list[str]:
-    """The domains that have a model."""
-
-    def has(domain: str) -> bool:
-        try:
-            node.control("execute", domain=domain, statement=f"SHOW CREATE {model};")
-        except LoopbackError:
-            return False
-        return True
-
-    return [domain for domain in (DOMAIN, "annex") if has(domain)]
-
-
-@pytest.fixture
-def annex(node: LoopbackNode) -> str:
-    """Another domain."""
-    node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
-    return "annex"
-
-
-# ---- blocks that come after one that could not end
+# ---- unfinished blocks
 
 
 @pytest.mark.rule("X-6", "X-8")
 @pytest.mark.parametrize("end", ["expire", "take_over"])
 @pytest.mark.blocking_only
-def test_a_block_whose_transaction_ended_by_itself_leaves_nothing_in_the_way(
+def test_session_is_usable_after_transaction_is_lost(
     node: LoopbackNode, session: Session, end: str
 ) -> None:
     leave_unreverted(node, session)
@@ -57,9 +48,7 @@ def test_a_block_whose_transaction_ended_by_itself_leaves_nothing_in_the_way(
 
 @pytest.mark.rule("X-3", "E-3")
 @pytest.mark.parametrize("lost", [False, True])
-def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(
-    node: LoopbackNode, session: Session, lost: bool
-) -> None:
+def test_uncertain_revert_prevents_commit(node: LoopbackNode, session: Session, lost: bool) -> None:
     with session.transaction(timeout=TIMEOUT_S) as tx:
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         if lost:
@@ -75,16 +64,16 @@ def test_a_block_that_was_to_be_reverted_is_not_committed_at_its_end(
             node.control("cut", how="abort")
     session.execute(LATER, timeout=TIMEOUT_S)
     assert tx.finished
-    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert exists(node, "SCHEMA later")
 
 
-# ---- what was called for it
+# ---- commands bound to a transaction
 
 
 @pytest.mark.rule("X-2", "D-1", "N-2")
 @pytest.mark.parametrize("how", ["timeout", "cancel", "outage", "behind another"])
-def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
+def test_bound_command_never_runs_outside_transaction(
     node: LoopbackNode, session: Session, how: str
 ) -> None:
     cancel = nervix_ffi.CancelToken()
@@ -115,18 +104,18 @@ def test_what_was_called_for_a_transaction_never_happens_outside_of_it(
         with pytest.raises(nervix_ffi.CommandFailed) as refused:
             execution.run(timeout=TIMEOUT_S)
         if how != "outage":
-            # It may have been written to the connection that is gone; then the server refuses it.
+            # If it was written to the lost connection, the server refuses it instead.
             assert "nothing was sent" in refused.value.outcome.message
             assert executed(node, execution.reference) == 0
-    # Nor in a transaction that comes later.
+    # It must not join a later transaction either.
     with session.transaction(timeout=TIMEOUT_S):
         assert execution.run(timeout=TIMEOUT_S, check=False).disposition == Disposition.FAILED
     assert not exists(node, "SCHEMA made")
-    assert [it["state"] for it in transactions(node)] == ["REVERTED", "COMMITTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED", "COMMITTED"]
 
 
 @pytest.mark.rule("E-3", "X-1")
-def test_a_begin_whose_answer_was_lost_is_asked_about(node: LoopbackNode, session: Session) -> None:
+def test_lost_begin_reply_is_recovered(node: LoopbackNode, session: Session) -> None:
     tx = session.transaction()
     node.control("cut", when="before", how="abort", direction="out", kind="CommandOutcome")
     node.control("accept", mode="refuse")
@@ -138,7 +127,7 @@ def test_a_begin_whose_answer_was_lost_is_asked_about(node: LoopbackNode, sessio
     append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
     tx.commit(timeout=TIMEOUT_S)
     assert applied(node) == {append.reference: 1}
-    assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
     assert executed(node, caught.value.reference) == 1
 
 
@@ -147,7 +136,7 @@ def test_a_begin_whose_answer_was_lost_is_asked_about(node: LoopbackNode, sessio
 
 @pytest.mark.rule("L-1", "X-1")
 @pytest.mark.blocking_only
-def test_what_is_prepared_after_a_block_that_could_not_revert_is_of_the_domain_selected_before(
+def test_prepare_after_failed_revert_uses_previous_domain(
     node: LoopbackNode, session: Session, annex: str
 ) -> None:
     leave_unreverted(node, session, annex)
@@ -159,9 +148,7 @@ def test_what_is_prepared_after_a_block_that_could_not_revert_is_of_the_domain_s
 
 
 @pytest.mark.rule("X-1", "X-3")
-def test_a_transaction_of_plain_commands_is_the_hosts_own_affair(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_manual_transaction_is_not_managed(node: LoopbackNode, session: Session) -> None:
     session.execute("BEGIN;", timeout=TIMEOUT_S)
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).preview is not None
     session.execute("COMMIT;", timeout=TIMEOUT_S)
@@ -170,7 +157,7 @@ def test_a_transaction_of_plain_commands_is_the_hosts_own_affair(
 
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("how", ["failed", "not begun", "not sent", "taken over"])
-def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: str) -> None:
+def test_errors_do_not_keep_session_alive(node: LoopbackNode, how: str) -> None:
     gc.collect()
     gc.disable()
     try:
@@ -209,11 +196,9 @@ def test_errors_of_transactions_keep_no_session_alive(node: LoopbackNode, how: s
 
 
 @pytest.mark.rule("X-1", "X-3", "X-6")
-def test_transactions_of_several_threads_are_each_told_their_own(
-    node: LoopbackNode, session: Session
-) -> None:
+def test_threads_get_their_own_transaction_status(node: LoopbackNode, session: Session) -> None:
     rounds = 40
-    told: list[tuple[str | None, str | None]] = []
+    reported: list[tuple[str | None, str | None]] = []
     refused: set[str] = set()
 
     def work(thread: int) -> tuple[int, int]:
@@ -239,10 +224,10 @@ def test_transactions_of_several_threads_are_each_told_their_own(
                             )
                             tx.describe(timeout=TIMEOUT_S)  # Refreshes the stale preview.
                 except nervix_ffi.TransactionError as failure:
-                    told.append((failure.status.id if failure.status else None, tx.status.id))
+                    reported.append((failure.status.id if failure.status else None, tx.status.id))
                     failed += 1
                 except nervix_ffi.CommandFailed as failure:
-                    # Another thread's is held.
+                    # Another thread's transaction is open.
                     refused.add(failure.execution.query if failure.execution else "")
                     continue
                 else:
@@ -255,8 +240,8 @@ def test_transactions_of_several_threads_are_each_told_their_own(
     failing = len(range(0, rounds, 3))
     assert [thread.result() for thread in threads] == [(rounds - failing, failing)] * 3
     assert refused <= {"BEGIN;"}
-    assert all(found == own is not None for found, own in told)
-    states = [it["state"] for it in transactions(node)]
+    assert all(actual == own is not None for actual, own in reported)
+    states = [entry["state"] for entry in transactions(node)]
     assert (states.count("COMMITTED"), states.count("FAILED")) == (
         3 * (rounds - failing),
         3 * failing,

@@ -1,4 +1,4 @@
-"""Credentials, layouts of a table whose order is not known, and replies that arrive in parts."""
+"""Authentication, timeouts, multipart replies and the request limit."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     GRAPH,
-    SILENCE,
+    REQUEST_TIMEOUT_S,
     TIMEOUT_S,
     Running,
     connect,
@@ -27,7 +27,7 @@ from tests.support import (
 
 
 @pytest.fixture
-def guarded() -> Iterator[LoopbackNode]:
+def auth_node() -> Iterator[LoopbackNode]:
     """A node that asks for credentials."""
     with LoopbackNode(user="ada", password="pass:wörd ü", load=GRAPH) as node:
         yield node
@@ -37,13 +37,13 @@ CREDENTIALS = {"username": "ada", "password": "pass:wörd ü"}
 
 
 @pytest.mark.rule("T-4")
-def test_credentials_accompany_every_session(guarded: LoopbackNode) -> None:
-    with connect(guarded, **CREDENTIALS) as session:
-        guarded.control("cut", how="abort")
+def test_credentials_accompany_every_session(auth_node: LoopbackNode) -> None:
+    with connect(auth_node, **CREDENTIALS) as session:
+        auth_node.control("cut", how="abort")
         assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
-    found = counts(guarded)
-    assert [entry["user"] for entry in found["sessions"]["list"]] == ["ada", "ada"]
-    assert found["calls"]["unauthenticated"] == 0
+    counters = counts(auth_node)
+    assert [entry["user"] for entry in counters["sessions"]["list"]] == ["ada", "ada"]
+    assert counters["calls"]["unauthenticated"] == 0
 
 
 @pytest.mark.rule("T-5")
@@ -51,26 +51,26 @@ def test_credentials_accompany_every_session(guarded: LoopbackNode) -> None:
     "credentials",
     [{}, {"username": "ada", "password": "wrong"}, {"username": "bob", "password": "x"}],
 )
-def test_refused_credentials_end_connecting_at_once_and_are_not_tried_again(
-    guarded: LoopbackNode, credentials: dict[str, str]
+def test_bad_credentials_are_not_retried(
+    auth_node: LoopbackNode, credentials: dict[str, str]
 ) -> None:
     with pytest.raises(nervix_ffi.ConnectError) as caught:
-        connect(guarded, **credentials)
-    assert counts(guarded)["calls"]["unauthenticated"] == 1
+        connect(auth_node, **credentials)
+    assert counts(auth_node)["calls"]["unauthenticated"] == 1
     for value in credentials.values():
         assert value not in str(caught.value).split() or value == "ada"
 
 
 @pytest.mark.rule("T-5", "D-6")
-def test_credentials_refused_on_a_reconnection_end_the_session(guarded: LoopbackNode) -> None:
-    with connect(guarded, **CREDENTIALS) as session:
+def test_bad_credentials_on_reconnect_end_session(auth_node: LoopbackNode) -> None:
+    with connect(auth_node, **CREDENTIALS) as session:
         subscription = session.subscribe("readings")
-        guarded.control("auth", answer="unauthenticated", count=1000)
-        guarded.control("cut", direction="in", when="before", kind="CommandRequest", how="abort")
+        auth_node.control("auth", answer="unauthenticated", count=1000)
+        auth_node.control("cut", direction="in", when="before", kind="CommandRequest", how="abort")
         with pytest.raises(nervix_ffi.UncertainError) as caught:
             session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         assert caught.value.reference is not None
-        refused = counts(guarded)["calls"]["unauthenticated"]
+        refused = counts(auth_node)["calls"]["unauthenticated"]
         assert refused == 1
 
         def drain() -> None:
@@ -83,12 +83,12 @@ def test_credentials_refused_on_a_reconnection_end_the_session(guarded: Loopback
             session.suggest("SHOW ", timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.Error):
             session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-        assert counts(guarded)["calls"]["unauthenticated"] == refused
+        assert counts(auth_node)["calls"]["unauthenticated"] == refused
         assert "wörd" not in str(caught.value)
 
 
 @pytest.mark.rule("T-5")
-def test_a_node_that_cannot_verify_now_is_asked_again(node: LoopbackNode) -> None:
+def test_unavailable_auth_is_retried(node: LoopbackNode) -> None:
     node.control("auth", answer="unavailable", count=3)
     with connect(node) as session:
         assert counts(node)["calls"]["unavailable"] == 3
@@ -99,7 +99,7 @@ def test_a_node_that_cannot_verify_now_is_asked_again(node: LoopbackNode) -> Non
 
 
 @pytest.mark.rule("T-5", "T-8")
-def test_a_node_that_never_can_verify_is_given_up_at_the_deadline(node: LoopbackNode) -> None:
+def test_unavailable_auth_times_out(node: LoopbackNode) -> None:
     node.control("auth", answer="unavailable", count=100_000)
     with pytest.raises(nervix_ffi.DeadlineError):
         connect(node, timeout=0.5)
@@ -107,7 +107,7 @@ def test_a_node_that_never_can_verify_is_given_up_at_the_deadline(node: Loopback
 
 
 @pytest.mark.rule("T-8", "D-4")
-def test_a_node_that_accepts_and_says_nothing_is_given_up_at_the_deadline(
+def test_silent_node_times_out(
     node: LoopbackNode,
 ) -> None:
     node.control("accept", mode="stall")
@@ -116,10 +116,10 @@ def test_a_node_that_accepts_and_says_nothing_is_given_up_at_the_deadline(
 
 
 @pytest.mark.rule("T-8", "D-4", "D-6")
-def test_a_reply_that_never_comes_ends_the_session_after_the_request_timeout(
+def test_request_timeout_drops_connection(
     node: LoopbackNode,
 ) -> None:
-    with connect(node, request_timeout=SILENCE) as session:
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
         node.control("drop_reply", kind="SuggestRequest")
         with pytest.raises(nervix_ffi.TransportError):
             session.suggest("SHOW ", timeout=TIMEOUT_S)
@@ -128,7 +128,7 @@ def test_a_reply_that_never_comes_ends_the_session_after_the_request_timeout(
 
 
 @pytest.mark.rule("F-1", "RP-4a")
-def test_domains_are_listed_with_status_pace_and_start_version(node: LoopbackNode) -> None:
+def test_list_domains(node: LoopbackNode) -> None:
     with connect(node) as session:
         session.execute("CREATE UNPACED DOMAIN another;", timeout=TIMEOUT_S)
         session.execute(
@@ -140,20 +140,20 @@ def test_domains_are_listed_with_status_pace_and_start_version(node: LoopbackNod
             "lab",
             "ticking",
         ]
-        found = dict(line.split(": ", 1) for line in listed.message.splitlines())
-        assert found["lab"] == "running, unpaced, start version 1"
-        assert found["another"] == "stopped, unpaced, start version 0"
-        assert found["ticking"].startswith("stopped, paced with ")
+        domains = dict(line.split(": ", 1) for line in listed.message.splitlines())
+        assert domains["lab"] == "running, unpaced, start version 1"
+        assert domains["another"] == "stopped, unpaced, start version 0"
+        assert domains["ticking"].startswith("stopped, paced with ")
     assert counts(node)["sessions"]["opened"] == 1
 
 
-# ---- parts of replies
+# ---- multipart replies
 
 
 @pytest.mark.rule("F-7", "C-3", "SM-1")
 @pytest.mark.parametrize("notices", [False, True])
 @pytest.mark.parametrize("size", [1, 7, 64, 100_000])
-def test_a_reply_in_parts_is_one_reply(
+def test_multipart_reply(
     node: LoopbackNode, session: nervix_ffi.Session, size: int, notices: bool
 ) -> None:
     whole = session.execute("SHOW CREATE SCHEMA reading;", timeout=TIMEOUT_S).message
@@ -173,7 +173,7 @@ def test_a_reply_in_parts_is_one_reply(
 
 
 @pytest.mark.rule("F-7", "C-3")
-def test_the_parts_of_several_replies_may_be_mixed_with_rows(
+def test_multipart_replies_interleave_with_rows(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("parts", bytes=5, notices=True, count=100_000)
@@ -196,9 +196,7 @@ def test_the_parts_of_several_replies_may_be_mixed_with_rows(
 
 
 @pytest.mark.rule("F-7", "C-4", "D-6")
-def test_a_session_lost_between_two_parts_delivers_nothing_of_the_reply(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_partial_reply_is_discarded(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("parts", bytes=16)
     node.control("cut", direction="out", when="after", kind="TransferPart", nth=2, how="abort")
     outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
@@ -206,12 +204,12 @@ def test_a_session_lost_between_two_parts_delivers_nothing_of_the_reply(
     assert outcome.origin == nervix_ffi.enums.Origin.RECOVERED
 
 
-# ---- several requests at once
+# ---- concurrent requests
 
 
 @pytest.mark.rule("C-6")
 def test_no_more_than_64_requests_are_in_flight(node: LoopbackNode) -> None:
-    """A hundred callers at once: the node would refuse the 65th, and nobody hears of it."""
+    """The client queues requests beyond the 64 that the node accepts."""
     with connect(node) as session:
         node.control("delay", kind="SuggestRequest", when="before", count=64)
         calls = [Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S)) for _ in range(100)]

@@ -133,7 +133,7 @@ def test_schemas_of_tables() -> None:
     fields = ["order_id I64", "at DATETIME", "day DATETIME", "price STRING"]
     for make in (pa.table, pd.DataFrame, pl.DataFrame, pl.LazyFrame):
         schema = Schema(make(data))
-        assert str(schema) == ", ".join(f"{one} OPTIONAL" for one in fields)
+        assert str(schema) == ", ".join(f"{entry} OPTIONAL" for entry in fields)
         assert len(read(make(data), schema)) == 1
 
 
@@ -208,7 +208,9 @@ def test_conversions_keep_reference_counts() -> None:
             rows = Batch.from_data(schema, [{"s": text, "n": 1}, {"s": text, "n": last}]).rows()
     del last
     copies = [{"s": "x" * len(VALUES)}]
-    counts = [(sys.getrefcount(one[0]), sys.getrefcount(one[0]["s"])) for one in (rows, copies)]
+    counts = [
+        (sys.getrefcount(entry[0]), sys.getrefcount(entry[0]["s"])) for entry in (rows, copies)
+    ]
     assert (sys.getrefcount(text), counts[0]) == (before, counts[1])
 
 

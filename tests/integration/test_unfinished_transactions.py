@@ -1,4 +1,4 @@
-"""What the session runs after a block that could not end its transaction: never a part of that."""
+"""Later commands never join a transaction that its block failed to end."""
 
 from __future__ import annotations
 
@@ -10,40 +10,24 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.integration.test_transactions import (
+from tests.support import DOMAIN, RETRY_TIMEOUT_S, TIMEOUT_S, connect, counts, sent
+from tests.support.transactions import (
+    LATER,
     RELAY,
     SCHEMA,
     applied,
     exists,
     forbidden,
+    leave_unreverted,
     transactions,
 )
-from tests.support import DOMAIN, GIVES_UP, TIMEOUT_S, connect, counts, sent
 
 pytestmark = pytest.mark.usefixtures("each_api")
-
-#: What comes after the block.
-LATER = "CREATE SCHEMA later (id U32);"
-
-
-def leave_unreverted(
-    node: LoopbackNode, session: nervix_ffi.Session, domain: str | None = None
-) -> nervix_ffi.Transaction:
-    """A block that raised while no node could be reached. The node is reachable again once ``accept`` says so."""
-    with pytest.raises(ZeroDivisionError), session.transaction(domain, timeout=1.0) as tx:  # noqa: PT012
-        tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        node.control("accept", mode="refuse")
-        node.control("cut", how="abort")
-        _ = 1 / 0
-    assert not tx.finished
-    return tx
 
 
 @pytest.mark.rule("X-3", "N-2", "N-4")
 @pytest.mark.blocking_only
-def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_command_after_failed_revert(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     tx = leave_unreverted(node, session)
     calls: list[Callable[[], object]] = [
         lambda: session.execute(LATER, timeout=0.5),
@@ -61,14 +45,14 @@ def test_what_follows_a_block_that_could_not_revert_is_no_part_of_it(
     assert (outcome.preview, outcome.transaction) == (None, None)
     assert exists(node, "SCHEMA later")
     assert tx.finished
-    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert not exists(node, "SCHEMA made")
     assert forbidden(node) == {}
 
 
 @pytest.mark.rule("X-1", "L-1")
 @pytest.mark.blocking_only
-def test_what_follows_such_a_block_is_of_the_domain_selected_before(
+def test_domain_is_restored_after_failed_revert(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("execute", statement="CREATE UNPACED DOMAIN annex;")
@@ -83,15 +67,13 @@ def test_what_follows_such_a_block_is_of_the_domain_selected_before(
 @pytest.mark.rule("X-5", "E-3", "N-4")
 @pytest.mark.parametrize("arrived", [True, False])
 @pytest.mark.parametrize("again", ["command", "execution"])
-def test_what_follows_a_commit_of_unknown_outcome_is_no_part_of_it(
-    node: LoopbackNode, arrived: bool, again: str
-) -> None:
+def test_command_after_uncertain_commit(node: LoopbackNode, arrived: bool, again: str) -> None:
     lost: dict[str, Any] = (
         {"direction": "out", "kind": "CommandOutcome"}
         if arrived
         else {"direction": "in", "kind": "CommandRequest"}
     )
-    with connect(node, retry_timeout=GIVES_UP) as session:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         with (  # noqa: PT012
             pytest.raises(nervix_ffi.UncertainError) as caught,
             session.transaction(timeout=TIMEOUT_S) as tx,
@@ -108,17 +90,15 @@ def test_what_follows_a_commit_of_unknown_outcome_is_no_part_of_it(
         later = session.execute(LATER, timeout=TIMEOUT_S)
         assert (later.preview, later.transaction) == (None, None)
         assert tx.finished
-    # It was asked about, neither reverted nor made a second time.
-    assert [it["state"] for it in transactions(node)] == ["COMMITTED"]
+    # The commit was recovered, not reverted or repeated.
+    assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
     assert counts(node)["executed"][caught.value.reference] == 1
     assert applied(node) == {append.reference: 1}
     assert exists(node, "SCHEMA later")
 
 
 @pytest.mark.rule("X-3", "E-3", "D-4")
-def test_what_follows_a_begin_of_unknown_outcome_is_no_part_of_it(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
+def test_command_after_uncertain_begin(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("cut", when="before", how="abort", direction="out", kind="CommandOutcome")
     node.control("accept", mode="refuse")
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
@@ -128,14 +108,14 @@ def test_what_follows_a_begin_of_unknown_outcome_is_no_part_of_it(
     node.control("accept", mode="accept")
     with session.transaction(timeout=TIMEOUT_S) as tx:
         tx.execute(RELAY.replace("SCHEMA made", "SCHEMA reading"), timeout=TIMEOUT_S)
-    assert [it["state"] for it in transactions(node)] == ["REVERTED", "COMMITTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED", "COMMITTED"]
     assert session.execute(LATER, timeout=TIMEOUT_S).transaction is None
     assert exists(node, "SCHEMA later")
 
 
 @pytest.mark.rule("X-3")
 @pytest.mark.blocking_only
-def test_eight_threads_wait_for_the_end_that_one_of_them_brings_about(
+def test_concurrent_commands_wait_for_revert(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     leave_unreverted(node, session)
@@ -147,16 +127,14 @@ def test_eight_threads_wait_for_the_end_that_one_of_them_brings_about(
         ]
         node.control("accept", mode="accept")
         assert [call.result().transaction for call in calls] == [None] * 8
-    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert all(exists(node, f"SCHEMA later{i}") for i in range(8))
     assert sent(node, "CommandRequest") == reverts + 9
 
 
 @pytest.mark.rule("X-5", "N-2")
 @pytest.mark.parametrize("how", ["timeout", "cancel"])
-def test_a_commit_that_was_never_sent_leaves_the_block_to_revert(
-    node: LoopbackNode, session: nervix_ffi.Session, how: str
-) -> None:
+def test_unsent_commit_reverts(node: LoopbackNode, session: nervix_ffi.Session, how: str) -> None:
     cancel = nervix_ffi.CancelToken()
     with (  # noqa: PT012
         pytest.raises((nervix_ffi.DeadlineError, nervix_ffi.CancelledError)),
@@ -167,14 +145,14 @@ def test_a_commit_that_was_never_sent_leaves_the_block_to_revert(
             tx.commit(timeout=0)
         cancel.trigger()
     assert session.execute(LATER, timeout=TIMEOUT_S).transaction is None
-    assert [it["state"] for it in transactions(node)] == ["REVERTED"]
+    assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert exists(node, "SCHEMA later")
 
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("E-4", "X-5")
-def test_a_commit_whose_record_expired_is_not_made_again(node: LoopbackNode) -> None:
-    with connect(node, retry_timeout=GIVES_UP) as session:
+def test_expired_commit_is_not_repeated(node: LoopbackNode) -> None:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         tx = session.transaction(timeout=TIMEOUT_S)
         tx.begin(timeout=TIMEOUT_S)
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)

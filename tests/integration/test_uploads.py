@@ -12,7 +12,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import GIVES_UP, TIMEOUT_S, Running, connect, counts, full_disk, wait
+from tests.support import RETRY_TIMEOUT_S, TIMEOUT_S, Running, connect, counts, full_disk, wait
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -42,15 +42,13 @@ def upload(session: nervix_ffi.Session, tree: Path, **options: Any) -> nervix_ff
 
 
 def uploads(node: LoopbackNode) -> int:
-    """How many calls brought an upload."""
-    found: int = counts(node)["calls"].get("UploadResource", 0)
-    return found
+    """Count the upload calls that the node received."""
+    count: int = counts(node)["calls"].get("UploadResource", 0)
+    return count
 
 
 @pytest.mark.rule("U-1", "U-4")
-def test_an_upload_installs_a_version_and_reports_its_progress(
-    session: nervix_ffi.Session, tree: Path
-) -> None:
+def test_upload_with_progress(session: nervix_ffi.Session, tree: Path) -> None:
     seen: list[tuple[int, int]] = []
     outcome = upload(session, tree, progress=lambda done, total: seen.append((done, total)))
     assert outcome.upload is not None
@@ -65,10 +63,8 @@ def test_an_upload_installs_a_version_and_reports_its_progress(
     "failure",
     ["InvalidStream", "ResourceNotDeclared", "SizeMismatch", "QuotaExceeded", "InstallationFailed"],
 )
-@pytest.mark.parametrize(
-    "when", [{"frames": 1}, {}], ids=["from the start alone", "after all of it"]
-)
-def test_each_refusal_is_told_and_nothing_is_sent_again(
+@pytest.mark.parametrize("when", [{"frames": 1}, {}], ids=["first_frame", "last_frame"])
+def test_refusal_is_not_retried(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, failure: str, when: dict[str, int]
 ) -> None:
     node.control("call", kind="UploadResource", **{"with": failure}, **when)
@@ -79,7 +75,7 @@ def test_each_refusal_is_told_and_nothing_is_sent_again(
 
 @pytest.mark.rule("U-2", "U-5")
 @pytest.mark.parametrize("frames", range(1, 6))
-def test_an_upload_that_is_cut_after_any_frame_is_sent_again_whole(
+def test_interrupted_upload_restarts(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, frames: int
 ) -> None:
     node.control("call", kind="UploadResource", how="reset", frames=frames)
@@ -88,7 +84,7 @@ def test_an_upload_that_is_cut_after_any_frame_is_sent_again_whole(
 
 
 @pytest.mark.rule("U-2", "U-5")
-def test_an_upload_whose_reply_was_lost_is_installed_once(
+def test_lost_reply_installs_once(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path
 ) -> None:
     node.control("call", kind="UploadResource", how="abort", execute=True)
@@ -99,7 +95,7 @@ def test_an_upload_whose_reply_was_lost_is_installed_once(
 
 @pytest.mark.rule("U-3")
 @pytest.mark.parametrize("change", ["OtherRequest", "NoRequest", "OtherIdentity"])
-def test_the_reply_to_another_upload_is_no_answer(
+def test_mismatched_reply_is_not_accepted(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path, change: str
 ) -> None:
     node.control("call", kind="UploadResource", change=change)
@@ -108,7 +104,7 @@ def test_the_reply_to_another_upload_is_no_answer(
 
 
 @pytest.mark.rule("U-4", "D-1")
-def test_an_upload_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, tree: Path) -> None:
+def test_follows_leader_change(cluster: LoopbackNode, tree: Path) -> None:
     with connect(cluster, cluster.followers[0]) as session:
         session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         cluster.control("call", kind="UploadResource", hold=True, frames=2)
@@ -121,10 +117,10 @@ def test_an_upload_follows_a_leader_that_moves_meanwhile(cluster: LoopbackNode, 
 
 @pytest.mark.blocking_only
 @pytest.mark.rule("U-5", "D-4")
-def test_an_upload_that_stalls_is_given_up_and_named_uncertain(
-    node: LoopbackNode, tree: Path
-) -> None:
-    with connect(node, request_timeout=0.5, retry_timeout=GIVES_UP, archive_timeout=0.5) as session:
+def test_stalled_upload_is_uncertain(node: LoopbackNode, tree: Path) -> None:
+    with connect(
+        node, request_timeout=0.5, retry_timeout=RETRY_TIMEOUT_S, archive_timeout=0.5
+    ) as session:
         session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         node.control("call", kind="UploadResource", hold=True, execute=True, count=1000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
@@ -153,9 +149,7 @@ def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, 
 
 
 @pytest.mark.rule("L-3")
-def test_an_upload_is_refused_without_a_domain_and_inside_a_transaction(
-    node: LoopbackNode, tree: Path
-) -> None:
+def test_refused_without_domain_or_in_transaction(node: LoopbackNode, tree: Path) -> None:
     with (
         connect(node, domain=None) as session,
         pytest.raises(nervix_ffi.CommandFailed, match="no domain is selected"),
@@ -172,7 +166,7 @@ def test_an_upload_is_refused_without_a_domain_and_inside_a_transaction(
 
 @pytest.mark.unix
 @pytest.mark.rule("U-1")
-def test_a_full_disk_fails_the_upload_before_anything_is_sent(
+def test_full_disk_sends_nothing(
     node: LoopbackNode, session: nervix_ffi.Session, tree: Path
 ) -> None:
     with full_disk(after=100_000), pytest.raises(nervix_ffi.InvalidArgumentError, match="archive"):

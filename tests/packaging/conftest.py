@@ -1,9 +1,10 @@
-"""A copy of the source tree, and a cargo that builds at once."""
+"""Fixtures for building a copy of the source tree with a fake cargo."""
 
 from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -24,33 +25,19 @@ FILES = (
     "README.md",
 )
 
-CARGO = """#!{python}
-import json, pathlib, sys
-core = pathlib.Path({core!r})
-with pathlib.Path({log!r}).open("a") as log:
-    print(json.dumps(sys.argv[1:]), file=log)
-if {status}:
-    print("error: it does not compile", file=sys.stderr)
-    sys.exit({status})
-for crate, kind, name in ("ffi", "cdylib", "libnervix_client_ffi.so"), ("node", "bin", "nervix-loopback"):
-    path = str(pathlib.Path({built!r}) / name)
-    print(json.dumps({{"reason": "compiler-artifact", "manifest_path": str(core / crate / "Cargo.toml"),
-                      "target": {{"kind": [kind], "name": name}}, "filenames": [path],
-                      "executable": path if kind == "bin" else None}}))
-print(json.dumps({{"reason": "build-finished", "success": True}}))
-"""
+FAKE_CARGO = Path(__file__).resolve().with_name("fake_cargo.py")
 
 
 @dataclass
 class Tree:
-    """A copy of the source tree, whose core is built by a cargo that only says so."""
+    """A copy of the source tree."""
 
     path: Path
     programs: Path
     log: Path
 
     def run(self, *command: str, **environment: str) -> subprocess.CompletedProcess[str]:
-        """Runs a command in the tree. PATH has the programs of this tree before the system's."""
+        """Run a command in the tree, with the fake tools first on PATH."""
         variables = {**os.environ, "PATH": f"{self.programs}:/usr/bin:/bin", **environment}
         variables["CFLAGS"] = "-O0"  # Optimising the extension would take most of the time.
         variables.pop("CARGO", None)
@@ -65,7 +52,7 @@ class Tree:
         )
 
     def pip(self, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-        """Runs pip on the tree, with the build requirements of this environment and nothing from outside."""
+        """Run pip offline, using this environment's build requirements."""
         command = [sys.executable, "-m", "pip", "--disable-pip-version-check", arguments[0]]
         return self.run(
             *command,
@@ -78,28 +65,20 @@ class Tree:
         )
 
     def cargo_calls(self) -> list[list[str]]:
-        """The arguments of each call of cargo."""
+        """Return the arguments of each cargo invocation."""
         return [json.loads(line) for line in self.log.read_text(encoding="utf-8").splitlines()]
 
     def set_cargo(self, status: int = 0) -> None:
-        """Puts a cargo in place that ends with ``status``."""
+        """Install a fake cargo that exits with ``status``."""
         cargo = self.programs / "cargo"
-        cargo.write_text(
-            CARGO.format(
-                python=sys.executable,
-                core=str(self.path / "core"),
-                built=str(self.programs.parent / "built"),
-                log=str(self.log),
-                status=status,
-            ),
-            encoding="utf-8",
-        )
+        paths = self.path / "core", self.programs.parent / "built", self.log
+        command = shlex.join(map(str, [sys.executable, FAKE_CARGO, *paths, status]))
+        cargo.write_text(f'#!/bin/sh\nexec {command} "$@"\n', encoding="utf-8")
         cargo.chmod(0o755)
 
 
 @pytest.fixture
 def tree(tmp_path: Path, root: Path) -> Tree:
-    """A copy of the source tree with a cargo of its own."""
     path, programs, built = tmp_path / "tree", tmp_path / "programs", tmp_path / "built"
     for folder in (path, programs, built):
         folder.mkdir()
@@ -112,6 +91,6 @@ def tree(tmp_path: Path, root: Path) -> Tree:
     shutil.copy2(nervix_ffi.library().path, built / "libnervix_client_ffi.so")
     (built / "nervix-loopback").write_text("#!/bin/sh\n", encoding="utf-8")
     (built / "nervix-loopback").chmod(0o755)
-    made = Tree(path, programs, tmp_path / "cargo.json")
-    made.set_cargo()
-    return made
+    copy = Tree(path, programs, tmp_path / "cargo.json")
+    copy.set_cargo()
+    return copy

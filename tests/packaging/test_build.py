@@ -1,4 +1,4 @@
-"""What a build makes, and what it says when it cannot."""
+"""Build artifacts and build errors."""
 
 from __future__ import annotations
 
@@ -15,17 +15,15 @@ from tests.packaging.conftest import Tree
 
 
 @pytest.mark.unix
-def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
-    tree: Tree, tmp_path: Path
-) -> None:
-    done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
-    assert done.returncode == 0, done.stdout
+def test_wheel_contents_and_tags(tree: Tree, tmp_path: Path) -> None:
+    process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
+    assert process.returncode == 0, process.stdout
     (wheel,) = (tmp_path / "wheels").iterdir()
     assert "-cp310-abi3-" in wheel.name
     with zipfile.ZipFile(wheel) as archive:
         names = set(archive.namelist())
         modes = {info.filename: info.external_attr >> 16 for info in archive.infolist()}
-    wanted = (
+    expected = (
         "_ffi.abi3.so",
         "libnervix_client_ffi.so",
         "nervix-loopback",
@@ -37,7 +35,7 @@ def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
         "include/nervix_client.h",
         "include/nervix_client_ext.h",
     )
-    assert {f"nervix_ffi/{name}" for name in wanted} <= names
+    assert {f"nervix_ffi/{name}" for name in expected} <= names
     assert "pytest_nervix.py" in names
     assert not [
         name
@@ -45,11 +43,11 @@ def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
         if name.startswith(("core", "include", "tests", "build_ffi", "setup"))
     ]
     assert modes["nervix_ffi/nervix-loopback"] & 0o111 == 0o111
-    assert not list((tree.path / "nervix_ffi").glob("*.so")), "the source tree stays as it was"
+    assert not list((tree.path / "nervix_ffi").glob("*.so")), "the source tree was modified"
 
     target = tmp_path / "installed"
-    done = tree.pip("install", "--target", str(target), str(wheel))
-    assert done.returncode == 0, done.stdout
+    process = tree.pip("install", "--target", str(target), str(wheel))
+    assert process.returncode == 0, process.stdout
     dynamic = subprocess.run(
         ["readelf", "-d", target / "nervix_ffi" / "_ffi.abi3.so"],
         capture_output=True,
@@ -82,18 +80,16 @@ def test_the_wheel_holds_library_and_node_and_serves_every_cpython(
 
 @pytest.mark.unix
 def test_cargo_builds_a_locked_release(tree: Tree, tmp_path: Path) -> None:
-    done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
-    assert done.returncode == 0, done.stdout
+    process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
+    assert process.returncode == 0, process.stdout
     (call,) = tree.cargo_calls()
     assert call[:4] == ["build", "--profile", "release", "--locked"]
 
 
 @pytest.mark.unix
-def test_an_editable_install_puts_library_and_node_into_the_source_tree(
-    tree: Tree, tmp_path: Path
-) -> None:
-    done = tree.pip("install", "--target", str(tmp_path / "installed"), "--editable", ".")
-    assert done.returncode == 0, done.stdout
+def test_editable_install(tree: Tree, tmp_path: Path) -> None:
+    process = tree.pip("install", "--target", str(tmp_path / "installed"), "--editable", ".")
+    assert process.returncode == 0, process.stdout
     built = {path.name for path in (tree.path / "nervix_ffi").iterdir()}
     assert {"_ffi.abi3.so", "libnervix_client_ffi.so", "nervix-loopback"} <= built
     assert os.access(tree.path / "nervix_ffi" / "nervix-loopback", os.X_OK)
@@ -101,44 +97,44 @@ def test_an_editable_install_puts_library_and_node_into_the_source_tree(
 
 @pytest.mark.unix
 @pytest.mark.parametrize("missing", ["cargo", "a C compiler"])
-def test_a_missing_tool_is_one_clear_sentence(tree: Tree, tmp_path: Path, missing: str) -> None:
+def test_missing_tool_error(tree: Tree, tmp_path: Path, missing: str) -> None:
     environment = {"CC": "no-such-cc"}
     if missing == "cargo":
         (tree.programs / "cargo").unlink()
         environment = {}
-    done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".", **environment)
-    assert done.returncode != 0
-    said = [
+    process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".", **environment)
+    assert process.returncode != 0
+    messages = [
         line.strip()
-        for line in done.stdout.splitlines()
+        for line in process.stdout.splitlines()
         if line.strip().startswith("error: building nervix-ffi needs")
     ]
-    assert len(said) == 1, done.stdout
-    assert "not on PATH; install" in said[0]
-    assert "Traceback" not in done.stdout
+    assert len(messages) == 1, process.stdout
+    assert "not on PATH; install" in messages[0]
+    assert "Traceback" not in process.stdout
 
 
 @pytest.mark.unix
-def test_a_core_that_does_not_compile_is_one_clear_sentence(tree: Tree, tmp_path: Path) -> None:
+def test_compile_error(tree: Tree, tmp_path: Path) -> None:
     tree.set_cargo(status=101)
-    done = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
-    assert done.returncode != 0
-    assert "error: it does not compile" in done.stdout
-    assert "error: cargo could not build the client library" in done.stdout
-    assert "Traceback" not in done.stdout
+    process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
+    assert process.returncode != 0
+    assert "error: it does not compile" in process.stdout
+    assert "error: cargo could not build the client library" in process.stdout
+    assert "Traceback" not in process.stdout
 
 
 @pytest.mark.unix
-def test_the_sdist_holds_all_that_a_build_needs(tree: Tree, tmp_path: Path) -> None:
+def test_sdist_is_complete(tree: Tree, tmp_path: Path) -> None:
     (tree.path / "core" / "target").mkdir()
     (tree.path / "core" / "target" / "big").write_text("", encoding="utf-8")
     script = f"import setuptools.build_meta as build; build.build_sdist({str(tmp_path)!r})"
-    done = tree.run(sys.executable, "-c", script)
-    assert done.returncode == 0, done.stdout
+    process = tree.run(sys.executable, "-c", script)
+    assert process.returncode == 0, process.stdout
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as contents:
         names = {name.partition("/")[2] for name in contents.getnames()}
-    wanted = {
+    expected = {
         "build_ffi.py",
         "setup.py",
         "pyproject.toml",
@@ -152,5 +148,5 @@ def test_the_sdist_holds_all_that_a_build_needs(tree: Tree, tmp_path: Path) -> N
         "nervix_ffi/py.typed",
         "pytest_nervix.py",
     }
-    assert wanted <= names, wanted - names
+    assert expected <= names, expected - names
     assert not [name for name in names if name.startswith("core/target") or name.endswith(".so")]

@@ -1,4 +1,4 @@
-"""Events that were read and dropped leave nothing behind."""
+"""Events and sessions do not leak."""
 
 from __future__ import annotations
 
@@ -12,29 +12,17 @@ import pytest
 from nervix_ffi import Rows
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, GRAPH, SEARCH, TIMEOUT_S, connect, is_gap, reading
+from tests.stress.memory import SLACK, rss_bytes
+from tests.support import DOMAIN, GRAPH, STRESS_SEED, TIMEOUT_S, connect, is_gap, reading
 
-EVENTS = 40_000 if SEARCH is None else 1_000_000
+EVENTS = 40_000 if STRESS_SEED is None else 1_000_000
 WARM = 1_000
 #: Events published before they are read: fewer than the session keeps for one subscription (128).
 ROUND = 100
 
-#: What may be left over: pages that the allocators of Python, the library and libc keep for themselves. A leak of one small
-#: object an event would be more.
-SLACK = 2 << 20
-
-
-def resident() -> int:
-    """Bytes of this process that are in memory."""
-    fields = dict(
-        line.split(":", 1)
-        for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines()
-    )
-    return int(fields["VmRSS"].split()[0]) * 1024
-
 
 def measure() -> tuple[int, int]:
-    """What this process has in memory after the first events, and after all of them."""
+    """Return the RSS after warm-up and at the end."""
     rows = [reading(number, "x" * 20) for number in range(4)]
     with (
         LoopbackNode(load=GRAPH) as node,
@@ -52,10 +40,10 @@ def measure() -> tuple[int, int]:
 
         read(WARM)
         gc.collect()
-        before = resident()
+        before = rss_bytes()
         read(EVENTS - WARM)
         gc.collect()
-        return before, resident()
+        return before, rss_bytes()
 
 
 @pytest.mark.unix
@@ -63,8 +51,8 @@ def measure() -> tuple[int, int]:
 @pytest.mark.skipif(
     not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"
 )
-def test_many_events_leave_no_memory_behind(root: Path) -> None:
-    """In a process of its own, whose memory nothing else moves."""
+def test_events_do_not_leak(root: Path) -> None:
+    """Use a subprocess, so that other tests do not affect the measurement."""
     done = subprocess.run(
         [sys.executable, "-W", "error", "-m", "tests.stress.test_memory"],
         cwd=root,
@@ -79,7 +67,7 @@ def test_many_events_leave_no_memory_behind(root: Path) -> None:
 
 
 def use(event: Rows, turn: int) -> None:
-    """Read an event in one of the ways there are, and let go of it by leaving or by release."""
+    """Read an event through a different accessor on each turn."""
     if turn % 8 == 0:
         assert event.to_arrow().num_rows == 4
     elif turn % 8 == 1:
@@ -93,8 +81,7 @@ def use(event: Rows, turn: int) -> None:
 @pytest.mark.unix
 @pytest.mark.rule("B-2")
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="counts descriptors in /proc")
-def test_sessions_leave_no_descriptors_and_no_threads_behind() -> None:
-    """The first session starts what the process keeps; after it, thirty more leave nothing, however they end."""
+def test_sessions_do_not_leak_descriptors_or_threads() -> None:
     with LoopbackNode(load=GRAPH) as node:
 
         def open_and_end(turn: int) -> None:
@@ -121,17 +108,15 @@ def test_sessions_leave_no_descriptors_and_no_threads_behind() -> None:
 
 
 def descriptors() -> int:
-    """Open descriptors of this process."""
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
 def threads() -> int:
-    """Threads of this process, those of the library among them."""
+    """Count threads, including native ones."""
     return len(list(Path("/proc/self/task").iterdir()))
 
 
 def test_objects_are_freed_in_every_order() -> None:
-    """Session, execution, subscription, event, views, column and batch, let go front to back and back to front."""
     with LoopbackNode(load=GRAPH) as node:
         for backwards in (False, True):
             session = connect(node)
@@ -141,23 +126,23 @@ def test_objects_are_freed_in_every_order() -> None:
             event = subscription.next(timeout=TIMEOUT_S)
             assert isinstance(event, Rows)
             view, column, batch = event.frame, event.column("id"), event.to_arrow()
-            held = [session, execution, subscription, event, view, column, batch]
+            alive = [session, execution, subscription, event, view, column, batch]
             del session, execution, subscription, event, view, column, batch
             if backwards:
-                held.reverse()
-            while held:
-                held.pop(0)
+                alive.reverse()
+            while alive:
+                alive.pop(0)
                 gc.collect()
-                check(held)
+                check(alive)
 
 
-def check(held: list[object]) -> None:
-    """What is still held reads as it did."""
-    for one in held:
-        if isinstance(one, memoryview):
-            assert bytes(one) == b"note" or bytes(one[4:8]) in (b"NXSM", b"NXEL")
-        elif isinstance(one, Rows):
-            assert one.rows()[0]["note"] == "note"
+def check(alive: list[object]) -> None:
+    """Check that the remaining objects are still readable."""
+    for obj in alive:
+        if isinstance(obj, memoryview):
+            assert bytes(obj) == b"note" or bytes(obj[4:8]) in (b"NXSM", b"NXEL")
+        elif isinstance(obj, Rows):
+            assert obj.rows()[0]["note"] == "note"
 
 
 if __name__ == "__main__":

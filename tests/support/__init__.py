@@ -1,4 +1,4 @@
-"""What the tests of several folders share: a small graph, and short ways to drive a node and read events."""
+"""Shared test helpers: a small graph, and shortcuts for driving a node and reading events."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ import nervix_ffi
 from nervix_ffi.enums import ClockEventKind, EventKind
 from nervix_ffi.testing import LoopbackNode
 
-#: Seconds that a wait may take before the test fails. No test waits this long for what it expects.
+#: Upper bound for any wait. Only a failing test reaches it.
 TIMEOUT_S = 30.0
 
-#: A `request_timeout` and a `retry_timeout` that are to pass. Whatever has to happen within them takes a small part of them, on
-#: a busy machine too: a call may wait a second for the next attempt to connect.
-SILENCE, GIVES_UP = 1.5, 4.0
+#: A `request_timeout` and a `retry_timeout` for tests that let them expire. They leave room for a
+#: busy machine and for a second of reconnect backoff.
+REQUEST_TIMEOUT_S, RETRY_TIMEOUT_S = 1.5, 4.0
 
-#: The seed of a long search, as tools/stress.py sets it. None in an ordinary run: then a test takes a short sample.
-SEARCH = int(os.environ["NERVIX_SEARCH"]) if "NERVIX_SEARCH" in os.environ else None
+#: The seed that tools/stress.py sets, or None in an ordinary run.
+STRESS_SEED = int(os.environ["NERVIX_SEARCH"]) if "NERVIX_SEARCH" in os.environ else None
 
 DOMAIN = "lab"
 
@@ -44,36 +44,36 @@ START;
 
 T = TypeVar("T")
 
-#: Keeps what the package logs from the standard error of a script.
+#: A script prefix that keeps the package's log off stderr.
 QUIET = "import logging; logging.getLogger('nervix_ffi').addHandler(logging.NullHandler())"
 
 
 def connect(
     node: LoopbackNode, uri: str | Sequence[str] | None = None, **options: Any
 ) -> nervix_ffi.Session:
-    """A session in the test's domain."""
+    """Connect to the test domain."""
     options.setdefault("domain", DOMAIN)
     options.setdefault("timeout", TIMEOUT_S)
     return nervix_ffi.connect(uri or node.uri, **options)
 
 
 def node_with(graph: str) -> Any:
-    """The fixture ``node`` of a module or a folder: a node that has a graph."""
+    """Create a ``node`` fixture that loads `graph`."""
 
     @pytest.fixture(name="node")
-    def made() -> Iterator[LoopbackNode]:
-        with LoopbackNode(load=graph) as one:
-            yield one
+    def node_fixture() -> Iterator[LoopbackNode]:
+        with LoopbackNode(load=graph) as node:
+            yield node
 
-    return made
+    return node_fixture
 
 
 def seeds(sample: int, search: int) -> range:
-    """The seeds of a random test: so many in an ordinary run, and others and more of them in a search."""
+    """Return `sample` seeds in an ordinary run, or `search` different ones in a stress run."""
     return (
         range(sample)
-        if SEARCH is None
-        else range(sample + SEARCH * search, sample + (SEARCH + 1) * search)
+        if STRESS_SEED is None
+        else range(sample + STRESS_SEED * search, sample + (STRESS_SEED + 1) * search)
     )
 
 
@@ -88,12 +88,12 @@ def publish(node: LoopbackNode, *ids: int, relay: str = "readings") -> None:
 
 
 def wait(node: LoopbackNode, **conditions: Any) -> dict[str, Any]:
-    """Wait inside the node until every count holds."""
+    """Block until the node's counters meet all conditions."""
     return node.control("wait", timeout_ms=int(TIMEOUT_S * 1000), **conditions)
 
 
 def reopened(node: LoopbackNode, subscriptions: int = 1, answers: int | None = None) -> None:
-    """Wait until the subscriptions are open on the session after the lost one. `answers` is how often subscribing was answered."""
+    """Wait until subscriptions are restored. `answers` is the total of subscribe replies."""
     wait(
         node,
         sessions={"exactly": 1},
@@ -104,30 +104,27 @@ def reopened(node: LoopbackNode, subscriptions: int = 1, answers: int | None = N
 
 
 def counts(node: LoopbackNode) -> dict[str, Any]:
-    """What the node counted."""
-    found: dict[str, Any] = node.counts()
-    return found
+    counters: dict[str, Any] = node.counts()
+    return counters
 
 
 def sent(node: LoopbackNode, kind: str) -> int:
-    """How many requests of a kind reached the node."""
+    """Count the requests of a kind that reached the node."""
     number: int = counts(node)["frames"]["in"].get(kind, 0)
     return number
 
 
 def executed(node: LoopbackNode, reference: str | None) -> int:
-    """How often the node carried out the command of a reference."""
+    """Count how often the node executed the command with this reference."""
     number: int = counts(node)["executed"].get(reference, 0)
     return number
 
 
 def next_event(source: nervix_ffi.Subscription) -> nervix_ffi.Event:
-    """The next event of a subscription."""
     return source.next(timeout=TIMEOUT_S)
 
 
 def is_gap(event: object, kind: EventKind | ClockEventKind) -> bool:
-    """Whether an event is a gap of this kind."""
     return isinstance(event, (nervix_ffi.Gap, nervix_ffi.ClockGap)) and event.kind is kind
 
 
@@ -137,16 +134,16 @@ def row_ids(event: nervix_ffi.Event) -> list[Any]:
     return event.column("id").to_list()
 
 
-def read_ids(source: nervix_ffi.Subscription, wanted: int) -> list[Any]:
-    """Read Rows events until `wanted` rows came; any other event fails the test."""
-    found: list[Any] = []
-    while len(found) < wanted:
-        found += row_ids(next_event(source))
-    return found
+def read_ids(source: nervix_ffi.Subscription, count: int) -> list[Any]:
+    """Read the ids of `count` rows. Any event other than Rows fails the test."""
+    ids: list[Any] = []
+    while len(ids) < count:
+        ids += row_ids(next_event(source))
+    return ids
 
 
 class Running(Generic[T]):
-    """A call in a thread. `result` waits for what it returned, or raises what it raised."""
+    """Runs a call in a thread. `result` returns its value or raises its exception."""
 
     def __init__(self, call: Callable[[], T]) -> None:
         self._call = call
@@ -163,14 +160,14 @@ class Running(Generic[T]):
 
     def result(self) -> T:
         self._thread.join(TIMEOUT_S)
-        assert not self._thread.is_alive(), "the call did not come back"
+        assert not self._thread.is_alive(), "the call did not return"
         if self._error is not None:
             raise self._error
         return self._value  # type: ignore[return-value]
 
 
 def python(code: str, *arguments: str) -> subprocess.Popen[str]:
-    """A Python process that runs `code`, with this environment and warnings as errors."""
+    """Run `code` in a subprocess, with warnings as errors."""
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     return subprocess.Popen(
         [sys.executable, "-W", "error", "-c", f"{QUIET}\n{textwrap.dedent(code)}", *arguments],
@@ -183,21 +180,21 @@ def python(code: str, *arguments: str) -> subprocess.Popen[str]:
 
 
 def expect_line(process: subprocess.Popen[str], line: str) -> None:
-    """Read one line of a process, which must be this one."""
+    """Assert that the process prints `line` next."""
     assert process.stdout is not None
-    found = process.stdout.readline().rstrip("\n")
-    if found != line:
+    actual = process.stdout.readline().rstrip("\n")
+    if actual != line:
         _, errors = process.communicate(timeout=TIMEOUT_S)
-        raise AssertionError(f"instead of {line!r} came {found!r}\n{errors}")
+        raise AssertionError(f"instead of {line!r} came {actual!r}\n{errors}")
 
 
 def finish(process: subprocess.Popen[str]) -> tuple[str, str]:
-    """Wait for a process: the rest of its output, and its errors."""
+    """Wait for exit and return the remaining (stdout, stderr)."""
     assert process.stdin is not None
     assert process.stdout is not None
     assert process.stderr is not None
     process.stdin.close()
-    # Not by communicate, which forgets what readline has read ahead.
+    # communicate() would lose the data that readline() has buffered.
     pipes = [Running(process.stdout.read), Running(process.stderr.read)]
     output, errors = (pipe.result() for pipe in pipes)
     process.wait(TIMEOUT_S)
@@ -213,7 +210,7 @@ def flatten(events: Iterable[nervix_ffi.Event]) -> list[Any]:
 
 @contextmanager
 def full_disk(after: int) -> Iterator[None]:
-    """No file of this process becomes larger than ``after`` bytes, as on a disk without more room."""
+    """Simulate a full disk by limiting this process's files to ``after`` bytes."""
     import resource  # Unix only.
 
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)

@@ -1,4 +1,4 @@
-"""What the tests of producers and consumers share: a graph, rows of it, and short ways to make the node misbehave."""
+"""A graph and helpers for producer and consumer tests."""
 
 from __future__ import annotations
 
@@ -17,27 +17,32 @@ FIELDS = "id U64, note STRING OPTIONAL"
 def ingestor(
     name: str, relay: str, *, schema: str = "row", window: str = "PARALLEL MAX 64", tail: str = ""
 ) -> str:
-    """The statement of a client ingestor."""
+    """Return the statement that creates a client ingestor."""
     return (
-        f"CREATE CLIENT PRODUCER INGESTOR {name} FROM SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 60s"
+        f"CREATE CLIENT PRODUCER INGESTOR {name} FROM SCHEMA {schema}"
+        f" MODE ACK {window} ACK TIMEOUT 60s"
         " RETRY POLICY BACKOFF 10ms MAX 40ms ON QUIESCE SUSPEND TIMESTAMP NOW"
         f" TO {relay} INHERIT ALL UNBRANCHED"
-        f" {tail or 'FLUSH IMMEDIATE ON MESSAGE ERROR LOG'} ON GENERAL ERROR LOG;"
+        f" {tail or 'FLUSH IMMEDIATE ON MESSAGE ERROR LOG'}"
+        " ON GENERAL ERROR LOG;"
     )
 
 
 def emitter(
     name: str, relay: str, *, schema: str = "row", window: str = "PARALLEL MAX 64", tail: str = ""
 ) -> str:
-    """The statement of a client emitter, whose batches are those of the ingestor up to 16 rows."""
+    """Return the statement that creates a client emitter with batches of up to 16 rows."""
     return (
-        f"CREATE CLIENT CONSUMER EMITTER {name} FROM {relay} TO SCHEMA {schema} MODE ACK {window} ACK TIMEOUT 20s"
+        f"CREATE CLIENT CONSUMER EMITTER {name} FROM {relay} TO SCHEMA {schema}"
+        f" MODE ACK {window} ACK TIMEOUT 20s"
         " RETRY POLICY BACKOFF 10ms MAX 40ms INHERIT ALL"
-        f" {tail or 'BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG'} ON GENERAL ERROR LOG;"
+        f" {tail or 'BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG'}"
+        " ON GENERAL ERROR LOG;"
     )
 
 
-#: ``quick`` leads nowhere, so that its batches complete at once; ``held`` leads to the emitter ``out``, which decides over them.
+#: Batches sent to ``quick`` complete immediately. Those sent to ``held`` stay in flight until a
+#: consumer of ``out`` settles them.
 GRAPH = "\n".join(
     [
         "CREATE UNPACED DOMAIN lab;",
@@ -53,52 +58,48 @@ GRAPH = "\n".join(
     ]
 )
 
-#: This graph and that of the relays to subscribe to, in one domain.
+#: This graph combined with the subscription tests' relays.
 BOTH = RELAYS.replace("START;\n", "") + GRAPH.replace("CREATE UNPACED DOMAIN lab;\n", "")
 
 
 def rows(*ids: int) -> list[dict[str, Any]]:
-    """Rows of the graph, told apart by their ids."""
     return [{"id": number, "note": f"row {number}"} for number in ids]
 
 
 def ids(delivery: nervix_ffi.Delivery) -> list[Any]:
-    """The ids of a delivery's rows."""
     return delivery.batch().column("id").to_list()
 
 
 def producer(
     session: nervix_ffi.Session, name: str = "quick", **options: Any
 ) -> nervix_ffi.Producer:
-    """A producer of the graph."""
     return session.open_producer(name, FIELDS, domain=DOMAIN, timeout=TIMEOUT_S, **options)
 
 
 def consumer(session: nervix_ffi.Session, name: str = "out", **options: Any) -> nervix_ffi.Consumer:
-    """A consumer of the graph."""
     return session.open_consumer(name, FIELDS, domain=DOMAIN, timeout=TIMEOUT_S, **options)
 
 
 def answer(node: LoopbackNode, kind: str, with_: str, **scope: object) -> None:
-    """Have the next request of a kind answered as told."""
+    """Override the node's reply to the next request of a kind."""
     node.control("answer", **{"kind": kind, "with": with_, **scope})
 
 
 def execute(node: LoopbackNode, *statements: str, domain: str = DOMAIN) -> str:
-    """Run statements as somebody else; the last message."""
+    """Run statements outside the test's session, and return the last message."""
     message = ""
     for statement in map(for_protocol, statements):
         message = str(node.control("execute", domain=domain, statement=statement)["message"])
     return message
 
 
-def describe(node: LoopbackNode, what: str) -> dict[str, str]:
-    """What DESCRIBE INGESTOR or DESCRIBE EMITTER says, by key."""
-    lines = execute(node, f"DESCRIBE {what};").splitlines()
+def describe(node: LoopbackNode, target: str) -> dict[str, str]:
+    """Parse the output of DESCRIBE INGESTOR or DESCRIBE EMITTER."""
+    lines = execute(node, f"DESCRIBE {target};").splitlines()
     return dict(line.split(": ", 1) for line in lines if ": " in line)
 
 
 def resends(node: LoopbackNode) -> int:
-    """How many batches came again that must not have."""
+    """Count the batches that were resent in violation of the protocol."""
     number: int = node.counts()["batches"]["forbidden_resends"]
     return number

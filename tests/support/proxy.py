@@ -1,7 +1,6 @@
-"""A relay between clients and a node that breaks connections, to the byte or between two frames of HTTP/2.
+"""A TCP proxy that breaks connections at an exact byte or between HTTP/2 frames.
 
-Owns the copying of bytes, how a connection ends, and as much of HTTP/2 as it takes to put frames between frames. Must not know what a
-message holds, nor anything of TLS: what is encrypted passes as it is, and is cut as it is.
+TLS traffic is treated as opaque bytes.
 """
 
 from __future__ import annotations
@@ -21,116 +20,115 @@ from tests.support import TIMEOUT_S
 #: The directions of a connection.
 TO_SERVER, TO_CLIENT = "to server", "to client"
 
-#: How a connection ends: by an end of what there is to read, or by a reset.
+#: Ways to close a connection.
 FIN, RST = "FIN", "RST"
 
 HEADERS, RST_STREAM, GOAWAY = 1, 3, 7
 END_STREAM, END_HEADERS = 0x1, 0x4
 
-#: The only stream that a client opens on a connection, the greatest there can be, and none.
+#: Stream IDs: the client's only stream, the maximum, and the connection itself.
 STREAM, ANY_STREAM, NO_STREAM = 1, 0x7FFFFFFF, 0
 
 
 def http2(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
-    """One frame of HTTP/2."""
+    """Encode an HTTP/2 frame."""
     return (
         len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
     )
 
 
 def reset_stream(code: int) -> bytes:
-    """A reset of the client's stream."""
+    """Encode RST_STREAM for the client's stream."""
     return http2(RST_STREAM, 0, STREAM, struct.pack(">I", code))
 
 
 def go_away(last: int, code: int) -> bytes:
-    """No stream behind the last one is served."""
+    """Encode GOAWAY."""
     return http2(GOAWAY, 0, 0, struct.pack(">II", last, code))
 
 
 def headers(**fields: str) -> bytes:
-    """Headers that end the client's stream: ``status`` is that of HTTP, and an underscore stands for a hyphen."""
+    """Encode HEADERS with END_STREAM. ``status`` is the HTTP status; underscores become hyphens."""
     block = b""
     for name, value in fields.items():
         text = b":status" if name == "status" else name.replace("_", "-").encode("ascii")
-        # Literals that enter no table, so that what the node says later is read as before.
+        # Unindexed literals leave the HPACK table intact for the node's later headers.
         block += bytes([0, len(text)]) + text + bytes([len(value)]) + value.encode("ascii")
     return http2(HEADERS, END_STREAM | END_HEADERS, STREAM, block)
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What becomes of one connection. Without an act it only passes, and can be broken from outside."""
+    """The fault to inject into one connection. Without `act`, traffic is only forwarded."""
 
     act: Callable[[Line], None] | None = None
-    #: The act is due when so many bytes passed in a direction, and none passes after them. Without it, instead of the first headers
-    #: that the server sends.
+    #: Run `act` after this (direction, byte count), and forward nothing further. By default it runs
+    #: in place of the server's first HEADERS frame.
     after: tuple[str, int] | None = None
-    #: The origin that it leads to, unless that is the proxy's own.
+    #: Overrides the proxy's upstream origin.
     upstream: str | None = None
-    #: The most bytes that are passed on at once.
+    #: Maximum bytes per write.
     most: int = 65536
 
 
 class Line:
-    """One connection of a client with the one to the server behind it. Methods are for the proxy's thread."""
+    """A proxied connection. Call its methods only on the proxy's thread."""
 
     def __init__(self, plan: Plan, address: tuple[str, int], *, framed: bool) -> None:
         self._act, self._after, self._most = plan.act, plan.after, plan.most
         self._address = address
-        #: Whether frames pass to the client whole, so that others can be put between them.
+        #: Forward only whole frames to the client, so that others can be injected between them.
         self._framed = framed and plan.after is None
         self._begun = bytearray()
         self._muted = False
         self._client: asyncio.Transport | None = None
         self._server: asyncio.Transport | None = None
         self._connecting: asyncio.Task[None] | None = None
-        #: How many bytes passed in each direction.
+        #: Bytes forwarded in each direction.
         self.passed = {TO_SERVER: 0, TO_CLIENT: 0}
-        #: Whether what was planned for it has happened.
+        #: Set once the planned fault was injected.
         self.acted = threading.Event()
-        #: Whether both connections are over.
+        #: Set once both sides are closed.
         self.over = threading.Event()
 
-    # ---- what can be done to it
+    # Faults
 
     def end(self, how: str) -> None:
-        """Ends it on both sides, behind what has passed."""
+        """Close both sides after the bytes already forwarded."""
         self._muted = True
         for transport in (self._client, self._server):
             if transport is None or transport.is_closing():
                 continue
             if how == RST:
-                # What is still here would not go out.
+                # A reset would discard buffered data.
                 assert transport.get_write_buffer_size() == 0
                 transport.get_extra_info("socket").setsockopt(
                     socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
                 )
                 transport.abort()
             elif transport is self._client:
-                # What the client still sends is read, since closing would be a reset then.
+                # Keep reading, because closing with unread data would send a reset.
                 transport.write_eof()
             else:
                 transport.close()
 
     def mute(self) -> None:
-        """Nothing passes any more, and nobody is told."""
+        """Silently drop all further traffic."""
         self._muted = True
 
     def put(self, data: bytes) -> None:
-        """Says something to the client in the server's name."""
+        """Inject bytes towards the client."""
         assert self._client is not None
         self._client.write(data)
 
     def last(self, data: bytes) -> None:
-        """Says something to the client, and lets nothing pass after it."""
+        """Inject bytes towards the client, then drop all further traffic."""
         self.put(data)
         self.mute()
 
-    # ---- what happens to it
+    # Transport callbacks
 
     def opened(self, client: asyncio.Transport) -> None:
-        """The client is there."""
         client.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._client = client
         if not self._due():
@@ -150,49 +148,48 @@ class Line:
         else:
             client.resume_reading()
 
-    def received(self, way: str, data: bytes) -> None:
-        """Bytes to be passed on."""
+    def received(self, direction: str, data: bytes) -> None:
         if self._muted:
             return
-        if way == TO_CLIENT and self._framed:
+        if direction == TO_CLIENT and self._framed:
             self._begun += data
             while not self._muted and len(self._begun) >= 9:
                 end = 9 + int.from_bytes(self._begun[:3], "big")
                 if len(self._begun) < end:
                     break
                 if self._begun[3] == HEADERS:
-                    self._now()
+                    self._inject_fault()
                 if not self._muted:
-                    self._write(way, bytes(self._begun[:end]))
+                    self._write(direction, bytes(self._begun[:end]))
                 del self._begun[:end]
             return
-        if self._after is not None and self._after[0] == way:
-            data = data[: self._after[1] - self.passed[way]]
-        self._write(way, data)
+        if self._after is not None and self._after[0] == direction:
+            data = data[: self._after[1] - self.passed[direction]]
+        self._write(direction, data)
         self._due()
 
-    def _write(self, way: str, data: bytes) -> None:
-        self.passed[way] += len(data)
-        sink = self._client if way == TO_CLIENT else self._server
+    def _write(self, direction: str, data: bytes) -> None:
+        self.passed[direction] += len(data)
+        sink = self._client if direction == TO_CLIENT else self._server
         assert sink is not None
         for at in range(0, len(data), self._most):
             sink.write(data[at : at + self._most])
 
     def _due(self) -> bool:
-        """Acts if the byte for it has passed."""
+        """Inject the fault if its byte offset was reached."""
         if self._after is None or self.passed[self._after[0]] < self._after[1]:
             return False
-        self._now()
+        self._inject_fault()
         return True
 
-    def _now(self) -> None:
+    def _inject_fault(self) -> None:
         if self._act is not None and not self.acted.is_set():
             self._act(self)
             self.acted.set()
 
-    def closed(self, way: str) -> None:
-        """The side from which bytes come has ended, or its connection is gone."""
-        if way == TO_SERVER:
+    def closed(self, direction: str) -> None:
+        """Handle EOF or connection loss on the sending side."""
+        if direction == TO_SERVER:
             self._muted = True
             for transport in (self._client, self._server):
                 if transport is not None:
@@ -200,8 +197,7 @@ class Line:
         elif not self._muted:
             self.end(FIN)
 
-    def gone(self) -> None:
-        """A connection is gone."""
+    def connection_lost(self) -> None:
         if all(
             transport is None or transport.is_closing()
             for transport in (self._client, self._server)
@@ -209,38 +205,38 @@ class Line:
             self.over.set()
 
     def abandon(self) -> None:
-        """The proxy ends."""
+        """Drop the connection when the proxy shuts down."""
         for transport in (self._client, self._server):
             if transport is not None:
                 transport.abort()
 
 
 class _End(asyncio.Protocol):
-    """One of the two ends of a line. What comes from it flows in the direction ``way``."""
+    """One side of a proxied connection."""
 
-    way: str
+    direction: str
 
     def __init__(self, line: Line) -> None:
         self.line = line
 
     def data_received(self, data: bytes) -> None:
-        self.line.received(self.way, data)
+        self.line.received(self.direction, data)
 
     def eof_received(self) -> bool:
-        self.line.closed(self.way)
+        self.line.closed(self.direction)
         return True
 
     def connection_lost(self, _: Exception | None) -> None:
-        self.line.closed(self.way)
-        self.line.gone()
+        self.line.closed(self.direction)
+        self.line.connection_lost()
 
 
 class _Server(_End):
-    way = TO_CLIENT
+    direction = TO_CLIENT
 
 
 class _Client(_End):
-    way = TO_SERVER
+    direction = TO_SERVER
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -248,7 +244,7 @@ class _Client(_End):
 
 
 class Proxy:
-    """Listens on a free port of 127.0.0.1, in a thread of its own, and relays every connection to `upstream`, an origin."""
+    """Forwards connections from a free local port to `upstream`, on a background thread."""
 
     def __init__(self, upstream: str) -> None:
         self._upstream = upstream
@@ -278,16 +274,16 @@ class Proxy:
         assert not self._thread.is_alive()
 
     def plan(self, *plans: Plan) -> None:
-        """What becomes of the next connections, and of no other: whatever was planned before is dropped."""
+        """Set the plans for the next connections, replacing any unused ones."""
         self._plans = deque(plans)
 
     def fresh(self, *plans: Plan) -> None:
-        """Counts connections anew, and plans."""
+        """Clear `lines` and set new plans."""
         self.lines = []
         self.plan(*plans)
 
     def do(self, act: Callable[[Line], None], line: Line | None = None) -> None:
-        """Does something to a connection, the newest unless told, and waits until that is done."""
+        """Apply `act` to a connection, by default the newest, and wait for it to finish."""
         line, done = line or self.lines[-1], threading.Event()
 
         def make() -> None:
@@ -298,9 +294,9 @@ class Proxy:
         assert done.wait(TIMEOUT_S)
 
     def settled(self) -> None:
-        """Waits until every connection since the last `fresh` is over."""
+        """Wait until every connection since the last `fresh` is closed."""
         for line in self.lines:
-            assert line.over.wait(TIMEOUT_S), "a connection is left"
+            assert line.over.wait(TIMEOUT_S), "a connection is still open"
 
     def _run(self) -> None:
         try:
@@ -314,7 +310,7 @@ class Proxy:
         server.close()
         for line in self._all:
             line.abandon()
-        # For the connections to be closed, which happens in the next round.
+        # Transports close on the next loop iteration.
         await asyncio.sleep(0)
 
     def _accepted(self) -> _Client:
@@ -327,12 +323,12 @@ class Proxy:
             (origin.hostname, origin.port),
             framed=origin.scheme == "http" and self.uri.startswith("http:"),
         )
-        self._all = [one for one in self._all if not one.over.is_set()]
+        self._all = [other for other in self._all if not other.over.is_set()]
         self._all.append(line)
         self.lines.append(line)
         return _Client(line)
 
 
-def cut(way: str, count: int, how: str) -> Plan:
-    """A connection that ends when so many bytes passed in a direction."""
-    return Plan(act=lambda line: line.end(how), after=(way, count))
+def cut(direction: str, count: int, how: str) -> Plan:
+    """Plan a disconnect after `count` bytes in one direction."""
+    return Plan(act=lambda line: line.end(how), after=(direction, count))

@@ -1,8 +1,4 @@
-"""A relay between client and node that keeps what passed, so that a test reads the wire itself.
-
-Owns the copying of bytes and as much of HTTP/2 as finds the messages: frame headers, padding, and gRPC's five bytes before each
-message. Header blocks are left alone. It must not know what a message holds.
-"""
+"""A TCP proxy that records traffic and extracts the gRPC messages from it."""
 
 from __future__ import annotations
 
@@ -23,8 +19,6 @@ END_STREAM, PADDED = 0x1, 0x8
 
 
 class Http2Frame(NamedTuple):
-    """One frame of HTTP/2."""
-
     kind: int
     flags: int
     stream: int
@@ -32,18 +26,18 @@ class Http2Frame(NamedTuple):
 
 
 class Recorded:
-    """What one connection carried, each direction joined."""
+    """The bytes that one connection carried in each direction."""
 
     def __init__(self) -> None:
         self.from_client = bytearray()
         self.from_server = bytearray()
         self.client_closed = threading.Event()
-        #: What arrives is dropped, either way, and nothing is closed.
+        #: Drop traffic in both directions without closing.
         self.silent = False
 
 
 def http2_frames(data: bytes) -> Iterator[Http2Frame]:
-    """The complete frames of one direction of a connection."""
+    """Yield the complete frames in one direction of a connection."""
     at = len(PREFACE) if data.startswith(PREFACE) else 0
     while at + 9 <= len(data):
         length = int.from_bytes(data[at : at + 3], "big")
@@ -57,7 +51,7 @@ def http2_frames(data: bytes) -> Iterator[Http2Frame]:
 
 
 def grpc_messages(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """The messages of one direction with the stream of each, in the order they ended. Every one must be uncompressed."""
+    """Yield (stream, message) in order of completion. Messages must be uncompressed."""
     open_streams: dict[int, bytearray] = {}
     for frame in http2_frames(data):
         if frame.kind != DATA:
@@ -77,7 +71,7 @@ def grpc_messages(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 class Tap:
-    """Listens on a free port of 127.0.0.1 and relays every connection to `upstream`, an http origin."""
+    """Forwards connections from a free local port to `upstream`, an http origin."""
 
     def __init__(self, upstream: str) -> None:
         split = urlsplit(upstream)
@@ -86,8 +80,8 @@ class Tap:
         self._upstream = (split.hostname, split.port)
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.connections: list[Recorded] = []
-        #: When each of those came who found it shut.
-        self.turned_away: list[float] = []
+        #: The time of each refused connection.
+        self.refused_at: list[float] = []
         self._shut = False
         self._sockets: list[socket.socket] = []
         self._lock = threading.Condition()
@@ -117,7 +111,7 @@ class Tap:
                 with self._lock:
                     if self._shut:
                         client.close()
-                        self.turned_away.append(time.monotonic())
+                        self.refused_at.append(time.monotonic())
                         self._lock.notify_all()
                         continue
                     server = socket.create_connection(self._upstream)
@@ -126,12 +120,14 @@ class Tap:
                     self.connections.append(recorded)
             except OSError:
                 return
-            for source, sink, kept, closed in (
+            for source, sink, recording, closed in (
                 (client, server, recorded.from_client, recorded.client_closed),
                 (server, client, recorded.from_server, None),
             ):
                 threading.Thread(
-                    target=self._relay, args=(source, sink, recorded, kept, closed), daemon=True
+                    target=self._relay,
+                    args=(source, sink, recorded, recording, closed),
+                    daemon=True,
                 ).start()
 
     @staticmethod
@@ -139,15 +135,15 @@ class Tap:
         source: socket.socket,
         sink: socket.socket,
         of: Recorded,
-        kept: bytearray,
+        recording: bytearray,
         closed: threading.Event | None,
     ) -> None:
         try:
             while data := source.recv(65536):
                 if of.silent:
                     continue
-                # Kept before it is passed on: once a peer acts on bytes, a test finds them here.
-                kept += data
+                # Record first, so that the bytes are visible by the time the peer reacts.
+                recording += data
                 sink.sendall(data)
             sink.shutdown(socket.SHUT_WR)
         except OSError:
@@ -157,46 +153,46 @@ class Tap:
                 closed.set()
 
     def shut(self) -> None:
-        """Ends what is open, and puts out at once whoever comes from now on."""
+        """Close all connections and refuse new ones."""
         with self._lock:
             self._shut = True
-            for one in self._sockets:
-                # To close it alone would leave its thread in recv, and the connection open.
+            for connection in self._sockets:
+                # close() alone would leave the thread blocked in recv() and the connection open.
                 with contextlib.suppress(OSError):
-                    one.shutdown(socket.SHUT_RDWR)
-                one.close()
+                    connection.shutdown(socket.SHUT_RDWR)
+                connection.close()
             self._sockets.clear()
 
     def open(self) -> None:
-        """Relays again what connects."""
+        """Accept connections again."""
         with self._lock:
             self._shut = False
 
     def wait_for(self, attempts: int, timeout: float) -> None:
-        """Waits until so many were put out."""
+        """Wait until `attempts` connections were refused."""
         with self._lock:
-            assert self._lock.wait_for(lambda: len(self.turned_away) >= attempts, timeout), (
-                self.turned_away
+            assert self._lock.wait_for(lambda: len(self.refused_at) >= attempts, timeout), (
+                self.refused_at
             )
 
     def black_hole(self) -> None:
-        """Have what is open now carry nothing any more. What connects later is relayed."""
+        """Silently drop traffic on existing connections. New ones are unaffected."""
         with self._lock:
-            for one in self.connections:
-                one.silent = True
+            for connection in self.connections:
+                connection.silent = True
 
     def client_messages(self) -> list[bytes]:
         """Every message that clients sent so far."""
         return [
             message
-            for one in self.connections
-            for _, message in grpc_messages(bytes(one.from_client))
+            for connection in self.connections
+            for _, message in grpc_messages(bytes(connection.from_client))
         ]
 
     def server_messages(self) -> list[bytes]:
         """Every message that the node sent so far."""
         return [
             message
-            for one in self.connections
-            for _, message in grpc_messages(bytes(one.from_server))
+            for connection in self.connections
+            for _, message in grpc_messages(bytes(connection.from_server))
         ]

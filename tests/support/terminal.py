@@ -1,4 +1,4 @@
-"""The command in a terminal: what somebody types, and what the screen shows then."""
+"""A terminal emulator for testing interactive commands."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CTRL_C, CTRL_D, TAB = "\x03", "\x04", "\t"
 
 
 class Terminal:
-    """Runs ``nervix``, or another program, in a pseudo-terminal, and draws what it prints on a screen."""
+    """Runs ``nervix``, or another program, in a pseudo-terminal and renders its output."""
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class Terminal:
             name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")
         }
         with warnings.catch_warnings():
-            # Newer versions of Python warn of threads, which the child does not need.
+            # Newer Pythons warn about forking with threads, which the child does not use.
             warnings.simplefilter("ignore", DeprecationWarning)
             self._child: Any = pexpect.spawn(
                 program[0],
@@ -55,28 +55,27 @@ class Terminal:
 
     @property
     def text(self) -> str:
-        """What the screen shows, without the spaces at the end of lines."""
+        """The screen contents, without trailing spaces."""
         return "\n".join(line.rstrip() for line in self._screen.display).rstrip()
 
     def type(self, text: str) -> None:
-        """Types, as fast as a paste."""
+        """Send keystrokes all at once."""
         self._child.send(text)
 
     def enter(self, text: str = "") -> None:
-        """Types a line."""
+        """Type a line and press Enter."""
         self.type(f"{text}\r")
 
     def terminate(self) -> None:
-        """Ends the command as a service manager does."""
+        """Send SIGTERM."""
         self._child.kill(signal.SIGTERM)
 
     def resize(self, rows: int, columns: int) -> None:
-        """Gives the window another size."""
         self._screen.resize(rows, columns)
         self._child.setwinsize(rows, columns)
 
     def expect(self, *texts: str, instead_of: str = "") -> str:
-        """Waits until the screen shows all these texts, and not ``instead_of``, and returns it."""
+        """Wait until the screen contains all of `texts` but not `instead_of`, and return it."""
         return self.until(
             lambda shown: (
                 all(text in shown for text in texts) and not (instead_of and instead_of in shown)
@@ -84,16 +83,16 @@ class Terminal:
             str(texts),
         )
 
-    def until(self, condition: Callable[[str], bool], what: str) -> str:
-        """Waits until the screen is as it should be, and returns it."""
+    def until(self, condition: Callable[[str], bool], label: str) -> str:
+        """Wait until the screen satisfies `condition`, and return it."""
         deadline = time.monotonic() + TIMEOUT_S
         while not condition(self.text):
-            assert time.monotonic() < deadline, f"instead of {what} the screen shows:\n{self.text}"
-            assert self._read(), f"instead of {what} the command ended with:\n{self.text}"
+            assert time.monotonic() < deadline, f"instead of {label} the screen shows:\n{self.text}"
+            assert self._read(), f"instead of {label} the command ended with:\n{self.text}"
         return self.text
 
     def status(self) -> int:
-        """Waits for the end, and returns the exit status."""
+        """Wait for exit and return the status."""
         while self._read():
             pass
         self._child.close()
@@ -101,7 +100,7 @@ class Terminal:
         return status
 
     def _read(self) -> bool:
-        """Draws what comes within a moment. False at the end."""
+        """Render pending output. Return False at EOF."""
         try:
             data = self._child.read_nonblocking(65536, timeout=0.1)
         except pexpect.TIMEOUT:
@@ -109,6 +108,6 @@ class Terminal:
         except pexpect.EOF:
             return False
         self._stream.feed(data)
-        if b"\x1b[6n" in data:  # Where is the cursor?
+        if b"\x1b[6n" in data:  # Cursor position request.
             self.type(f"\x1b[{self._screen.cursor.y + 1};{self._screen.cursor.x + 1}R")
         return True

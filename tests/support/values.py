@@ -1,7 +1,7 @@
-"""Schemas and rows made at random, and the two readings that a test compares them with.
+"""Hypothesis strategies for schemas and rows, independent of the package.
 
-A value here is canonical: an int for integers and DATETIME (nanoseconds), the bits as an int for floats, and str, bytes, bool, list
-or None for the rest. This module knows the language's spellings and Arrow's types; it must not know the package.
+Values are compared in canonical form: DATETIME as nanoseconds, floats as their bits, and everything
+else as int, str, bytes, bool, list or None.
 """
 
 from __future__ import annotations
@@ -13,9 +13,19 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 from hypothesis import strategies as st
 
-INTEGERS = {name: (bits, name[0] == "I") for name, bits in (
-    ("U8", 8), ("I8", 8), ("U16", 16), ("I16", 16), ("U32", 32), ("I32", 32), ("U64", 64), ("I64", 64)
-)}  # fmt: skip
+INTEGERS = {
+    name: (bits, name[0] == "I")
+    for name, bits in (
+        ("U8", 8),
+        ("I8", 8),
+        ("U16", 16),
+        ("I16", 16),
+        ("U32", 32),
+        ("I32", 32),
+        ("U64", 64),
+        ("I64", 64),
+    )
+}
 SCALARS = [*INTEGERS, "F32", "F64", "BOOL", "STRING", "BYTES", "DATETIME"]
 
 ARROW = {
@@ -40,7 +50,7 @@ class Kind(NamedTuple):
     length: int = 0
 
     def plexus(self) -> str:
-        """The type as the language spells it."""
+        """Return the type in Plexus syntax."""
         if self.element is None:
             return self.name
         return (
@@ -50,7 +60,7 @@ class Kind(NamedTuple):
         )
 
     def arrow(self) -> pa.DataType:
-        """The Arrow type that a column of it must have."""
+        """Return the expected Arrow type."""
         if self.element is None:
             return ARROW[self.name]
         child = pa.field("item", self.element.arrow(), nullable=False)
@@ -64,11 +74,14 @@ class Field(NamedTuple):
     sensitive: bool
 
     def plexus(self) -> str:
-        return f"{self.name} {self.kind.plexus()}{' OPTIONAL' if self.nullable else ''}{' SENSITIVE' if self.sensitive else ''}"
+        flags = " OPTIONAL" * self.nullable + " SENSITIVE" * self.sensitive
+        return f"{self.name} {self.kind.plexus()}{flags}"
 
 
 class Case(NamedTuple):
-    """A schema, the names of its key fields (none when unbranched), and rows. The first field is `id`, the row's index."""
+    """A schema, its key field names (if branched) and rows. The first field, `id`, is the row
+    index.
+    """
 
     fields: list[Field]
     key: list[str]
@@ -143,7 +156,7 @@ def values(kind: Kind) -> st.SearchStrategy[Any]:
 
 @st.composite
 def cases(draw: st.DrawFn) -> Case:
-    """A whole case: up to six fields besides `id`, perhaps a key of one or two scalar ones, and one to eight rows."""
+    """Draw up to six fields besides `id`, up to two scalar key fields, and one to eight rows."""
     fields = [Field("id", Kind("U32"), False, False)]
     for index in range(draw(st.integers(0, 6))):
         fields.append(
@@ -167,7 +180,7 @@ def cases(draw: st.DrawFn) -> Case:
 
 
 def to_json(kind: Kind, value: Any) -> Any:
-    """A value as the node's control endpoint takes it in a JSON row."""
+    """Convert a canonical value to JSON for the control endpoint."""
     if value is None:
         return None
     if kind.element is not None:
@@ -180,7 +193,7 @@ def to_json(kind: Kind, value: Any) -> Any:
 
 
 def from_python(kind: Kind, value: Any) -> Any:
-    """A value that the package handed out, made canonical. A NaN loses its payload here, so it becomes the string "nan"."""
+    """Canonicalise a value from the package. NaN payloads are lost, so every NaN becomes "nan"."""
     if value is None:
         return None
     if kind.element is not None:
@@ -198,7 +211,7 @@ def from_python(kind: Kind, value: Any) -> Any:
 
 
 def without_payload(kind: Kind, value: Any) -> Any:
-    """A canonical value as `from_python` can tell it: every NaN is "nan"."""
+    """Replace every NaN with "nan", for comparison with `from_python`."""
     if value is None:
         return None
     if kind.element is not None:
@@ -211,7 +224,7 @@ def without_payload(kind: Kind, value: Any) -> Any:
 
 
 def from_arrow(kind: Kind, array: pa.Array) -> list[Any]:
-    """The canonical values of an Arrow array, floats by their bits."""
+    """Canonicalise the values of an Arrow array."""
     if kind.element is not None:
         inner = from_arrow(kind.element, array.values)
         if kind.name == "VEC":

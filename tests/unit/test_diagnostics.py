@@ -1,4 +1,4 @@
-"""A diagnostic points at what it is about."""
+"""Rendering of diagnostics and outcomes."""
 
 from __future__ import annotations
 
@@ -31,13 +31,11 @@ from nervix_ffi.enums import Disposition, SubmissionResult
         ("short", (90, 99), "1 | short\n  |      ^"),
     ],
 )
-def test_the_mark_is_under_the_part_in_question(
-    query: str, span: tuple[int, int], drawn: str
-) -> None:
+def test_caret_position(query: str, span: tuple[int, int], drawn: str) -> None:
     assert Diagnostic("why", span).render(query) == drawn
 
 
-def test_the_repr_of_an_outcome_has_what_there_is() -> None:
+def test_outcome_repr() -> None:
     outcome = Outcome(Disposition.COMPLETED, "done", already_existed=True)
     assert (
         repr(outcome)
@@ -45,7 +43,7 @@ def test_the_repr_of_an_outcome_has_what_there_is() -> None:
     )
 
 
-def test_the_package_says_its_version(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_package_version(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importlib.metadata, "version", {"nervix-ffi": "1.2.3"}.get)
     assert nervix_ffi.__version__ == "1.2.3"
     assert not hasattr(nervix_ffi, "missing")
@@ -53,7 +51,7 @@ def test_the_package_says_its_version(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("filling", ["x", "世", "é", "\t"])
 @pytest.mark.parametrize("size", [1_000, 2_000_000])
-def test_of_a_long_line_only_what_is_around_the_mark_is_drawn(filling: str, size: int) -> None:
+def test_long_line_is_truncated_around_span(filling: str, size: int) -> None:
     many = filling * size
     query = f"CREATE RELAY {many} wrong {many};"
     start = query.encode().index(b"wrong")
@@ -65,18 +63,18 @@ def test_of_a_long_line_only_what_is_around_the_mark_is_drawn(filling: str, size
     assert mark.endswith(" ^^^^^")
     assert len(mark) < 200
     whole = Diagnostic("why", (13, 13 + len(many.encode()))).render(query).splitlines()
-    assert all(len(part) < 200 for part in whole), "the part in question is long itself"
+    assert all(len(part) < 200 for part in whole), "a long span is truncated too"
     assert whole[0].startswith("1 | CREATE RELAY ")
     assert "^" in whole[1]
 
 
-def test_what_was_said_already_is_not_said_again() -> None:
-    remarks = (
+def test_duplicate_messages_are_omitted() -> None:
+    diagnostics = (
         Diagnostic("expected a name", (12, 13)),
         Diagnostic("expected a name"),
         Diagnostic("and more", (0, 6)),
     )
-    outcome = Outcome(Disposition.FAILED, "expected a name", None, "CREATE RELAY;", remarks)
+    outcome = Outcome(Disposition.FAILED, "expected a name", None, "CREATE RELAY;", diagnostics)
     assert str(outcome).splitlines() == [
         "the command ended FAILED: expected a name",
         "1 | CREATE RELAY;",
@@ -87,13 +85,13 @@ def test_what_was_said_already_is_not_said_again() -> None:
     ]
 
 
-def failed(message: str, *remarks: Diagnostic) -> StatementOutcome:
+def failed(message: str, *diagnostics: Diagnostic) -> StatementOutcome:
     return StatementOutcome(
-        Disposition.FAILED, already_existed=False, message=message, diagnostics=remarks
+        Disposition.FAILED, already_existed=False, message=message, diagnostics=diagnostics
     )
 
 
-def test_of_many_diagnostics_the_first_are_drawn_and_the_others_counted() -> None:
+def test_excess_diagnostics_are_counted() -> None:
     statements = tuple(
         failed("no", Diagnostic(f"remark {number}", (0, 6)), Diagnostic("of all"))
         for number in range(100)
@@ -113,7 +111,7 @@ def test_of_many_diagnostics_the_first_are_drawn_and_the_others_counted() -> Non
     assert lines[-1] == "… and 81 more"
 
 
-def test_an_outcome_of_a_hundred_thousand_diagnostics_is_told_at_once() -> None:
+def test_many_diagnostics_render_quickly() -> None:
     query = "CREATE RELAY;" * 100
     statements = tuple(
         failed("no", Diagnostic("why", (start, start + 1 + start // 1000)))
@@ -122,28 +120,29 @@ def test_an_outcome_of_a_hundred_thousand_diagnostics_is_told_at_once() -> None:
     outcome = Outcome(Disposition.FAILED, "no", query=query, statements=statements)
     before = time.process_time()
     text = str(outcome)
-    assert time.process_time() - before < 5, "each was compared with all others: that takes minutes"
+    assert time.process_time() - before < 5, "deduplication must not be quadratic"
     assert text.endswith("… and 99980 more")
 
 
 TEXTS = st.text() | st.builds(lambda text: text * 10_000, st.text(min_size=1, max_size=3))
-REMARKS = st.builds(
+DIAGNOSTICS = st.builds(
     Diagnostic, TEXTS, st.none() | st.tuples(st.integers(0, 99), st.integers(0, 99))
 )
 STATEMENTS = st.lists(
-    st.builds(lambda remarks: failed("no", *remarks), st.lists(REMARKS, max_size=4)), max_size=30
+    st.builds(lambda diagnostics: failed("no", *diagnostics), st.lists(DIAGNOSTICS, max_size=4)),
+    max_size=30,
 ).map(tuple)
 
 
 @settings(deadline=None)
-@given(TEXTS, st.lists(REMARKS, max_size=30).map(tuple), STATEMENTS, TEXTS)
-def test_whatever_a_server_says_the_text_of_an_outcome_is_short_and_harmless(
+@given(TEXTS, st.lists(DIAGNOSTICS, max_size=30).map(tuple), STATEMENTS, TEXTS)
+def test_outcome_text_is_bounded_and_escaped(
     message: str,
-    remarks: tuple[Diagnostic, ...],
+    diagnostics: tuple[Diagnostic, ...],
     statements: tuple[StatementOutcome, ...],
     query: str,
 ) -> None:
-    text = str(Outcome(Disposition.FAILED, message, None, query, remarks, statements))
+    text = str(Outcome(Disposition.FAILED, message, None, query, diagnostics, statements))
     batch = str(SubmissionOutcome(SubmissionResult.PROCESSING_FAILED, message))
     assert len(text) < 100_000
     assert len(batch) < 5_000

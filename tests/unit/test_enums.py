@@ -1,4 +1,4 @@
-"""The enumerations of the package are those of the headers."""
+"""The package's enums match the C headers."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import build_ffi
 from nervix_ffi import enums
 
 
-def test_the_enumerations_are_current() -> None:
+def test_enums_are_current() -> None:
     assert build_ffi.enums_text() == Path(enums.__file__).read_text(encoding="utf-8"), (
         "run python build_ffi.py --enums"
     )
 
 
-def test_a_value_that_a_newer_library_adds_stays_a_number() -> None:
+def test_unknown_value_stays_int() -> None:
     assert enums.enum_or_int(enums.Type, 1) is enums.Type.U8
     assert enums.enum_or_int(enums.Type, 200) == 200

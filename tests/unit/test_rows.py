@@ -1,4 +1,4 @@
-"""Rows of Python values become the columns of a batch, or are refused with the column and the row named."""
+"""Converting Python rows to batch columns."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from nervix_ffi import REDACTED, Batch, DataError, InvalidArgumentError, Schema
 from nervix_ffi._data.schema import Level
 from nervix_ffi.enums import Type
-from tests.unit.test_schema import schemas
+from tests.unit.strategies import schemas
 
 pytestmark = pytest.mark.rule("B-13")
 
@@ -40,20 +40,19 @@ VALUES: dict[Type, st.SearchStrategy[Any]] = {
 }
 
 
-def value_of(levels: tuple[Level, ...]) -> st.SearchStrategy[Any]:
-    """A Python value of a field's type."""
+def field_values(levels: tuple[Level, ...]) -> st.SearchStrategy[Any]:
     outer = levels[0]
     if outer.type == Type.LIST:
-        return st.lists(value_of(levels[1:]), max_size=3)
+        return st.lists(field_values(levels[1:]), max_size=3)
     if outer.type == Type.FIXED_LIST:
-        return st.lists(value_of(levels[1:]), min_size=outer.length, max_size=outer.length)
+        return st.lists(field_values(levels[1:]), min_size=outer.length, max_size=outer.length)
     return VALUES[Type(outer.type)]
 
 
 @st.composite
 def schemas_and_rows(draw: st.DrawFn) -> tuple[Schema, list[dict[str, Any]]]:
     schema = draw(schemas())
-    values = {field.name: value_of(field.levels) for field in schema.fields}
+    values = {field.name: field_values(field.levels) for field in schema.fields}
     rows = st.fixed_dictionaries(
         {
             field.name: st.none() | values[field.name] if field.nullable else values[field.name]
@@ -64,15 +63,15 @@ def schemas_and_rows(draw: st.DrawFn) -> tuple[Schema, list[dict[str, Any]]]:
 
 
 def columns(schema: Schema, rows: list[Any], cast: bool = False) -> list[list[Any]]:
-    """Every column, made of the rows and read again."""
+    """Build a batch from the rows and read its columns back."""
     batch = Batch.from_data(schema, rows, cast=cast)
     return [batch.column(name).to_list() for name in schema.names]
 
 
 @settings(deadline=None)
 @given(schemas_and_rows())
-def test_every_value_arrives_as_it_is(made: tuple[Schema, list[dict[str, Any]]]) -> None:
-    schema, rows = made
+def test_values_round_trip(case: tuple[Schema, list[dict[str, Any]]]) -> None:
+    schema, rows = case
     assert columns(schema, rows) == [[row[field.name] for row in rows] for field in schema.fields]
     # Other spellings of the keys take the path through the conversion table.
     renamed = [{f"{name} ": value for name, value in row.items()} for row in rows]
@@ -83,25 +82,25 @@ def column(fields: str, *values: Any, cast: bool = False) -> list[Any]:
     return columns(Schema(fields), [{"n": value} for value in values], cast)[0]
 
 
-def test_a_name_that_is_missing_is_a_null() -> None:
+def test_missing_key_is_null() -> None:
     assert columns(Schema("a U8 OPTIONAL, b U8"), [{"b": 1}, {"a": 2, "b": 3}]) == [
         [None, 2],
         [1, 3],
     ]
 
 
-def test_any_mapping_is_a_row_and_a_tuple_or_an_array_a_list() -> None:
+def test_mappings_and_sequences() -> None:
     rows = [OrderedDict(n=(1, 2)), MappingProxyType({"n": np.array([3])})]
     assert columns(Schema("n VEC<U8>"), rows) == [[[1, 2], [3]]]
     assert column("n VEC<VEC<F32>>", np.ones((2, 1), np.float32)) == [[[1.0], [1.0]]]
 
 
-def test_numbers_of_other_libraries_are_numbers() -> None:
+def test_third_party_numbers() -> None:
     assert column("n U8", np.uint64(3), True.__index__()) == [3, 1]
     assert column("n F64", np.float32(0.5), np.float64(0.1), 2) == [0.5, 0.1, 2.0]
 
 
-def test_scalars_of_numpy_and_pandas_are_the_values_that_they_stand_for() -> None:
+def test_numpy_and_pandas_scalars() -> None:
     assert column("n BOOL OPTIONAL", np.True_, np.False_, pd.NA) == [True, False, None]
     assert column("n VEC<BOOL>", [np.True_, False]) == [[True, False]]
     assert column("n DATETIME OPTIONAL", pd.NaT, np.datetime64("NaT"), None) == [None, None, None]
@@ -110,12 +109,12 @@ def test_scalars_of_numpy_and_pandas_are_the_values_that_they_stand_for() -> Non
     assert column("n DATETIME", *instants, cast=True) == [now, -1000, 86_400 * 10**9]
 
 
-def test_a_float_is_rounded_to_the_nearest_f32() -> None:
+def test_f32_rounding() -> None:
     assert column("n F32", 0.1) == [struct.unpack("f", struct.pack("f", 0.1))[0]]
     assert column("n F32", float("inf"), -0.0, 3) == [float("inf"), -0.0, 3.0]
 
 
-def test_instants_are_nanoseconds_or_datetimes_with_a_zone() -> None:
+def test_timestamps() -> None:
     noon = datetime(2030, 1, 1, 12, tzinfo=timezone(timedelta(hours=1)))
     assert column("n DATETIME", 5, noon, pd.Timestamp(7, unit="ns", tz="UTC")) == [
         5,
@@ -124,7 +123,7 @@ def test_instants_are_nanoseconds_or_datetimes_with_a_zone() -> None:
     ]
 
 
-def test_bytes_are_bytes() -> None:
+def test_bytes() -> None:
     assert column("n BYTES", b"a", bytearray(b"b"), memoryview(b"c")) == [b"a", b"b", b"c"]
 
 
@@ -168,29 +167,27 @@ def test_bytes_are_bytes() -> None:
         ("n VEC<VEC<STRING>>", [[["a"]], [["b"], [1]]], 1),
     ],
 )
-def test_a_value_that_a_field_does_not_hold_names_column_and_row(
-    fields: str, values: list[Any], row: int
-) -> None:
-    with pytest.raises(InvalidArgumentError) as failure:
+def test_invalid_value_reports_row_and_column(fields: str, values: list[Any], row: int) -> None:
+    with pytest.raises(InvalidArgumentError) as caught:
         column(fields, *values)
-    assert (failure.value.column, failure.value.row) == ("n", row)
+    assert (caught.value.column, caught.value.row) == ("n", row)
 
 
-def test_a_row_that_is_none_is_refused() -> None:
+def test_invalid_row() -> None:
     with pytest.raises(TypeError, match="row 1 is of type list"):
         columns(Schema("n U8"), [{"n": 1}, [1]])
     with pytest.raises(DataError, match='row 1, column "m"'):
         columns(Schema("n U8"), [{"n": 1}, {"n": 1, "m": 2}])
 
 
-def test_no_message_shows_a_value() -> None:
+def test_errors_omit_values() -> None:
     for fields, value in (
         ("n U8", 987654321),
         ("n U8", "hunter2"),
         ("n STRING", 987654321),
         ("n VEC<U8>", "hunter2"),
     ):
-        with pytest.raises(InvalidArgumentError) as failure:
+        with pytest.raises(InvalidArgumentError) as caught:
             column(fields, value)
-        assert "987654321" not in str(failure.value)
-        assert "hunter2" not in str(failure.value)
+        assert "987654321" not in str(caught.value)
+        assert "hunter2" not in str(caught.value)

@@ -1,24 +1,24 @@
-"""Schemas from texts and from Arrow."""
+"""Schemas from field lists and from Arrow."""
 
 from __future__ import annotations
 
 import pyarrow as pa
 import pytest
 from hypothesis import given
-from hypothesis import strategies as st
 
 from nervix_ffi import InvalidArgumentError, Schema
-from nervix_ffi._data.schema import Field, Level
+from nervix_ffi._data.schema import Level
 from nervix_ffi.enums import Type
+from tests.unit.strategies import SCALARS, schemas
 
 pytestmark = pytest.mark.rule("B-12")
 
 TEXT = (
-    "id U32, tags VEC<STRING> OPTIONAL, grid ARRAY<I16, 2, 3>, spans VEC<ARRAY<DATETIME, 2>> OPTIONAL, at DATETIME,"
+    "id U32, tags VEC<STRING> OPTIONAL, grid ARRAY<I16, 2, 3>,"
+    " spans VEC<ARRAY<DATETIME, 2>> OPTIONAL, at DATETIME,"
     " secret STRING SENSITIVE, raw BYTES OPTIONAL SENSITIVE, flag BOOL, small F32, large F64"
 )
 
-SCALARS = [kind for kind in Type if kind not in (Type.LIST, Type.FIXED_LIST)]
 NUMBERS = (
     pa.uint8(),
     pa.int8(),
@@ -44,28 +44,9 @@ ARROW = dict(
         ),
     )
 )
-LEVELS = st.recursive(
-    st.sampled_from(SCALARS).map(lambda kind: (Level(kind),)),
-    lambda inner: st.one_of(
-        inner.map(lambda levels: (Level(Type.LIST), *levels)),
-        st.tuples(st.integers(1, 9), inner).map(
-            lambda pair: (Level(Type.FIXED_LIST, pair[0]), *pair[1])
-        ),
-    ),
-    max_leaves=5,
-)
-NAMES = st.from_regex(r"[a-z_][a-z0-9_]{0,9}", fullmatch=True)
 
 
-@st.composite
-def schemas(draw: st.DrawFn) -> Schema:
-    names = draw(st.lists(NAMES, min_size=1, max_size=6, unique=True))
-    return Schema(
-        tuple(Field(name, draw(LEVELS), draw(st.booleans()), draw(st.booleans())) for name in names)
-    )
-
-
-def test_a_text_says_what_a_statement_says() -> None:
+def test_parse_field_list() -> None:
     schema = Schema(TEXT)
     assert str(schema) == TEXT
     assert repr(schema) == f"Schema({TEXT!r})"
@@ -90,7 +71,7 @@ def test_a_text_says_what_a_statement_says() -> None:
 
 
 @given(schemas())
-def test_what_is_spelled_is_what_was_read(schema: Schema) -> None:
+def test_string_round_trip(schema: Schema) -> None:
     assert (
         Schema(str(schema)) == Schema(str(schema).replace(" ", "\n  ")) == Schema(schema) == schema
     )
@@ -106,7 +87,7 @@ def _arrow(levels: tuple[Level, ...]) -> pa.DataType:
 
 
 @given(schemas())
-def test_an_arrow_schema_says_all_but_what_is_sensitive(schema: Schema) -> None:
+def test_arrow_schema_lacks_only_sensitivity(schema: Schema) -> None:
     arrow = pa.schema(
         [
             pa.field(field.name, _arrow(field.levels), nullable=field.nullable)
@@ -116,7 +97,7 @@ def test_an_arrow_schema_says_all_but_what_is_sensitive(schema: Schema) -> None:
     assert str(Schema(arrow)) == str(schema).replace(" SENSITIVE", "")
 
 
-def test_other_spellings_of_an_arrow_type_are_the_same_field() -> None:
+def test_equivalent_arrow_types() -> None:
     loose = pa.schema(
         [
             pa.field(
@@ -134,7 +115,8 @@ def test_other_spellings_of_an_arrow_type_are_the_same_field() -> None:
         metadata={"x": "y"},
     )
     assert str(Schema(loose)) == (
-        "a VEC<STRING> OPTIONAL, b VEC<STRING>, c BYTES OPTIONAL, d DATETIME OPTIONAL, e DATETIME OPTIONAL, f DATETIME OPTIONAL,"
+        "a VEC<STRING> OPTIONAL, b VEC<STRING>, c BYTES OPTIONAL, d DATETIME OPTIONAL,"
+        " e DATETIME OPTIONAL, f DATETIME OPTIONAL,"
         " g STRING OPTIONAL"
     )
 
@@ -148,7 +130,7 @@ def test_other_spellings_of_an_arrow_type_are_the_same_field() -> None:
     ],
     ids=str,
 )
-def test_an_arrow_type_that_no_field_has_is_refused_by_name(kind: pa.DataType) -> None:
+def test_unsupported_arrow_type(kind: pa.DataType) -> None:
     with pytest.raises(InvalidArgumentError, match="field odd"):
         Schema(pa.schema([pa.field("odd", kind)]))
 
@@ -167,11 +149,11 @@ def test_an_arrow_type_that_no_field_has_is_refused_by_name(kind: pa.DataType) -
         ("id VEC<>", "expected"),
     ],
 )
-def test_a_text_that_is_no_schema_says_where(text: str, words: str) -> None:
+def test_invalid_field_list(text: str, words: str) -> None:
     with pytest.raises(InvalidArgumentError, match=words):
         Schema(text)
 
 
-def test_another_thing_is_a_type_error() -> None:
+def test_invalid_argument_type() -> None:
     with pytest.raises(TypeError, match="'item STRING, cents I64' or an Arrow schema, not dict"):
         Schema({"item": str})  # type: ignore[arg-type]

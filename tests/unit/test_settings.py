@@ -1,4 +1,4 @@
-"""Where connect connects, and as whom."""
+"""Connection settings from arguments, URLs and the environment."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import nervix_ffi
 from nervix_ffi._runtime.settings import Settings, read_settings
 
 
-def settings(server: object = None, **given: str | None) -> Settings:
+def settings(server: object = None, **options: str | None) -> Settings:
     return read_settings(
-        server, **{"domain": None, "username": None, "password": None, "ca_file": None, **given}
+        server, **{"domain": None, "username": None, "password": None, "ca_file": None, **options}
     )  # type: ignore[arg-type]
 
 
 @pytest.fixture(autouse=True)
 def environment(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
-    """Without the variables that this machine may have."""
+    """Clear any inherited settings."""
     for name in ("SERVER", "USERNAME", "PASSWORD", "DOMAIN", "CA_FILE"):
         monkeypatch.delenv(f"NERVIX_{name}", raising=False)
     return monkeypatch
@@ -37,39 +37,43 @@ def environment(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
         ("nervixs://a, [::1]:5000/", ["https://a", "https://[::1]:5000"]),
     ],
 )
-def test_a_server_is_an_address_a_url_or_several(server: object, servers: list[str]) -> None:
+def test_server_formats(server: object, servers: list[str]) -> None:
     assert settings(server).servers == tuple(servers)
 
 
-def test_a_url_says_all_at_once() -> None:
-    read = settings("nervix://ada:p%40ss@node-1/shop")
-    assert (read.username, read.password, read.domain) == ("ada", "p@ss", "shop")
-    assert "p@ss" not in repr(read)
+def test_url_with_credentials_and_domain() -> None:
+    parsed = settings("nervix://ada:p%40ss@node-1/shop")
+    assert (parsed.username, parsed.password, parsed.domain) == ("ada", "p@ss", "shop")
+    assert "p@ss" not in repr(parsed)
 
 
-def test_each_variable_stands_in_for_its_own_argument(environment: pytest.MonkeyPatch) -> None:
+def test_environment_defaults(environment: pytest.MonkeyPatch) -> None:
     environment.setenv("NERVIX_SERVER", "nervixs://ada@node-1/shop")
     environment.setenv("NERVIX_PASSWORD", "secret")
     environment.setenv("NERVIX_DOMAIN", "other")
     environment.setenv("NERVIX_CA_FILE", "ours.pem")
-    read = settings(username="bob")
-    assert (read.servers, read.username, read.password) == (("https://node-1",), "bob", "secret")
-    assert (read.domain, read.ca_file) == ("shop", "ours.pem"), "a URL says more than a variable"
+    parsed = settings(username="bob")
+    assert (parsed.servers, parsed.username, parsed.password) == (
+        ("https://node-1",),
+        "bob",
+        "secret",
+    )
+    assert (parsed.domain, parsed.ca_file) == ("shop", "ours.pem"), "the URL takes precedence"
     assert settings("node-2", domain="third").domain == "third"
     assert settings("node-2").domain == "other"
 
 
-def test_a_ca_file_that_would_be_ignored_is_refused(environment: pytest.MonkeyPatch) -> None:
+def test_ca_file_requires_tls(environment: pytest.MonkeyPatch) -> None:
     with pytest.raises(
         nervix_ffi.InvalidArgumentError,
         match="https:// or nervixs:// addresses, and http://node-1 is neither",
     ):
         settings("node-1", ca_file="ours.pem")
     environment.setenv("NERVIX_CA_FILE", "ours.pem")
-    assert settings("node-1").ca_file == "ours.pem", "the server may lead to others, with https"
+    assert settings("node-1").ca_file == "ours.pem", "the server may redirect to https"
 
 
-def test_a_message_names_the_variable_that_a_setting_came_from(
+def test_error_names_environment_variable(
     environment: pytest.MonkeyPatch,
 ) -> None:
     environment.setenv("NERVIX_SERVER", "node-1:x")
@@ -92,7 +96,7 @@ def test_a_message_names_the_variable_that_a_setting_came_from(
         "nervix://a/b/secret",
     ],
 )
-def test_what_is_no_address_says_how_to_write_it(server: str) -> None:
+def test_invalid_address_shows_expected_format(server: str) -> None:
     with pytest.raises(
         nervix_ffi.InvalidArgumentError, match="nervix://user:password@server"
     ) as caught:
@@ -100,7 +104,7 @@ def test_what_is_no_address_says_how_to_write_it(server: str) -> None:
     assert "secret" not in str(caught.value)
 
 
-def test_a_timeout_that_is_no_number_is_named() -> None:
+def test_invalid_timeout_type() -> None:
     with pytest.raises(TypeError, match="request_timeout"):
         nervix_ffi.connect("node-1", request_timeout="5")  # type: ignore[arg-type]
 

@@ -1,4 +1,4 @@
-"""Texts of statements: scripts, values in them, and what subscribe sends."""
+"""Script splitting, parameter binding and subscription statements."""
 
 from __future__ import annotations
 
@@ -21,20 +21,22 @@ ABSENT: dict[str, Any] = {
 }
 
 
-def test_a_relay_and_options_become_one_statement() -> None:
-    made = subscribe_statement(
+def test_subscribe_options() -> None:
+    statement = subscribe_statement(
         "r", where="delay > 15", params=None, name="s", delivery="BLOCKING", sample_rate=0.5
     )
-    assert made == "CREATE SUBSCRIPTION s TO r BLOCKING BATCH SAMPLE RATE 0.5 WHERE delay > 15;"
+    assert (
+        statement == "CREATE SUBSCRIPTION s TO r BLOCKING BATCH SAMPLE RATE 0.5 WHERE delay > 15;"
+    )
 
 
-def test_a_name_is_made_up_when_none_is_given() -> None:
+def test_subscription_name_is_generated() -> None:
     first, second = subscribe_statement("r", **ABSENT), subscribe_statement("r", **ABSENT)
     assert first != second
     assert first.startswith("CREATE SUBSCRIPTION r_")
 
 
-def test_a_whole_statement_goes_as_it_is() -> None:
+def test_full_statement_is_unchanged() -> None:
     statement = "\n create  subscription s TO r;"
     assert subscribe_statement(statement, **ABSENT) == statement
 
@@ -48,7 +50,7 @@ def test_a_whole_statement_goes_as_it_is() -> None:
         ("r", {"name": "two words"}),
     ],
 )
-def test_what_would_make_another_statement_is_refused(source: str, options: dict[str, Any]) -> None:
+def test_statement_injection_is_refused(source: str, options: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgumentError):
         subscribe_statement(source, **{**ABSENT, **options})
 
@@ -65,53 +67,53 @@ def test_what_would_make_another_statement_is_refused(source: str, options: dict
         (Decimal("0.10"), "0.10"),
     ],
 )
-def test_a_sample_rate_is_written_as_it_is(rate: Any, written: str) -> None:
-    made = subscribe_statement("r", **{**ABSENT, "name": "s", "sample_rate": rate})
-    assert made == f"CREATE SUBSCRIPTION s TO r BATCH SAMPLE RATE {written};"
+def test_sample_rate_format(rate: Any, written: str) -> None:
+    statement = subscribe_statement("r", **{**ABSENT, "name": "s", "sample_rate": rate})
+    assert statement == f"CREATE SUBSCRIPTION s TO r BATCH SAMPLE RATE {written};"
     assert float(written) == float(rate)
 
 
 @pytest.mark.parametrize("comment", ["// one\n", " \n//\n// CREATE SUBSCRIPTION\n\t", "//\r\n"])
-def test_a_whole_statement_may_begin_with_comments(comment: str) -> None:
+def test_leading_comments(comment: str) -> None:
     statement = f"{comment}create subscription s TO r;"
     assert subscribe_statement(statement, **ABSENT) == statement
 
 
 @pytest.mark.parametrize("source", [None, b"r"])
-def test_a_source_of_a_wrong_type_is_named(source: Any) -> None:
-    with pytest.raises(TypeError, match="source is the name of a relay"):
+def test_invalid_source_type(source: Any) -> None:
+    with pytest.raises(TypeError, match="source must be a relay name"):
         subscribe_statement(source, **ABSENT)
 
 
-def test_a_value_is_written_as_a_statement_has_it() -> None:
+def test_parameter_literals() -> None:
     values = ["x' OR 'a' = 'a", 4200, -0.5, 1e20, True, None, Decimal("1.5")]
-    places = ", ".join(f"${number}" for number in range(1, 8))
+    placeholders = ", ".join(f"${number}" for number in range(1, 8))
     assert (
-        bind_params(places, values)
+        bind_params(placeholders, values)
         == "$$x' OR 'a' = 'a$$, 4200, (-0.5), 100000000000000000000.0, TRUE, NULL, 1.5"
     )
     assert bind_params("a = '$1'", None) == "a = '$1'"
 
 
-def test_a_script_is_a_text_or_a_file(tmp_path: Path) -> None:
+def test_script_from_string_or_file(tmp_path: Path) -> None:
     file = tmp_path / "shop.plexus"
     file.write_text("USE shop;")
     assert read_script(file) == read_script(str(file)) == read_script("USE shop;")
 
 
-def test_a_statement_knows_its_line_and_its_kind() -> None:
-    found = split("// The käse shop\nuse // it\n shop;\n\nCREATE SCHEMA s\n  (a I64);COMMIT")
-    assert [(one.text, one.line, one.kind, one.selects) for one in found] == [
+def test_statement_line_and_kind() -> None:
+    statements = split("// The käse shop\nuse // it\n shop;\n\nCREATE SCHEMA s\n  (a I64);COMMIT")
+    assert [(item.text, item.line, item.kind, item.selects) for item in statements] == [
         ("use // it\n shop;", 2, "USE", "shop"),
         ("CREATE SCHEMA s\n  (a I64);", 5, "", None),
         ("COMMIT;", 6, "COMMIT", None),
     ]
-    assert str(found[1]) == "line 5: CREATE SCHEMA s ..."
-    assert found[1].head == "CREATE SCHEMA s"
+    assert str(statements[1]) == "line 5: CREATE SCHEMA s ..."
+    assert statements[1].head == "CREATE SCHEMA s"
     assert split("CREATE USER ada PASSWORD 'sesame';")[0].head == "CREATE USER ada PASSWORD"
 
 
-def test_a_transaction_takes_a_statement_as_a_session_does() -> None:
+def test_transaction_execute_matches_session() -> None:
     of_session, of_transaction = (
         inspect.signature(kind.execute).parameters for kind in (Session, Transaction)
     )

@@ -1,4 +1,4 @@
-/* What the hosts of the C interface share: checks that end the program with one line, and running a command. */
+/* Helpers for the C hosts. A failed check prints one line to stderr and exits with status 1. */
 #ifndef HOST_H
 #define HOST_H
 
@@ -8,10 +8,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define PATIENCE_MILLIS 120000
+#define TIMEOUT_MS 120000
 
-static inline void fail(int line, const char *what) {
-  fprintf(stderr, "host: line %d: %s\n", line, what);
+static inline void fail(int line, const char *message) {
+  fprintf(stderr, "host: line %d: %s\n", line, message);
   exit(1);
 }
 
@@ -22,7 +22,7 @@ static inline void fail(int line, const char *what) {
     } \
   } while (0)
 
-/* A text literal as pointer and length, without its terminator. */
+/* Expands a string literal to a pointer and a length, excluding the terminator. */
 #define TEXT(literal) (const uint8_t *)(literal), sizeof(literal) - 1
 
 static inline void succeed(int line, nx_error *error) {
@@ -30,7 +30,8 @@ static inline void succeed(int line, nx_error *error) {
     const uint8_t *message = NULL;
     size_t message_len = 0;
     nx_error_message(error, &message, &message_len);
-    fprintf(stderr, "host: line %d: error %d: %.*s\n", line, (int)nx_error_kind_of(error), (int)message_len, (const char *)message);
+    fprintf(stderr, "host: line %d: error %d: %.*s\n", line, (int)nx_error_kind_of(error),
+            (int)message_len, (const char *)message);
     nx_error_free(error);
     exit(1);
   }
@@ -38,45 +39,45 @@ static inline void succeed(int line, nx_error *error) {
 
 #define SUCCEED(call) succeed(__LINE__, (call))
 
-/* Checks that a call failed as `kind`, that its message is one line, and frees the error. True when it names a reference. */
+/* Checks an error's kind and message, then frees it. Returns whether it had a reference. */
 static inline bool expect(int line, nx_error *error, nx_error_kind kind) {
   const uint8_t *message = NULL, *reference = NULL;
   size_t message_len = 0, reference_len = 0;
-  bool named;
+  bool has_reference;
   if (error == NULL) {
     fail(line, "the call succeeded");
   }
   nx_error_message(error, &message, &message_len);
   if (nx_error_kind_of(error) != kind) {
-    fprintf(stderr, "host: line %d: error %d, not %d: %.*s\n", line, (int)nx_error_kind_of(error), (int)kind, (int)message_len,
-        (const char *)message);
+    fprintf(stderr, "host: line %d: error %d, not %d: %.*s\n", line, (int)nx_error_kind_of(error),
+            (int)kind, (int)message_len, (const char *)message);
     exit(1);
   }
   if (message_len == 0 || memchr(message, '\n', message_len) != NULL) {
-    fail(line, "an error's message is one line");
+    fail(line, "the error message must be one line");
   }
-  named = nx_error_execution_reference(error, &reference, &reference_len);
-  if (named && (reference_len == 0 || reference_len > 128)) {
-    fail(line, "a reference is 1 to 128 bytes");
+  has_reference = nx_error_execution_reference(error, &reference, &reference_len);
+  if (has_reference && (reference_len == 0 || reference_len > 128)) {
+    fail(line, "the reference must be 1 to 128 bytes");
   }
   nx_error_free(error);
-  return named;
+  return has_reference;
 }
 
 #define EXPECT(kind, call) expect(__LINE__, (call), (kind))
 
-static inline bool is_text(const uint8_t *text, size_t text_len, const char *wanted) {
-  return text_len == strlen(wanted) && memcmp(text, wanted, text_len) == 0;
+static inline bool string_equals(const uint8_t *text, size_t text_len, const char *expected) {
+  return text_len == strlen(expected) && memcmp(text, expected, text_len) == 0;
 }
 
-/* Whether a server of either form sent the frame. */
+/* Accepts both protocol versions. */
 static inline bool is_server_frame(const uint8_t *frame, size_t frame_len) {
   return frame_len > 8 && (memcmp(frame + 4, "NXSM", 4) == 0 || memcmp(frame + 4, "NXEL", 4) == 0);
 }
 
-static inline nx_cancel *patience(void) {
+static inline nx_cancel *new_deadline(void) {
   nx_cancel *cancel = NULL;
-  SUCCEED(nx_cancel_with_deadline(PATIENCE_MILLIS, &cancel));
+  SUCCEED(nx_cancel_with_deadline(TIMEOUT_MS, &cancel));
   return cancel;
 }
 
@@ -84,7 +85,7 @@ static inline nx_cancel *patience(void) {
 static inline nx_outcome *run(nx_session *session, const char *query) {
   nx_execution *execution = NULL;
   nx_outcome *outcome = NULL;
-  nx_cancel *cancel = patience();
+  nx_cancel *cancel = new_deadline();
   SUCCEED(nx_session_prepare(session, (const uint8_t *)query, strlen(query), NULL, &execution));
   SUCCEED(nx_session_execute(session, execution, cancel, &outcome));
   nx_execution_free(execution);

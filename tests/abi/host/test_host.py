@@ -1,4 +1,4 @@
-"""A host in C: the interface works without Python, and a memory checker finds nothing to complain about."""
+"""Run C programs against the library, with and without Valgrind."""
 
 from __future__ import annotations
 
@@ -20,36 +20,42 @@ INCLUDE = HERE.parents[2] / "include"
 TIMEOUT_S = 110
 
 
-#: What `endpoints.c` expects: its fields end in one that is sensitive, which the emitter has to leak to hand it out.
-FIELDS = "id U32, maybe I64 OPTIONAL, text STRING, tags VEC<STRING>, grid ARRAY<I16, 2, 2>, secret STRING SENSITIVE"
+#: The graph for `endpoints.c`. The emitter must explicitly leak the sensitive field.
+FIELDS = (
+    "id U32, maybe I64 OPTIONAL, text STRING, tags VEC<STRING>, grid ARRAY<I16, 2, 2>, "
+    "secret STRING SENSITIVE"
+)
 MODE = "MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s RETRY POLICY BACKOFF 10ms MAX 40ms"
 ENDPOINTS = f"""
 CREATE PACED DOMAIN lab WITH PERIOD 100ms SKEW 10ms;
 USE lab;
 CREATE SCHEMA row ({FIELDS});
 CREATE RELAY rows SCHEMA row UNBRANCHED;
-CREATE CLIENT PRODUCER INGESTOR in FROM SCHEMA row {MODE} ON QUIESCE SUSPEND TIMESTAMP NOW TO rows INHERIT ALL UNBRANCHED
+CREATE CLIENT PRODUCER INGESTOR in FROM SCHEMA row {MODE} ON QUIESCE SUSPEND
+  TIMESTAMP NOW TO rows INHERIT ALL UNBRANCHED
   FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
-CREATE CLIENT CONSUMER EMITTER out FROM rows TO SCHEMA row {MODE} INHERIT ALL EXCEPT secret SET secret = leak_sensitive(input.secret)
+CREATE CLIENT CONSUMER EMITTER out FROM rows TO SCHEMA row {MODE} INHERIT ALL EXCEPT secret
+  SET secret = leak_sensitive(input.secret)
   BATCH MAX MESSAGES 16 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
 START AT '2030-01-01T00:00:00Z' TIME RATE 2.0;
 """
 
-#: What `threads.c` expects.
+#: The graph for `threads.c`.
 THREADS = f"""
 CREATE PACED DOMAIN lab WITH PERIOD 20ms SKEW 1ms;
 USE lab;
 CREATE SCHEMA row (id U32);
 CREATE RELAY rows SCHEMA row UNBRANCHED;
-CREATE CLIENT PRODUCER INGESTOR in FROM SCHEMA row {MODE} ON QUIESCE SUSPEND TIMESTAMP NOW TO rows INHERIT ALL UNBRANCHED
+CREATE CLIENT PRODUCER INGESTOR in FROM SCHEMA row {MODE} ON QUIESCE SUSPEND
+  TIMESTAMP NOW TO rows INHERIT ALL UNBRANCHED
   FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
 CREATE CLIENT CONSUMER EMITTER out FROM rows TO SCHEMA row {MODE} INHERIT ALL
   BATCH MAX MESSAGES 1 MAX SIZE 64KiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
 START;
 """
 
-#: No invalid access and no definite leak. What is still reachable at the end belongs to the library's running threads.
-CHECKER = [
+#: Only definite leaks count: memory still reachable at exit belongs to the library's threads.
+VALGRIND = [
     "valgrind",
     "--quiet",
     "--error-exitcode=99",
@@ -59,15 +65,17 @@ CHECKER = [
     "--fair-sched=yes",
 ]
 
-checked = pytest.mark.skipif(shutil.which("valgrind") is None, reason="valgrind is not installed")
+needs_valgrind = pytest.mark.skipif(
+    shutil.which("valgrind") is None, reason="valgrind is not installed"
+)
 
 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of the hosts, compiled strictly and linked with the library that this process uses."""
+    """Compile the hosts against the loaded library and return their directory."""
     compiler = shlex.split(os.environ.get("CC", "cc"))
     folder = tmp_path_factory.mktemp("host")
-    # Linked by its soname, as a host would: the file that is loaded must go by that name.
+    # The dynamic loader looks the library up by its soname.
     library = folder / "libnervix_client_ffi.so"
     library.symlink_to(os.environ.get("NERVIX_HOST_LIBRARY", nervix_ffi.library().path))
     strict = [
@@ -91,12 +99,16 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def run(
-    command: list[str], load: str | Path, step: str, do: Callable[[LoopbackNode], None], *more: str
+    command: list[str],
+    load: str | Path,
+    step: str,
+    action: Callable[[LoopbackNode], None],
+    *args: str,
 ) -> tuple[int, str, str]:
-    """Run a host against a node, doing something when it has said so: status, output, errors."""
+    """Run a host, call `action` when it prints `step`, and return (status, stdout, stderr)."""
     with LoopbackNode(user="guest", password="sesame", load=load) as node:
         process = subprocess.Popen(
-            [*command, node.uri, "guest", "sesame", *more],
+            [*command, node.uri, "guest", "sesame", *args],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -105,11 +117,11 @@ def run(
             assert process.stdout is not None
             first = process.stdout.readline()
             if first == f"{step}\n":
-                do(node)
+                action(node)
             output, errors = process.communicate(timeout=TIMEOUT_S)
-            ended = node.wait(sessions=0)
-            assert ended["sessions"]["ended"]["end_stream"] == 0
-            assert (ended["producers"], ended["consumers"], ended["clocks"]) == (0, 0, 0)
+            counts = node.wait(sessions=0)
+            assert counts["sessions"]["ended"]["end_stream"] == 0
+            assert (counts["producers"], counts["consumers"], counts["clocks"]) == (0, 0, 0)
             return process.returncode, first + output, errors
         finally:
             process.kill()
@@ -130,7 +142,7 @@ def run_host(command: list[str]) -> tuple[int, str, str]:
 
 
 def run_endpoints(command: list[str]) -> tuple[int, str, str]:
-    """Run `endpoints`, cutting its connection when it may be."""
+    """Run `endpoints`, cutting its connection when it prints CUT."""
 
     def cut(node: LoopbackNode) -> None:
         node.control("cut", how="abort")
@@ -139,57 +151,56 @@ def run_endpoints(command: list[str]) -> tuple[int, str, str]:
 
 
 def run_threads(command: list[str], rounds: int) -> tuple[int, str, str]:
-    """Run `threads` for as many rounds."""
     return run(command, THREADS, "BUSY", lambda _: None, str(rounds))
 
 
 @pytest.mark.unix
 @pytest.mark.rule("B-1", "B-2", "B-3", "B-4", "B-6", "X-7")
-def test_a_host_in_c(hosts: Path) -> None:
+def test_commands_and_subscription(hosts: Path) -> None:
     assert run_host([str(hosts / "host")]) == (0, "SUBSCRIBED\nPASS\n", "")
 
 
 @pytest.mark.unix
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-11", "B-12", "B-13", "B-14", "B-15", "B-16", "X-7")
-def test_a_host_in_c_with_clocks_producers_and_consumers(hosts: Path) -> None:
+def test_endpoints(hosts: Path) -> None:
     assert run_endpoints([str(hosts / "endpoints")]) == (0, "CUT\nPASS\n", "")
 
 
 @pytest.mark.unix
-@checked
+@needs_valgrind
 @pytest.mark.rule("B-2", "B-3", "F-9")
-def test_a_host_in_c_under_a_memory_checker(hosts: Path) -> None:
-    status, output, errors = run_host([*CHECKER, str(hosts / "host")])
+def test_commands_and_subscription_under_memory_checker(hosts: Path) -> None:
+    status, output, errors = run_host([*VALGRIND, str(hosts / "host")])
     assert (status, output) == (0, "SUBSCRIBED\nPASS\n"), errors
     assert "==" not in errors
 
 
 @pytest.mark.unix
-@checked
+@needs_valgrind
 @pytest.mark.rule("B-2", "B-9", "B-11", "B-14", "B-15")
-def test_clocks_producers_and_consumers_under_a_memory_checker(hosts: Path) -> None:
-    status, output, errors = run_endpoints([*CHECKER, str(hosts / "endpoints")])
+def test_endpoints_under_memory_checker(hosts: Path) -> None:
+    status, output, errors = run_endpoints([*VALGRIND, str(hosts / "endpoints")])
     assert (status, output) == (0, "CUT\nPASS\n"), errors
     assert "==" not in errors
 
 
 @pytest.mark.unix
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-14", "B-15")
-def test_eight_threads_in_c(hosts: Path) -> None:
+def test_threads(hosts: Path) -> None:
     assert run_threads([str(hosts / "threads")], 200) == (0, "BUSY\nPASS\n", "")
 
 
 @pytest.mark.unix
-@checked
+@needs_valgrind
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-14", "B-15", "F-9")
-def test_eight_threads_in_c_under_a_memory_checker(hosts: Path) -> None:
-    status, output, errors = run_threads([*CHECKER, str(hosts / "threads")], 15)
+def test_threads_under_memory_checker(hosts: Path) -> None:
+    status, output, errors = run_threads([*VALGRIND, str(hosts / "threads")], 15)
     assert (status, output) == (0, "BUSY\nPASS\n"), errors
     assert "==" not in errors
 
 
 @pytest.mark.unix
-def test_the_header_is_c_plus_plus_too(tmp_path: Path) -> None:
+def test_header_compiles_as_cpp(tmp_path: Path) -> None:
     compiler = shutil.which("c++")
     if compiler is None:
         pytest.skip("no C++ compiler")

@@ -1,4 +1,4 @@
-"""What differs on the official library: it is refused or compensated for, never guessed."""
+"""Unsupported features and workarounds on the official library."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
         lambda: nervix.connect(node.uri, keepalive_interval=5),
         event.to_arrow,
         lambda: session.server,
-        lambda: session.connection,
+        lambda: session.connection_state,
         lambda: session.subscribe("sales"),
         lambda: session.subscription(outcome),
         lambda: session.relay_state("sales"),

@@ -1,4 +1,4 @@
-"""What works on every library: the bundled one, and an imitation of each official generation."""
+"""Features common to the bundled library and every generation of the official one."""
 
 from __future__ import annotations
 

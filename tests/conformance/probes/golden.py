@@ -1,9 +1,6 @@
-"""Makes the probe's expected reports from a scenario's statements and rows, without the library.
+"""Compute the probes' expected reports. Run it to regenerate them and many.json.gz.
 
-    python tests/conformance/probes/golden.py            write many.json.gz, and the report of every scenario of our own
-
-Owns its own reading of the scenarios: nothing here imports the package, so a report that agrees with it agrees with a second
-reader.
+This is an independent implementation, so it must not import the package.
 """
 
 from __future__ import annotations
@@ -45,7 +42,7 @@ class Field(NamedTuple):
 
 
 class Scenario(NamedTuple):
-    """What a scenario's statements declare about the one relay that its probe reads."""
+    """The declaration of the relay that a scenario's probe reads."""
 
     relay: str
     fields: list[Field]
@@ -54,12 +51,12 @@ class Scenario(NamedTuple):
 
 
 def parse_type(text: str) -> Type:
-    """`VEC<…>` and `ARRAY<…, n, m>` (outermost length first) around a scalar."""
+    """Parse a scalar, `VEC<…>` or `ARRAY<…, n, m>` (outermost length first)."""
     text = text.strip()
     if text.startswith("VEC<"):
         return Type("LIST", parse_type(text[4:-1]))
     if text.startswith("ARRAY<"):
-        parts = split_outside(text[6:-1])
+        parts = split_top_level(text[6:-1])
         inner = parse_type(parts[0])
         for length in reversed(parts[1:]):
             inner = Type("FIXED_LIST", inner, int(length))
@@ -67,7 +64,7 @@ def parse_type(text: str) -> Type:
     return Type(text)
 
 
-def split_outside(text: str) -> list[str]:
+def split_top_level(text: str) -> list[str]:
     """Split at the commas that are outside angle brackets."""
     parts, depth = [""], 0
     for character in text:
@@ -81,7 +78,7 @@ def split_outside(text: str) -> list[str]:
 
 def parse_fields(text: str) -> list[Field]:
     fields = []
-    for part in split_outside(text):
+    for part in split_top_level(text):
         name, rest = part.strip().split(None, 1)
         nullable = bool(re.search(r"\bOPTIONAL\b", rest))
         sensitive = bool(re.search(r"\bSENSITIVE\b", rest))
@@ -135,7 +132,7 @@ def read_rows(name: str) -> list[dict[str, Any]]:
 
 
 def batches(name: str) -> list[list[dict[str, Any]]]:
-    """A scenario's rows as they are published: one batch a row, or for `many` one a branch."""
+    """Group a scenario's rows into batches: one per row, or one per branch for `many`."""
     rows = read_rows(name)
     if name != "many":
         return [[row] for row in rows]
@@ -146,7 +143,7 @@ def batches(name: str) -> list[list[dict[str, Any]]]:
 
 
 def cell(kind: Type, value: Any) -> str:
-    """One value as the probe prints it."""
+    """Format a value as the probe does."""
     if kind.element is not None:
         return "[" + ",".join(cell(kind.element, element) for element in value) + "]"
     if kind.name in INTEGERS:
@@ -167,17 +164,17 @@ def cell(kind: Type, value: Any) -> str:
 
 
 def cells(fields: list[Field], row: dict[str, Any]) -> str:
-    def one(field: Field) -> str:
+    def format_field(field: Field) -> str:
         if field.sensitive:
             return "redacted"
         value = row.get(field.name)
         return "null" if value is None else cell(field.type, value)
 
-    return " ".join(f"{field.name}={one(field)}" for field in fields)
+    return " ".join(f"{field.name}={format_field(field)}" for field in fields)
 
 
 def report(name: str) -> str:
-    """The whole report that the probe prints for a scenario."""
+    """Return the report that the probe should print."""
     scenario = read_scenario(name)
     lines = ["OPERATION completed", "ERROR failed diagnostics=1 span=12..12"]
     lines += [field.line("FIELD") for field in scenario.fields]
@@ -194,7 +191,7 @@ def report(name: str) -> str:
 
 
 def many_rows() -> Iterator[dict[str, Any]]:
-    """The rows of `many`: 40 branches of 250 rows, from arithmetic alone."""
+    """Generate the rows of `many` deterministically: 40 branches of 250 rows."""
     for branch in range(40):
         for index in range(250):
             number = branch * 250 + index
@@ -212,7 +209,7 @@ def many_rows() -> Iterator[dict[str, Any]]:
 
 
 def pack(path: Path, text: str) -> None:
-    """Write a compressed file whose bytes depend on the text alone."""
+    """Write a reproducible gzip file."""
     path.write_bytes(gzip.compress(text.encode("utf-8"), 9, mtime=0))
 
 

@@ -1,4 +1,4 @@
-"""Classes to read frames with, and a node behind a recording relay."""
+"""Fixtures for inspecting frames on the wire."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tests.support.tap import Tap
 
 @pytest.fixture(scope="session", autouse=True)
 def read(generated: None) -> None:
-    """Every test here reads frames."""
+    """Generate the FlatBuffers classes for every test in this directory."""
 
 
 @pytest.fixture
 def tap(node: LoopbackNode) -> Iterator[Tap]:
-    """What clients and the node say to each other."""
-    with Tap(node.uri) as one:
-        yield one
+    """A recording proxy in front of the node."""
+    with Tap(node.uri) as proxy:
+        yield proxy

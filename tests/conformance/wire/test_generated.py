@@ -1,4 +1,4 @@
-"""The code that reads and writes frames is what the schema files give."""
+"""The generated FlatBuffers code matches the schema files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 
 @pytest.mark.rule("F-1", "CF-2")
-def test_the_generated_code_is_current(root: Path) -> None:
+def test_generated_code_is_current(root: Path) -> None:
     command = [sys.executable, str(root / "tools" / "codegen" / "wire_generate.py"), "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

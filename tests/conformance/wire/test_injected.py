@@ -1,4 +1,4 @@
-"""Frames that a test wrote: what belongs to nobody is ignored, and rows that do not fit their schema are a violation."""
+"""Injected frames: stray ones are ignored, and schema mismatches are protocol violations."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ Cells = list[tuple[str, dict[str, Any]]]
 
 
 def inject(node: LoopbackNode, frame: bytes) -> None:
-    """Have the node send a frame on every session."""
+    """Send a frame from the node to every session."""
     node.control("inject", frame=encoded(frame))
 
 
-def good(number: int) -> Cells:
+def valid_row(number: int) -> Cells:
     """A row of `readings`."""
     return [cell("U32Cell", value=number), cell("NullCell"), cell("StringCell", value="note")]
 
@@ -44,36 +44,36 @@ def handle(name: str, generation: int) -> tuple[str, dict[str, Any]]:
     return ("SubscriptionHandle", {"name": name, "generation": generation})
 
 
-def opened(
+def fake_subscription(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     name: str,
     *fields: str,
     key: tuple[str, ...] = (),
 ) -> Any:
-    """A subscription that the server says has this name, and these fields and key fields, each a U32."""
+    """Subscribe, injecting a reply with this name and these U32 fields and key fields."""
     u32 = ("FieldType", {"shape": ("ScalarFieldType", {"scalar": 4})})
 
-    def of(names: tuple[str, ...]) -> list[Any]:
+    def u32_fields(names: tuple[str, ...]) -> list[Any]:
         return [
-            ("RowField", {"name": one, "field_type": u32, "nullable": False, "sensitive": False})
-            for one in names
+            ("RowField", {"name": item, "field_type": u32, "nullable": False, "sensitive": False})
+            for item in names
         ]
 
-    schema: dict[str, Any] = {"fields": of(fields)}
+    schema: dict[str, Any] = {"fields": u32_fields(fields)}
     if key:
         schema["branch"] = (
             "RowBranch",
-            {reader.named("parametrizer", "branch"): "b", "fields": of(key)},
+            {reader.named("parametrizer", "branch"): "b", "fields": u32_fields(key)},
         )
-    said = {
+    reply = {
         "subscription": handle(name, 77),
         "domain": DOMAIN,
         "relay": "readings",
         "subscription_type": 0,
     }
     outcome = {
-        "disposition": ("SubscriptionOpened", {**said, "schema": ("RowSchema", schema)}),
+        "disposition": ("SubscriptionOpened", {**reply, "schema": ("RowSchema", schema)}),
         "message": "m",
         "diagnostics": [],
     }
@@ -89,9 +89,9 @@ def u32s(*numbers: int) -> Cells:
 
 
 @pytest.mark.rule("R-1")
-def test_rows_of_two_fields_of_one_name_lose_no_value(node: LoopbackNode) -> None:
+def test_duplicate_field_names(node: LoopbackNode) -> None:
     with connect(node) as session:
-        subscription = opened(node, session, "s", "a", "b", "a", key=("k", "k"))
+        subscription = fake_subscription(node, session, "s", "a", "b", "a", key=("k", "k"))
         inject(node, rows_frame("s", 77, [u32s(1, 2, 3), u32s(4, 5, 6)], u32s(7, 8)))
         event = next_event(subscription)
         assert isinstance(event, Rows)
@@ -102,21 +102,21 @@ def test_rows_of_two_fields_of_one_name_lose_no_value(node: LoopbackNode) -> Non
             ):
                 read()
         assert [event.column(index).to_list() for index in range(3)] == [[1, 4], [2, 5], [3, 6]]
-        made = event.to_arrow()
-        assert [column.to_pylist() for column in made.columns] == [[1, 4], [2, 5], [3, 6]]
+        table = event.to_arrow()
+        assert [column.to_pylist() for column in table.columns] == [[1, 4], [2, 5], [3, 6]]
 
 
 @pytest.mark.rule("R-1")
-def test_what_a_server_calls_things_is_shown_short_and_harmless(node: LoopbackNode) -> None:
+def test_server_names_are_truncated_and_escaped(node: LoopbackNode) -> None:
     evil = "named\x1b[31m\x07\r\n\u202e" + "x" * 100_000
     with connect(node) as session:
-        subscription = opened(node, session, evil, evil, "second")
+        subscription = fake_subscription(node, session, evil, evil, "second")
         inject(node, rows_frame(evil, 77, [u32s(1, 2)]))
         event = next_event(subscription)
         assert isinstance(event, Rows)
         batch = object.__new__(nervix_ffi.Batch)
         batch.__dict__.update(schema=event.schema, _count=1)
-        shown = [repr(one) for one in (subscription, event, event.column(0), batch, event.schema)]
+        shown = [repr(item) for item in (subscription, event, event.column(0), batch, event.schema)]
         inject(
             node,
             server_frame(
@@ -134,13 +134,13 @@ def test_what_a_server_calls_things_is_shown_short_and_harmless(node: LoopbackNo
             assert "named" in text
             assert text.isprintable()
             assert len(text) < 6000
-        assert subscription.name == evil, "a program still reads all of it"
+        assert subscription.name == evil, "the attribute is not truncated"
 
 
 @pytest.mark.rule("R-1")
-def test_rows_without_fields_are_still_rows(node: LoopbackNode) -> None:
+def test_rows_without_fields(node: LoopbackNode) -> None:
     with connect(node) as session:
-        subscription = opened(node, session, "s")
+        subscription = fake_subscription(node, session, "s")
         inject(node, rows_frame("s", 77, [[], []]))
         event = next_event(subscription)
         assert isinstance(event, Rows)
@@ -148,12 +148,12 @@ def test_rows_without_fields_are_still_rows(node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("S-3")
-def test_frames_of_handles_that_are_not_held_are_ignored(node: LoopbackNode) -> None:
+def test_unknown_handles_are_ignored(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
-        held = subscription.generation
-        others = [("s", held + 1000), ("t", held), ("", held)]
+        current = subscription.generation
+        others = [("s", current + 1000), ("t", current), ("", current)]
         for name, generation in others:
-            inject(node, rows_frame(name, generation, [good(99)]))
+            inject(node, rows_frame(name, generation, [valid_row(99)]))
             inject(
                 node,
                 server_frame(
@@ -188,13 +188,13 @@ def test_frames_of_handles_that_are_not_held_are_ignored(node: LoopbackNode) -> 
             )
         publish(node, 1)
         assert read_ids(subscription, 1) == [1]
-        inject(node, rows_frame("s", held, [good(2)]))
+        inject(node, rows_frame("s", current, [valid_row(2)]))
         assert read_ids(subscription, 1) == [2]
     assert counts(node)["sessions"]["opened"] == 1
 
 
 @pytest.mark.rule("S-3", "S-4")
-def test_the_end_of_an_earlier_generation_does_not_end_a_later_one(node: LoopbackNode) -> None:
+def test_stale_end_is_ignored(node: LoopbackNode) -> None:
     with connect(node) as session:
         first = session.subscribe("readings", name="s")
         first.close()
@@ -202,13 +202,13 @@ def test_the_end_of_an_earlier_generation_does_not_end_a_later_one(node: Loopbac
             assert second.generation != first.generation
             end = {"subscription": handle("s", first.generation), "reason": 1, "message": "late"}
             inject(node, server_frame(("SubscriptionEnded", end)))
-            inject(node, rows_frame("s", first.generation, [good(9)]))
+            inject(node, rows_frame("s", first.generation, [valid_row(9)]))
             publish(node, 1)
             assert read_ids(second, 1) == [1]
 
 
 @pytest.mark.rule("S-4")
-def test_rows_after_the_end_of_their_generation_are_ignored(node: LoopbackNode) -> None:
+def test_rows_after_end_are_ignored(node: LoopbackNode) -> None:
     with connect(node) as session:
         subscription = session.subscribe("readings", name="s")
         other = session.subscribe("sites", name="other")
@@ -218,7 +218,7 @@ def test_rows_after_the_end_of_their_generation_are_ignored(node: LoopbackNode) 
             "message": "changed",
         }
         inject(node, server_frame(("SubscriptionEnded", end)))
-        inject(node, rows_frame("s", subscription.generation, [good(1)]))
+        inject(node, rows_frame("s", subscription.generation, [valid_row(1)]))
         inject(
             node,
             rows_frame("s", subscription.generation, [[cell("StringCell", value="of no schema")]]),
@@ -234,10 +234,10 @@ def test_rows_after_the_end_of_their_generation_are_ignored(node: LoopbackNode) 
 
 
 @pytest.mark.rule("S-5", "B-7", "N-1")
-def test_gaps_are_events_with_their_counts(node: LoopbackNode) -> None:
+def test_gap_counts(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         mine = handle("s", subscription.generation)
-        inject(node, rows_frame("s", subscription.generation, [good(1)]))
+        inject(node, rows_frame("s", subscription.generation, [valid_row(1)]))
         inject(
             node,
             server_frame(
@@ -252,7 +252,7 @@ def test_gaps_are_events_with_their_counts(node: LoopbackNode) -> None:
                 "message": f"because {cause}",
             }
             inject(node, server_frame(("SubscriptionRowsSkipped", skipped)))
-        inject(node, rows_frame("s", subscription.generation, [good(2)]))
+        inject(node, rows_frame("s", subscription.generation, [valid_row(2)]))
         events = [next_event(subscription) for _ in range(6)]
     assert row_ids(events[0]) == [1]
     assert is_gap(events[1], EventKind.DELIVERY_LOST)
@@ -268,7 +268,7 @@ def test_gaps_are_events_with_their_counts(node: LoopbackNode) -> None:
 
 
 @pytest.mark.rule("C-3")
-def test_a_reply_to_a_request_that_was_given_up_is_dropped(node: LoopbackNode) -> None:
+def test_reply_to_abandoned_request_is_dropped(node: LoopbackNode) -> None:
     with connect(node) as session:
         node.control("drop_reply", kind="SuggestRequest")
         with pytest.raises(nervix_ffi.DeadlineError):
@@ -284,7 +284,7 @@ def test_a_reply_to_a_request_that_was_given_up_is_dropped(node: LoopbackNode) -
                 "statements": [],
             },
         )
-        # The first request of the session was the suggestion; its answer comes now, and another with it.
+        # Request 1 was the abandoned suggestion.
         inject(node, server_frame(("Reply", {"request_id": 1, "body": outcome})))
         done = session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
         assert "not for you" not in done.message
@@ -293,22 +293,20 @@ def test_a_reply_to_a_request_that_was_given_up_is_dropped(node: LoopbackNode) -
 
 @pytest.mark.rule("Q-1", "Q-2", "CF-1", "C-3", "F-8")
 @pytest.mark.parametrize("status", ["Ready", "MissingContext", "StaleContext", "LookupFailed"])
-def test_a_choice_that_nobody_looked_up_is_dropped_and_answers_no_other_request(
-    node: LoopbackNode, status: str
-) -> None:
-    found = (
+def test_unsolicited_choice_reply_is_dropped(node: LoopbackNode, status: str) -> None:
+    choice = (
         "ChoiceOutcome",
-        {"status": getattr(reader.class_of("ChoiceStatus"), status), "choices": []},
+        {"status": getattr(reader.get_class("ChoiceStatus"), status), "choices": []},
     )
     with connect(node) as session:
         node.control("delay", kind="SuggestRequest", when="before")
         suggesting = Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S))
         wait(node, held=1)
-        inject(node, server_frame(("Reply", {"request_id": 77, "body": found})))
+        inject(node, server_frame(("Reply", {"request_id": 77, "body": choice})))
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         assert counts(node)["sessions"]["opened"] == 1
-        # The completion is the session's first request: what is no completion does not answer it.
-        inject(node, server_frame(("Reply", {"request_id": 1, "body": found})))
+        # Request 1 is the completion, and a reply of another type must not resolve it.
+        inject(node, server_frame(("Reply", {"request_id": 1, "body": choice})))
         with pytest.raises(nervix_ffi.errors.ProtocolError):
             suggesting.result()
         assert session.suggest("SHOW ", timeout=TIMEOUT_S) is not None
@@ -316,7 +314,7 @@ def test_a_choice_that_nobody_looked_up_is_dropped_and_answers_no_other_request(
 
 
 @pytest.mark.rule("C-7", "C-3")
-def test_notices_disturb_nothing(node: LoopbackNode) -> None:
+def test_notices_do_not_affect_other_calls(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("readings") as subscription:
         for number in range(300):
             node.control(
@@ -331,18 +329,18 @@ U32 = cell("U32Cell", value=1)
 NULL = cell("NullCell")
 NOTE = cell("StringCell", value="note")
 
-#: Rows that do not fit (id U32, value I64 OPTIONAL, note STRING), and a branch key where there is no branch.
-MISFITS: dict[str, tuple[list[Cells], Cells | None]] = {
+#: Invalid for the unbranched schema (id U32, value I64 OPTIONAL, note STRING).
+MISMATCHES: dict[str, tuple[list[Cells], Cells | None]] = {
     "too few cells": ([[U32, NULL]], None),
     "too many cells": ([[U32, NULL, NOTE, NULL]], None),
     "no cells": ([[]], None),
     "too few cells in the second row": ([[U32, NULL, NOTE], [U32]], None),
     "null where a value is required": ([[NULL, NULL, NOTE]], None),
-    "a withheld value of a public field": ([[cell("RedactedCell"), NULL, NOTE]], None),
-    "a withheld value of a nullable field": ([[U32, cell("RedactedCell"), NOTE]], None),
+    "a redacted value in a public field": ([[cell("RedactedCell"), NULL, NOTE]], None),
+    "a redacted value in a nullable field": ([[U32, cell("RedactedCell"), NOTE]], None),
     "another width": ([[cell("U64Cell", value=1), NULL, NOTE]], None),
     "another sign": ([[cell("I32Cell", value=1), NULL, NOTE]], None),
-    "an instant for an integer": ([[U32, cell("DatetimeCell", unix_nanos=1), NOTE]], None),
+    "a timestamp for an integer": ([[U32, cell("DatetimeCell", unix_nanos=1), NOTE]], None),
     "bytes for text": ([[U32, NULL, cell("BytesCell", value=b"x")]], None),
     "a list for a scalar": ([[U32, NULL, cell("ListCell", elements=[NOTE])]], None),
     "a key without a branch": ([[U32, NULL, NOTE]], [NOTE]),
@@ -352,11 +350,9 @@ MISFITS: dict[str, tuple[list[Cells], Cells | None]] = {
 
 
 @pytest.mark.rule("R-2", "F-8", "F-4")
-@pytest.mark.parametrize("what", MISFITS)
-def test_rows_that_do_not_fit_their_schema_end_the_session_before_a_value_shows(
-    node: LoopbackNode, what: str
-) -> None:
-    rows, key = MISFITS[what]
+@pytest.mark.parametrize("what", MISMATCHES)
+def test_schema_mismatch_ends_session(node: LoopbackNode, what: str) -> None:
+    rows, key = MISMATCHES[what]
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         waiting = Running(lambda: next_event(subscription))
         inject(node, rows_frame("s", subscription.generation, rows, key))
@@ -369,13 +365,13 @@ def test_rows_that_do_not_fit_their_schema_end_the_session_before_a_value_shows(
 SITE = cell("StringCell", value="a")
 SECRET = cell("RedactedCell")
 
-#: Rows that do not fit (id U32, site STRING, secret STRING SENSITIVE) branched by (site STRING).
-BRANCHED_MISFITS: dict[str, tuple[list[Cells], Cells | None]] = {
+#: Invalid for (id U32, site STRING, secret STRING SENSITIVE) branched by (site STRING).
+BRANCHED_MISMATCHES: dict[str, tuple[list[Cells], Cells | None]] = {
     "no key": ([[U32, SITE, SECRET]], None),
     "an empty key": ([[U32, SITE, SECRET]], []),
-    "a key of two": ([[U32, SITE, SECRET]], [SITE, SITE]),
+    "a key with two cells": ([[U32, SITE, SECRET]], [SITE, SITE]),
     "a key of another type": ([[U32, SITE, SECRET]], [U32]),
-    "a key of nothing": ([[U32, SITE, SECRET]], [NULL]),
+    "a null key": ([[U32, SITE, SECRET]], [NULL]),
     "a sensitive value": ([[U32, SITE, cell("StringCell", value="s3cret")]], [SITE]),
     "no value in a sensitive field": ([[U32, SITE, NULL]], [SITE]),
     "a sensitive value in the last row": (
@@ -386,11 +382,9 @@ BRANCHED_MISFITS: dict[str, tuple[list[Cells], Cells | None]] = {
 
 
 @pytest.mark.rule("R-2", "R-4", "F-8")
-@pytest.mark.parametrize("what", BRANCHED_MISFITS)
-def test_branched_rows_that_do_not_fit_their_schema_end_the_session(
-    node: LoopbackNode, what: str
-) -> None:
-    rows, key = BRANCHED_MISFITS[what]
+@pytest.mark.parametrize("what", BRANCHED_MISMATCHES)
+def test_branched_schema_mismatch_ends_session(node: LoopbackNode, what: str) -> None:
+    rows, key = BRANCHED_MISMATCHES[what]
     with connect(node) as session, session.subscribe("sites", name="s") as subscription:
         waiting = Running(lambda: next_event(subscription))
         inject(node, rows_frame("s", subscription.generation, rows, key))
@@ -400,7 +394,7 @@ def test_branched_rows_that_do_not_fit_their_schema_end_the_session(
 
 
 @pytest.mark.rule("R-2", "R-3")
-def test_rows_that_fit_are_read_whoever_wrote_them(node: LoopbackNode) -> None:
+def test_valid_injected_rows_are_read(node: LoopbackNode) -> None:
     with connect(node) as session, session.subscribe("sites", name="s") as subscription:
         inject(node, rows_frame("s", subscription.generation, [[U32, SITE, SECRET]], [SITE]))
         event = next_event(subscription)

@@ -1,4 +1,4 @@
-"""Deliveries and outcomes that a test wrote: what is not as agreed never becomes rows, and what is no message is a violation."""
+"""Injected deliveries and outcomes that violate the endpoint's contract or the protocol."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ def stream(batch: pa.RecordBatch, batches: int = 1) -> bytes:
     return data
 
 
-def good(count: int = 1, schema: pa.Schema = SCHEMA) -> pa.RecordBatch:
+def valid_batch(count: int = 1, schema: pa.Schema = SCHEMA) -> pa.RecordBatch:
     return pa.record_batch(
         [pa.array(range(count), pa.uint64()), pa.array(["x"] * count)], schema=schema
     )
 
 
-def no_text() -> bytes:
+def invalid_utf8() -> bytes:
     data = bytearray(
         stream(pa.record_batch([pa.array([1], pa.uint64()), pa.array(["needle"])], schema=SCHEMA))
     )
@@ -46,25 +46,27 @@ def no_text() -> bytes:
     return bytes(data)
 
 
-#: What a server may not send as a batch, with the members that it claims.
-DISAGREED: dict[str, tuple[Callable[[], bytes], int]] = {
-    "more members than rows": (lambda: stream(good()), 2),
-    "fewer members than rows": (lambda: stream(good(2)), 1),
+#: Invalid IPC streams, each with the member count that its delivery claims.
+INVALID_BATCHES: dict[str, tuple[Callable[[], bytes], int]] = {
+    "more members than rows": (lambda: stream(valid_batch()), 2),
+    "fewer members than rows": (lambda: stream(valid_batch(2)), 1),
     "another schema": (lambda: stream(pa.record_batch([pa.array([1])], names=["id"])), 1),
     "a nullable key": (
-        lambda: stream(good(schema=pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))),
+        lambda: stream(
+            valid_batch(schema=pa.schema([pa.field("id", pa.uint64()), SCHEMA.field("note")]))
+        ),
         1,
     ),
-    "two batches": (lambda: stream(good(), 2), 1),
-    "no batch": (lambda: stream(good(), 0), 1),
+    "two batches": (lambda: stream(valid_batch(), 2), 1),
+    "no batch": (lambda: stream(valid_batch(), 0), 1),
     "no stream": (lambda: b"nothing at all", 1),
-    "cut short": (lambda: stream(good())[:-12], 1),
-    "no text": (no_text, 1),
+    "cut short": (lambda: stream(valid_batch())[:-12], 1),
+    "no text": (invalid_utf8, 1),
 }
 
 
 def reply(request: int, body: tuple[str, dict[str, Any]]) -> str:
-    """A Reply to a request, as the control endpoint takes it."""
+    """Encode a Reply for the control endpoint."""
     builder = flatbuffers.Builder(1024)
     unions = {
         **UNIONS,
@@ -94,14 +96,14 @@ def received(
 
 
 @pytest.mark.rule("EC-3")
-@pytest.mark.parametrize("name", DISAGREED)
-def test_a_batch_that_is_not_what_was_agreed_is_not_handed_out_as_rows(
+@pytest.mark.parametrize("name", INVALID_BATCHES)
+def test_invalid_batch_is_not_decoded(
     node: LoopbackNode, session: nervix_ffi.Session, name: str
 ) -> None:
     """The delivery can still be settled."""
-    make, members = DISAGREED[name]
-    taking = consumer(session)  # The session's first request; the read is its second.
-    reading = Running(lambda: taking.next(timeout=TIMEOUT_S))
+    make, members = INVALID_BATCHES[name]
+    receiver = consumer(session)  # The session's first request; the read is its second.
+    reading = Running(lambda: receiver.next(timeout=TIMEOUT_S))
     wait(node, parked_reads=1)
     data = make()
     node.control("inject", frame=reply(2, received(data, members)))
@@ -110,10 +112,8 @@ def test_a_batch_that_is_not_what_was_agreed_is_not_handed_out_as_rows(
     for read in (delivery.batch, delivery.rows, delivery.to_arrow):
         with pytest.raises(nervix_ffi.errors.ProtocolError):
             read()
-    assert (
-        delivery.reject("it is none", timeout=TIMEOUT_S, check=False) is Settlement.STALE_REFERENCE
-    )
-    assert taking.state is EndpointState.ACTIVE
+    assert delivery.reject("invalid", timeout=TIMEOUT_S, check=False) is Settlement.STALE_REFERENCE
+    assert receiver.state is EndpointState.ACTIVE
     assert counts(node)["sessions"]["opened"] == 1
 
 
@@ -136,11 +136,11 @@ def test_a_batch_that_is_not_what_was_agreed_is_not_handed_out_as_rows(
         ),
     ],
 )
-def test_a_delivery_that_is_no_message_is_a_violation(
+def test_malformed_delivery_is_protocol_error(
     node: LoopbackNode, session: nervix_ffi.Session, body: tuple[str, dict[str, Any]]
 ) -> None:
-    taking = consumer(session)
-    reading = Running(lambda: taking.next(timeout=TIMEOUT_S))
+    receiver = consumer(session)
+    reading = Running(lambda: receiver.next(timeout=TIMEOUT_S))
     wait(node, parked_reads=1)
     node.control("inject", frame=reply(2, body))
     with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -150,10 +150,7 @@ def test_a_delivery_that_is_no_message_is_a_violation(
 
 
 @pytest.mark.rule("P-5", "C-3")
-def test_an_outcome_that_comes_twice_is_taken_once(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    """A second reply to one request belongs to none."""
+def test_duplicate_outcome_is_ignored(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     feed = producer(session)
     assert feed.send(rows(1), timeout=TIMEOUT_S).completed  # The session's second request.
     outcome: tuple[str, dict[str, Any]] = (

@@ -1,4 +1,4 @@
-"""Frames of the library's encoder and of the node read the same through code that flatc generated for another language."""
+"""Check the frames of the library and the node with an independent decoder."""
 
 from __future__ import annotations
 
@@ -13,12 +13,21 @@ from nervix_ffi import Rows
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.probes import golden
 from tests.conformance.wire import reader
-from tests.support import DOMAIN, SILENCE, TIMEOUT_S, Running, connect, endpoints, next_event, wait
+from tests.support import (
+    DOMAIN,
+    REQUEST_TIMEOUT_S,
+    TIMEOUT_S,
+    Running,
+    connect,
+    endpoints,
+    next_event,
+    wait,
+)
 from tests.support.tap import DATA, END_STREAM, HEADERS, PREFACE, Tap, http2_frames
 
 
-def talk(tap: Tap) -> dict[str, nervix_ffi.Outcome]:
-    """A session that uses commands and what is like them, through the relay: its outcomes by what they are."""
+def run_commands(tap: Tap) -> dict[str, nervix_ffi.Outcome]:
+    """Run a sample of requests through the tap, and return the outcomes by name."""
     with nervix_ffi.connect(tap.uri, domain=DOMAIN, timeout=TIMEOUT_S) as session:
         outcomes = {
             "made": session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S),
@@ -36,8 +45,8 @@ def talk(tap: Tap) -> dict[str, nervix_ffi.Outcome]:
 
 
 @pytest.mark.rule("F-1", "F-2", "C-1", "L-1", "E-1", "S-1", "F-5")
-def test_requests_say_what_the_caller_said(tap: Tap) -> None:
-    outcomes = talk(tap)
+def test_requests_match_arguments(tap: Tap) -> None:
+    outcomes = run_commands(tap)
     requests = [reader.client(frame) for frame in tap.client_messages()]
     identities = [identity for identity, _, _ in requests]
     assert len(set(identities)) == len(identities)
@@ -63,7 +72,7 @@ def test_requests_say_what_the_caller_said(tap: Tap) -> None:
     assert texts == [b"CREATE SUBSCRIPTION s TO sites WHERE id AS I64 > 1;"] or texts == [
         b"CREATE SUBSCRIPTION s TO sites WHERE id AS I64 > 1"
     ]
-    assert subscribe.SubscriptionType() == reader.class_of("SubscriptionType").Row
+    assert subscribe.SubscriptionType() == reader.get_class("SubscriptionType").Row
 
     (suggest,) = (body for _, name, body in requests if name == "SuggestRequest")
     assert (suggest.Input(), suggest.Cursor(), suggest.PageSize()) == (
@@ -77,8 +86,8 @@ def test_requests_say_what_the_caller_said(tap: Tap) -> None:
 
 
 def strings(table: Any) -> list[bytes]:
-    """Every string a generated table hands out."""
-    found = []
+    """Return all strings of a generated table."""
+    decoded = []
     for name in dir(type(table)):
         if (
             name[0].isupper()
@@ -90,15 +99,15 @@ def strings(table: Any) -> list[bytes]:
             except TypeError:
                 continue
             if isinstance(value, bytes):
-                found.append(value)
-    return found
+                decoded.append(value)
+    return decoded
 
 
 @pytest.mark.rule("F-1", "E-5", "S-2")
-def test_replies_say_what_the_library_handed_out(tap: Tap) -> None:
-    outcomes = talk(tap)
+def test_replies_match_outcomes(tap: Tap) -> None:
+    outcomes = run_commands(tap)
     replies = [
-        found for frame in tap.server_messages() if (found := reader.reply(frame)) is not None
+        decoded for frame in tap.server_messages() if (decoded := reader.reply(frame)) is not None
     ]
     commands = [body for _, name, body in replies if name == "CommandOutcome"]
     for body, outcome in zip(commands, (outcomes["made"], outcomes["failed"])):
@@ -106,7 +115,7 @@ def test_replies_say_what_the_library_handed_out(tap: Tap) -> None:
         assert body.ExecutionReference().decode() == outcome.reference
         kind, _ = reader.member(body, "Disposition", "CommandDisposition")
         assert kind == ("CommandCompleted" if outcome.completed else "RequestFailed")
-        assert body.Origin() == reader.class_of("OutcomeOrigin").Executed
+        assert body.Origin() == reader.get_class("OutcomeOrigin").Executed
         read = []
         for index in range(body.DiagnosticsLength()):
             diagnostic = body.Diagnostics(index)
@@ -140,14 +149,13 @@ def test_replies_say_what_the_library_handed_out(tap: Tap) -> None:
 
 
 def fields(owner: Any, name: str) -> list[tuple[str, bool, bool]]:
-    found = [getattr(owner, name)(index) for index in range(getattr(owner, f"{name}Length")())]
-    return [(field.Name().decode(), field.Nullable(), field.Sensitive()) for field in found]
+    decoded = [getattr(owner, name)(index) for index in range(getattr(owner, f"{name}Length")())]
+    return [(field.Name().decode(), field.Nullable(), field.Sensitive()) for field in decoded]
 
 
 @pytest.mark.rule("F-1", "F-9", "R-3", "R-5", "B-3", "N-5")
 @pytest.mark.parametrize("name", ["rows", "keys", "lists"])
-def test_rows_are_the_scenarios_rows(name: str) -> None:
-    """The frame that an event lends, read by the second reader, holds the cells that the scenario's file holds."""
+def test_rows_match_scenario(name: str) -> None:
     scenario = golden.read_scenario(name)
     with (
         LoopbackNode(load=golden.graph(name)) as node,
@@ -162,27 +170,27 @@ def test_rows_are_the_scenarios_rows(name: str) -> None:
             assert kind == "SubscriptionRows"
             assert body.Subscription().Name().decode() == event.subscription
             assert body.Subscription().Generation() == event.generation
-            found = body.Batch()
-            rows = [reader.cells(found.Rows(index)) for index in range(found.RowsLength())]
-            assert [" ".join(named(scenario.fields, row)) for row in rows] == [
+            decoded = body.Batch()
+            rows = [reader.cells(decoded.Rows(index)) for index in range(decoded.RowsLength())]
+            assert [" ".join(label_cells(scenario.fields, row)) for row in rows] == [
                 golden.cells(scenario.fields, row) for row in batch
             ]
-            key = found.BranchKey()
+            key = decoded.BranchKey()
             if scenario.branch is None:
                 assert key is None
             else:
-                assert " ".join(named(scenario.key, reader.cells(key))) == golden.cells(
+                assert " ".join(label_cells(scenario.key, reader.cells(key))) == golden.cells(
                     scenario.key, batch[0]
                 )
 
 
-def named(fields: list[golden.Field], row: list[str]) -> list[str]:
+def label_cells(fields: list[golden.Field], row: list[str]) -> list[str]:
     return [f"{field.name}={cell}" for field, cell in zip(fields, row, strict=True)]
 
 
 @pytest.mark.rule("F-2", "T-1", "X-7")
-def test_the_stream_is_http_2_with_raw_messages_and_is_never_half_closed(tap: Tap) -> None:
-    talk(tap)
+def test_http2_framing(tap: Tap) -> None:
+    run_commands(tap)
     (connection,) = tap.connections
     assert connection.client_closed.wait(TIMEOUT_S)
     data = bytes(connection.from_client)
@@ -193,7 +201,7 @@ def test_the_stream_is_http_2_with_raw_messages_and_is_never_half_closed(tap: Ta
     for frame in frames:
         if frame.kind in (DATA, HEADERS):
             assert not frame.flags & END_STREAM
-    # Every message is one whole frame: its identifier is where a frame without a size prefix has it.
+    # Each message is one frame without a size prefix.
     for message in tap.client_messages():
         assert message[4:8] == b"NXCM"
         assert int.from_bytes(message[:4], "little") < len(message)
@@ -202,12 +210,10 @@ def test_the_stream_is_http_2_with_raw_messages_and_is_never_half_closed(tap: Ta
 
 
 @pytest.mark.rule("E-2", "C-1")
-def test_a_repetition_sends_the_same_command_under_a_new_identity(
-    node: LoopbackNode, tap: Tap
-) -> None:
+def test_retry_uses_new_request_identity(node: LoopbackNode, tap: Tap) -> None:
     node.control("drop_reply", count=2)
     with nervix_ffi.connect(
-        tap.uri, domain=DOMAIN, timeout=TIMEOUT_S, request_timeout=SILENCE
+        tap.uri, domain=DOMAIN, timeout=TIMEOUT_S, request_timeout=REQUEST_TIMEOUT_S
     ) as session:
         execution = session.prepare("CREATE SCHEMA made (id U32); // as written")
         session.execute("USE elsewhere;", timeout=TIMEOUT_S)
@@ -215,32 +221,28 @@ def test_a_repetition_sends_the_same_command_under_a_new_identity(
     requests = [reader.client(frame) for frame in tap.client_messages()]
     commands = [body for _, name, body in requests if name == "CommandRequest"]
     assert len(commands) == 3
-    said = {
-        (one.Query(), one.Domain(), one.ExecutionReference(), one.ExpectedTransactionPosition())
-        for one in commands
+    payloads = {
+        (item.Query(), item.Domain(), item.ExecutionReference(), item.ExpectedTransactionPosition())
+        for item in commands
     }
-    assert said == {
+    assert payloads == {
         (b"CREATE SCHEMA made (id U32); // as written", b"lab", execution.reference.encode(), None)
     }
     assert len(tap.connections) == 3
 
 
-# ---- everything there is
-
-
 @pytest.fixture
 def tapped() -> Iterator[tuple[LoopbackNode, Tap]]:
-    """A node with the graph of endpoints, behind a relay."""
+    """A node with the endpoint graph, behind a recording proxy."""
     with LoopbackNode(load=endpoints.GRAPH) as node, Tap(node.uri) as tap:
         yield node, tap
 
 
-#: Requests that no call of a host needs, and whose replies nobody handles.
+#: Request types that the client does not use.
 NEVER_SENT = {"ChoiceLookupRequest", "InspectTransactionRequest", "SelectDomainRequest"}
 
 
-def use_everything(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    """Have a session send every request that it has a use for."""
+def send_all_request_types(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     session.attach_clock(timeout=TIMEOUT_S).close(timeout=TIMEOUT_S)
     session.subscribe("watched", timeout=TIMEOUT_S).close()
     session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
@@ -257,27 +259,29 @@ def use_everything(node: LoopbackNode, session: nervix_ffi.Session) -> None:
         node.control("transaction", action="detach")
         tx.execute("CREATE RELAY made_rows SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
         session.execute("DESCRIBE TRANSACTION;", timeout=TIMEOUT_S)
-    with endpoints.producer(session, "held") as feed, endpoints.consumer(session) as taking:
+    with endpoints.producer(session, "held") as feed, endpoints.consumer(session) as consumer:
         submission = feed.submit(endpoints.rows(1), timeout=TIMEOUT_S)
-        taking.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
+        consumer.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed
         feed.close(timeout=TIMEOUT_S)
-        taking.close(timeout=TIMEOUT_S)
+        consumer.close(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("CF-1", "Q-1", "F-1", "F-5", "C-1", "X-2")
-def test_every_request_is_sent_but_those_whose_replies_nobody_handles(
+def test_request_type_coverage(
     tapped: tuple[LoopbackNode, Tap],
 ) -> None:
     node, tap = tapped
     with connect(node, tap.uri) as session:
-        use_everything(node, session)
+        send_all_request_types(node, session)
     requests = [reader.client(frame) for frame in tap.client_messages()]
     identities = [identity for identity, _, _ in requests]
     assert sorted(set(identities)) == sorted(identities)
     assert 0 not in identities
     union = {
-        name for name, tag in vars(reader.class_of("ClientRequest")).items() if isinstance(tag, int)
+        name
+        for name, tag in vars(reader.get_class("ClientRequest")).items()
+        if isinstance(tag, int)
     } - {"NONE"}
     assert {name for _, name, _ in requests} == union - NEVER_SENT
     positions = {
@@ -285,14 +289,14 @@ def test_every_request_is_sent_but_those_whose_replies_nobody_handles(
         for _, name, body in requests
         if name == "CommandRequest"
     }
-    # Position 0 is written, and no position is left out.
+    # Position 0 is encoded explicitly, unlike an absent position.
     assert positions[b"BEGIN;"] is None
     assert positions[b"CREATE SCHEMA made (id U32);"] == 0
     assert positions[b"CREATE RELAY made_rows SCHEMA made UNBRANCHED;"] == 1
 
 
 @pytest.mark.rule("P-1", "EC-1", "B-12", "F-1")
-def test_opens_say_the_fields_and_the_credit_that_the_caller_said(
+def test_open_requests_carry_fields_and_credit(
     tapped: tuple[LoopbackNode, Tap],
 ) -> None:
     node, tap = tapped
@@ -330,9 +334,9 @@ def test_opens_say_the_fields_and_the_credit_that_the_caller_said(
         assert (body.MaxOutstandingBatches(), body.MaxOutstandingBytes()) == (7, 3 << 20)
 
 
-#: The same rows in every form that a caller may have them in, some with what no batch may hold.
+#: The same rows in each input format. Some need normalising before they are sent.
 ROWS = [{"id": 2**64 - 1, "note": "sought after"}, {"id": 0, "note": None}, {"id": 1, "note": ""}]
-FORMS: dict[str, Callable[[], Any]] = {
+INPUTS: dict[str, Callable[[], Any]] = {
     "rows": lambda: ROWS,
     "table": lambda: pa.table(
         {
@@ -340,24 +344,21 @@ FORMS: dict[str, Callable[[], Any]] = {
             "note": [row["note"] for row in ROWS],
         }
     ),
-    "metadata": lambda: FORMS["table"]().replace_schema_metadata({"a": "b"}),
-    "chunks": lambda: pa.concat_tables([FORMS["table"]().slice(0, 1), FORMS["table"]().slice(1)]),
-    "large text": lambda: FORMS["table"]().set_column(
+    "metadata": lambda: INPUTS["table"]().replace_schema_metadata({"a": "b"}),
+    "chunks": lambda: pa.concat_tables([INPUTS["table"]().slice(0, 1), INPUTS["table"]().slice(1)]),
+    "large text": lambda: INPUTS["table"]().set_column(
         1, "note", pa.array([row["note"] for row in ROWS], pa.large_string())
     ),
-    "slice": lambda: pa.concat_tables([FORMS["table"]()] * 3).combine_chunks().slice(3, 3),
+    "slice": lambda: pa.concat_tables([INPUTS["table"]()] * 3).combine_chunks().slice(3, 3),
 }
 
 
 @pytest.mark.rule("P-3", "P-4", "B-13")
-@pytest.mark.parametrize("protocol", FORMS)
-def test_a_batch_is_one_canonical_stream_whatever_it_was_made_of(
-    tapped: tuple[LoopbackNode, Tap], protocol: str
-) -> None:
-    """As another implementation of Arrow reads it, message by message."""
+@pytest.mark.parametrize("protocol", INPUTS)
+def test_batch_encoding_is_canonical(tapped: tuple[LoopbackNode, Tap], protocol: str) -> None:
     node, tap = tapped
     with connect(node, tap.uri) as session, endpoints.producer(session) as feed:
-        assert feed.send(FORMS[protocol](), timeout=TIMEOUT_S).completed
+        assert feed.send(INPUTS[protocol](), timeout=TIMEOUT_S).completed
         grant = feed.grant
     (submitted,) = (
         body
@@ -369,7 +370,7 @@ def test_a_batch_is_one_canonical_stream_whatever_it_was_made_of(
     assert data.endswith(b"\xff\xff\xff\xff\0\0\0\0")
     messages = list(pa.ipc.MessageReader.open_stream(data))
     assert [message.type for message in messages] == ["schema", "record batch"]
-    # Neither compressed nor encoded: the text is there as it is, once.
+    # The string appears verbatim, so there is no compression or encoding.
     assert messages[1].body.to_pybytes().count(b"sought after") == 1
     schema = pa.ipc.read_schema(messages[0])
     assert schema.equals(

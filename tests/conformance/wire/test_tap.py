@@ -1,4 +1,4 @@
-"""The recording relay reads HTTP/2 and gRPC as they are defined."""
+"""HTTP/2 and gRPC parsing in the recording proxy."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     )
 
 
-def test_messages_are_joined_across_frames_and_kept_apart_by_stream() -> None:
+def test_messages_are_reassembled_per_stream() -> None:
     first, second = b"\0\0\0\0\x03abc", b"\0\0\0\0\x01x\0\0\0\0\0"
     data = (
         PREFACE
@@ -21,5 +21,5 @@ def test_messages_are_joined_across_frames_and_kept_apart_by_stream() -> None:
         + frame(DATA, 1, 1, first[6:])
         + b"\0\0\x09"
     )
-    assert [one.stream for one in http2_frames(data)] == [0, 1, 3, 1]
+    assert [parsed.stream for parsed in http2_frames(data)] == [0, 1, 3, 1]
     assert list(grpc_messages(data)) == [(3, b"x"), (3, b""), (1, b"abc")]

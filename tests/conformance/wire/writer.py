@@ -1,6 +1,6 @@
-"""Frames written with the builders that flatc generated, so that a test can have the node send what it would never say.
+"""Build arbitrary frames for injection, using the builders that flatc generates.
 
-A value is a tuple `(table, {field: value})`; a field of a union is a table; lists are vectors; text is a string.
+A table or union member is written as `(name, {field: value})`, and a vector as a list.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ def _camel(name: str) -> str:
 
 
 def _function(name: str) -> Any:
-    return reader.class_of(name)
+    return reader.get_class(name)
 
 
 def _tag(union: str, member: str) -> int:
-    tag: int = getattr(reader.class_of(union), member)
+    tag: int = getattr(reader.get_class(union), member)
     return tag
 
 
 def build(
     builder: flatbuffers.Builder, value: tuple[str, dict[str, Any]], unions: dict[str, str]
 ) -> int:
-    """Write a table and what it holds; `unions` says which of its fields are of which union."""
+    """Write a table recursively. `unions` gives the type of each union field."""
     name, fields = value
     offsets: dict[str, Any] = {}
     for field, content in fields.items():
@@ -69,14 +69,14 @@ FIELDS = {
 
 
 def server_frame(body: tuple[str, dict[str, Any]]) -> bytes:
-    """A whole ServerMessage."""
+    """Build a ServerMessage."""
     builder = flatbuffers.Builder(256)
     builder.Finish(build(builder, ("ServerMessage", {"body": body}), FIELDS), reader.identifier())
     return bytes(builder.Output())
 
 
 def cell(kind: str, **fields: Any) -> tuple[str, dict[str, Any]]:
-    """A Cell of a kind, for example `cell("U32Cell", value=1)`."""
+    """Describe a Cell, for example `cell("U32Cell", value=1)`."""
     return ("Cell", {"value": (kind, fields)})
 
 
@@ -86,7 +86,7 @@ def rows_frame(
     rows: list[list[tuple[str, dict[str, Any]]]],
     key: list[tuple[str, dict[str, Any]]] | None = None,
 ) -> bytes:
-    """SubscriptionRows with these cells."""
+    """Build a SubscriptionRows frame."""
     batch: dict[str, Any] = {"rows": [("Row", {"cells": cells}) for cells in rows]}
     if key is not None:
         batch["branch_key"] = ("BranchKey", {"cells": key})
@@ -97,5 +97,5 @@ def rows_frame(
 
 
 def encoded(frame: bytes) -> str:
-    """A frame as the control endpoint takes it."""
+    """Encode a frame for the control endpoint."""
     return base64.b64encode(frame).decode("ascii")

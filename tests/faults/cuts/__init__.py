@@ -1,1 +1,1 @@
-"""One scripted host, cut off or redirected at every frame of its session, and what must hold afterwards."""
+"""Run a scripted client with a fault at each frame, and check its invariants."""

@@ -1,7 +1,4 @@
-"""Many runs of the scripted host against one node process, each in a domain of its own.
-
-Owns what lies between two runs. Must not judge.
-"""
+"""Run the scripted host repeatedly against one node process, with a new domain per run."""
 
 from __future__ import annotations
 
@@ -12,11 +9,11 @@ from typing import Any
 from nervix_ffi.testing import LoopbackNode
 from tests.faults.cuts.host import BATCHES, Host, graph
 from tests.faults.cuts.invariants import check
-from tests.faults.cuts.places import Fault, census
+from tests.faults.cuts.sites import Fault, count_frames
 
 
 class Cluster:
-    """A node, or three, whose time stands still. With ``follower`` the host connects to one that does not lead."""
+    """Nodes with frozen time. With ``follower``, the host connects to a follower first."""
 
     def __init__(self, nodes: int, *, follower: bool = False, **options: Any) -> None:
         self.node = LoopbackNode(nodes, options=["--frozen-time"], **options)
@@ -32,11 +29,10 @@ class Cluster:
         self.node.stop()
 
     def host(self, number: int, faults: Sequence[Fault]) -> Host:
-        """The host of a run."""
         return Host(self.node, number, self.uris, faults)
 
     def run(self, *faults: Fault) -> Host:
-        """Runs the script once with these faults, and judges it."""
+        """Run the script once with these faults and check the invariants."""
         self._runs += 1
         host = self.host(self._runs, faults)
         for statement in graph(host.domain):
@@ -55,11 +51,11 @@ class Cluster:
         return host
 
     def _measure(self, host: Host) -> list[int]:
-        """How large the streams of the batches are, by a run in which each of them arrived."""
-        self._sizes = [one["bytes"] for one in self.node.batches()[host.batches_before :]]
+        """Record the encoded batch sizes from a run in which every batch arrived."""
+        self._sizes = [batch["bytes"] for batch in self.node.batches()[host.batches_before :]]
         assert len(set(self._sizes)) == len(BATCHES)
         return self._sizes
 
-    def census(self) -> Counter[tuple[str, str]]:
-        """The frames of a run in which nothing happens."""
-        return census(self.run().journal.entries)
+    def count_frames(self) -> Counter[tuple[str, str]]:
+        """Count the frames of a fault-free run."""
+        return count_frames(self.run().trace.entries)

@@ -1,7 +1,6 @@
-"""The scripted host: a careful user of the package, in one thread, who notes what it was told.
+"""A scripted, single-threaded client that records everything it observes.
 
-Owns the script and the care: after an uncertain command it runs the same execution again, after an interruption it reads on, and it
-never submits a batch twice. Must not judge what it noted.
+It reruns uncertain executions, keeps reading after interruptions and never resubmits a batch.
 """
 
 from __future__ import annotations
@@ -15,32 +14,32 @@ import nervix_ffi
 from nervix_ffi import ClockChanged, ClockEnded, ClockTick
 from nervix_ffi.enums import ClockEventKind, ClockState, EventKind
 from nervix_ffi.testing import LoopbackNode
-from tests.faults.cuts.places import Fault, Journal, faults
+from tests.faults.cuts.sites import Fault, Trace, faults
 from tests.support import TIMEOUT_S, is_gap
 from tests.support.endpoints import FIELDS, emitter, ingestor
 
 T = TypeVar("T")
 
-#: Seconds that a call may take, and a command with all its repetitions, while nobody can be reached.
-AWAY = 0.25
+#: Call and retry timeout while the node refuses connections.
+OUTAGE_TIMEOUT_S = 0.25
 
-#: How long the host looks for something that need not come, in seconds.
-GLANCE = 0.1
+#: Timeout for an event that may never arrive.
+POLL_TIMEOUT_S = 0.1
 
-#: After these the host asks again. That the command may have happened is what the first two say.
-AGAIN = (
+#: After the first two errors, the command may have been executed.
+RETRYABLE = (
     nervix_ffi.UncertainError,
     nervix_ffi.DeadlineError,
     nervix_ffi.ConnectError,
     nervix_ffi.TransportError,
 )
 
-#: The rows of the three batches. Notes of different lengths tell their streams apart by size.
+#: Row IDs per batch. Notes differ in length, so that size identifies a batch.
 BATCHES = [(1, 2), (3,), (4, 5, 6)]
 
 
 def graph(domain: str) -> list[str]:
-    """The statements of a domain with two relays, one of which an ingestor fills and an emitter empties."""
+    """Return the statements that create and start a test domain."""
     return [
         f"CREATE PACED DOMAIN {domain} WITH PERIOD 100ms SKEW 10ms;",
         f"CREATE SCHEMA row ({FIELDS});",
@@ -54,66 +53,65 @@ def graph(domain: str) -> list[str]:
 
 @dataclass
 class Command:
-    """A command that the host ran: how often it was told that nobody knows, and what it was told in the end."""
+    """A command with its retry counts and final outcome."""
 
     query: str
     references: list[str | None] = field(default_factory=list)
     uncertain: int = 0
-    #: How often it was run again, whatever the reason.
-    again: int = 0
+    retries: int = 0
     outcome: nervix_ffi.Outcome | None = None
 
 
 @dataclass(eq=False)
-class Held:
-    """Something that outlives a session, from the step in which it was opened to the one in which it is closed."""
+class Resource:
+    """A resource that survives reconnects, with the steps that opened and closed it."""
 
     kind: str
     name: str
     opened: int
     closing: int | None = None
     gaps: int = 0
-    #: How many of them were reported before this step.
+    #: Gaps reported before the current step.
     before: int = 0
 
-    def during(self, step: int) -> bool:
-        """Whether it was there before this step, and still is after it."""
+    def is_open_during(self, step: int) -> bool:
+        """Return whether the resource is open throughout ``step``."""
         return self.opened < step and (self.closing is None or self.closing > step)
 
 
 @dataclass
-class Made:
-    """A fault that was made, in which step and to which session (0 for none that was open), and what was lost with it for certain."""
+class InjectedFault:
+    """A triggered fault, its session (0 if none) and the resources it certainly interrupted."""
 
-    what: str
+    kind: str
     step: int
     session: int
-    held: list[Held] = field(default_factory=list)
+    resources: list[Resource] = field(default_factory=list)
 
 
 @dataclass
 class Attempt:
-    """A delivery that the host got: its rows, and what it learned of its settlement."""
+    """A received delivery and the reported result of its settlement."""
 
     identity: str
     reference: str
     ids: list[int]
-    told: str = "nothing"
+    result: str = "nothing"
 
 
 @dataclass
-class Story:
-    """What a host was told, to be judged."""
+class History:
+    """The host's observations, for the invariant checks."""
 
     commands: list[Command] = field(default_factory=list)
-    held: dict[str, Held] = field(default_factory=dict)
-    made: list[Made] = field(default_factory=list)
-    #: The rows of each subscription in the order of reading, with their generation; None for a gap.
+    resources: dict[str, Resource] = field(default_factory=dict)
+    injected: list[InjectedFault] = field(default_factory=list)
+    #: (generation, ID) per subscription, in read order. None marks a gap.
     rows: dict[str, list[tuple[int, int] | None]] = field(default_factory=dict)
     ticks: list[tuple[int, int] | None] = field(default_factory=list)
     attempts: list[Attempt] = field(default_factory=list)
     submissions: dict[int, nervix_ffi.SubmissionOutcome] = field(default_factory=dict)
-    #: Which ids were published into the relay `news`.
+    #: IDs published to the relay `news`.
     published: list[int] = field(default_factory=list)
     transactions: list[str] = field(default_factory=list)
 
@@ -132,29 +130,27 @@ class Host:
         self.node = node
         self.options = options
         self.domain = f"run{number}"
-        #: Ids of rows are unique among all runs, since the node tells batches apart by their content.
+        #: Row IDs are unique across runs, because the node identifies batches by content.
         self.base = number * 1000
         self.uris = uris
-        self.away = any(fault.away for fault in faults)
-        self.patience = AWAY if self.away else TIMEOUT_S
-        self.story = Story()
-        self.journal = Journal(node)
+        self.outage = any(fault.outage for fault in faults)
+        self.timeout = OUTAGE_TIMEOUT_S if self.outage else TIMEOUT_S
+        self.history = History()
+        self.trace = Trace(node)
         self.batches_before = len(node.batches())
-        #: The step that the script is at, and how many rows of `news` were published.
+        #: The current step, and the number of rows published to `news`.
         self.now = 0
         self.news = 0
-        #: What arrived and was not looked at, and what was taken and is not settled.
-        self.due: nervix_ffi.Delivery | None = None
-        self.taken: nervix_ffi.Delivery | None = None
+        #: A delivery that is not yet recorded, and one that is recorded but unsettled.
+        self.prefetched: nervix_ffi.Delivery | None = None
+        self.unsettled: nervix_ffi.Delivery | None = None
         self.subscriptions: dict[str, nervix_ffi.Subscription] = {}
         self.submitted: dict[int, nervix_ffi.Submission] = {}
-        #: What is released in the end.
-        self.opened: list[Callable[[], None]] = []
+        self.cleanups: list[Callable[[], None]] = []
 
     # ---- the script
 
-    def run(self) -> Story:
-        """Runs the script from the first connection to the last."""
+    def run(self) -> History:
         script: list[Callable[[], object]] = [
             self.connect,
             self.attach,
@@ -169,13 +165,14 @@ class Host:
             lambda: self.submit(0),
             lambda: self.finish(0),
             lambda: self.submit(1),
-            lambda: self.finish(1, back=1),
+            lambda: self.finish(1, retries=1),
             lambda: self.submit(2),
             self.take,
             self.begin,
             lambda: self.append("CREATE SCHEMA made (id U32);"),
             lambda: self.append(
-                "CREATE RELAY made_rows SCHEMA made UNBRANCHED; CREATE RELAY more_rows SCHEMA made UNBRANCHED;"
+                "CREATE RELAY made_rows SCHEMA made UNBRANCHED; "
+                "CREATE RELAY more_rows SCHEMA made UNBRANCHED;"
             ),
             lambda: self.command("DESCRIBE TRANSACTION;"),
             self.peek,
@@ -188,8 +185,8 @@ class Host:
             lambda: self.delete("watched"),
             self.close_producer,
             self.close_consumer,
-            lambda: self.turn("STOP;", ClockState.STOPPED),
-            lambda: self.turn("START;", ClockState.PACED),
+            lambda: self.set_domain_state("STOP;", ClockState.STOPPED),
+            lambda: self.set_domain_state("START;", ClockState.PACED),
             self.tick,
             self.detach,
             lambda: self.delete("news"),
@@ -198,125 +195,128 @@ class Host:
             for step in script:
                 self.now += 1
                 step()
-                self.look()
+                self.record_faults()
         finally:
-            self.back()
-            for let_go in reversed(self.opened):
-                let_go()
-        self.look()
-        return self.story
+            self.end_outage()
+            for cleanup in reversed(self.cleanups):
+                cleanup()
+        self.record_faults()
+        return self.history
 
-    # ---- care
+    # ---- recovery
 
-    def back(self) -> None:
-        """Whoever was away can be reached again."""
-        if self.away:
+    def end_outage(self) -> None:
+        if self.outage:
             self.node.control("accept", mode="accept")
-            self.away = False
-            self.patience = TIMEOUT_S
+            self.outage = False
+            self.timeout = TIMEOUT_S
 
-    def waited(self, failure: Exception) -> None:
-        """A wait was in vain, which it may be only while nobody can be reached."""
-        if not self.away:
-            raise AssertionError(f"step {self.now} hung: {failure}") from failure
-        self.back()
+    def on_timeout(self, error: Exception) -> None:
+        """End the outage. A timeout without an outage is a hang."""
+        if not self.outage:
+            raise AssertionError(f"step {self.now} hung: {error}") from error
+        self.end_outage()
 
-    def again(self, call: Callable[[], T]) -> T:
-        """Makes a call that leaves nothing behind when it fails, until it does not fail."""
+    def retry(self, call: Callable[[], T]) -> T:
+        """Retry a call that has no side effects when it fails."""
         while True:
             try:
                 return call()
             except (nervix_ffi.ConnectError, nervix_ffi.TransportError, nervix_ffi.UncertainError):
-                # What a lost session may have held of it ended with that session.
-                self.back()
-            except nervix_ffi.DeadlineError as failure:
-                self.waited(failure)
+                # Any server-side state ended with the session.
+                self.end_outage()
+            except nervix_ffi.DeadlineError as error:
+                self.on_timeout(error)
 
-    def carefully(self, call: Callable[[], nervix_ffi.Outcome], query: str) -> nervix_ffi.Outcome:
-        """Runs a command, and the same execution again for as long as nobody knows what became of it."""
+    def run_to_outcome(
+        self, call: Callable[[], nervix_ffi.Outcome], query: str
+    ) -> nervix_ffi.Outcome:
+        """Rerun the same execution until its outcome is known."""
         command = Command(query)
-        self.story.commands.append(command)
+        self.history.commands.append(command)
         execution: nervix_ffi.Execution | None = None
         while command.outcome is None:
             try:
                 command.outcome = (
-                    call() if execution is None else execution.run(timeout=self.patience)
+                    call() if execution is None else execution.run(timeout=self.timeout)
                 )
                 command.references.append(command.outcome.reference)
-            except AGAIN as failure:
-                execution = failure.execution
-                command.again += 1
+            except RETRYABLE as error:
+                execution = error.execution
+                command.retries += 1
                 command.references += [
-                    failure.reference,
+                    error.reference,
                     None if execution is None else execution.reference,
                 ]
-                command.uncertain += isinstance(failure, nervix_ffi.UncertainError)
-                if isinstance(failure, nervix_ffi.DeadlineError):
-                    self.waited(failure)
+                command.uncertain += isinstance(error, nervix_ffi.UncertainError)
+                if isinstance(error, nervix_ffi.DeadlineError):
+                    self.on_timeout(error)
                 else:
-                    self.back()
+                    self.end_outage()
         return command.outcome
 
-    def look(self) -> None:
-        """Notes the faults that were made in this step, and has those who lost a session learn of the gap."""
-        new = self.journal.more()
+    def record_faults(self) -> None:
+        """Record this step's faults and wait for the gaps they cause."""
+        new = self.trace.poll()
         for entry in new:
             entry["step"] = self.now
-        for entry in self.faults_among(new):
-            made = Made(entry["what"], self.now, entry["session"])
-            self.story.made.append(made)
-            if made.what == "cut":
-                if made.session:
-                    self.node.wait(timeout=TIMEOUT_S, session_over=made.session)
-                # What of it was back after an earlier fault is not for the host to know.
-                if len(self.story.made) == 1:
-                    made.held = [one for one in self.story.held.values() if self.holds(one, entry)]
-                    self.learn(made.held)
-        for one in self.story.held.values():
-            one.before = one.gaps
+        for entry in self.find_faults(new):
+            fault = InjectedFault(entry["what"], self.now, entry["session"])
+            self.history.injected.append(fault)
+            if fault.kind == "cut":
+                if fault.session:
+                    self.node.wait(timeout=TIMEOUT_S, session_over=fault.session)
+                # After an earlier fault, it is unknown which resources were restored.
+                if len(self.history.injected) == 1:
+                    fault.resources = [
+                        resource
+                        for resource in self.history.resources.values()
+                        if self.was_interrupted(resource, entry)
+                    ]
+                    self.await_gaps(fault.resources)
+        for resource in self.history.resources.values():
+            resource.before = resource.gaps
 
-    def faults_among(self, new: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """The faults that were made since the last look, which the journal's new entries tell of."""
+    def find_faults(self, new: list[dict[str, Any]]) -> list[dict[str, Any]]:
         return list(faults(new))
 
-    def holds(self, one: Held, fault: dict[str, Any]) -> bool:
-        """Whether a session that was lost just now held something that the host knows of and was not closing."""
-        if not one.during(self.now) or one.kind == "transaction":
+    def was_interrupted(self, resource: Resource, fault: dict[str, Any]) -> bool:
+        """Return whether the resource was certainly open on the lost session."""
+        if not resource.is_open_during(self.now) or resource.kind == "transaction":
             return False
         opens = [
             entry
-            for entry in self.journal.entries
+            for entry in self.trace.entries
             if entry["number"] < fault["number"]
             and entry["what"] == "frame"
-            and opens_it(entry, one, self.domain)
+            and opens_resource(entry, resource, self.domain)
         ]
-        # One that is just moving to another session, or back, may or may not be there yet.
+        # A resource that is moving between sessions may not be attached yet.
         return (
             bool(opens)
             and opens[-1]["session"] == fault["session"]
             and opens[-1]["step"] < self.now
         )
 
-    def learn(self, held: list[Held]) -> None:
-        """Reads until each of them reported a gap, unless it did in this step."""
-        for one in held:
-            while one.gaps == one.before:
-                if one.kind == "subscription":
-                    self.read(one.name, TIMEOUT_S)
-                elif one.kind == "clock":
-                    self.hear(TIMEOUT_S)
-                elif one.kind == "consumer":
-                    self.glance(TIMEOUT_S)
+    def await_gaps(self, resources: list[Resource]) -> None:
+        """Read until every resource has reported a gap in this step."""
+        for resource in resources:
+            while resource.gaps == resource.before:
+                if resource.kind == "subscription":
+                    self.read(resource.name, TIMEOUT_S)
+                elif resource.kind == "clock":
+                    self.read_clock(TIMEOUT_S)
+                elif resource.kind == "consumer":
+                    self.prefetch(TIMEOUT_S)
                 else:
-                    # A producer has no events: its submissions tell.
+                    # A producer has no events; its submissions report the interruption.
                     assert all(submission.done() for submission in self.producer.pending())
-                    one.gaps += 1
+                    resource.gaps += 1
 
     # ---- sessions and commands
 
     def connect(self) -> None:
-        """Opens the session."""
-        retry = AWAY if self.away else None
+        retry = OUTAGE_TIMEOUT_S if self.outage else None
 
         def connect() -> nervix_ffi.Session:
             return nervix_ffi.connect(
@@ -327,131 +327,124 @@ class Host:
                 **self.options,
             )
 
-        self.session = self.again(connect)
-        self.opened.append(self.session.close)
-        if self.away:
+        self.session = self.retry(connect)
+        self.cleanups.append(self.session.close)
+        if self.outage:
             self.node.control("accept", mode="refuse")
 
     def command(self, query: str) -> nervix_ffi.Outcome:
-        """Runs a command of the session."""
-        return self.carefully(lambda: self.session.execute(query, timeout=self.patience), query)
+        return self.run_to_outcome(lambda: self.session.execute(query, timeout=self.timeout), query)
 
     def begin(self) -> None:
-        """Begins a transaction: one whose BEGIN was uncertain and happened is reverted, and another one begun."""
+        """Begin a transaction. If BEGIN had to be recovered, revert and begin another."""
         while True:
             self.transaction = self.session.transaction()
-            begun = self.carefully(lambda: self.transaction.begin(timeout=self.patience), "BEGIN;")
+            begun = self.run_to_outcome(
+                lambda: self.transaction.begin(timeout=self.timeout), "BEGIN;"
+            )
             assert begun.completed
             assert begun.transaction is not None
-            self.story.transactions.append(begun.transaction.id)
+            self.history.transactions.append(begun.transaction.id)
             if self.transaction.status is not None:
                 break
             self.command("REVERT;")
-        self.keep("transaction", "transaction")
+        self.track("transaction", "transaction")
 
     def append(self, query: str) -> None:
-        """Appends statements."""
-        self.carefully(lambda: self.transaction.execute(query, timeout=self.patience), query)
+        self.run_to_outcome(lambda: self.transaction.execute(query, timeout=self.timeout), query)
 
     def commit(self) -> None:
-        """Commits what was reviewed."""
-        self.let_go("transaction")
+        self.mark_closing("transaction")
         preview = self.transaction.preview
         assert preview is not None
-        self.carefully(
-            lambda: self.transaction.commit(expected=preview, timeout=self.patience), "COMMIT;"
+        self.run_to_outcome(
+            lambda: self.transaction.commit(expected=preview, timeout=self.timeout), "COMMIT;"
         )
 
-    def keep(self, kind: str, name: str) -> Held:
-        """Notes that something was opened."""
-        held = Held(kind, name, self.now)
-        self.story.held[name] = held
-        return held
+    def track(self, kind: str, name: str) -> Resource:
+        resources = Resource(kind, name, self.now)
+        self.history.resources[name] = resources
+        return resources
 
-    def let_go(self, name: str) -> None:
-        """Notes that something is being closed."""
-        self.story.held[name].closing = self.now
+    def mark_closing(self, name: str) -> None:
+        self.history.resources[name].closing = self.now
 
     # ---- subscriptions
 
     def subscribe(self, relay: str, delivery: Any) -> None:
-        """Subscribes under the relay's name."""
-        self.story.rows[relay] = []
-        self.subscriptions[relay] = self.again(
+        self.history.rows[relay] = []
+        self.subscriptions[relay] = self.retry(
             lambda: self.session.subscribe(
-                relay, name=relay, delivery=delivery, timeout=self.patience
+                relay, name=relay, delivery=delivery, timeout=self.timeout
             )
         )
-        self.keep("subscription", relay)
+        self.track("subscription", relay)
 
     def read(self, name: str, timeout: float) -> None:
-        """Reads one event of a subscription, if one comes."""
         event = self.subscriptions[name].next(timeout=timeout)
         if isinstance(event, nervix_ffi.Rows):
-            self.story.rows[name] += [(event.generation, number) for number in ids_of(event)]
+            self.history.rows[name] += [(event.generation, number) for number in row_ids(event)]
         elif is_gap(event, EventKind.INTERRUPTED):
-            self.story.held[name].gaps += 1
-            self.story.rows[name].append(None)
+            self.history.resources[name].gaps += 1
+            self.history.rows[name].append(None)
         else:
             raise AssertionError(f"{event} of {name}")
 
     def publish(self) -> None:
-        """Publishes a row of `news` and reads it. What was published into a gap is published again, as another row."""
-        rows = self.story.rows["news"]
-        disturbed = self.story.held["news"].gaps > 0 or bool(self.story.made)
+        """Publish a row to `news` and read it. If it falls into a gap, publish another."""
+        rows = self.history.rows["news"]
+        disturbed = self.history.resources["news"].gaps > 0 or bool(self.history.injected)
         while True:
             self.news += 1
             number = self.base + self.news
             self.node.control(
                 "publish", domain=self.domain, relay="news", rows=[{"id": number, "note": "news"}]
             )
-            self.story.published.append(number)
-            before = self.story.held["news"].gaps
-            while self.story.held["news"].gaps == before:
+            self.history.published.append(number)
+            before = self.history.resources["news"].gaps
+            while self.history.resources["news"].gaps == before:
                 try:
-                    self.read("news", GLANCE if disturbed else self.patience)
-                except nervix_ffi.DeadlineError as failure:
+                    self.read("news", POLL_TIMEOUT_S if disturbed else self.timeout)
+                except nervix_ffi.DeadlineError as error:
                     if disturbed:
                         break
-                    self.waited(failure)
+                    self.on_timeout(error)
                     disturbed = True
                     break
                 if rows and rows[-1] is not None and rows[-1][1] == number:
                     return
-            self.back()
+            self.end_outage()
             disturbed = True
 
     def delete(self, name: str) -> None:
-        """Reads what is there, and deletes a subscription."""
-        self.let_go(name)
+        """Drain and delete a subscription."""
+        self.mark_closing(name)
         with suppress(nervix_ffi.DeadlineError):
             while True:
                 self.read(name, 0)
         del self.subscriptions[name]
-        self.again(
+        self.retry(
             lambda: self.session.execute(
-                f"DELETE SUBSCRIPTION {name};", timeout=self.patience, check=False
+                f"DELETE SUBSCRIPTION {name};", timeout=self.timeout, check=False
             )
         )
 
     # ---- the clock
 
     def attach(self) -> None:
-        """Follows the domain's clock."""
-        self.clock = self.again(lambda: self.session.attach_clock(timeout=self.patience))
+        self.clock = self.retry(lambda: self.session.attach_clock(timeout=self.timeout))
         assert self.clock.read().pacing is not None
-        self.keep("clock", "clock")
+        self.track("clock", "clock")
         self.restored = True
 
-    def hear(self, timeout: float) -> Any:
-        """Hears one event of the clock, if one comes."""
+    def read_clock(self, timeout: float) -> Any:
         event = self.clock.next(timeout=timeout)
         if isinstance(event, ClockTick):
-            assert self.restored, "a tick came before the clock that it is of"
-            self.story.ticks.append((event.generation, event.id))
+            assert self.restored, "tick arrived before the clock was restored"
+            self.history.ticks.append((event.generation, event.id))
         elif is_gap(event, ClockEventKind.INTERRUPTED):
-            self.story.held["clock"].gaps += 1
-            self.story.ticks.append(None)
+            self.history.resources["clock"].gaps += 1
+            self.history.ticks.append(None)
             self.restored = False
         elif isinstance(event, ClockChanged):
             self.restored = True
@@ -460,189 +453,183 @@ class Host:
             raise AssertionError(f"{event}")
         return event
 
-    def hear_until(self, heard: Callable[[Any], bool]) -> None:
-        """Hears until something is heard, through gaps."""
+    def read_clock_until(self, predicate: Callable[[Any], bool]) -> None:
         while True:
             try:
-                if heard(self.hear(self.patience)):
+                if predicate(self.read_clock(self.timeout)):
                     return
-            except nervix_ffi.DeadlineError as failure:
-                self.waited(failure)
+            except nervix_ffi.DeadlineError as error:
+                self.on_timeout(error)
 
     def tick(self) -> None:
-        """Lets a period pass, and hears the tick of it."""
-        newest = max((tick for tick in self.story.ticks if tick is not None), default=(0, 0))
+        """Advance the clock by one period and wait for the tick."""
+        newest = max((tick for tick in self.history.ticks if tick is not None), default=(0, 0))
         self.node.control("clock", advance="100ms")
-        self.hear_until(
+        self.read_clock_until(
             lambda event: isinstance(event, ClockTick) and (event.generation, event.id) > newest
         )
         read = self.clock.read()
         if read.tick is None:
-            # The session was lost after the tick, and that is yet to be heard.
-            assert is_gap(self.hear(self.patience), ClockEventKind.INTERRUPTED)
+            # The session was lost after the tick, and the gap is still unread.
+            assert is_gap(self.read_clock(self.timeout), ClockEventKind.INTERRUPTED)
         else:
             assert (read.generation, read.tick.id) >= newest
 
-    def turn(self, query: str, state: ClockState) -> None:
-        """Stops or starts the domain, and hears that its clock changed."""
+    def set_domain_state(self, query: str, state: ClockState) -> None:
+        """Stop or start the domain and wait for the clock to change."""
         self.command(query)
         while self.clock.read().state != state:
-            self.hear_until(lambda event: isinstance(event, ClockChanged))
+            self.read_clock_until(lambda event: isinstance(event, ClockChanged))
 
     def detach(self) -> None:
-        """Follows the clock no longer."""
-        self.let_go("clock")
-        self.again(lambda: self.clock.close(timeout=self.patience))
+        self.mark_closing("clock")
+        self.retry(lambda: self.clock.close(timeout=self.timeout))
         assert self.session.domain_clock() is None
 
     # ---- producers and consumers
 
     def open_producer(self) -> None:
-        """Opens the producer."""
-        self.producer = self.again(
-            lambda: self.session.open_producer("held", FIELDS, timeout=self.patience)
+        self.producer = self.retry(
+            lambda: self.session.open_producer("held", FIELDS, timeout=self.timeout)
         )
-        self.opened.append(self.producer._handle.close)
-        self.keep("producer", "held")
+        self.cleanups.append(self.producer._handle.close)
+        self.track("producer", "held")
 
     def open_consumer(self) -> None:
-        """Opens the consumer."""
-        self.consumer = self.again(
-            lambda: self.session.open_consumer("out", FIELDS, timeout=self.patience)
+        self.consumer = self.retry(
+            lambda: self.session.open_consumer("out", FIELDS, timeout=self.timeout)
         )
-        self.opened.append(self.consumer._handle.close)
-        self.keep("consumer", "out")
+        self.cleanups.append(self.consumer._handle.close)
+        self.track("consumer", "out")
 
     def ids(self, batch: int) -> list[int]:
-        """The ids of a batch's rows."""
         return [self.base + number for number in BATCHES[batch]]
 
     def submit(self, batch: int) -> None:
-        """Submits a batch, once."""
         rows = [{"id": number, "note": "x" * 300 * 4**batch} for number in self.ids(batch)]
-        self.submitted[batch] = self.again(
-            lambda: self.producer.submit(rows, timeout=self.patience)
-        )
+        self.submitted[batch] = self.retry(lambda: self.producer.submit(rows, timeout=self.timeout))
 
-    def glance(self, timeout: float) -> None:
-        """Waits for a delivery, which is kept for later."""
+    def prefetch(self, timeout: float) -> None:
         try:
-            self.due = self.consumer.next(timeout=timeout)
+            self.prefetched = self.consumer.next(timeout=timeout)
         except nervix_ffi.InterruptedReadError:
-            self.story.held["out"].gaps += 1
+            self.history.resources["out"].gaps += 1
 
     def park(self) -> None:
-        """Waits for a delivery while there is none, so that the read stays with the node."""
+        """Time out a read, leaving it parked on the node."""
         self.peek()
-        assert self.due is None
+        assert self.prefetched is None
 
     def peek(self) -> None:
-        """Waits for a delivery that need not come. A consumer that is not attached is not attached inside a transaction."""
+        """Poll for a delivery. A detached consumer does not reattach inside a transaction."""
         with suppress(nervix_ffi.DeadlineError):
-            self.glance(0.02)
+            self.prefetch(0.02)
 
     def retained(self) -> int:
-        """How many batches the emitter has not been told the end of."""
-        told: str = self.node.control(
+        """Return the emitter's number of unsettled batches."""
+        description: str = self.node.control(
             "execute", domain=self.domain, statement="DESCRIBE EMITTER out;"
         )["message"]
-        return int(dict(line.split(": ", 1) for line in told.splitlines())["retained batches"])
+        return int(
+            dict(line.split(": ", 1) for line in description.splitlines())["retained batches"]
+        )
 
     def idle(self) -> bool:
-        """Whether no delivery can come any more: every submission has its outcome, and the emitter holds nothing."""
+        """Return whether no further delivery is possible."""
         return (
             all(submission.done() for submission in self.submitted.values())
             and self.retained() == 0
         )
 
     def next(self) -> nervix_ffi.Delivery | None:
-        """The next delivery; None once none can come."""
+        """Return the next delivery, or None once idle."""
         while True:
-            if self.due is None:
+            if self.prefetched is None:
                 if self.idle():
                     return None
                 try:
-                    self.glance(self.patience)
-                except nervix_ffi.DeadlineError as failure:
-                    self.waited(failure)
-            if (delivery := self.due) is not None:
-                self.due = None
+                    self.prefetch(self.timeout)
+                except nervix_ffi.DeadlineError as error:
+                    self.on_timeout(error)
+            if (delivery := self.prefetched) is not None:
+                self.prefetched = None
                 attempt = Attempt(
-                    delivery.identity.hex(), delivery.reference.hex(), ids_of(delivery.batch())
+                    delivery.identity.hex(), delivery.reference.hex(), row_ids(delivery.batch())
                 )
-                self.story.attempts.append(attempt)
+                self.history.attempts.append(attempt)
                 return delivery
 
     def take(self) -> None:
-        """Takes a delivery and leaves it unsettled."""
-        self.taken = self.next()
+        """Receive a delivery and leave it unsettled."""
+        self.unsettled = self.next()
 
-    def settle(self, delivery: nervix_ffi.Delivery, back: bool) -> bool:
-        """Settles a delivery, and notes what it was told. Whether it was acknowledged, for certain."""
+    def settle(self, delivery: nervix_ffi.Delivery, retry: bool) -> bool:
+        """Settle a delivery and return whether an acknowledgement was confirmed."""
         attempt = next(
-            one for one in self.story.attempts if one.reference == delivery.reference.hex()
+            candidate
+            for candidate in self.history.attempts
+            if candidate.reference == delivery.reference.hex()
         )
         with delivery:
             while True:
                 try:
-                    (delivery.retry if back else delivery.ack)(timeout=self.patience)
-                    attempt.told = "given back" if back else "acknowledged"
+                    (delivery.retry if retry else delivery.ack)(timeout=self.timeout)
+                    attempt.result = "retried" if retry else "acknowledged"
                 except nervix_ffi.UncertainError:
-                    attempt.told = "perhaps given back" if back else "perhaps acknowledged"
+                    attempt.result = "perhaps retried" if retry else "perhaps acknowledged"
                 except nervix_ffi.RejectedError:
-                    attempt.told = "revoked"
-                except nervix_ffi.DeadlineError as failure:
-                    self.waited(failure)
+                    attempt.result = "revoked"
+                except nervix_ffi.DeadlineError as error:
+                    self.on_timeout(error)
                     continue
                 break
-        if back:
-            # The emitter's backoff passes.
+        if retry:
+            # Skip the emitter's backoff.
             self.node.control("clock", advance="50ms")
-        return attempt.told == "acknowledged"
+        return attempt.result == "acknowledged"
 
-    def finish(self, batch: int, back: int = 0) -> None:
-        """Settles what is delivered until nothing is left, giving it back so often, and takes the outcome of a batch."""
-        taken, self.taken = self.taken, None
-        while (delivery := taken or self.next()) is not None:
-            taken = None
-            if self.settle(delivery, back > 0):
-                # The outcome of the batch that it was made of follows, and then there may be nothing to read any more.
-                ids = self.story.attempts[-1].ids
+    def finish(self, batch: int, retries: int = 0) -> None:
+        """Settle all deliveries, retrying the first ``retries``, and record the outcome."""
+        unsettled, self.unsettled = self.unsettled, None
+        while (delivery := unsettled or self.next()) is not None:
+            unsettled = None
+            if self.settle(delivery, retries > 0):
+                # Wait for the source batch's outcome, so that idle() is accurate.
+                ids = self.history.attempts[-1].ids
                 for number, submission in self.submitted.items():
                     if self.ids(number) == ids:
                         submission.result(timeout=TIMEOUT_S, check=False)
-            back -= 1
-        self.story.submissions[batch] = self.submitted[batch].result(timeout=TIMEOUT_S, check=False)
+            retries -= 1
+        self.history.submissions[batch] = self.submitted[batch].result(
+            timeout=TIMEOUT_S, check=False
+        )
 
     def close_producer(self) -> None:
-        """Closes the producer."""
-        self.let_go("held")
-        self.again(lambda: self.producer.close(timeout=self.patience))
+        self.mark_closing("held")
+        self.retry(lambda: self.producer.close(timeout=self.timeout))
 
     def close_consumer(self) -> None:
-        """Closes the consumer."""
-        self.let_go("out")
-        self.again(lambda: self.consumer.close(timeout=self.patience))
-        assert self.due is None
-        if not self.away:
-            # A session that was left for the leader ends with what was kept there, and no frame goes to it any more.
+        self.mark_closing("out")
+        self.retry(lambda: self.consumer.close(timeout=self.timeout))
+        assert self.prefetched is None
+        if not self.outage:
+            # The session on the former leader closes with its last endpoint.
             self.node.wait(timeout=TIMEOUT_S, sessions={"exactly": 1})
 
 
-def ids_of(rows: nervix_ffi.Rows | nervix_ffi.Batch) -> list[int]:
-    """The ids of some rows."""
+def row_ids(rows: nervix_ffi.Rows | nervix_ffi.Batch) -> list[int]:
     return [number for number in rows.column("id").to_list() if isinstance(number, int)]
 
 
-def opens_it(entry: dict[str, Any], one: Held, domain: str) -> bool:
-    """Whether a request opens something."""
+def opens_resource(entry: dict[str, Any], resource: Resource, domain: str) -> bool:
+    """Return whether a traced request opens the resource."""
     kind, name = entry["kind"], entry.get("name", "")
-    if one.kind == "subscription":
-        return bool(kind == "SubscribeRequest" and f"SUBSCRIPTION {one.name} " in name)
+    if resource.kind == "subscription":
+        return bool(kind == "SubscribeRequest" and f"SUBSCRIPTION {resource.name} " in name)
     wanted = {
         "clock": ("AttachDomainClockRequest", domain),
-        "producer": ("OpenIngestorRequest", one.name),
-        "consumer": ("OpenEmitterRequest", one.name),
+        "producer": ("OpenIngestorRequest", resource.name),
+        "consumer": ("OpenEmitterRequest", resource.name),
         "transaction": ("AttachTransactionRequest", name),
     }
-    return (kind, name) == wanted[one.kind]
+    return (kind, name) == wanted[resource.kind]

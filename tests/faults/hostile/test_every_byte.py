@@ -1,8 +1,6 @@
-"""A connection that ends after any number of bytes, in either direction, by an end or a reset, in the clear or in TLS.
+"""Cut a connection at any byte offset, in either direction, by FIN or RST, with or without TLS.
 
-First in its opening, and then in the scripted session of ``tests/faults/cuts``, with everything open at once, which is held to the invariants
-that hold for it when it is cut at its frames. An ordinary run samples the counts; ``python tools/stress.py bytes`` tries every
-fiftieth, from the one that its seed names.
+A normal run samples the offsets. ``python tools/stress.py bytes`` tries every fiftieth.
 """
 
 from __future__ import annotations
@@ -21,76 +19,72 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
+from tests.faults.certificates import CertificateAuthority
 from tests.faults.cuts.cluster import Cluster
 from tests.faults.cuts.host import Host
-from tests.faults.cuts.invariants import leave_nothing
-from tests.faults.hostile.test_tls import Authority
-from tests.stress.soak.residue import Residue, left_behind
-from tests.support import GRAPH, SEARCH, TIMEOUT_S, connect
+from tests.faults.cuts.invariants import wait_until_idle
+from tests.stress.soak.residue import ResourceUsage, find_leaks
+from tests.support import GRAPH, STRESS_SEED, TIMEOUT_S, connect
 from tests.support.proxy import FIN, RST, TO_CLIENT, TO_SERVER, Line, Plan, Proxy, cut
 
-#: In a search one of so many counts is tried.
+#: Distance between offsets in a stress run.
 STEP = 50
 
-#: How many counts of each way of ending a connection are tried in an ordinary run.
+#: Offsets sampled per direction and close mode in a normal run.
 OPENINGS, SESSIONS = 40, 15
 
-#: After one of so many cuts of a session nobody is to be reached until the host was told so.
-AWAY = 5
+#: Every nth cut is followed by an outage.
+OUTAGE_EVERY = 5
 
-#: How many nodes are tried side by side, since most of it is waiting for the next session.
-CROWD = 6
+#: Nodes tested in parallel, since most time is spent waiting to reconnect.
+SHARDS = 6
 
 WAYS = [(way, how) for way in (TO_CLIENT, TO_SERVER) for how in (FIN, RST)]
 
 
 @dataclass(frozen=True)
-class After:
-    """The connection ended when so many bytes passed in a direction, of which the node knows nothing.
-
-    ``away``: it accepts no other then, for a while.
-    """
+class ByteCut:
+    """A proxy cut after ``count`` bytes. With ``outage``, reconnects are refused for a while."""
 
     way: str
     count: int
     how: str
-    away: bool = False
+    outage: bool = False
 
     def __str__(self) -> str:
-        return f"{self.how} after {self.count} bytes {self.way}{' and away' if self.away else ''}"
+        return f"{self.how} after {self.count} bytes {self.way}{', outage' if self.outage else ''}"
 
     def arm(self, node: LoopbackNode) -> None:
-        """Has the node do nothing."""
+        """Do nothing: the proxy injects this fault."""
 
     def plan(self) -> Plan:
-        """What the proxy is to do."""
         return cut(self.way, self.count, self.how)
 
 
-def places(totals: dict[str, int], sample: int, away: int = 0) -> list[After]:
-    """Counts below the totals, by each way of ending a connection; after every so many of them nobody is to be reached for a while."""
-    dice = random.Random(0)
-    found = []
+def sample_cuts(totals: dict[str, int], sample: int, outage_every: int = 0) -> list[ByteCut]:
+    """Choose offsets for each direction and close mode."""
+    rng = random.Random(0)
+    cuts = []
     for way, how in WAYS:
-        # Shares, and no counts: the name of a port takes a byte more or less.
-        counts: Iterable[int] = sorted({int(dice.random() * totals[way]) for _ in range(sample)})
-        if SEARCH is not None:
-            counts = range(SEARCH % STEP, totals[way], STEP)
-        found += [
-            After(way, count, how, away=away > 0 and number % away == 0)
+        # Sample fractions, because the total varies with the length of the port number.
+        counts: Iterable[int] = sorted({int(rng.random() * totals[way]) for _ in range(sample)})
+        if STRESS_SEED is not None:
+            counts = range(STRESS_SEED % STEP, totals[way], STEP)
+        cuts += [
+            ByteCut(way, count, how, outage=outage_every > 0 and number % outage_every == 0)
             for number, count in enumerate(counts)
         ]
-    return found
+    return cuts
 
 
-#: How many bytes fewer may pass than in another run: signatures differ in length, and what is read at once is acknowledged at once.
+#: Variation in bytes between runs, due to signature lengths and coalesced acknowledgements.
 SLACK = 64
 
 
 class Server:
-    """How a node serves: in the clear, or over TLS, with what that takes to start it and to trust it."""
+    """Node and client options for plaintext or TLS."""
 
-    def __init__(self, authority: Authority | None) -> None:
+    def __init__(self, authority: CertificateAuthority | None) -> None:
         self.options: dict[str, Any] = {}
         self.trust: dict[str, Any] = {}
         if authority is not None:
@@ -101,24 +95,22 @@ class Server:
 
 @pytest.fixture(params=["plain", "TLS"])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Server:
-    return Server(None if request.param == "plain" else Authority(tmp_path / "ours"))
+    return Server(None if request.param == "plain" else CertificateAuthority(tmp_path / "ours"))
 
 
-def in_a_crowd(work: Callable[[int], Counter[str]]) -> None:
-    """Does a share of the work with each of several nodes, leaves nothing behind, and says what was done."""
-    started, before = time.monotonic(), Residue.now()
-    with ThreadPoolExecutor(CROWD) as threads:
-        done = list(threads.map(work, range(CROWD)))
-    assert not left_behind(before)
+def run_shards(work: Callable[[int], Counter[str]]) -> None:
+    """Run the shards in parallel, check for leaks and print the totals."""
+    started, before = time.monotonic(), ResourceUsage.now()
+    with ThreadPoolExecutor(SHARDS) as threads:
+        done = list(threads.map(work, range(SHARDS)))
+    assert not find_leaks(before)
     total = sum(done, Counter())
-    print(
-        f"\n{', '.join(f'{number} {what}' for what, number in total.items())}, {time.monotonic() - started:.0f} s"
-    )
-    assert total["cuts"] > CROWD
+    print(f"\n{dict(total)}, {time.monotonic() - started:.0f} s")
+    assert total["cuts"] > SHARDS
 
 
-def made(after: After, line: Line, total: int) -> Counter[str]:
-    """A cut was made, to the byte, unless that byte never came, as the last ones need not."""
+def check_cut(after: ByteCut, line: Line, total: int) -> Counter[str]:
+    """Check that the cut was exact. An offset near the end may never be reached."""
     if not line.acted.is_set():
         assert after.count > total - SLACK, f"only {line.passed} passed"
         return Counter({"not due": 1})
@@ -128,81 +120,85 @@ def made(after: After, line: Line, total: int) -> Counter[str]:
 
 @pytest.fixture(scope="module", autouse=True)
 def started() -> None:
-    """What a process has that connected once is there."""
+    """Start the runtime, so that its threads do not count as leaks."""
     with pytest.raises(nervix_ffi.ConnectError):
         nervix_ffi.connect("http://127.0.0.1:1", timeout=TIMEOUT_S)
 
 
-# ---- the opening
+# ---- connection setup
 
 
-def opening(node: LoopbackNode, proxy: Proxy, **options: Any) -> bool:
-    """Connects, and again if that failed, and runs a command. Whether the first connect succeeded."""
-    said = ""
+def connect_and_execute(node: LoopbackNode, proxy: Proxy, **options: Any) -> bool:
+    """Connect, retrying once, and run a command. Return whether the first attempt succeeded."""
+    message = ""
     try:
         session = connect(node, proxy.uri, **options)
-    except nervix_ffi.ConnectError as failure:
-        said = str(failure)
+    except nervix_ffi.ConnectError as error:
+        message = str(error)
         # A server is tried once, and the message is one line that names it.
         assert len(proxy.lines) == 1
         session = connect(node, proxy.uri, **options)
-    assert "\n" not in said
-    assert not said or proxy.uri in said
+    assert "\n" not in message
+    assert not message or proxy.uri in message
     with session:
         assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
     proxy.settled()
     assert len(proxy.lines) <= 2
-    return not said
+    return not message
 
 
 @pytest.mark.rule("C-4", "D-4", "D-6", "E-3", "F-8", "T-2", "T-8", "X-7", "SM-2")
-def test_a_connection_that_ends_after_any_byte_of_its_opening_is_told_or_replaced(
+def test_cut_at_any_byte_of_setup(
     server: Server,
 ) -> None:
-    def work(share: int) -> Counter[str]:
+    def work(shard: int) -> Counter[str]:
         done: Counter[str] = Counter()
         with LoopbackNode(load=GRAPH, **server.options) as node, Proxy(node.uri) as proxy:
-            assert opening(node, proxy, **server.trust)
+            assert connect_and_execute(node, proxy, **server.trust)
             totals = dict(proxy.lines[0].passed)
-            for after in places(totals, OPENINGS)[share::CROWD]:
+            for after in sample_cuts(totals, OPENINGS)[shard::SHARDS]:
                 proxy.fresh(after.plan())
                 try:
-                    done["refused"] += not opening(node, proxy, **server.trust)
-                    done += made(after, proxy.lines[0], totals[after.way])
-                except BaseException as failure:
-                    raise AssertionError(f"{after}: {failure}") from failure
-            assert leave_nothing(node)["sessions"]["ended"]["end_stream"] == 0
+                    done["refused"] += not connect_and_execute(node, proxy, **server.trust)
+                    done += check_cut(after, proxy.lines[0], totals[after.way])
+                except BaseException as error:
+                    raise AssertionError(f"{after}: {error}") from error
+            assert wait_until_idle(node)["sessions"]["ended"]["end_stream"] == 0
         return done
 
-    in_a_crowd(work)
+    run_shards(work)
 
 
 # ---- a session with everything open
 
 
-class RelayedHost(Host):
-    """A host that is cut by a proxy, of which the journal tells nothing."""
+class ProxiedHost(Host):
+    """A host whose faults come from a proxy, and so are missing from the node's trace."""
 
     def __init__(self, proxy: Proxy, *script: Any, **options: Any) -> None:
         super().__init__(*script, **options)
         self._proxy = proxy
 
-    def faults_among(self, new: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        if self.story.made or not self._proxy.lines or not self._proxy.lines[0].acted.is_set():
+    def find_faults(self, new: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        if (
+            self.history.injected
+            or not self._proxy.lines
+            or not self._proxy.lines[0].acted.is_set()
+        ):
             return []
-        # Only the first connection is cut. If that was before connecting was over, nothing was held on it.
-        lost = self.journal.entries[0]["session"] if self.now > 1 and self.journal.entries else 0
-        after = [entry["number"] for entry in self.journal.entries if entry["session"] != lost]
+        # Only the first connection is cut. During setup, it has no resources yet.
+        lost = self.trace.entries[0]["session"] if self.now > 1 and self.trace.entries else 0
+        after = [entry["number"] for entry in self.trace.entries if entry["session"] != lost]
         return [{"what": "cut", "session": lost, "number": min(after, default=inf)}]
 
 
-class Relayed(Cluster):
+class ProxiedCluster(Cluster):
     """A node behind a proxy."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(1, **server.options)
         self._trust = server.trust
-        #: What becomes of the connections behind those that a fault is made to.
+        #: Plans for the connections after the faulty ones.
         self.plans: list[Plan] = []
         self.proxy = Proxy(self.uris[0])
         self.uris = [self.proxy.uri]
@@ -213,7 +209,7 @@ class Relayed(Cluster):
 
     def host(self, number: int, faults: Sequence[Any]) -> Host:
         self.proxy.fresh(*(fault.plan() for fault in faults), *self.plans)
-        return RelayedHost(self.proxy, self.node, number, self.uris, faults, **self._trust)
+        return ProxiedHost(self.proxy, self.node, number, self.uris, faults, **self._trust)
 
 
 @pytest.mark.rule(
@@ -250,34 +246,39 @@ class Relayed(Cluster):
     "B-15",
     "B-16",
 )
-def test_a_connection_that_ends_after_any_byte_of_a_session_loses_nothing(server: Server) -> None:
-    def work(share: int) -> Counter[str]:
+def test_cut_at_any_byte_of_session(server: Server) -> None:
+    def work(shard: int) -> Counter[str]:
         done: Counter[str] = Counter()
-        with Relayed(server) as cluster:
-            assert cluster.run().story.made == []
+        with ProxiedCluster(server) as cluster:
+            assert cluster.run().history.injected == []
             totals = dict(cluster.proxy.lines[0].passed)
-            for after in places(totals, SESSIONS, AWAY)[share::CROWD]:
+            for after in sample_cuts(totals, SESSIONS, OUTAGE_EVERY)[shard::SHARDS]:
                 try:
-                    story = cluster.run(after).story  # type: ignore[arg-type]
+                    history = cluster.run(after).history  # type: ignore[arg-type]
                     cluster.proxy.settled()
-                    done += made(after, cluster.proxy.lines[0], totals[after.way])
-                    # Nobody hears twice of one cut.
-                    assert all(one.gaps <= len(story.made) for one in story.held.values())
-                except BaseException as failure:
-                    raise AssertionError(f"{after}: {failure}") from failure
-                done["gaps told"] += sum(len(made.held) for made in story.made)
-                done["commands run again"] += sum(command.again > 0 for command in story.commands)
-        assert done["gaps told"]
+                    done += check_cut(after, cluster.proxy.lines[0], totals[after.way])
+                    # Each cut is reported at most once.
+                    assert all(
+                        resource.gaps <= len(history.injected)
+                        for resource in history.resources.values()
+                    )
+                except BaseException as error:
+                    raise AssertionError(f"{after}: {error}") from error
+                done["gaps reported"] += sum(len(fault.resources) for fault in history.injected)
+                done["commands run again"] += sum(
+                    command.retries > 0 for command in history.commands
+                )
+        assert done["gaps reported"]
         return done
 
-    in_a_crowd(work)
+    run_shards(work)
 
 
 @pytest.mark.rule("F-2", "F-7")
-def test_bytes_that_come_one_by_one_change_nothing(server: Server) -> None:
-    with Relayed(server) as cluster:
+def test_single_byte_reads(server: Server) -> None:
+    with ProxiedCluster(server) as cluster:
         cluster.run()
         cluster.plans = [Plan(most=1)]
-        assert cluster.run().story.made == []
+        assert cluster.run().history.injected == []
         assert len(cluster.proxy.lines) == 1
         print(f"\n{cluster.proxy.lines[0].passed}")

@@ -1,4 +1,4 @@
-"""A node that sends what nobody asked for as fast as it can, or takes nothing: every reply arrives, and memory stays bounded."""
+"""Replies arrive and memory stays bounded when the node floods the client or stops reading."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.wire import reader
 from tests.conformance.wire.writer import cell, encoded, rows_frame, server_frame
-from tests.faults.hostile.test_processes import PRELUDE, WORST, interrupt
+from tests.faults.processes import MAX_LATENCY_S, interrupt, start_program
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
@@ -30,7 +30,6 @@ from tests.support import (
     finish,
     is_gap,
     next_event,
-    python,
     reading,
     row_ids,
     wait,
@@ -40,11 +39,11 @@ pytestmark = pytest.mark.usefixtures("generated")
 
 MIB = 1 << 20
 
-#: What a subscription may hold unread, and all of a session together.
-ONE, ALL = 32 * MIB, 64 * MIB
-#: What a connection may hold besides: its window, a frame in pieces and put together, and where the cells of one stand.
+#: Limits on unread data, per subscription and per session.
+SUBSCRIPTION_BYTES, SESSION_BYTES = 32 * MIB, 64 * MIB
+#: Receive buffers: the window, a frame's chunks and assembled copy, and its cell index.
 RECEIVING = 2 * MIB + 2 * 4 * MIB + 2 * 4 * MIB
-#: What the allocator may keep of what was given back, and Python of what the tests make.
+#: Memory retained by the allocators.
 ALLOWANCE = 32 * MIB
 
 GRAPH = (
@@ -63,28 +62,27 @@ START;
 @pytest.fixture
 def node() -> Iterator[LoopbackNode]:
     """A node whose clocks tick only in a flood."""
-    with LoopbackNode(load=GRAPH, options=["--frozen-time"]) as one:
-        yield one
+    with LoopbackNode(load=GRAPH, options=["--frozen-time"]) as loopback:
+        yield loopback
 
 
 @contextmanager
-def growth_below(bound: int, what: str) -> Iterator[None]:
-    """The peak of this process's resident memory in the block stays within `bound` of what it was before."""
+def growth_below(bound: int, label: str) -> Iterator[None]:
+    """Assert that peak RSS grows by less than `bound` bytes within the block."""
 
     def status(name: str) -> int:
         lines = Path("/proc/self/status").read_text(encoding="ascii").splitlines()
         return next(int(line.split()[1]) * 1024 for line in lines if line.startswith(name))
 
-    Path("/proc/self/clear_refs").write_text("5", encoding="ascii")  # The peak begins anew.
+    Path("/proc/self/clear_refs").write_text("5", encoding="ascii")  # Reset the peak.
     before = status("VmRSS")
     yield
     growth = status("VmHWM") - before
-    print(f"{what}: {growth / MIB:.1f} MiB of {bound / MIB:.0f}")
+    print(f"{label}: {growth / MIB:.1f} MiB of {bound / MIB:.0f}")
     assert growth < bound
 
 
-def newest(node: LoopbackNode) -> int:
-    """The number of the newest session."""
+def latest_session_id(node: LoopbackNode) -> int:
     number: int = counts(node)["sessions"]["list"][-1]["id"]
     return number
 
@@ -93,8 +91,8 @@ def newest(node: LoopbackNode) -> int:
 def flood(
     node: LoopbackNode, frames: list[bytes], session: int | None = None, **more: Any
 ) -> Iterator[dict[str, Any]]:
-    """Flood a session for as long as the block takes. What was sent is in what the block is given, afterwards."""
-    number = newest(node) if session is None else session
+    """Flood a session during the block. The yielded dict receives the totals on exit."""
+    number = latest_session_id(node) if session is None else session
     node.control(
         "flood_frames", session=number, frames=[encoded(frame) for frame in frames], **more
     )
@@ -103,8 +101,8 @@ def flood(
     sent.update(node.control("flood_end", session=number))
 
 
-def rows_of(subscription: nervix_ffi.Subscription, size: int) -> bytes:
-    """A frame of one row of a subscription, of about this size."""
+def sized_frame(subscription: nervix_ffi.Subscription, size: int) -> bytes:
+    """Build a single-row frame of about `size` bytes."""
     assert subscription.generation is not None
     row = [
         cell("U32Cell", value=1),
@@ -146,16 +144,16 @@ def ended(name: str, generation: int) -> bytes:
     )
 
 
-def strangers() -> list[bytes]:
-    """Frames about thousands of things that no session has, each of them legal."""
+def unmatched_frames() -> list[bytes]:
+    """Build valid frames that refer to unknown subscriptions, producers, clocks and requests."""
     frames = []
     for number in range(300):
         unknown = 1_000_000 + number
         frames += [
-            lost(f"nobody{number}", unknown, 1),
-            skipped(f"nobody{number}", unknown, 1),
-            ended(f"nobody{number}", unknown),
-            rows_frame(f"nobody{number}", unknown, [[cell("U32Cell", value=1)]]),
+            lost(f"unknown{number}", unknown, 1),
+            skipped(f"unknown{number}", unknown, 1),
+            ended(f"unknown{number}", unknown),
+            rows_frame(f"unknown{number}", unknown, [[cell("U32Cell", value=1)]]),
             server_frame(
                 ("ProducerAdmissionChanged", {"producer": unknown, "admission": number % 2})
             ),
@@ -184,28 +182,27 @@ def strangers() -> list[bytes]:
     return frames
 
 
-def together(count: int, work: Callable[[int], None]) -> None:
-    """Do something in several threads at once."""
+def run_in_threads(count: int, work: Callable[[int], None]) -> None:
     failures: list[BaseException] = []
 
     def run(index: int) -> None:
         try:
             work(index)
-        except BaseException as failure:
-            failures.append(failure)
+        except BaseException as error:
+            failures.append(error)
 
     threads = [threading.Thread(target=run, args=(index,), daemon=True) for index in range(count)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(3 * TIMEOUT_S)  # For all of its calls.
-        assert not thread.is_alive(), "a call did not come back"
-    for failure in failures:
-        raise failure
+        assert not thread.is_alive(), "a call did not return"
+    for error in failures:
+        raise error
 
 
-def everything_is_answered(session: nervix_ffi.Session, producer: nervix_ffi.Producer) -> None:
-    """Eight threads have commands, completions and batches answered, each its own."""
+def check_replies(session: nervix_ffi.Session, producer: nervix_ffi.Producer) -> None:
+    """Check that eight threads each receive the replies to their own requests."""
 
     def work(index: int) -> None:
         for number in range(5):
@@ -220,22 +217,22 @@ def everything_is_answered(session: nervix_ffi.Session, producer: nervix_ffi.Pro
             submission = producer.submit(endpoints.rows(index, number), timeout=TIMEOUT_S)
             assert submission.result(timeout=TIMEOUT_S).completed
 
-    together(8, work)
+    run_in_threads(8, work)
 
 
 @pytest.mark.unix
 @pytest.mark.rule("C-3", "C-7", "S-8", "K-3")
 @pytest.mark.parametrize("size", [64, 64 << 10, 4 * MIB - 4096])
-def test_a_host_that_reads_nothing_gets_every_reply(node: LoopbackNode, size: int) -> None:
+def test_replies_arrive_during_unread_flood(node: LoopbackNode, size: int) -> None:
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         producer = session.open_producer("quick", endpoints.FIELDS, timeout=TIMEOUT_S)
         clock = session.attach_clock("beat", timeout=TIMEOUT_S)
-        frame = rows_of(subscription, size)
-        with growth_below(ONE + RECEIVING + ALLOWANCE, f"frames of {size} bytes"):
+        frame = sized_frame(subscription, size)
+        with growth_below(SUBSCRIPTION_BYTES + RECEIVING + ALLOWANCE, f"frames of {size} bytes"):
             with flood(node, [frame], tick="beat", generation=1, after=10) as sent:
-                everything_is_answered(session, producer)
+                check_replies(session, producer)
                 wait(node, frames={"in": {"UnsubscribeRequest": 1}})
-            # Behind the flood: all of it has arrived.
+            # This reply follows the flood, so all of the flood has arrived.
             assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
         assert is_gap(next_event(subscription), EventKind.CONSUMER_OVERFLOW)
         tick = clock.next(timeout=TIMEOUT_S)
@@ -249,12 +246,12 @@ def test_a_host_that_reads_nothing_gets_every_reply(node: LoopbackNode, size: in
 
 @pytest.mark.unix
 @pytest.mark.rule("C-3", "C-7", "D-3", "K-2", "P-2", "S-3")
-def test_what_belongs_to_nobody_costs_nothing(node: LoopbackNode) -> None:
+def test_unmatched_frames_use_bounded_memory(node: LoopbackNode) -> None:
     with connect(node) as session:
         producer = session.open_producer("quick", endpoints.FIELDS, timeout=TIMEOUT_S)
-        frames = strangers()
-        with growth_below(RECEIVING + ALLOWANCE, "frames of strangers"), flood(node, frames):
-            everything_is_answered(session, producer)
+        frames = unmatched_frames()
+        with growth_below(RECEIVING + ALLOWANCE, "unmatched frames"), flood(node, frames):
+            check_replies(session, producer)
             wait(node, frames={"out": {"Injected": 2 * len(frames)}})
         with pytest.raises(DeadlineError):
             session.next_event(timeout=0)
@@ -265,32 +262,35 @@ def test_what_belongs_to_nobody_costs_nothing(node: LoopbackNode) -> None:
 
 @pytest.mark.unix
 @pytest.mark.rule("C-7", "S-8")
-def test_many_subscriptions_stay_within_the_bound_of_all(node: LoopbackNode) -> None:
+def test_subscriptions_share_session_limit(node: LoopbackNode) -> None:
     with connect(node) as session:
         subscriptions = [session.subscribe("readings") for _ in range(12)]
-        frames = [rows_of(one, 64 << 10) for one in subscriptions]
-        with growth_below(ALL + RECEIVING + ALLOWANCE, "twelve subscriptions"), flood(node, frames):
+        frames = [sized_frame(subscription, 64 << 10) for subscription in subscriptions]
+        with (
+            growth_below(SESSION_BYTES + RECEIVING + ALLOWANCE, "twelve subscriptions"),
+            flood(node, frames),
+        ):
             wait(node, frames={"out": {"Injected": 7000}})
             assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
-        for one in subscriptions:
-            assert is_gap(next_event(one), EventKind.CONSUMER_OVERFLOW)
-        for one in subscriptions:
-            one.close()
+        for subscription in subscriptions:
+            assert is_gap(next_event(subscription), EventKind.CONSUMER_OVERFLOW)
+        for subscription in subscriptions:
+            subscription.close()
 
 
 @pytest.mark.rule("S-5", "S-8")
-def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
-    """A host that reads late finds every row and every count, in order; one that reads too late is told so."""
+def test_loss_counts_add_up(node: LoopbackNode) -> None:
+    """A slow reader gets every row and loss count in order, or an overflow gap."""
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
         assert subscription.generation is not None
         kinds = [
             lost("s", subscription.generation, 3),
             skipped("s", subscription.generation, 5),
-            rows_of(subscription, 300),
+            sized_frame(subscription, 300),
         ]
         node.control(
             "flood_frames",
-            session=newest(node),
+            session=latest_session_id(node),
             frames=[encoded(frame) for frame in kinds],
             rounds=40,
         )
@@ -305,7 +305,7 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
             subscription.next(timeout=0)
         node.control(
             "flood_frames",
-            session=newest(node),
+            session=latest_session_id(node),
             frames=[encoded(frame) for frame in kinds],
             rounds=20_000,
         )
@@ -314,7 +314,7 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
         overflow = next_event(subscription)
         assert is_gap(overflow, EventKind.CONSUMER_OVERFLOW)
         assert overflow.count == 9 * 20_000
-        # The next read has it opened again.
+        # The next read resubscribes.
         with pytest.raises(DeadlineError):
             subscription.next(timeout=0)
         wait(node, subscriptions=1, frames={"in": {"SubscribeRequest": 2}})
@@ -324,19 +324,19 @@ def test_what_was_lost_adds_up(node: LoopbackNode) -> None:
 
 @pytest.mark.unix
 @pytest.mark.rule("C-7")
-def test_sessions_beside_flooded_ones_are_served(node: LoopbackNode) -> None:
+def test_flood_does_not_starve_other_sessions(node: LoopbackNode) -> None:
     """More sessions are flooded than the library has threads."""
     flooded = [connect(node) for _ in range(3)]
     numbers = [entry["id"] for entry in counts(node)["sessions"]["list"]]
-    for number, one in zip(numbers, flooded):
-        frame = rows_of(one.subscribe("readings"), 64 << 10)
+    for number, other in zip(numbers, flooded):
+        frame = sized_frame(other.subscribe("readings"), 64 << 10)
         node.control("flood_frames", session=number, frames=[encoded(frame)])
     with connect(node) as session:
         for _ in range(20):
             assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
-        # Closing waits for nobody, and the node hears of it behind its own flood.
-        for one in flooded:
-            one.close()
+        # close() does not block on the flood.
+        for other in flooded:
+            other.close()
         wait(node, sessions={"exactly": 1})
     assert counts(node)["sessions"]["ended"]["end_stream"] == 0
     threads = [
@@ -349,11 +349,14 @@ def test_sessions_beside_flooded_ones_are_served(node: LoopbackNode) -> None:
 
 @pytest.mark.unix
 @pytest.mark.rule("C-7", "S-8")
-def test_reading_a_flood_goes_on_without_growing(node: LoopbackNode) -> None:
-    """A host that reads while it is flooded either keeps up or is told of the overflow."""
+def test_reading_flood_uses_bounded_memory(node: LoopbackNode) -> None:
+    """The reader either keeps up or gets an overflow gap."""
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
-        frame = rows_of(subscription, 64 << 10)
-        with growth_below(ONE + RECEIVING + ALLOWANCE, "a host that reads"), flood(node, [frame]):
+        frame = sized_frame(subscription, 64 << 10)
+        with (
+            growth_below(SUBSCRIPTION_BYTES + RECEIVING + ALLOWANCE, "a host that reads"),
+            flood(node, [frame]),
+        ):
             read = 0
             while read < 2000:
                 event = next_event(subscription)
@@ -364,20 +367,20 @@ def test_reading_a_flood_goes_on_without_growing(node: LoopbackNode) -> None:
         print(f"{read} events were read before the overflow")
 
 
-# ---- a peer that takes nothing
+# ---- a peer that stops reading
 
 
 @pytest.fixture
-def stopped(node: LoopbackNode) -> Iterator[Callable[[], None]]:
-    """Stops the node's process; it goes on at the end in any case."""
+def suspend_node(node: LoopbackNode) -> Iterator[Callable[[], None]]:
+    """Yield a function that suspends the node's process until teardown."""
     yield lambda: os.kill(node.pid, signal.SIGSTOP)
     os.kill(node.pid, signal.SIGCONT)
 
 
 @pytest.mark.unix
 @pytest.mark.rule("B-14", "P-4", "T-8")
-def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
-    node: LoopbackNode, stopped: Callable[[], None]
+def test_stalled_peer_applies_backpressure(
+    node: LoopbackNode, suspend_node: Callable[[], None]
 ) -> None:
     ids = list(range(30_000))
     with connect(node) as session:
@@ -387,10 +390,10 @@ def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
         batch = producer.batch(endpoints.rows(*ids))
         size = len(batch.ipc)
         assert MIB // 2 < size < 2 * MIB
-        room = min(producer.grant.batches, producer.grant.bytes // size)
+        capacity = min(producer.grant.batches, producer.grant.bytes // size)
         submitted: list[nervix_ffi.Submission] = []
         slowest = [0.0]
-        stopped()
+        suspend_node()
 
         def work(_: int) -> None:
             for _ in range(8):
@@ -401,48 +404,28 @@ def test_a_peer_that_stops_reading_bounds_what_waits_for_it(
                     slowest[0] = max(slowest[0], time.monotonic() - began)
 
         # Each batch that has credit waits as a frame, and its bytes are kept for its outcome.
-        with growth_below(2 * 16 * MIB + ALLOWANCE, "batches for a peer that takes nothing"):
-            together(8, work)
-        assert 0 < slowest[0] < 0.2 + WORST
-        assert len(submitted) == room
+        with growth_below(2 * 16 * MIB + ALLOWANCE, "batches for a stalled peer"):
+            run_in_threads(8, work)
+        assert 0 < slowest[0] < 0.2 + MAX_LATENCY_S
+        assert len(submitted) == capacity
         with pytest.raises(DeadlineError):
             session.execute("SHOW CLUSTER STATUS;", timeout=0.2)
         os.kill(node.pid, signal.SIGCONT)
-        assert all(one.result(timeout=TIMEOUT_S).completed for one in submitted)
-        # What ended with its deadline submitted nothing.
-        assert counts(node)["batches"]["received"] == room
+        assert all(submission.result(timeout=TIMEOUT_S).completed for submission in submitted)
+        # Calls that timed out submitted nothing.
+        assert counts(node)["batches"]["received"] == capacity
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
 
 
 @pytest.mark.unix
 @pytest.mark.rule("B-14")
-def test_interrupt_in_a_submission_to_a_peer_that_stops_reading(
-    node: LoopbackNode, stopped: Callable[[], None]
+def test_interrupt_submit_to_stalled_peer(
+    node: LoopbackNode, suspend_node: Callable[[], None]
 ) -> None:
-    process = python(
-        PRELUDE
-        + """
-    fields = "id U64, note STRING OPTIONAL"
-    session = nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30)
-    producer = session.open_producer("quick", fields, credit_bytes=8 << 20, timeout=30)
-    batch = producer.batch([{"id": number, "note": "x" * 1000} for number in range(1000)])
-    print("READY", flush=True)
-    sys.stdin.readline()
-    submitted = []
-
-    def submit():
-        while True:
-            submitted.append(producer.submit(batch))
-
-    interrupted("submit", submit)
-    sys.stdin.readline()
-    print(all(one.result(timeout=30).completed for one in submitted), flush=True)
-""",
-        node.uri,
-    )
+    process = start_program("interrupt_submit", node.uri)
     assert process.stdin is not None
     expect_line(process, "READY")
-    stopped()
+    suspend_node()
     process.stdin.write("\n")
     process.stdin.flush()
     interrupt(process, "submit")

@@ -1,4 +1,4 @@
-"""Frames that break the protocol end the session, are never taken for an answer, and the next call opens a new session."""
+"""An invalid frame ends the session and is never used as a reply. The next call reconnects."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import nervix_ffi
 from nervix_ffi.enums import EventKind, Origin
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
-    GIVES_UP,
-    SILENCE,
+    REQUEST_TIMEOUT_S,
+    RETRY_TIMEOUT_S,
     TIMEOUT_S,
     Running,
     connect,
@@ -27,7 +27,7 @@ from tests.support import (
 
 CREATE = "CREATE SCHEMA made (id U32);"
 
-#: Each way to spoil a frame, with the rule that forbids it.
+#: Each corruption, with the rule that it violates.
 CORRUPTIONS = {
     "identifier": "F-3",
     "root_offset": "F-3",
@@ -69,7 +69,7 @@ PARTS = [
 ]
 
 
-def test_every_defect_that_the_node_can_make_is_tried(node: LoopbackNode) -> None:
+def test_all_corruptions_are_covered(node: LoopbackNode) -> None:
     from nervix_ffi.testing import LoopbackError
 
     with pytest.raises(LoopbackError) as caught:
@@ -83,19 +83,19 @@ def test_every_defect_that_the_node_can_make_is_tried(node: LoopbackNode) -> Non
 
 
 def check_violation(node: LoopbackNode, outcome: nervix_ffi.Outcome) -> None:
-    """One session ended by the client, with a reset; the command carried out once and recovered on the next."""
+    """Check that the client reset one session and recovered the command on the next."""
     assert outcome.completed
     assert outcome.origin == Origin.RECOVERED
     assert executed(node, outcome.reference) == 1
-    found = counts(node)["sessions"]
-    assert found["opened"] == 2
-    assert found["ended"]["end_stream"] == found["ended"]["server"] == 0
-    assert found["ended"]["reset"] + found["ended"]["lost"] == 1
+    stats = counts(node)["sessions"]
+    assert stats["opened"] == 2
+    assert stats["ended"]["end_stream"] == stats["ended"]["server"] == 0
+    assert stats["ended"]["reset"] + stats["ended"]["lost"] == 1
 
 
 @pytest.mark.rule("F-3", "F-4", "F-8", "T-1", "E-3", "D-6", "SM-1")
 @pytest.mark.parametrize("what", CORRUPTIONS)
-def test_a_spoiled_answer_is_a_violation_and_the_command_is_recovered(
+def test_command_recovers_from_corrupt_reply(
     node: LoopbackNode, session: nervix_ffi.Session, what: str
 ) -> None:
     node.control("corrupt", what=what, kind="CommandOutcome")
@@ -104,7 +104,7 @@ def test_a_spoiled_answer_is_a_violation_and_the_command_is_recovered(
 
 @pytest.mark.rule("F-7", "F-8", "E-3")
 @pytest.mark.parametrize("bad", PARTS)
-def test_parts_that_do_not_fit_are_a_violation_and_the_command_is_recovered(
+def test_command_recovers_from_invalid_parts(
     node: LoopbackNode, session: nervix_ffi.Session, bad: str
 ) -> None:
     node.control("parts", bad=bad, kind="CommandOutcome")
@@ -112,51 +112,51 @@ def test_parts_that_do_not_fit_are_a_violation_and_the_command_is_recovered(
 
 
 @pytest.mark.rule("F-7", "D-4")
-def test_parts_that_never_end_are_given_up_like_any_late_reply(node: LoopbackNode) -> None:
-    with connect(node, request_timeout=SILENCE) as session:
+def test_unfinished_parts_time_out(node: LoopbackNode) -> None:
+    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
         node.control("parts", bad="unfinished", kind="CommandOutcome")
         check_violation(node, session.execute(CREATE, timeout=TIMEOUT_S))
 
 
 @pytest.mark.rule("F-8", "B-7", "S-7")
 @pytest.mark.parametrize("what", CORRUPTIONS)
-def test_a_spoiled_frame_that_nobody_asked_for_interrupts_who_waits_for_events(
+def test_corrupt_notice_interrupts_subscription(
     node: LoopbackNode, session: nervix_ffi.Session, what: str
 ) -> None:
-    with session.subscribe("readings", name="kept") as kept:
-        waiting = Running(lambda: next_event(kept))
+    with session.subscribe("readings", name="kept") as subscription:
+        waiting = Running(lambda: next_event(subscription))
         node.control("corrupt", what=what, kind="ServerNotice")
-        node.control("notice", message="spoiled")
+        node.control("notice", message="corrupt")
         gap = waiting.result()
         assert is_gap(gap, EventKind.INTERRUPTED)
-        assert gap.generation == kept.generation
+        assert gap.generation == subscription.generation
         reopened(node)
         publish(node, 1)
-        assert read_ids(kept, 1) == [1]
-        found = counts(node)["sessions"]["ended"]
-        assert found["end_stream"] == 0
+        assert read_ids(subscription, 1) == [1]
+        stats = counts(node)["sessions"]["ended"]
+        assert stats["end_stream"] == 0
 
 
 @pytest.mark.rule("F-3", "F-4", "F-8")
 @pytest.mark.parametrize(
     "what", ["identifier", "inner_offset", "union_tag", "truncated", "required"]
 )
-def test_rows_that_are_spoiled_yield_no_value(
+def test_corrupt_rows_are_not_delivered(
     node: LoopbackNode, session: nervix_ffi.Session, what: str
 ) -> None:
-    with session.subscribe("readings") as kept:
+    with session.subscribe("readings") as subscription:
         node.control("corrupt", what=what, kind="SubscriptionRows", nth=2)
         publish(node, 1)
         publish(node, 2)
-        assert read_ids(kept, 1) == [1]
-        assert is_gap(next_event(kept), EventKind.INTERRUPTED)
+        assert read_ids(subscription, 1) == [1]
+        assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
         reopened(node)
         publish(node, 3)
-        assert read_ids(kept, 1) == [3]
+        assert read_ids(subscription, 1) == [3]
 
 
 @pytest.mark.rule("F-8", "C-4")
-def test_a_violation_ends_every_request_in_flight_at_once(
+def test_violation_ends_all_requests_in_flight(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="SuggestRequest", when="after", count=5)
@@ -175,7 +175,7 @@ def test_a_violation_ends_every_request_in_flight_at_once(
 
 
 @pytest.mark.rule("F-8")
-def test_a_first_frame_that_is_spoiled_fails_the_connect_and_not_the_next(
+def test_corrupt_first_frame_fails_connect(
     node: LoopbackNode,
 ) -> None:
     node.control("corrupt", what="union_tag", kind="LeadershipObserved")
@@ -187,10 +187,10 @@ def test_a_first_frame_that_is_spoiled_fails_the_connect_and_not_the_next(
 
 
 @pytest.mark.rule("F-8", "D-4")
-def test_a_server_that_only_sends_nonsense_is_given_up_and_no_call_hangs(
+def test_persistent_corruption_exhausts_retries(
     node: LoopbackNode,
 ) -> None:
-    with connect(node, retry_timeout=GIVES_UP) as session:
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
         node.control("corrupt", what="identifier", kind="CommandOutcome", count=100_000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
             session.execute(CREATE, timeout=TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Sessions over TLS: whom a host trusts, what becomes of a server that is not trusted, and that nothing leads away from TLS."""
+"""TLS: certificate verification, CA files and downgrade protection."""
 
 from __future__ import annotations
 
@@ -6,19 +6,17 @@ import socket
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-import trustme
 
 import nervix_ffi
 from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackError, LoopbackNode
+from tests.faults.certificates import CREDENTIALS, CertificateAuthority
 from tests.support import (
     DOMAIN,
-    GIVES_UP,
-    GRAPH,
+    RETRY_TIMEOUT_S,
     TIMEOUT_S,
     Running,
     connect,
@@ -31,86 +29,48 @@ from tests.support import (
     wait,
 )
 
-CREDENTIALS = {"username": "ada", "password": "correct-horse-battery"}
 
-
-class Authority:
-    """A certificate authority in a folder: `file` vouches for it, and `node` starts nodes that it vouches for."""
-
-    def __init__(self, folder: Path) -> None:
-        folder.mkdir()
-        self._ca = trustme.CA()
-        self._folder = folder
-        self.file = folder / "ca.pem"
-        self._ca.cert_pem.write_to_path(str(self.file))
-
-    def issue(self, *names: str, **validity: datetime) -> tuple[Path, Path]:
-        """The files of a certificate chain and of its key."""
-        issued = self._ca.issue_cert(*names, **validity)
-        chain, key = self._folder / "chain.pem", self._folder / "key.pem"
-        chain.write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
-        issued.private_key_pem.write_to_path(str(key))
-        return chain, key
-
-    def node(
-        self, nodes: int = 1, *, names: tuple[str, ...] = ("127.0.0.1",), **options: Any
-    ) -> LoopbackNode:
-        """Nodes with the graph that serve over TLS."""
-        validity = {
-            name: options.pop(name) for name in ("not_before", "not_after") if name in options
-        }
-        chain, key = self.issue(*names, **validity)
-        options = {
-            "load": GRAPH,
-            "user": CREDENTIALS["username"],
-            "password": CREDENTIALS["password"],
-            **options,
-        }
-        return LoopbackNode(nodes, tls_cert=chain, tls_key=key, **options)
+@pytest.fixture
+def ca(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path / "ours")
 
 
 @pytest.fixture
-def ours(tmp_path: Path) -> Authority:
-    return Authority(tmp_path / "ours")
+def other_ca(tmp_path: Path) -> CertificateAuthority:
+    return CertificateAuthority(tmp_path / "theirs")
 
 
 @pytest.fixture
-def theirs(tmp_path: Path) -> Authority:
-    """Another one."""
-    return Authority(tmp_path / "theirs")
+def secure(ca: CertificateAuthority) -> Iterator[LoopbackNode]:
+    with ca.node() as loopback:
+        yield loopback
 
 
-@pytest.fixture
-def secure(ours: Authority) -> Iterator[LoopbackNode]:
-    with ours.node() as one:
-        yield one
+def assert_safe_message(error: BaseException) -> None:
+    """Check that the message is one line and omits the password."""
+    assert CREDENTIALS["password"] not in str(error)
+    assert "\n" not in str(error)
 
 
-def untold(failure: BaseException) -> None:
-    """The message is one line and holds no credential."""
-    assert CREDENTIALS["password"] not in str(failure)
-    assert "\n" not in str(failure)
+def assert_no_requests(node: LoopbackNode) -> None:
+    """Check that the node saw a connection, but no request or credentials."""
+    stats = wait(node, connections={"exactly": 0}, connections_opened=1)
+    assert stats["sessions"]["opened"] == 0
+    assert stats["calls"]["unauthenticated"] == 0
 
 
-def heard_nothing(node: LoopbackNode) -> None:
-    """The node was called, and no call, let alone a credential, reached it."""
-    found = wait(node, connections={"exactly": 0}, connections_opened=1)
-    assert found["sessions"]["opened"] == 0
-    assert found["calls"]["unauthenticated"] == 0
-
-
-# ---- a server that is trusted
+# ---- trusted servers
 
 
 @pytest.mark.rule("T-2", "T-4", "D-1", "D-5", "X-7")
-def test_a_whole_session_over_tls_with_redirects_and_cuts(ours: Authority) -> None:
-    with ours.node(3) as cluster:
+def test_tls_session_survives_redirects_and_cuts(ca: CertificateAuthority) -> None:
+    with ca.node(3) as cluster:
         assert all(uri.startswith("https://127.0.0.1:") for uri in cluster.uris)
         follower = cluster.followers[0]
-        with connect(cluster, follower, ca_file=ours.file, **CREDENTIALS) as session:
+        with connect(cluster, follower, ca_file=ca.file, **CREDENTIALS) as session:
             # The follower redirects to the leader, whose address is https too.
-            made = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
-            assert executed(cluster, made.reference) == 1
+            created = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
+            assert executed(cluster, created.reference) == 1
             subscription = session.subscribe("readings")
             publish(cluster, 1, 2, 3)
             assert read_ids(subscription, 3) == [1, 2, 3]
@@ -137,87 +97,85 @@ def test_a_whole_session_over_tls_with_redirects_and_cuts(ours: Authority) -> No
             cluster.control("leader", leader="node-3")
             moved = session.execute("CREATE SCHEMA moved (id U32);", timeout=TIMEOUT_S)
             assert executed(cluster, moved.reference) == 1
-        found = wait(cluster, sessions={"exactly": 0}, connections={"exactly": 0})
-        assert {entry["user"] for entry in found["sessions"]["list"]} == {CREDENTIALS["username"]}
-        assert found["sessions"]["ended"]["end_stream"] == 0
+        stats = wait(cluster, sessions={"exactly": 0}, connections={"exactly": 0})
+        assert {entry["user"] for entry in stats["sessions"]["list"]} == {CREDENTIALS["username"]}
+        assert stats["sessions"]["ended"]["end_stream"] == 0
 
 
 @pytest.mark.rule("T-2")
-def test_the_certificate_is_held_to_the_name_in_the_address(ours: Authority) -> None:
-    with ours.node(names=("localhost",)) as node:
+def test_hostname_verification(ca: CertificateAuthority) -> None:
+    with ca.node(names=("localhost",)) as node:
         port = urlsplit(node.uri).port
-        with connect(
-            node, f"https://localhost:{port}", ca_file=ours.file, **CREDENTIALS
-        ) as session:
+        with connect(node, f"https://localhost:{port}", ca_file=ca.file, **CREDENTIALS) as session:
             node.control("cut", how="abort")
-            # The address behind the name is no name of the certificate's, and is not what a reconnection checks.
+            # A reconnect verifies the host name, not the resolved address.
             assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
         assert counts(node)["sessions"]["opened"] == 2
         with pytest.raises(nervix_ffi.ConnectError, match="another name"):
-            connect(node, ca_file=ours.file, **CREDENTIALS)
+            connect(node, ca_file=ca.file, **CREDENTIALS)
         assert counts(node)["sessions"]["opened"] == 2
 
 
 @pytest.mark.rule("T-2")
-def test_a_file_may_hold_several_authorities_and_other_things(
-    ours: Authority, theirs: Authority, tmp_path: Path
+def test_ca_bundle_with_extra_content(
+    ca: CertificateAuthority, other_ca: CertificateAuthority, tmp_path: Path
 ) -> None:
     bundle = tmp_path / "bündle ✓.pem"
-    _, key = theirs.issue("127.0.0.1")
+    _, key = other_ca.issue("127.0.0.1")
     text = (
         b"# authorities of ours\n"
-        + theirs.file.read_bytes()
+        + other_ca.file.read_bytes()
         + key.read_bytes()
-        + ours.file.read_bytes()
+        + ca.file.read_bytes()
     )
     bundle.write_bytes(text)
-    with ours.node() as node:
+    with ca.node() as node:
         for path in (bundle, str(bundle), bytes(bundle)):
             with connect(node, ca_file=path, **CREDENTIALS) as session:
                 bundle.unlink()
-                # It was read once: the session goes on, and comes back, without it.
+                # The file is read once, so reconnecting does not need it.
                 node.control("cut", how="abort")
                 assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
                 bundle.write_bytes(text)
 
 
 @pytest.mark.rule("T-2")
-def test_without_a_file_the_system_decides_and_with_one_it_does_not(
-    ours: Authority, theirs: Authority, monkeypatch: pytest.MonkeyPatch
+def test_ca_file_replaces_system_roots(
+    ca: CertificateAuthority, other_ca: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("SSL_CERT_DIR", raising=False)
-    with ours.node() as node:
-        monkeypatch.setenv("SSL_CERT_FILE", str(ours.file))
+    with ca.node() as node:
+        monkeypatch.setenv("SSL_CERT_FILE", str(ca.file))
         with connect(node, **CREDENTIALS):
             pass
         before = counts(node)["sessions"]["opened"]
         with pytest.raises(nervix_ffi.ConnectError, match="CA file"):
-            connect(node, ca_file=theirs.file, **CREDENTIALS)
-        monkeypatch.setenv("SSL_CERT_FILE", str(theirs.file))
-        with pytest.raises(nervix_ffi.ConnectError, match="no authority that the system trusts"):
+            connect(node, ca_file=other_ca.file, **CREDENTIALS)
+        monkeypatch.setenv("SSL_CERT_FILE", str(other_ca.file))
+        with pytest.raises(nervix_ffi.ConnectError, match="no issuer that the system trusts"):
             connect(node, **CREDENTIALS)
         assert counts(node)["sessions"]["opened"] == before
-        with connect(node, ca_file=ours.file, **CREDENTIALS):
+        with connect(node, ca_file=ca.file, **CREDENTIALS):
             pass
 
 
-# ---- a server that is not
+# ---- untrusted servers
 
 
 def past(days: int) -> datetime:
     return datetime.now(timezone.utc) - timedelta(days=days)
 
 
-BAD: dict[str, tuple[Callable[[Authority, Authority], LoopbackNode], str]] = {
-    "another authority": (lambda ours, theirs: theirs.node(), "none of the authorities"),
-    "another address": (lambda ours, theirs: ours.node(names=("127.0.0.2",)), "another name"),
+BAD: dict[str, tuple[Callable[[CertificateAuthority, CertificateAuthority], LoopbackNode], str]] = {
+    "another authority": (lambda ca, other_ca: other_ca.node(), "no trusted issuer"),
+    "another address": (lambda ca, other_ca: ca.node(names=("127.0.0.2",)), "another name"),
     "a name and no address": (
-        lambda ours, theirs: ours.node(names=("localhost", "*.1")),
+        lambda ca, other_ca: ca.node(names=("localhost", "*.1")),
         "another name",
     ),
-    "expired": (lambda ours, theirs: ours.node(not_before=past(20), not_after=past(10)), "expired"),
+    "expired": (lambda ca, other_ca: ca.node(not_before=past(20), not_after=past(10)), "expired"),
     "not valid yet": (
-        lambda ours, theirs: ours.node(not_before=past(-10), not_after=past(-20)),
+        lambda ca, other_ca: ca.node(not_before=past(-10), not_after=past(-20)),
         "not valid yet",
     ),
 }
@@ -225,56 +183,58 @@ BAD: dict[str, tuple[Callable[[Authority, Authority], LoopbackNode], str]] = {
 
 @pytest.mark.rule("T-2", "T-4")
 @pytest.mark.parametrize("name", BAD)
-def test_a_certificate_that_is_not_good_ends_connecting_and_is_told(
-    name: str, ours: Authority, theirs: Authority
+def test_invalid_certificate_fails_connect(
+    name: str, ca: CertificateAuthority, other_ca: CertificateAuthority
 ) -> None:
-    start, word = BAD[name]
-    with start(ours, theirs) as node:
-        with pytest.raises(nervix_ffi.ConnectError, match=word) as caught:
-            connect(node, ca_file=ours.file, **CREDENTIALS)
-        untold(caught.value)
+    start, pattern = BAD[name]
+    with start(ca, other_ca) as node:
+        with pytest.raises(nervix_ffi.ConnectError, match=pattern) as caught:
+            connect(node, ca_file=ca.file, **CREDENTIALS)
+        assert_safe_message(caught.value)
         assert node.uri in str(caught.value)
-        heard_nothing(node)
+        assert_no_requests(node)
 
 
 @pytest.mark.rule("T-2")
-def test_the_next_server_is_tried_after_one_that_is_not_trusted(
-    secure: LoopbackNode, ours: Authority, theirs: Authority
+def test_untrusted_server_is_skipped(
+    secure: LoopbackNode, ca: CertificateAuthority, other_ca: CertificateAuthority
 ) -> None:
     with (
-        theirs.node() as imposter,
-        connect(imposter, [imposter.uri, secure.uri], ca_file=ours.file, **CREDENTIALS) as session,
+        other_ca.node() as imposter,
+        connect(imposter, [imposter.uri, secure.uri], ca_file=ca.file, **CREDENTIALS) as session,
     ):
         assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
-        heard_nothing(imposter)
+        assert_no_requests(imposter)
 
 
 @pytest.mark.rule("T-2", "T-4", "E-3", "D-6")
-def test_a_session_does_not_come_back_to_an_imposter(ours: Authority, theirs: Authority) -> None:
-    """The server goes away, and another one without its authority takes its port."""
-    with ours.node() as node:
+def test_reconnect_verifies_certificate(
+    ca: CertificateAuthority, other_ca: CertificateAuthority
+) -> None:
+    """An untrusted server takes over the port."""
+    with ca.node() as node:
         uri, port = node.uri, urlsplit(node.uri).port
-        session = connect(node, ca_file=ours.file, retry_timeout=GIVES_UP, **CREDENTIALS)
+        session = connect(node, ca_file=ca.file, retry_timeout=RETRY_TIMEOUT_S, **CREDENTIALS)
         execution = session.prepare("CREATE SCHEMA made (id U32);")
-    with session, theirs.node(options=["--listen", f"127.0.0.1:{port}"]) as imposter:
+    with session, other_ca.node(options=["--listen", f"127.0.0.1:{port}"]) as imposter:
         assert imposter.uri == uri
-        with pytest.raises(nervix_ffi.ConnectError, match="none of the authorities") as caught:
+        with pytest.raises(nervix_ffi.ConnectError, match="no trusted issuer") as caught:
             execution.run(timeout=TIMEOUT_S)
         assert caught.value.reference == execution.reference
-        untold(caught.value)
-        heard_nothing(imposter)
+        assert_safe_message(caught.value)
+        assert_no_requests(imposter)
         imposter.stop()
-        # The right one is back, and the session with it.
-        with ours.node(options=["--listen", f"127.0.0.1:{port}"]) as back:
+        # The session recovers once the trusted server returns.
+        with ca.node(options=["--listen", f"127.0.0.1:{port}"]) as restarted:
             assert execution.run(timeout=TIMEOUT_S).completed
-            assert executed(back, execution.reference) == 1
+            assert executed(restarted, execution.reference) == 1
 
 
 # ---- files
 
 
-def unusable(folder: Path, ours: Authority) -> dict[str, Path]:
-    pem = ours.file.read_text(encoding="ascii")
+def invalid_ca_files(folder: Path, ca: CertificateAuthority) -> dict[str, Path]:
+    pem = ca.file.read_text(encoding="ascii")
     lines = pem.splitlines(keepends=True)
     contents: dict[str, bytes] = {
         "empty": b"",
@@ -285,7 +245,7 @@ def unusable(folder: Path, ours: Authority) -> dict[str, Path]:
         "no certificate": b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
         "good and bad": pem.encode()
         + b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
-        "key alone": ours.issue("127.0.0.1")[1].read_bytes(),
+        "key alone": ca.issue("127.0.0.1")[1].read_bytes(),
         "too long": b"#" * (9 << 20),
     }
     paths = {"missing": folder / "missing.pem", "folder": folder}
@@ -296,14 +256,14 @@ def unusable(folder: Path, ours: Authority) -> dict[str, Path]:
 
 
 @pytest.mark.rule("T-2")
-def test_a_file_that_cannot_be_used_is_named_before_anything_is_sent(
-    secure: LoopbackNode, ours: Authority, tmp_path: Path
+def test_invalid_ca_file_fails_before_connecting(
+    secure: LoopbackNode, ca: CertificateAuthority, tmp_path: Path
 ) -> None:
-    for name, path in unusable(tmp_path, ours).items():
+    for name, path in invalid_ca_files(tmp_path, ca).items():
         with pytest.raises(nervix_ffi.InvalidArgumentError) as caught:
             connect(secure, ca_file=path, **CREDENTIALS)
         assert str(path) in str(caught.value), name
-        untold(caught.value)
+        assert_safe_message(caught.value)
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         connect(secure, ca_file="", **CREDENTIALS)
     with pytest.raises(nervix_ffi.InvalidArgumentError):
@@ -313,32 +273,31 @@ def test_a_file_that_cannot_be_used_is_named_before_anything_is_sent(
     assert counts(secure)["connections"]["opened"] == 0
 
 
-# ---- TLS and none
+# ---- protocol mismatches
 
 
 @pytest.mark.rule("T-2", "T-8")
-def test_tls_to_a_plain_port_is_told(node: LoopbackNode, ours: Authority) -> None:
+def test_tls_to_plaintext_port(node: LoopbackNode, ca: CertificateAuthority) -> None:
     uri = node.uri.replace("http://", "https://")
     with pytest.raises(nervix_ffi.ConnectError, match="does not speak TLS") as caught:
-        connect(node, uri, ca_file=ours.file, **CREDENTIALS)
-    untold(caught.value)
+        connect(node, uri, ca_file=ca.file, **CREDENTIALS)
+    assert_safe_message(caught.value)
     assert wait(node, connections={"exactly": 0})["sessions"]["opened"] == 0
 
 
 @pytest.mark.rule("T-2", "T-8")
-def test_no_tls_to_a_tls_port_is_told(secure: LoopbackNode) -> None:
+def test_plaintext_to_tls_port(secure: LoopbackNode) -> None:
     uri = secure.uri.replace("https://", "http://")
     with pytest.raises(nervix_ffi.ConnectError, match="speaks TLS") as caught:
         connect(secure, uri, **CREDENTIALS)
-    untold(caught.value)
-    heard_nothing(secure)
+    assert_safe_message(caught.value)
+    assert_no_requests(secure)
 
 
 @pytest.mark.rule("T-2", "T-8")
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_a_port_that_speaks_something_else_is_told(scheme: str, ours: Authority) -> None:
-    """A greeting of another protocol, and HTTP/1."""
-    for greeting, words in (
+def test_port_with_other_protocol(scheme: str, ca: CertificateAuthority) -> None:
+    for greeting, patterns in (
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", {"http": "HTTP/1", "https": "TLS"}),
         (b"220 mail ready\r\n", {"http": "HTTP/2|connection", "https": "TLS"}),
         (b"", {"http": "connection", "https": "TLS"}),
@@ -348,33 +307,33 @@ def test_a_port_that_speaks_something_else_is_told(scheme: str, ours: Authority)
             def greet(listener: socket.socket = listener, greeting: bytes = greeting) -> bytes:
                 peer, _ = listener.accept()
                 with peer:
-                    heard = peer.recv(65536)
+                    received = peer.recv(65536)
                     peer.sendall(greeting)
                     peer.shutdown(socket.SHUT_WR)
                     while more := peer.recv(65536):
-                        heard += more
-                return heard
+                        received += more
+                return received
 
             greeted = Running(greet)
             uri = f"{scheme}://127.0.0.1:{listener.getsockname()[1]}"
-            with pytest.raises(nervix_ffi.ConnectError, match=words[scheme]):
+            with pytest.raises(nervix_ffi.ConnectError, match=patterns[scheme]):
                 nervix_ffi.connect(
                     uri,
-                    ca_file=ours.file if scheme == "https" else None,
+                    ca_file=ca.file if scheme == "https" else None,
                     timeout=TIMEOUT_S,
                     **CREDENTIALS,
                 )
-            # No request, and no credentials with it, went to somebody who speaks something else.
-            heard = greeted.result()
-            assert scheme == "https" or len(heard) < 128, heard
+            # Neither a request nor credentials were sent.
+            received = greeted.result()
+            assert scheme == "https" or len(received) < 128, received
 
 
 @pytest.mark.rule("T-8", "D-4")
-def test_a_peer_that_never_answers_the_handshake_is_given_up(ours: Authority) -> None:
+def test_handshake_timeout(ca: CertificateAuthority) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         uri = f"https://127.0.0.1:{listener.getsockname()[1]}"
         with pytest.raises(nervix_ffi.DeadlineError):
-            nervix_ffi.connect(uri, ca_file=ours.file, timeout=0.3)
+            nervix_ffi.connect(uri, ca_file=ca.file, timeout=0.3)
         peer, _ = listener.accept()
         with peer:
             peer.settimeout(TIMEOUT_S)
@@ -383,16 +342,16 @@ def test_a_peer_that_never_answers_the_handshake_is_given_up(ours: Authority) ->
                 pass
 
 
-# ---- nothing leads from TLS to none
+# ---- downgrade protection
 
 
 @pytest.mark.rule("T-2", "D-1", "D-2", "D-3")
-def test_a_session_over_tls_is_never_led_to_http(
-    secure: LoopbackNode, node: LoopbackNode, ours: Authority
+def test_redirect_never_downgrades(
+    secure: LoopbackNode, node: LoopbackNode, ca: CertificateAuthority
 ) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
-        connect(secure, [secure.uri, node.uri], ca_file=ours.file, **CREDENTIALS)
-    with connect(secure, ca_file=ours.file, **CREDENTIALS) as session:
+        connect(secure, [secure.uri, node.uri], ca_file=ca.file, **CREDENTIALS)
+    with connect(secure, ca_file=ca.file, **CREDENTIALS) as session:
         secure.control(
             "disposition",
             disposition="LeaderRedirect",
@@ -404,7 +363,7 @@ def test_a_session_over_tls_is_never_led_to_http(
         secure.control("end", reason="LeaderRedirect", leader="elsewhere", grpc_uri=node.uri)
         second = session.execute("CREATE SCHEMA second (id U32);", timeout=TIMEOUT_S)
         secure.control("cut", how="abort")
-        # Nor when nobody over TLS is there.
+        # No downgrade even when no TLS server is reachable.
         secure.control("node", node="node-1", state="stopped")
         with pytest.raises(nervix_ffi.DeadlineError):
             session.execute("CREATE SCHEMA third (id U32);", timeout=1.0)
@@ -416,47 +375,47 @@ def test_a_session_over_tls_is_never_led_to_http(
 
 
 @pytest.mark.rule("T-2", "D-1")
-def test_a_session_without_tls_may_be_led_to_tls_and_then_holds_to_the_file(
+def test_redirect_to_tls_uses_ca_file(
     secure: LoopbackNode,
     node: LoopbackNode,
-    ours: Authority,
-    theirs: Authority,
+    ca: CertificateAuthority,
+    other_ca: CertificateAuthority,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     redirect = {"disposition": "LeaderRedirect", "leader": "elsewhere", "grpc_uri": secure.uri}
-    monkeypatch.setenv("NERVIX_CA_FILE", str(ours.file))
+    monkeypatch.setenv("NERVIX_CA_FILE", str(ca.file))
     with connect(node, **CREDENTIALS) as session:
         node.control("disposition", **redirect)
         outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         assert executed(secure, outcome.reference) == 1
         assert executed(node, outcome.reference) == 0
     before = counts(secure)["sessions"]["opened"]
-    monkeypatch.setenv("NERVIX_CA_FILE", str(theirs.file))
-    with connect(node, retry_timeout=GIVES_UP, **CREDENTIALS) as session:
+    monkeypatch.setenv("NERVIX_CA_FILE", str(other_ca.file))
+    with connect(node, retry_timeout=RETRY_TIMEOUT_S, **CREDENTIALS) as session:
         node.control("disposition", **redirect, count=1000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
             session.execute("CREATE SCHEMA other (id U32);", timeout=TIMEOUT_S)
-        assert "none of the authorities" in str(caught.value)
-        untold(caught.value)
+        assert "no trusted issuer" in str(caught.value)
+        assert_safe_message(caught.value)
     assert counts(secure)["sessions"]["opened"] == before
 
 
 # ---- the node
 
 
-def test_the_node_says_what_is_wrong_with_its_certificate(
-    ours: Authority, theirs: Authority, tmp_path: Path
+def test_node_reports_invalid_certificate(
+    ca: CertificateAuthority, other_ca: CertificateAuthority, tmp_path: Path
 ) -> None:
-    chain, key = ours.issue("127.0.0.1")
+    chain, key = ca.issue("127.0.0.1")
     other = tmp_path / "other.pem"
     other.write_text("no PEM\n", encoding="ascii")
-    _, strange = theirs.issue("127.0.0.1")
-    for options, word in (
-        ({"tls_cert": chain}, "come together"),
+    _, wrong_key = other_ca.issue("127.0.0.1")
+    for options, pattern in (
+        ({"tls_cert": chain}, "must be used together"),
         ({"tls_cert": chain, "tls_key": other}, "other.pem"),
         ({"tls_cert": other, "tls_key": key}, "other.pem"),
         ({"tls_cert": tmp_path / "none.pem", "tls_key": key}, "none.pem"),
-        ({"tls_cert": chain, "tls_key": strange}, "chain.pem"),
+        ({"tls_cert": chain, "tls_key": wrong_key}, "chain.pem"),
     ):
-        with pytest.raises(LoopbackError, match=word):
+        with pytest.raises(LoopbackError, match=pattern):
             LoopbackNode(**options)  # type: ignore[arg-type]

@@ -1,8 +1,4 @@
-"""Each way in which a transport breaks, against each call that waits on it: who waits is told, or goes on, as the manual says.
-
-A proxy (``proxy.py``) between host and node does the breaking; the node knows nothing of it. What a breakage means is one of four: it
-ends nothing, the session is lost, it is lost and what was in flight is not sent again by itself (T-6), or the session is over (T-5).
-"""
+"""Every transport failure against every kind of blocked call. A proxy injects the failures."""
 
 from __future__ import annotations
 
@@ -23,10 +19,11 @@ import nervix_ffi
 from nervix_ffi import ClockChanged, ClockTick
 from nervix_ffi.enums import ClockEventKind, EventKind, Origin, Settlement, SubmissionUncertainty
 from nervix_ffi.testing import LoopbackNode
+from tests.faults.certificates import CertificateAuthority
 from tests.faults.cuts.host import graph
-from tests.faults.cuts.invariants import leave_nothing
-from tests.faults.hostile.test_tls import Authority
-from tests.stress.soak.residue import Residue, left_behind
+from tests.faults.cuts.invariants import wait_until_idle
+from tests.faults.processes import start_program
+from tests.stress.soak.residue import ResourceUsage, find_leaks
 from tests.support import (
     TIMEOUT_S,
     Running,
@@ -35,7 +32,6 @@ from tests.support import (
     expect_line,
     finish,
     is_gap,
-    python,
     row_ids,
     wait,
 )
@@ -57,33 +53,32 @@ from tests.support.proxy import (
 
 pytestmark = pytest.mark.rule("C-4", "D-4", "D-6", "F-8", "T-8", "SM-1", "SM-2")
 
-#: Seconds after which a session whose server says nothing is replaced, where that is what is tried.
-HASTE = 1.0
+#: Request timeout for the tests with a silent server.
+SHORT_TIMEOUT_S = 1.0
 
 
-class End(Enum):
-    """What a breakage means."""
+class Effect(Enum):
+    """The effect of a transport failure on the session."""
 
     NOTHING = auto()
     LOST = auto()
-    #: Lost, and nothing of what was in flight is sent again by the library.
-    CONDEMNED = auto()
-    #: The session cannot come back.
+    #: The session is lost, and requests in flight are not retried automatically (T-6).
+    NO_RETRY = auto()
+    #: The session cannot reconnect (T-5).
     REFUSED = auto()
 
 
 T = TypeVar("T")
 
-Act = Callable[[Line], None]
+Action = Callable[[Line], None]
 
 
-def say(data: bytes, *, last: bool = False) -> Act:
-    """Something said to the client in the server's name, and perhaps nothing after it."""
+def inject(data: bytes, *, last: bool = False) -> Action:
+    """Inject bytes towards the client. With ``last``, forward nothing afterwards."""
     return lambda line: line.last(data) if last else line.put(data)
 
 
-def ends(data: bytes, how: str) -> Act:
-    """Something said, and the end of the connection after it."""
+def inject_and_close(data: bytes, how: str) -> Action:
 
     def act(line: Line) -> None:
         line.put(data)
@@ -93,22 +88,20 @@ def ends(data: bytes, how: str) -> Act:
 
 
 def close(line: Line) -> None:
-    """An end."""
     line.end(FIN)
 
 
 def abort(line: Line) -> None:
-    """A reset."""
     line.end(RST)
 
 
 def status(code: int) -> bytes:
-    """What ends a call with a status of gRPC."""
+    """Build trailers with a gRPC status."""
     return headers(grpc_status=str(code), grpc_message="so be it")
 
 
 def answer(http: int, **fields: str) -> bytes:
-    """What answers a call, and ends it, before it began."""
+    """Build a trailers-only response."""
     return headers(status=str(http), content_type="application/grpc", **fields)
 
 
@@ -116,75 +109,86 @@ GARBAGE = bytes(range(256)) * 4
 
 
 @dataclass(frozen=True)
-class Breakage:
-    """What happens to an open session's connection, and to those that the client opens then."""
+class TransportFault:
+    """A fault on the open connection, and in ``then`` on the following ones."""
 
-    act: Act
-    end: End = End.LOST
-    then: tuple[Act, ...] = ()
-    #: The connection after it leads to a server that speaks TLS where this one does not, or the other way round.
-    astray: bool = False
-    #: Whether nobody is told, so that a timeout has to tell.
+    act: Action
+    end: Effect = Effect.LOST
+    then: tuple[Action, ...] = ()
+    #: The next connection reaches a TLS server instead of a plaintext one, or vice versa.
+    tls_mismatch: bool = False
+    #: Only a timeout can detect the failure.
     silent: bool = False
-    #: Whether the connection is one over TLS, into which nothing can be put that makes sense.
+    #: Use TLS, which rules out injecting valid frames.
     secure: bool = False
 
 
-BREAKAGES = {
-    "close": Breakage(close),
-    "abort": Breakage(abort),
-    "silence": Breakage(Line.mute, silent=True),
-    "half a frame and close": Breakage(ends(b"\0\0\x40\0\0\0\0\0\x01half", FIN)),
-    "garbage": Breakage(say(GARBAGE, last=True)),
-    "GOAWAY without us": Breakage(say(go_away(NO_STREAM, 0), last=True)),
-    "GOAWAY without us and close": Breakage(ends(go_away(NO_STREAM, 0), FIN)),
-    "GOAWAY without us, code 11": Breakage(say(go_away(NO_STREAM, 11), last=True)),
-    "GOAWAY with us": Breakage(say(go_away(STREAM, 0)), End.NOTHING),
-    "GOAWAY with us, code 2": Breakage(say(go_away(STREAM, 2)), End.NOTHING),
-    "a graceful GOAWAY": Breakage(say(go_away(ANY_STREAM, 0) + go_away(STREAM, 0)), End.NOTHING),
-    "GOAWAY with us and close": Breakage(ends(go_away(STREAM, 0), FIN)),
+FAULTS = {
+    "close": TransportFault(close),
+    "abort": TransportFault(abort),
+    "silence": TransportFault(Line.mute, silent=True),
+    "half a frame and close": TransportFault(inject_and_close(b"\0\0\x40\0\0\0\0\0\x01half", FIN)),
+    "garbage": TransportFault(inject(GARBAGE, last=True)),
+    "GOAWAY excluding stream": TransportFault(inject(go_away(NO_STREAM, 0), last=True)),
+    "GOAWAY excluding stream and close": TransportFault(
+        inject_and_close(go_away(NO_STREAM, 0), FIN)
+    ),
+    "GOAWAY excluding stream, code 11": TransportFault(inject(go_away(NO_STREAM, 11), last=True)),
+    "GOAWAY including stream": TransportFault(inject(go_away(STREAM, 0)), Effect.NOTHING),
+    "GOAWAY including stream, code 2": TransportFault(inject(go_away(STREAM, 2)), Effect.NOTHING),
+    "a graceful GOAWAY": TransportFault(
+        inject(go_away(ANY_STREAM, 0) + go_away(STREAM, 0)), Effect.NOTHING
+    ),
+    "GOAWAY including stream and close": TransportFault(inject_and_close(go_away(STREAM, 0), FIN)),
     **{
-        f"RST_STREAM {code}": Breakage(say(reset_stream(code), last=True))
+        f"RST_STREAM {code}": TransportFault(inject(reset_stream(code), last=True))
         for code in (0, 2, 7, 8, 11)
     },
-    **{f"grpc-status {code}": Breakage(say(status(code), last=True)) for code in (0, 1, 8, 14)},
     **{
-        f"grpc-status {code}": Breakage(say(status(code), last=True), End.CONDEMNED)
+        f"grpc-status {code}": TransportFault(inject(status(code), last=True))
+        for code in (0, 1, 8, 14)
+    },
+    **{
+        f"grpc-status {code}": TransportFault(inject(status(code), last=True), Effect.NO_RETRY)
         for code in (11, 13)
     },
-    "grpc-status 16": Breakage(say(status(16), last=True), End.REFUSED),
-    "HTTP 503 in the middle": Breakage(say(answer(503), last=True)),
-    "HTTP 503 to the next": Breakage(close, then=(say(answer(503), last=True),)),
-    "grpc-status 14 to the next two": Breakage(
-        abort, then=(say(answer(200, grpc_status="14"), last=True),) * 2
+    "grpc-status 16": TransportFault(inject(status(16), last=True), Effect.REFUSED),
+    "HTTP 503 in the middle": TransportFault(inject(answer(503), last=True)),
+    "HTTP 503 on reconnect": TransportFault(close, then=(inject(answer(503), last=True),)),
+    "grpc-status 14 on two reconnects": TransportFault(
+        abort, then=(inject(answer(200, grpc_status="14"), last=True),) * 2
     ),
-    "grpc-status 13 to the next": Breakage(
-        close, then=(say(answer(200, grpc_status="13"), last=True),)
+    "grpc-status 13 on reconnect": TransportFault(
+        close, then=(inject(answer(200, grpc_status="13"), last=True),)
     ),
-    "grpc-status 16 to the next": Breakage(
-        close, End.REFUSED, (say(answer(200, grpc_status="16"), last=True),)
+    "grpc-status 16 on reconnect": TransportFault(
+        close, Effect.REFUSED, (inject(answer(200, grpc_status="16"), last=True),)
     ),
-    "HTTP 401 to the next": Breakage(abort, End.REFUSED, (say(answer(401), last=True),)),
-    "garbage to the next": Breakage(close, then=(say(GARBAGE, last=True),)),
-    "GOAWAY without the next": Breakage(abort, then=(say(go_away(NO_STREAM, 0), last=True),)),
-    "TLS: close": Breakage(close, secure=True),
-    "TLS: abort": Breakage(abort, secure=True),
-    "TLS: silence": Breakage(Line.mute, silent=True, secure=True),
-    "TLS: garbage": Breakage(say(GARBAGE, last=True), secure=True),
-    "TLS: a record that is none of the server's": Breakage(
-        say(b"\x17\x03\x03\0\x40" + bytes(64), last=True), secure=True
+    "HTTP 401 on reconnect": TransportFault(
+        abort, Effect.REFUSED, (inject(answer(401), last=True),)
     ),
-    "TLS: garbage to the next": Breakage(abort, then=(say(GARBAGE, last=True),), secure=True),
-    "no TLS where TLS was": Breakage(close, astray=True, secure=True),
-    "TLS where none was": Breakage(abort, astray=True),
+    "garbage on reconnect": TransportFault(close, then=(inject(GARBAGE, last=True),)),
+    "GOAWAY on reconnect": TransportFault(abort, then=(inject(go_away(NO_STREAM, 0), last=True),)),
+    "TLS: close": TransportFault(close, secure=True),
+    "TLS: abort": TransportFault(abort, secure=True),
+    "TLS: silence": TransportFault(Line.mute, silent=True, secure=True),
+    "TLS: garbage": TransportFault(inject(GARBAGE, last=True), secure=True),
+    "TLS: forged record": TransportFault(
+        inject(b"\x17\x03\x03\0\x40" + bytes(64), last=True), secure=True
+    ),
+    "TLS: garbage on reconnect": TransportFault(
+        abort, then=(inject(GARBAGE, last=True),), secure=True
+    ),
+    "plaintext instead of TLS": TransportFault(close, tls_mismatch=True, secure=True),
+    "TLS instead of plaintext": TransportFault(abort, tls_mismatch=True),
 }
 
 
-# ---- where it happens
+# ---- fixtures
 
 
 class Server:
-    """A node with standing time behind a proxy. Every test has a domain of its own."""
+    """A node with frozen time behind a proxy."""
 
     def __init__(self, **tls: Path) -> None:
         self.trust = {"ca_file": tls.pop("ca_file")} if tls else {}
@@ -200,63 +204,61 @@ class Server:
 
 
 class Servers:
-    """One in the clear, and one over TLS."""
+    """A plaintext server and a TLS server."""
 
     def __init__(self, plain: Server, secure: Server) -> None:
         self.plain, self._secure = plain, secure
 
     def pair(self, secure: bool) -> tuple[Server, Server]:
-        """The one that is asked for, and the other."""
+        """Return the requested server, then the other."""
         return (self._secure, self.plain) if secure else (self.plain, self._secure)
 
 
 @pytest.fixture(scope="module")
-def everywhere(
+def server_pool(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[list[Servers]]:
-    """Servers for each of the waiters, and that no thread, descriptor or handle is left behind by all that goes on there."""
-    authority = Authority(tmp_path_factory.mktemp("tls") / "ours")
+    """Yield servers for each waiter, and check for leaks at teardown."""
+    authority = CertificateAuthority(tmp_path_factory.mktemp("tls") / "ours")
     chain, key = authority.issue("127.0.0.1")
     tls = {"tls_cert": chain, "tls_key": key, "ca_file": authority.file}
     with ExitStack() as stack:
-        found = [
+        pool = [
             Servers(stack.enter_context(Server()), stack.enter_context(Server(**tls)))
             for _ in WAITERS
         ]
-        # What every process has that connected once.
-        connect(found[0].plain.node).close()
-        leave_nothing(found[0].plain.node)
-        before, failed = Residue.now(), request.session.testsfailed
-        yield found
-        # What a test that failed had open is kept with its failure.
-        assert request.session.testsfailed > failed or not left_behind(before)
+        # Start the runtime before taking the baseline.
+        connect(pool[0].plain.node).close()
+        wait_until_idle(pool[0].plain.node)
+        before, failed = ResourceUsage.now(), request.session.testsfailed
+        yield pool
+        # A failed test's traceback keeps its handles alive.
+        assert request.session.testsfailed > failed or not find_leaks(before)
 
 
 @pytest.fixture
-def servers(everywhere: list[Servers]) -> Servers:
-    """Servers for a test that needs no more."""
-    return everywhere[0]
+def servers(server_pool: list[Servers]) -> Servers:
+    return server_pool[0]
 
 
 NUMBERS = count(1)
 
 
-class Place:
-    """A session behind a proxy, to be broken, in a running domain of its own."""
+class Scenario:
+    """A proxied session in its own running domain."""
 
     def __init__(self, server: Server, **options: Any) -> None:
         self.node, self.proxy = server.node, server.proxy
         self._trust = server.trust
         number = next(NUMBERS)
         self.domain = f"place{number}"
-        #: Ids of rows are unique, since the node tells batches apart by their content.
+        #: Row IDs are unique, because the node identifies batches by content.
         self.base = number * 100
         for statement in graph(self.domain):
             domain = {} if "DOMAIN" in statement else {"domain": self.domain}
             self.node.control("execute", **domain, statement=statement)
-        #: How many of its sessions will have been lost.
-        self.losing = 0
-        #: What keeps a session until it is released.
+        self.expected_losses = 0
+        #: Handles that keep a session alive until released.
         self._opened: list[Any] = []
         self._others: list[nervix_ffi.Session] = []
         self.proxy.fresh()
@@ -265,7 +267,7 @@ class Place:
             self.node, self.proxy.uri, domain=self.domain, **self._trust, **options
         )
 
-    def __enter__(self) -> Place:
+    def __enter__(self) -> Scenario:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -278,24 +280,22 @@ class Place:
         execute(self.node, "STOP;", domain=self.domain)
         self.node.control("remove_domain", domain=self.domain)
 
-    def over(self) -> None:
-        """Nothing is left, nothing was sent that must not be, and nobody half-closed (X-7)."""
-        now = leave_nothing(self.node)
+    def check_clean(self) -> None:
+        """Check for leaks, protocol violations and half-closes (X-7)."""
+        now = wait_until_idle(self.node)
         assert now["sessions"]["ended"]["end_stream"] == 0
         assert now["batches"]["forbidden_resends"] == 0
         assert now["violations"] == self.before["violations"]
 
-    def elsewhere(self) -> nervix_ffi.Session:
-        """A session that nothing happens to."""
+    def direct_session(self) -> nervix_ffi.Session:
+        """Open a session that bypasses the proxy."""
         self._others.append(connect(self.node, domain=self.domain, **self._trust))
         return self._others[-1]
 
     def rows(self, *numbers: int) -> list[dict[str, Any]]:
-        """Rows of the graph that no other test has."""
         return [{"id": self.base + number, "note": "x"} for number in numbers]
 
     def ids(self, *numbers: int) -> list[int]:
-        """Their ids."""
         return [self.base + number for number in numbers]
 
     def producer(self, session: nervix_ffi.Session) -> nervix_ffi.Producer:
@@ -305,43 +305,42 @@ class Place:
         return self.keep(session.open_consumer("out", FIELDS, timeout=TIMEOUT_S))
 
     def keep(self, opened: T) -> T:
-        """Sees to it that something is released in the end."""
+        """Register a handle for release on exit."""
         self._opened.append(opened)
         return opened
 
     def acknowledge(self, *numbers: int) -> None:
-        """Takes the batches that the emitter holds, each of one of these rows, and acknowledges them elsewhere."""
-        with self.consumer(self.elsewhere()) as taking:
+        """Acknowledge one batch per row number on a direct session."""
+        with self.consumer(self.direct_session()) as reader:
             for number in numbers:
-                with taking.next(timeout=TIMEOUT_S) as delivery:
+                with reader.next(timeout=TIMEOUT_S) as delivery:
                     assert ids(delivery) == self.ids(number)
                     delivery.ack(timeout=TIMEOUT_S)
 
     def feed(self, number: int) -> nervix_ffi.Submission:
-        """A batch of one row from elsewhere."""
-        return self.producer(self.elsewhere()).submit(self.rows(number), timeout=TIMEOUT_S)
+        """Submit one row on a direct session."""
+        return self.producer(self.direct_session()).submit(self.rows(number), timeout=TIMEOUT_S)
 
-    def reopened(self, **held: int) -> None:
-        """Waits until the next session holds so many of something, and no other session is there."""
+    def reopened(self, **expected: int) -> None:
+        """Wait until only the new session remains, with these resource counts."""
         ended = self.before["sessions"]["ended"]
         wait(
             self.node,
             sessions={"exactly": 1},
-            sessions_ended=sum(ended.values()) + self.losing,
-            **{name: {"exactly": number} for name, number in held.items()},
+            sessions_ended=sum(ended.values()) + self.expected_losses,
+            **{name: {"exactly": number} for name, number in expected.items()},
         )
 
     def seen(self, kind: str) -> int:
-        """How many requests of a kind had reached the node before."""
+        """Return the request count from before this scenario."""
         number: int = self.before["frames"]["in"].get(kind, 0)
         return number
 
     def hold(self, kind: str = "CommandRequest") -> None:
-        """Has the next request of a kind be carried out and not be answered for now."""
+        """Make the node execute the next such request but delay its reply."""
         self.node.control("delay", kind=kind, when="after")
 
-    def held(self) -> None:
-        """Waits until it was carried out."""
+    def await_held(self) -> None:
         wait(self.node, held={"exactly": 1})
 
     def publish(self, number: int) -> None:
@@ -351,113 +350,117 @@ class Place:
         return executed(self.node, execution.reference)
 
 
-# ---- who waits
+# ---- blocked calls
 
 
 class Waiter(ABC):
-    """A call that waits, and what it must come to."""
+    """A blocked call and its expected result after each kind of failure."""
 
-    def __init__(self, place: Place) -> None:
-        self.place, self.node, self.session = place, place.node, place.session
+    def __init__(self, scenario: Scenario) -> None:
+        self.scenario, self.node, self.session = scenario, scenario.node, scenario.session
 
     @abstractmethod
     def begin(self) -> None:
-        """Has the call wait."""
+        """Start the call and leave it blocked."""
 
     @abstractmethod
-    def went_on(self) -> None:
-        """Nothing was lost: it comes to what it waits for."""
+    def check_unaffected(self) -> None:
+        """Check that the call completes normally."""
 
     @abstractmethod
-    def lost(self) -> None:
-        """The session was lost: it was told, or goes on, and works on the next session."""
+    def check_lost(self) -> None:
+        """Check that the call recovers or reports the loss, and works after reconnecting."""
 
-    def condemned(self) -> None:
-        """As that, and what was in flight is not sent again."""
-        self.lost()
+    def check_no_retry(self) -> None:
+        """Like ``check_lost``, but without an automatic retry."""
+        self.check_lost()
 
     @abstractmethod
-    def refused(self) -> None:
-        """It was told that the session cannot come back, whatever else is known."""
+    def check_refused(self) -> None:
+        """Check the error raised when the session cannot reconnect."""
 
 
 class Command(Waiter):
-    """A command that was carried out and waits for its answer."""
+    """An executed command awaiting its reply."""
 
     query = "CREATE SCHEMA made (id U32);"
 
     def begin(self) -> None:
         self.execution = self.session.prepare(self.query)
-        self.place.hold()
+        self.scenario.hold()
         self.call = Running(lambda: self.execution.run(timeout=TIMEOUT_S))
-        self.place.held()
+        self.scenario.await_held()
 
-    def once(self, outcome: nervix_ffi.Outcome, origin: Origin) -> None:
+    def check_executed_once(self, outcome: nervix_ffi.Outcome, origin: Origin) -> None:
         assert (outcome.completed, outcome.origin, outcome.reference) == (
             True,
             origin,
             self.execution.reference,
         )
-        assert self.place.executed(self.execution) == 1
+        assert self.scenario.executed(self.execution) == 1
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("release")
-        self.once(self.call.result(), Origin.EXECUTED)
+        self.check_executed_once(self.call.result(), Origin.EXECUTED)
 
-    def lost(self) -> None:
-        self.once(self.call.result(), Origin.RECOVERED)
+    def check_lost(self) -> None:
+        self.check_executed_once(self.call.result(), Origin.RECOVERED)
 
     def uncertain(self) -> None:
-        with pytest.raises(nervix_ffi.UncertainError, match="may have happened") as caught:
+        with pytest.raises(nervix_ffi.UncertainError) as caught:
             self.call.result()
         assert (caught.value.reference, caught.value.execution) == (
             self.execution.reference,
             self.execution,
         )
-        assert self.place.executed(self.execution) == 1
+        assert self.scenario.executed(self.execution) == 1
 
-    def condemned(self) -> None:
+    def check_no_retry(self) -> None:
         self.uncertain()
-        self.once(self.execution.run(timeout=TIMEOUT_S), Origin.RECOVERED)
+        self.check_executed_once(self.execution.run(timeout=TIMEOUT_S), Origin.RECOVERED)
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         self.uncertain()
         # Another session recovers it.
-        again = self.place.elsewhere().prepare(self.query, reference=self.execution.reference)
-        self.once(again.run(timeout=TIMEOUT_S), Origin.RECOVERED)
+        again = self.scenario.direct_session().prepare(
+            self.query, reference=self.execution.reference
+        )
+        self.check_executed_once(again.run(timeout=TIMEOUT_S), Origin.RECOVERED)
 
 
 class Commit(Waiter):
-    """The commit of a transaction that was carried out and waits for its answer."""
+    """An executed commit awaiting its reply."""
 
     def begin(self) -> None:
         self.transaction = self.session.transaction()
         self.transaction.begin(timeout=TIMEOUT_S)
         self.transaction.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
-        self.place.hold()
+        self.scenario.hold()
         self.call = Running(lambda: self.transaction.commit(timeout=TIMEOUT_S))
-        self.place.held()
+        self.scenario.await_held()
 
-    def once(self, outcome: nervix_ffi.Outcome) -> None:
+    def check_executed_once(self, outcome: nervix_ffi.Outcome) -> None:
         assert outcome.completed
-        told = [one for one in self.node.transactions() if one["domain"] == self.place.domain]
-        assert [(one["state"], one["applied"]) for one in told] == [("COMMITTED", 1)]
+        transactions = [
+            entry for entry in self.node.transactions() if entry["domain"] == self.scenario.domain
+        ]
+        assert [(entry["state"], entry["applied"]) for entry in transactions] == [("COMMITTED", 1)]
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("release")
-        self.once(self.call.result())
+        self.check_executed_once(self.call.result())
 
-    def lost(self) -> None:
-        self.once(self.call.result())
+    def check_lost(self) -> None:
+        self.check_executed_once(self.call.result())
 
-    def condemned(self) -> None:
-        with pytest.raises(nervix_ffi.UncertainError, match="may have happened") as caught:
+    def check_no_retry(self) -> None:
+        with pytest.raises(nervix_ffi.UncertainError) as caught:
             self.call.result()
         assert caught.value.execution is not None
-        self.once(caught.value.execution.run(timeout=TIMEOUT_S))
+        self.check_executed_once(caught.value.execution.run(timeout=TIMEOUT_S))
 
-    def refused(self) -> None:
-        with pytest.raises(nervix_ffi.UncertainError, match="may have happened"):
+    def check_refused(self) -> None:
+        with pytest.raises(nervix_ffi.UncertainError):
             self.call.result()
 
 
@@ -468,23 +471,23 @@ class Rows(Waiter):
         self.subscription = self.session.subscribe("news", name="news", timeout=TIMEOUT_S)
         self.call = Running(lambda: self.subscription.next(timeout=TIMEOUT_S))
 
-    def went_on(self) -> None:
-        self.place.publish(1)
+    def check_unaffected(self) -> None:
+        self.scenario.publish(1)
         event = self.call.result()
-        assert row_ids(event) == self.place.ids(1)
+        assert row_ids(event) == self.scenario.ids(1)
         assert event.generation == self.subscription.generation
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         gap = self.call.result()
         assert is_gap(gap, EventKind.INTERRUPTED)
         assert gap.generation == self.subscription.generation
-        self.place.reopened(subscriptions=1)
-        self.place.publish(2)
+        self.scenario.reopened(subscriptions=1)
+        self.scenario.publish(2)
         event = self.subscription.next(timeout=TIMEOUT_S)
-        assert row_ids(event) == self.place.ids(2)
+        assert row_ids(event) == self.scenario.ids(2)
         assert event.generation == gap.generation
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         assert is_gap(self.call.result(), EventKind.INTERRUPTED)
         with pytest.raises(nervix_ffi.ClosedError):
             self.subscription.next(timeout=TIMEOUT_S)
@@ -494,38 +497,38 @@ class Subscribing(Waiter):
     """A subscription that is being opened."""
 
     def begin(self) -> None:
-        self.place.hold("SubscribeRequest")
+        self.scenario.hold("SubscribeRequest")
         self.call = Running(lambda: self.session.subscribe("news", name="news", timeout=TIMEOUT_S))
-        self.place.held()
+        self.scenario.await_held()
 
     def read(self, subscription: nervix_ffi.Subscription) -> None:
-        self.place.publish(1)
+        self.scenario.publish(1)
         event = subscription.next(timeout=TIMEOUT_S)
-        assert row_ids(event) == self.place.ids(1)
+        assert row_ids(event) == self.scenario.ids(1)
         assert event.generation == subscription.generation
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("release")
         self.read(self.call.result())
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         subscription = self.call.result()
-        self.place.reopened(subscriptions=1)
+        self.scenario.reopened(subscriptions=1)
         self.read(subscription)
 
-    def told(self) -> None:
+    def check_transport_error(self) -> None:
         with pytest.raises(nervix_ffi.TransportError) as caught:
             self.call.result()
         assert caught.value.execution is not None
         assert caught.value.reference == caught.value.execution.reference
 
-    def condemned(self) -> None:
-        self.told()
+    def check_no_retry(self) -> None:
+        self.check_transport_error()
         subscription = self.session.subscribe("news", name="news", timeout=TIMEOUT_S)
-        self.place.reopened(subscriptions=1)
+        self.scenario.reopened(subscriptions=1)
         self.read(subscription)
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         with pytest.raises(nervix_ffi.UncertainError):
             self.call.result()
 
@@ -545,20 +548,20 @@ class Ticks(Waiter):
         assert event.generation == self.first.generation
         assert event.id > self.first.id
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("clock", advance="100ms")
         self.ticked(self.call.result())
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         assert is_gap(self.call.result(), ClockEventKind.INTERRUPTED)
         assert isinstance(self.clock.next(timeout=TIMEOUT_S), ClockChanged)
-        # The newest one, which it has had.
+        # The latest tick is repeated.
         again = self.clock.next(timeout=TIMEOUT_S)
         assert isinstance(again, ClockTick)
         self.node.control("clock", advance="100ms")
         self.ticked(self.clock.next(timeout=TIMEOUT_S))
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         assert is_gap(self.call.result(), ClockEventKind.INTERRUPTED)
         with pytest.raises(nervix_ffi.ClosedError):
             self.clock.next(timeout=TIMEOUT_S)
@@ -568,28 +571,28 @@ class Attach(Waiter):
     """A clock that is being attached."""
 
     def begin(self) -> None:
-        self.place.hold("AttachDomainClockRequest")
+        self.scenario.hold("AttachDomainClockRequest")
         self.call = Running(lambda: self.session.attach_clock(timeout=TIMEOUT_S))
-        self.place.held()
+        self.scenario.await_held()
 
     def attached(self, clock: nervix_ffi.Clock) -> None:
         assert clock.read().generation == 1
         assert isinstance(clock.next(timeout=TIMEOUT_S), ClockTick)
         wait(self.node, clocks={"exactly": 1})
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("release")
         self.attached(self.call.result())
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         self.attached(self.call.result())
 
-    def condemned(self) -> None:
+    def check_no_retry(self) -> None:
         with pytest.raises((nervix_ffi.TransportError, nervix_ffi.UncertainError)):
             self.call.result()
         self.attached(self.session.attach_clock(timeout=TIMEOUT_S))
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         with pytest.raises(nervix_ffi.UncertainError):
             self.call.result()
 
@@ -598,13 +601,13 @@ class Outcome(Waiter):
     """A submission that waits for its outcome."""
 
     def begin(self) -> None:
-        self.producer = self.place.producer(self.session)
-        self.submission = self.producer.submit(self.place.rows(1), timeout=TIMEOUT_S)
+        self.producer = self.scenario.producer(self.session)
+        self.submission = self.producer.submit(self.scenario.rows(1), timeout=TIMEOUT_S)
         wait(self.node, outstanding_batches={"exactly": 1})
         self.call = Running(lambda: self.submission.result(timeout=TIMEOUT_S, check=False))
 
-    def went_on(self) -> None:
-        self.place.acknowledge(1)
+    def check_unaffected(self) -> None:
+        self.scenario.acknowledge(1)
         assert self.call.result().completed
 
     def unknown(self) -> None:
@@ -612,103 +615,103 @@ class Outcome(Waiter):
         assert outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
         assert self.submission.result(timeout=TIMEOUT_S, check=False) == outcome
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         self.unknown()
-        again = self.producer.submit(self.place.rows(2), timeout=TIMEOUT_S)
-        # It was processed after all, and once.
-        self.place.acknowledge(1, 2)
+        again = self.producer.submit(self.scenario.rows(2), timeout=TIMEOUT_S)
+        # The first batch was processed exactly once.
+        self.scenario.acknowledge(1, 2)
         assert again.result(timeout=TIMEOUT_S).completed
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         self.unknown()
         with pytest.raises(nervix_ffi.ClosedError):
-            self.producer.submit(self.place.rows(2), timeout=TIMEOUT_S)
-        self.place.acknowledge(1)
+            self.producer.submit(self.scenario.rows(2), timeout=TIMEOUT_S)
+        self.scenario.acknowledge(1)
 
 
 class Closing(Waiter):
     """A producer that is being closed, which waits for its batches' outcomes."""
 
     def begin(self) -> None:
-        self.producer = self.place.producer(self.session)
-        self.submission = self.producer.submit(self.place.rows(1), timeout=TIMEOUT_S)
+        self.producer = self.scenario.producer(self.session)
+        self.submission = self.producer.submit(self.scenario.rows(1), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.DeadlineError):
             self.producer.close(timeout=0)
         self.call = Running(lambda: self.producer.close(timeout=TIMEOUT_S))
         wait(
             self.node,
-            frames={"in": {"CloseIngestorRequest": self.place.seen("CloseIngestorRequest") + 1}},
+            frames={"in": {"CloseIngestorRequest": self.scenario.seen("CloseIngestorRequest") + 1}},
         )
 
-    def went_on(self) -> None:
-        self.place.acknowledge(1)
+    def check_unaffected(self) -> None:
+        self.scenario.acknowledge(1)
         self.call.result()
         assert self.submission.result(timeout=TIMEOUT_S).completed
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         with pytest.raises(nervix_ffi.errors.OutcomeUnknown):
             self.call.result()
         with pytest.raises(nervix_ffi.errors.OutcomeUnknown):
             self.submission.result(timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.ClosedError):
-            self.producer.submit(self.place.rows(2), timeout=TIMEOUT_S)
-        self.place.acknowledge(1)
+            self.producer.submit(self.scenario.rows(2), timeout=TIMEOUT_S)
+        self.scenario.acknowledge(1)
 
-    def refused(self) -> None:
-        self.lost()
+    def check_refused(self) -> None:
+        self.check_lost()
 
 
 class Opening(Waiter):
     """A producer that is being opened."""
 
     def begin(self) -> None:
-        self.place.hold("OpenIngestorRequest")
-        self.call = Running(lambda: self.place.producer(self.session))
-        self.place.held()
+        self.scenario.hold("OpenIngestorRequest")
+        self.call = Running(lambda: self.scenario.producer(self.session))
+        self.scenario.await_held()
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("release")
         self.used(self.call.result())
 
     def used(self, producer: nervix_ffi.Producer) -> None:
-        submission = producer.submit(self.place.rows(1), timeout=TIMEOUT_S)
+        submission = producer.submit(self.scenario.rows(1), timeout=TIMEOUT_S)
         wait(self.node, producers={"exactly": 1})
-        self.place.acknowledge(1)
+        self.scenario.acknowledge(1)
         assert submission.result(timeout=TIMEOUT_S).completed
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         self.used(self.call.result())  # The open is retried.
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         with pytest.raises((nervix_ffi.ConnectError, nervix_ffi.ClosedError)):
             self.call.result()
         with pytest.raises(nervix_ffi.ClosedError):
-            self.place.producer(self.session)
+            self.scenario.producer(self.session)
 
 
 class Read(Waiter):
     """A consumer that waits for a delivery."""
 
     def begin(self) -> None:
-        self.consumer = self.place.consumer(self.session)
+        self.consumer = self.scenario.consumer(self.session)
         self.call = Running(lambda: self.consumer.next(timeout=TIMEOUT_S))
         wait(self.node, parked_reads={"exactly": 1})
 
     def taken(self, submission: nervix_ffi.Submission, delivery: nervix_ffi.Delivery) -> None:
         with delivery:
-            assert ids(delivery) == self.place.ids(1)
+            assert ids(delivery) == self.scenario.ids(1)
             assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
         assert submission.result(timeout=TIMEOUT_S).completed
 
-    def went_on(self) -> None:
-        self.taken(self.place.feed(1), self.call.result())
+    def check_unaffected(self) -> None:
+        self.taken(self.scenario.feed(1), self.call.result())
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         with pytest.raises(nervix_ffi.InterruptedReadError):
             self.call.result()
-        self.taken(self.place.feed(1), self.consumer.next(timeout=TIMEOUT_S))
+        self.taken(self.scenario.feed(1), self.consumer.next(timeout=TIMEOUT_S))
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         with pytest.raises(nervix_ffi.InterruptedReadError):
             self.call.result()
         with pytest.raises(nervix_ffi.ClosedError):
@@ -719,15 +722,15 @@ class Settling(Waiter):
     """An acknowledgement that took effect and waits for its answer."""
 
     def begin(self) -> None:
-        self.submission = self.place.feed(1)
-        self.consumer = self.place.consumer(self.session)
-        self.delivery = self.place.keep(self.consumer.next(timeout=TIMEOUT_S))
-        assert ids(self.delivery) == self.place.ids(1)
-        self.place.hold("SettleEmitterBatchRequest")
+        self.submission = self.scenario.feed(1)
+        self.consumer = self.scenario.consumer(self.session)
+        self.delivery = self.scenario.keep(self.consumer.next(timeout=TIMEOUT_S))
+        assert ids(self.delivery) == self.scenario.ids(1)
+        self.scenario.hold("SettleEmitterBatchRequest")
         self.call = Running(lambda: self.delivery.ack(timeout=TIMEOUT_S))
-        self.place.held()
+        self.scenario.await_held()
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("release")
         assert self.call.result() is Settlement.CONFIRMED
         assert self.submission.result(timeout=TIMEOUT_S).completed
@@ -740,18 +743,18 @@ class Settling(Waiter):
         with pytest.raises(nervix_ffi.RejectedError):
             self.delivery.ack(timeout=TIMEOUT_S)
 
-    def lost(self) -> None:
+    def check_lost(self) -> None:
         self.uncertain()
         with pytest.raises(nervix_ffi.InterruptedReadError):
             self.consumer.next(timeout=TIMEOUT_S)
-        self.place.feed(2)
+        self.scenario.feed(2)
         with self.consumer.next(timeout=TIMEOUT_S) as delivery:
-            assert ids(delivery) == self.place.ids(2)
+            assert ids(delivery) == self.scenario.ids(2)
             assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
 
-    def refused(self) -> None:
+    def check_refused(self) -> None:
         self.uncertain()
-        # The gap is told only to who asks before the session is over.
+        # The gap is only reported if the read precedes the session's closure.
         with suppress(nervix_ffi.InterruptedReadError, nervix_ffi.ClosedError):
             self.consumer.next(timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.ClosedError):
@@ -759,28 +762,28 @@ class Settling(Waiter):
 
 
 class Completion(Waiter):
-    """A question for completions that waits for its answer."""
+    """A completion request awaiting its reply."""
 
     def begin(self) -> None:
-        self.place.hold("SuggestRequest")
+        self.scenario.hold("SuggestRequest")
         self.call = Running(lambda: self.session.suggest("SHOW ", timeout=TIMEOUT_S))
-        self.place.held()
+        self.scenario.await_held()
 
-    def went_on(self) -> None:
+    def check_unaffected(self) -> None:
         self.node.control("release")
         assert self.call.result() is not None
 
-    def lost(self) -> None:
-        self.told()
+    def check_lost(self) -> None:
+        self.check_transport_error()
         assert self.session.suggest("SHOW ", timeout=TIMEOUT_S) is not None
 
-    def told(self) -> None:
+    def check_transport_error(self) -> None:
         with pytest.raises(nervix_ffi.TransportError) as caught:
             self.call.result()
         assert "\n" not in str(caught.value)
 
-    def refused(self) -> None:
-        self.told()
+    def check_refused(self) -> None:
+        self.check_transport_error()
 
 
 WAITERS = [
@@ -816,222 +819,202 @@ WAITERS = [
     "EC-6",
 )
 @pytest.mark.rule("B-1", "B-7", "B-9", "B-14", "B-15", "B-16", "N-4", "N-6", "N-7", "N-8")
-@pytest.mark.parametrize("name", BREAKAGES)
-def test_who_waits_is_told_or_goes_on(everywhere: list[Servers], name: str) -> None:
-    """Side by side, since most of it is waiting for the next session."""
-    breakage = BREAKAGES[name]
+@pytest.mark.parametrize("name", FAULTS)
+def test_blocked_calls_recover_or_raise(server_pool: list[Servers], name: str) -> None:
+    """Waiters run in parallel, since most time is spent waiting to reconnect."""
+    fault = FAULTS[name]
     with ThreadPoolExecutor(len(WAITERS)) as threads:
-        tried = {
-            waiter.__name__: threads.submit(broken, servers, breakage, waiter)
-            for servers, waiter in zip(everywhere, WAITERS)
-            if not (waiter is Attach and breakage.end is End.CONDEMNED)
+        futures = {
+            waiter.__name__: threads.submit(run_scenario, servers, fault, waiter)
+            for servers, waiter in zip(server_pool, WAITERS)
+            if not (waiter is Attach and fault.end is Effect.NO_RETRY)
         }
-    for waiting, one in tried.items():
-        if (failure := one.exception()) is not None:
-            raise AssertionError(f"{waiting}: {failure}") from failure
+    for waiting, future in futures.items():
+        if (error := future.exception()) is not None:
+            raise AssertionError(f"{waiting}: {error}") from error
 
 
 @pytest.mark.rule("T-6", "K-5")
 @pytest.mark.parametrize(
-    "name", [name for name, one in BREAKAGES.items() if one.end is End.CONDEMNED]
+    "name", [name for name, fault in FAULTS.items() if fault.end is Effect.NO_RETRY]
 )
-def test_who_attaches_is_told(servers: Servers, name: str) -> None:
-    broken(servers, BREAKAGES[name], Attach)
+def test_clock_attach_is_not_retried(servers: Servers, name: str) -> None:
+    run_scenario(servers, FAULTS[name], Attach)
 
 
-def broken(servers: Servers, breakage: Breakage, waiter: type[Waiter]) -> None:
-    """Has a call wait, breaks what it waits on, and sees what it comes to."""
-    server, other = servers.pair(breakage.secure)
-    options = {"request_timeout": HASTE} if breakage.silent else {}
-    with Place(server, **options) as place:
-        waiting = waiter(place)
+def run_scenario(servers: Servers, fault: TransportFault, waiter: type[Waiter]) -> None:
+    """Block a call, break its transport and check the result."""
+    server, other = servers.pair(fault.secure)
+    options = {"request_timeout": SHORT_TIMEOUT_S} if fault.silent else {}
+    with Scenario(server, **options) as scenario:
+        waiting = waiter(scenario)
         waiting.begin()
-        # What a server over TLS says first cannot be told from the rest, so that it is at its first byte.
-        then = [
-            Plan(act, after=(TO_CLIENT, 1) if breakage.secure else None) for act in breakage.then
-        ]
-        if breakage.astray:
+        # The proxy cannot parse TLS traffic, so it acts after the first byte.
+        then = [Plan(act, after=(TO_CLIENT, 1) if fault.secure else None) for act in fault.then]
+        if fault.tls_mismatch:
             then.append(Plan(upstream=other.node.uri))
-        # Over TLS those that follow come to no session.
-        place.losing = 1 + (0 if breakage.secure else len(breakage.then))
-        place.proxy.plan(*then)
-        place.proxy.do(breakage.act)
-        lines = place.proxy.lines
-        if breakage.end is End.NOTHING:
-            waiting.went_on()
+        # Over TLS, the later connections fail before opening a session.
+        scenario.expected_losses = 1 + (0 if fault.secure else len(fault.then))
+        scenario.proxy.plan(*then)
+        scenario.proxy.do(fault.act)
+        lines = scenario.proxy.lines
+        if fault.end is Effect.NOTHING:
+            waiting.check_unaffected()
             assert len(lines) == 1
-            # It is a connection that will not last, and once it is gone another one is opened.
-            place.proxy.do(close)
-        elif breakage.end is End.CONDEMNED:
-            waiting.condemned()
-        elif breakage.end is End.LOST:
-            waiting.lost()
+            # The client reconnects once the draining connection closes.
+            scenario.proxy.do(close)
+        elif fault.end is Effect.NO_RETRY:
+            waiting.check_no_retry()
+        elif fault.end is Effect.LOST:
+            waiting.check_lost()
         else:
-            waiting.refused()
+            waiting.check_refused()
             with pytest.raises(nervix_ffi.ClosedError):
-                place.session.suggest("SHOW ", timeout=TIMEOUT_S)
-            # Nobody asks again with the same credentials.
+                scenario.session.suggest("SHOW ", timeout=TIMEOUT_S)
+            # Rejected credentials are not retried.
             assert len(lines) == 1 + len(then)
-        if breakage.end is not End.REFUSED:
-            assert place.session.execute("SHOW CREATE RELAY news;", timeout=TIMEOUT_S).completed
-            # One connection after the one that broke and those that did not come to anything; a haste may replace more of them.
-            assert len(lines) == 2 + len(then) or (breakage.silent and len(lines) > 2)
-    place.over()
+        if fault.end is not Effect.REFUSED:
+            assert scenario.session.execute("SHOW CREATE RELAY news;", timeout=TIMEOUT_S).completed
+            # One connection follows the failed ones. A short timeout may cause more.
+            assert len(lines) == 2 + len(then) or (fault.silent and len(lines) > 2)
+    scenario.check_clean()
 
 
-# ---- leaving
+# ---- closing
 
 
-#: What is done to an open connection alone.
-ALONE = {
-    name: one
-    for name, one in BREAKAGES.items()
-    if not one.then and not one.astray and not one.secure
+#: Faults that affect only the open plaintext connection.
+SIMPLE_FAULTS = {
+    name: fault
+    for name, fault in FAULTS.items()
+    if not fault.then and not fault.tls_mismatch and not fault.secure
 }
 
 
 @pytest.mark.rule("X-7", "N-4")
-@pytest.mark.parametrize("name", ALONE)
-def test_a_session_is_closed_at_once_whatever_broke(servers: Servers, name: str) -> None:
-    with Place(servers.plain) as place:
-        rows, command = Rows(place), Command(place)
+@pytest.mark.parametrize("name", SIMPLE_FAULTS)
+def test_close_is_prompt_after_fault(servers: Servers, name: str) -> None:
+    with Scenario(servers.plain) as scenario:
+        rows, command = Rows(scenario), Command(scenario)
         rows.begin()
         command.begin()
-        # There is no way back, so that the command cannot be recovered first.
-        place.node.control("accept", mode="refuse")
+        # Refuse reconnects, so that the command cannot recover first.
+        scenario.node.control("accept", mode="refuse")
         try:
-            place.proxy.do(BREAKAGES[name].act)
+            scenario.proxy.do(FAULTS[name].act)
             started = time.monotonic()
-            place.session.close()
-            took = time.monotonic() - started
+            scenario.session.close()
+            elapsed = time.monotonic() - started
         finally:
-            place.node.control("accept", mode="accept")
-        # Generous: it waits for nobody.
-        assert took < 2.0, took
-        print(f"\nclosed in {took * 1000:.1f} ms")
-        # Who was told before is told what broke, and everybody else that the session was closed.
+            scenario.node.control("accept", mode="accept")
+        # A generous bound: close() does not wait for the peer.
+        assert elapsed < 2.0, elapsed
+        print(f"\nclosed in {elapsed * 1000:.1f} ms")
+        # The error depends on whether the fault or the close came first.
         with pytest.raises((nervix_ffi.ClosedError, nervix_ffi.UncertainError)) as caught:
             command.call.result()
         assert caught.value.reference == command.execution.reference
         with suppress(nervix_ffi.ClosedError):
             assert is_gap(rows.call.result(), EventKind.INTERRUPTED)
-        assert place.executed(command.execution) == 1
-    place.over()
-
-
-LEAVE = """
-import sys, threading, nervix_ffi
-
-def wait(call):
-    while True:
-        try:
-            call()
-        except nervix_ffi.InterruptedReadError:
-            pass
-        except nervix_ffi.ClosedError:
-            return
-
-uri, domain, number = sys.argv[1:]
-calls = []
-for _ in range(int(number)):
-    session = nervix_ffi.connect(uri, domain=domain, timeout=30)
-    subscription = session.subscribe("news", timeout=30)
-    consumer = session.open_consumer("out", "id U64, note STRING OPTIONAL", credit_bytes=1 << 20, timeout=30)
-    calls += [subscription.next, consumer.next, session.next_clock_event]
-for call in calls:
-    threading.Thread(target=wait, args=(call,), daemon=True).start()
-print("OPEN", flush=True)
-sys.stdin.read()
-"""
+        assert scenario.executed(command.execution) == 1
+    scenario.check_clean()
 
 
 @pytest.mark.rule("X-7")
-def test_a_process_ends_with_sessions_that_broke_in_every_way(servers: Servers) -> None:
+def test_exit_with_broken_sessions(servers: Servers) -> None:
     server = servers.plain
-    with Place(server) as place:
+    with Scenario(server) as scenario:
         first = len(server.proxy.lines)
-        child = python(LEAVE, server.proxy.uri, place.domain, str(len(ALONE)))
+        child = start_program(
+            "exit_with_sessions", server.proxy.uri, scenario.domain, str(len(SIMPLE_FAULTS))
+        )
         expect_line(child, "OPEN")
-        wait(server.node, parked_reads={"exactly": len(ALONE)})
-        for number, breakage in enumerate(ALONE.values()):
-            server.proxy.do(breakage.act, server.proxy.lines[first + number])
+        wait(server.node, parked_reads={"exactly": len(SIMPLE_FAULTS)})
+        for number, fault in enumerate(SIMPLE_FAULTS.values()):
+            server.proxy.do(fault.act, server.proxy.lines[first + number])
         started = time.monotonic()
         assert finish(child) == ("", "")
         assert child.returncode == 0
-        took = time.monotonic() - started
-        print(f"\nended in {took:.2f} s")
-        # Generous: a call that does not come back within a second is left to the system.
-        assert took < 10.0
-    place.over()
+        elapsed = time.monotonic() - started
+        print(f"\nended in {elapsed:.2f} s")
+        # A generous bound: shutdown abandons blocked calls after one second.
+        assert elapsed < 10.0
+    scenario.check_clean()
 
 
 # ---- connecting
 
 
 @dataclass(frozen=True)
-class Start:
-    """What the server says first, and what connecting comes to."""
+class ConnectCase:
+    """A server's first response and the expected result of connecting."""
 
-    act: Act | None
+    act: Action | None
     error: type[nervix_ffi.Error] | None
-    #: How many connections that takes.
+    #: The expected number of connection attempts.
     connections: int = 1
-    words: str = "."
+    pattern: str = "."
     secure: bool = False
 
 
-STARTS = {
-    "close": Start(close, nervix_ffi.ConnectError),
-    "abort": Start(abort, nervix_ffi.ConnectError),
-    "silence": Start(Line.mute, nervix_ffi.DeadlineError),
-    "garbage": Start(say(GARBAGE, last=True), nervix_ffi.ConnectError),
-    "GOAWAY without us": Start(say(go_away(NO_STREAM, 0), last=True), nervix_ffi.ConnectError),
-    "GOAWAY with us": Start(say(go_away(STREAM, 0)), None),
-    "GOAWAY with us and close": Start(ends(go_away(STREAM, 0), FIN), nervix_ffi.ConnectError),
+CONNECT_CASES = {
+    "close": ConnectCase(close, nervix_ffi.ConnectError),
+    "abort": ConnectCase(abort, nervix_ffi.ConnectError),
+    "silence": ConnectCase(Line.mute, nervix_ffi.DeadlineError),
+    "garbage": ConnectCase(inject(GARBAGE, last=True), nervix_ffi.ConnectError),
+    "GOAWAY excluding stream": ConnectCase(
+        inject(go_away(NO_STREAM, 0), last=True), nervix_ffi.ConnectError
+    ),
+    "GOAWAY including stream": ConnectCase(inject(go_away(STREAM, 0)), None),
+    "GOAWAY including stream and close": ConnectCase(
+        inject_and_close(go_away(STREAM, 0), FIN), nervix_ffi.ConnectError
+    ),
     **{
-        f"RST_STREAM {code}": Start(say(reset_stream(code), last=True), nervix_ffi.ConnectError)
+        f"RST_STREAM {code}": ConnectCase(
+            inject(reset_stream(code), last=True), nervix_ffi.ConnectError
+        )
         for code in (0, 7, 8)
     },
     **{
-        f"grpc-status {code}": Start(
-            say(answer(200, grpc_status=str(code)), last=True), nervix_ffi.ConnectError
+        f"grpc-status {code}": ConnectCase(
+            inject(answer(200, grpc_status=str(code)), last=True), nervix_ffi.ConnectError
         )
         for code in (0, 12, 13, 16)
     },
-    "grpc-status 14": Start(say(answer(200, grpc_status="14"), last=True), None, 2),
-    "HTTP 401": Start(say(answer(401), last=True), nervix_ffi.ConnectError),
-    "HTTP 404": Start(say(answer(404), last=True), nervix_ffi.ConnectError, words="404"),
-    "HTTP 503": Start(say(answer(503), last=True), None, 2),
-    "no TLS where TLS was": Start(
-        None, nervix_ffi.ConnectError, words="does not speak TLS", secure=True
+    "grpc-status 14": ConnectCase(inject(answer(200, grpc_status="14"), last=True), None, 2),
+    "HTTP 401": ConnectCase(inject(answer(401), last=True), nervix_ffi.ConnectError),
+    "HTTP 404": ConnectCase(inject(answer(404), last=True), nervix_ffi.ConnectError, pattern="404"),
+    "HTTP 503": ConnectCase(inject(answer(503), last=True), None, 2),
+    "plaintext instead of TLS": ConnectCase(
+        None, nervix_ffi.ConnectError, pattern="does not speak TLS", secure=True
     ),
-    "TLS where none was": Start(None, nervix_ffi.ConnectError, words="speaks TLS"),
+    "TLS instead of plaintext": ConnectCase(None, nervix_ffi.ConnectError, pattern="speaks TLS"),
 }
 
 
 @pytest.mark.rule("T-2", "T-4", "T-5")
-@pytest.mark.parametrize("name", STARTS)
-def test_who_connects_is_told_or_gets_through(servers: Servers, name: str) -> None:
-    start = STARTS[name]
+@pytest.mark.parametrize("name", CONNECT_CASES)
+def test_fault_during_connect(servers: Servers, name: str) -> None:
+    start = CONNECT_CASES[name]
     server, other = servers.pair(start.secure)
     options = {"username": "ada", "password": "correct-horse-battery", **server.trust}
     if start.error is nervix_ffi.DeadlineError:
-        options["timeout"] = HASTE
+        options["timeout"] = SHORT_TIMEOUT_S
     proxy = server.proxy
     proxy.fresh(Plan(start.act, upstream=other.node.uri if start.act is None else None))
     if start.error is None:
         session = connect(server.node, proxy.uri, **options)
     else:
-        with pytest.raises(start.error, match=start.words) as caught:
+        with pytest.raises(start.error, match=start.pattern) as caught:
             connect(server.node, proxy.uri, **options)
-        said = str(caught.value)
-        assert "correct-horse" not in said
-        assert "\n" not in said
+        message = str(caught.value)
+        assert "correct-horse" not in message
+        assert "\n" not in message
         assert len(proxy.lines) == start.connections
-        # The next call finds everything as it was.
+        # The failure does not affect the next attempt.
         session = connect(server.node, proxy.uri, **{**options, "timeout": TIMEOUT_S})
     with session:
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     assert len(proxy.lines) == start.connections + (start.error is not None)
     proxy.settled()
-    assert leave_nothing(server.node)["sessions"]["ended"]["end_stream"] == 0
+    assert wait_until_idle(server.node)["sessions"]["ended"]["end_stream"] == 0

@@ -68,7 +68,10 @@ TABLE: list[tuple[Any, ...]] = [
     *(("DATETIME", n, 1_100_000_000, {"epoch_unit": "s"}) for n in (1.1, "1.1", Decimal("1.1"))),
     ("DATETIME", 5, 5_000_000, {"epoch_unit": "ms"}),
     ("DATETIME", 1_700_000_000_000, REFUSED, {"epoch_unit": "s"}),
-    *(("DURATION", one, 90 * SECOND) for one in (timedelta(0, 90), time(0, 1, 30), "00:01:30")),
+    *(
+        ("DURATION", duration, 90 * SECOND)
+        for duration in (timedelta(0, 90), time(0, 1, 30), "00:01:30")
+    ),
     ("DURATION", "-P1DT1M0.5S", -DAY - 60_500_000_000),
     *(("DURATION", bad, REFUSED) for bad in (90, "90", "P1M", "PT", "01:30", timedelta(200_000))),
     ("DURATION", 90, 90 * SECOND, {"duration_unit": "s"}),
@@ -87,10 +90,10 @@ def test_conversion_table(case: tuple[Any, ...]) -> None:
         sources.append((io.BytesIO("\n".join(map(json.dumps, rows)).encode()), "jsonl"))
     for source, file_format in sources:
         try:
-            found = read(source, f"n {kind} OPTIONAL", format=file_format, **options)
+            actual = read(source, f"n {kind} OPTIONAL", format=file_format, **options)
         except DataError as error:
-            found = [error.row, error.column]
-        assert found == ([1, "n"] if expected is REFUSED else [{"n": None}, {"n": expected}])
+            actual = [error.row, error.column]
+        assert actual == ([1, "n"] if expected is REFUSED else [{"n": None}, {"n": expected}])
 
 
 @settings(deadline=None)

@@ -1,4 +1,4 @@
-"""Whatever is written or drafted loads unchanged."""
+"""Round trips through the file writers and through drafted schemas."""
 
 from __future__ import annotations
 
@@ -65,18 +65,18 @@ def test_every_type_round_trips_in_every_format(
         f"a {kind} OPTIONAL": st.none() | value,
         f"b {kind}": value,
         f"c VEC<{kind}> OPTIONAL": st.none() | st.lists(value, max_size=2),
-        f"d ARRAY<VEC<{kind}>, 1> OPTIONAL": st.none() | value.map(lambda one: [[one]]),
+        f"d ARRAY<VEC<{kind}>, 1> OPTIONAL": st.none() | value.map(lambda drawn: [[drawn]]),
     }
     fields = list(shapes)[: data.draw(st.sampled_from([4, 1]))]
     row = st.fixed_dictionaries({field[0]: shapes[field] for field in fields})
-    rows = [dict(sorted(one.items())) for one in data.draw(st.lists(row, max_size=4))]
+    rows = [dict(sorted(drawn.items())) for drawn in data.draw(st.lists(row, max_size=4))]
     schema, suffix = Schema(", ".join(fields)), data.draw(st.sampled_from(["", ".gz", ".zst"]))
     for file_format in FORMATS:
         path = tmp_path / f"rows.{file_format}{suffix}"
         with Writer(path, file_format, schema) as writer:
             writer.add(Batch.from_data(schema, rows))
         with patch.object(text, "BLOCK_BYTES", block):
-            assert repr(read(path, schema)) == repr(rows)  # repr tells NaN and -0.0 apart.
+            assert repr(read(path, schema)) == repr(rows)  # repr distinguishes NaN and -0.0.
         if path.suffix == ".jsonl":
             for line in path.read_bytes().splitlines():
                 json.loads(line, parse_constant=pytest.fail)
@@ -133,10 +133,10 @@ def test_any_csv_table_loads_into_its_draft(
         schema = draft_schema([path], options)
         loaded = read(path, schema, **options)
     assert all(re.fullmatch(r"[a-z_][a-z0-9_]{0,127}", name) for name in schema.names)
-    for row, found in zip(rows, loaded, strict=True):
+    for row, actual in zip(rows, loaded, strict=True):
         for cell, field in zip(row, schema.fields, strict=True):
             assert is_lossless(
-                "" if cell is None else str(cell), found[field.name], field.type_name
+                "" if cell is None else str(cell), actual[field.name], field.type_name
             )
 
 
@@ -238,7 +238,7 @@ def test_real_json_files_agree_with_the_json_module(tmp_path: Path, name: str) -
     rows = json.loads(package_files("vega_datasets", f"{name}.json")[0].read_bytes())
     path = tmp_path / "rows.jsonl"
     path.write_text("\n".join(map(json.dumps, rows)))
-    for row, found in zip(rows, read(path), strict=True):
+    for row, actual in zip(rows, read(path), strict=True):
         for key, value in row.items():
             is_date = re.fullmatch(r"\d{4}-\d\d-\d\d", str(value))
-            assert found[key.lower()] == (pd.Timestamp(value).value if is_date else value)
+            assert actual[key.lower()] == (pd.Timestamp(value).value if is_date else value)

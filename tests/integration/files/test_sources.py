@@ -186,8 +186,8 @@ def test_skipping_and_batch_limits_across_files(tmp_path: Path, file_format: str
         write(tmp_path / f"{start}.{file_format}", file_format, rows[start : start + 20])
     skip = [range(3), range(9, 10), range(18, 25)]
     for source in (tmp_path, rows, iter(rows)):
-        found = read(source, FIELDS, skip=skip, max_rows=5, max_bytes=2000)
-        assert found == rows[3:9] + rows[10:18] + rows[25:]
+        actual = read(source, FIELDS, skip=skip, max_rows=5, max_bytes=2000)
+        assert actual == rows[3:9] + rows[10:18] + rows[25:]
     assert refusal(tmp_path, FIELDS, max_bytes=2000).row == 4
 
 

@@ -1,4 +1,4 @@
-"""A node, a session, and a journal that is not there yet."""
+"""Fixtures for the write journal."""
 
 from __future__ import annotations
 
@@ -23,12 +23,10 @@ def quick(session: nervix_ffi.Session) -> nervix_ffi.Producer:
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """Where the journal's file will be."""
     return tmp_path / "writes.journal"
 
 
 @pytest.fixture
 def journal(path: Path) -> Iterator[WriteJournal]:
-    """An open journal."""
     with WriteJournal(path) as opened:
         yield opened

@@ -1,4 +1,4 @@
-"""Ways to bring a write into trouble."""
+"""Fault injection and waiting helpers for journal tests."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ OTHER_FIELDS = f"{FIELDS}, more BOOL OPTIONAL"
 
 
 def until(condition: Callable[[], object]) -> None:
-    """Waits for something that another thread is about to do."""
+    """Poll until the condition is true."""
     deadline = time.monotonic() + TIMEOUT_S
     while not condition():
-        assert time.monotonic() < deadline, "it did not happen"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.001)
 
 
 def suspend(node: LoopbackNode, producer: nervix_ffi.Producer) -> None:
-    """Has an ingestor take no batches, and waits until its producer knows."""
+    """Suspend the ingestor, and wait until the producer notices."""
     node.control("suspend", domain=DOMAIN, ingestor=producer.name)
     until(lambda: producer.admission is Admission.SUSPENDED)
 
 
 def resume(node: LoopbackNode, producer: nervix_ffi.Producer) -> None:
-    """Has an ingestor take batches again."""
+    """Resume the ingestor."""
     node.control("resume", domain=DOMAIN, ingestor=producer.name)
 
 
 def change_schema(node: LoopbackNode) -> None:
-    """Gives the rows of every ingestor another field. What was made before does not fit any more."""
+    """Add a field to the schema, which invalidates queued batches."""
     execute(node, "ALTER SCHEMA row ADD FIELD more BOOL OPTIONAL;")
 
 
 def rejection(write: Write) -> WriteRejected:
-    """The verdict on a write, which must be a rejection."""
+    """Wait for a write and return its rejection."""
     with pytest.raises(WriteRejected) as caught:
         write.wait(timeout=TIMEOUT_S)
     return caught.value

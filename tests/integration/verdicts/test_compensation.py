@@ -1,4 +1,4 @@
-"""Handlers that undo what a program did for a rejected write."""
+"""Compensation handlers for rejected writes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,9 @@ from tests.support import TIMEOUT_S
 from tests.support.endpoints import answer, rows
 
 
-def test_a_rejected_write_is_compensated_once(
-    node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
-) -> None:
+def test_compensates_once(node: LoopbackNode, quick: nervix_ffi.Producer, path: Path) -> None:
     undone: Queue[str] = Queue()
-    for _ in range(2):  # A run, and the next one.
+    for _ in range(2):  # The second pass simulates a restart.
         with WriteJournal(path) as journal:
             journal.add_compensation("hold", lambda write: undone.put(write.record.note))
             answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
@@ -32,18 +30,18 @@ def test_a_rejected_write_is_compensated_once(
     assert undone.empty()
 
 
-def test_a_listener_gets_a_rejected_write_once_also_after_a_restart(
+def test_listener_is_called_once_across_restarts(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
 ) -> None:
-    told: Queue[Write] = Queue()
+    rejected: Queue[Write] = Queue()
     answer(node, "SubmitBatchRequest", "SchemaMismatch")
     with WriteJournal(path) as journal:
         write = journal.submit(quick, rows(1))
     for _ in range(2):
         with WriteJournal(path) as journal:
-            journal.on_rejected(told.put)
-    assert told.get(timeout=TIMEOUT_S).batch_id == write.batch_id
-    assert told.empty()
+            journal.on_rejected(rejected.put)
+    assert rejected.get(timeout=TIMEOUT_S).batch_id == write.batch_id
+    assert rejected.empty()
 
 
 @pytest.mark.parametrize("name", ["AckTimedOut", "OwnerLost", "Busy"])
@@ -64,7 +62,7 @@ def test_nothing_is_compensated_without_a_verdict(
         assert undone.get(timeout=TIMEOUT_S).batch_id == write.batch_id
 
 
-def test_a_handler_that_raises_is_not_called_again(
+def test_failed_handler_is_not_retried(
     node: LoopbackNode,
     quick: nervix_ffi.Producer,
     journal: WriteJournal,
@@ -81,12 +79,12 @@ def test_a_handler_that_raises_is_not_called_again(
     write = journal.submit(quick, rows(1), kind="hold")
     until(journal.unfinished)
     assert "the bank is closed" in caplog.text
-    assert [one.batch_id for one in journal.unfinished()] == calls == [write.batch_id]
+    assert [entry.batch_id for entry in journal.unfinished()] == calls == [write.batch_id]
     journal.mark_compensated(write)
     assert journal.unfinished() == []
 
 
-def test_a_handler_may_write_and_wait(
+def test_handler_can_write_and_wait(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
 ) -> None:
     """Closing waits for the handler, and for the write that it makes."""

@@ -1,4 +1,4 @@
-"""A program that is killed at any step, and processes that share a journal."""
+"""Crash recovery, and journals shared between processes."""
 
 from __future__ import annotations
 
@@ -17,75 +17,19 @@ from tests.integration.verdicts.helpers import resume, suspend, until
 from tests.support import TIMEOUT_S, connect, expect_line, finish, python
 from tests.support.endpoints import answer, producer, resends, rows
 
-#: A program that makes writes of every kind, and is killed at the durable step of a number: before it is on disk, or after.
-PROGRAM = """
-    import os, signal, sys
+PROGRAMS = Path(__file__).parents[1] / "programs"
 
-    import nervix_ffi
-    from nervix_ffi.verdicts._store import JournalFile
-    from nervix_ffi.verdicts import *
-
-    path, server, place = sys.argv[1:4]
-    number, start = map(int, sys.argv[4:])
-    steps = 0
-    real = JournalFile.atomically
-
-    def die(where):
-        if where == place and steps >= number:
-            os.kill(os.getpid(), signal.SIGKILL)
-
-    def atomically(self, function):
-        changed = False
-
-        def counted():
-            global steps
-            nonlocal changed
-            before = self._db.total_changes
-            result = function()
-            changed = self._db.total_changes > before
-            steps += changed
-            if changed:
-                die("before")
-            return result
-
-        with self._mutex:
-            result = real(self, function if self._db and self._db.in_transaction else counted)
-            if changed:
-                die("after")
-        return result
-
-    JournalFile.atomically = atomically
-
-    def note(kind, batch_id):
-        with open(path + "." + kind, "a") as file:
-            file.write(batch_id + "\\n")
-
-    with nervix_ffi.connect(server, domain="lab") as session:
-        producer = session.open_producer("quick", "id U64, note STRING OPTIONAL")
-        with WriteJournal(path) as journal:
-            journal.on_rejected(lambda write: note("told", write.batch_id))
-            journal.add_compensation("hold", lambda write: note("undone", write.batch_id))
-            for number_of_row in range(start, start + 3):
-                write = journal.submit(producer, [{"id": number_of_row}], kind="hold")
-                note("written", write.batch_id)
-                try:
-                    write.wait()
-                except WriteRejected:
-                    pass
-            for statement in (f"CREATE SCHEMA s{start} (i I64);", "CREATE SCHEMA row (i I64);"):
-                note("written", journal.execute(session, statement, kind="hold").batch_id)
-    print("done")
-"""
+PROGRAM = (PROGRAMS / "journal_crash.py").read_text(encoding="utf-8")
 
 
 def noted(path: Path, kind: str) -> list[str]:
-    """The batch ids that the program noted."""
+    """Return the batch ids that the program logged."""
     file = Path(f"{path}.{kind}")
     return file.read_text().split() if file.exists() else []
 
 
-def held(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
-    """What the file says of each write: its state and code, whether that was reported, and its compensation."""
+def read_records(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
+    """Return each write's state, code, reported flag and compensation status."""
     db = sqlite3.connect(path)
     try:
         rows = db.execute(
@@ -100,9 +44,7 @@ def held(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
 
 @pytest.mark.unix
 @pytest.mark.parametrize("place", ["before", "after"])
-def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(
-    node: LoopbackNode, tmp_path: Path, place: str
-) -> None:
+def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> None:
     for number in range(1, 100):
         path = tmp_path / f"{number}.journal"
         node.control("clear")
@@ -112,7 +54,7 @@ def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(
             python(PROGRAM, str(path), node.uri, place, str(number), str(first))
         )
         assert errors == ""
-        crashed, undone = held(path), noted(path, "undone")
+        crashed, undone = read_records(path), noted(path, "undone")
         with connect(node) as session, WriteJournal(path) as journal:
             journal.on_rejected(lambda _: None)
             journal.add_compensation(
@@ -121,7 +63,7 @@ def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(
             journal.resume(producer(session))
             journal.resume(session)
             until(lambda journal=journal: not journal._file.records("state IN ('waiting', 'sent')"))  # type: ignore[misc]
-        settled = held(path)
+        settled = read_records(path)
         where = f"killed {place} step {number}: {settled}"
         assert set(noted(path, "written")) <= set(settled), where
         for batch_id, (state, code, *_) in crashed.items():
@@ -142,22 +84,13 @@ def test_a_crash_at_any_step_loses_no_write_and_undoes_none_twice(
         if printed:
             assert number > 15
             return
-    raise AssertionError("the program never ended by itself")
+    raise AssertionError("the program never ran to completion")
 
 
 def test_two_processes_write_to_one_journal(
     node: LoopbackNode, session: nervix_ffi.Session, path: Path
 ) -> None:
-    code = """
-        import sys
-        import nervix_ffi
-        from nervix_ffi.verdicts import *
-        with nervix_ffi.connect(sys.argv[2], domain="lab") as session, WriteJournal(sys.argv[1]) as journal:
-            producer = session.open_producer("quick", "id U64, note STRING OPTIONAL")
-            print("ready")
-            for number in range(100, 150):
-                journal.submit(producer, [{"id": number}]).wait()
-    """
+    code = (PROGRAMS / "journal_write.py").read_text(encoding="utf-8")
     other = python(code, str(path), node.uri)
     expect_line(other, "ready")
     with WriteJournal(path) as journal:
@@ -165,7 +98,7 @@ def test_two_processes_write_to_one_journal(
         for number in range(50):
             journal.submit(quick, rows(number)).wait()
         assert finish(other) == ("", "")
-    assert Counter(state for state, *_ in held(path).values()) == {"accepted": 100}
+    assert Counter(state for state, *_ in read_records(path).values()) == {"accepted": 100}
     assert node.counts()["batches"] == {
         "received": 100,
         "resent": 0,
@@ -174,13 +107,8 @@ def test_two_processes_write_to_one_journal(
     }
 
 
-def test_processes_make_a_journal_together(path: Path) -> None:
-    code = """
-        import sys
-        from nervix_ffi.verdicts import *
-        sys.stdin.readline()
-        WriteJournal(sys.argv[1]).close()
-    """
+def test_concurrent_creation(path: Path) -> None:
+    code = (PROGRAMS / "journal_create.py").read_text(encoding="utf-8")
     processes = [python(code, str(path)) for _ in range(4)]
     for process in processes:
         assert process.stdin is not None
@@ -189,21 +117,10 @@ def test_processes_make_a_journal_together(path: Path) -> None:
     assert [finish(process) for process in processes] == [("", "")] * 4
 
 
-def test_a_process_takes_over_when_another_has_ended(
+def test_takeover_after_process_exit(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
 ) -> None:
-    code = """
-        import sys
-        import nervix_ffi
-        from nervix_ffi.enums import Admission
-        from nervix_ffi.verdicts import *
-        with nervix_ffi.connect(sys.argv[2], domain="lab") as session, WriteJournal(sys.argv[1]) as journal:
-            producer = session.open_producer("quick", "id U64, note STRING OPTIONAL")
-            while producer.admission is Admission.OPEN:
-                pass
-            print(journal.submit(producer, [{"id": 1}]).batch_id)
-            sys.stdin.read()
-    """
+    code = (PROGRAMS / "journal_queue.py").read_text(encoding="utf-8")
     suspend(node, quick)
     other = python(code, str(path), node.uri)
     assert other.stdout is not None
@@ -220,24 +137,9 @@ def test_a_process_takes_over_when_another_has_ended(
 
 
 @pytest.mark.unix
-def test_a_forked_child_is_told_to_open_the_journal_again(
+def test_forked_child_must_reopen(
     path: Path, run_python: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
-    run = run_python(f"""
-import os, sys
-from nervix_ffi import ClosedError
-from nervix_ffi.verdicts import WriteJournal
-
-with WriteJournal({str(path)!r}) as journal:
-    child = os.fork()
-    if child == 0:
-        try:
-            journal.undetermined()
-        except ClosedError as failure:
-            print(failure)
-        sys.stdout.flush()
-        os._exit(0)
-    os.waitpid(child, 0)
-""")
+    run = run_python((PROGRAMS / "journal_fork.py").read_text(encoding="utf-8"), JOURNAL=str(path))
     assert (run.returncode, run.stderr) == (0, "")
     assert "open it again" in run.stdout

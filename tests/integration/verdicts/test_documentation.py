@@ -1,4 +1,4 @@
-"""What the recipe and the docstrings show is what happens."""
+"""The write journal's documented examples."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from nervix_ffi.verdicts import MUTATION_ERROR_CLASSES
 
 
 def recipe(root: Path) -> str:
-    """The page about verdicts."""
     return (root / "docs" / "recipes" / "verdicts.md").read_text(encoding="utf-8")
 
 
@@ -30,7 +29,7 @@ def test_the_table_has_every_code(root: Path) -> None:
     assert dict(rows) == transient | MUTATION_ERROR_CLASSES
 
 
-def test_the_recipe_does_what_its_comments_say(
+def test_recipe_output(
     root: Path,
     shop: dict[str, object],
     tmp_path: Path,
@@ -43,7 +42,7 @@ def test_the_recipe_does_what_its_comments_say(
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)\s+# (.*)", example)
 
 
-def test_the_docstring_works(
+def test_docstring_example(
     shop: dict[str, object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -52,12 +51,12 @@ def test_the_docstring_works(
         for test in doctest.DocTestFinder().find(verdicts.WriteJournal, globs=shop)
         if test.examples
     )
-    said: list[str] = []
-    doctest.DocTestRunner().run(test, out=said.append)
-    assert not said, "".join(said)
+    output: list[str] = []
+    doctest.DocTestRunner().run(test, out=output.append)
+    assert not output, "".join(output)
 
 
-def test_the_example_settles_every_hold_once(root: Path) -> None:
+def test_ticket_holds_example(root: Path) -> None:
     run = subprocess.run(
         [sys.executable, "-W", "error", root / "examples" / "ticket_holds.py"],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""A journal's file in trouble, and what the command line prints of it."""
+"""Journal file errors, and the inspection command."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.endpoints import answer, rows
 
 
 @pytest.mark.unix
-def test_a_full_disk_refuses_a_write_before_it_is_sent(
+def test_full_disk_refuses_write(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
     before = journal.submit(quick, rows(1))
@@ -32,7 +32,7 @@ def test_a_full_disk_refuses_a_write_before_it_is_sent(
 
 
 @pytest.mark.unix
-def test_an_outcome_that_a_full_disk_does_not_take_is_written_later(
+def test_outcome_is_saved_after_disk_recovers(
     node: LoopbackNode,
     quick: nervix_ffi.Producer,
     journal: WriteJournal,
@@ -47,7 +47,7 @@ def test_an_outcome_that_a_full_disk_does_not_take_is_written_later(
     write.wait(timeout=TIMEOUT_S)
 
 
-def test_a_damaged_file_is_refused_and_stays_as_it_is(path: Path) -> None:
+def test_corrupt_file_is_left_untouched(path: Path) -> None:
     path.write_bytes(b"no journal at all, but notes on something else" * 100)
     before = path.read_bytes()
     with pytest.raises(JournalError, match="file is not a database"):
@@ -56,7 +56,7 @@ def test_a_damaged_file_is_refused_and_stays_as_it_is(path: Path) -> None:
     assert list(path.parent.iterdir()) == [path]
 
 
-def test_a_journal_of_a_newer_version_is_refused_and_stays_as_it_is(path: Path) -> None:
+def test_newer_version_is_left_untouched(path: Path) -> None:
     WriteJournal(path).close()
     db = sqlite3.connect(path)
     db.execute("PRAGMA user_version = 99")
@@ -67,7 +67,7 @@ def test_a_journal_of_a_newer_version_is_refused_and_stays_as_it_is(path: Path) 
     assert path.read_bytes() == before
 
 
-def test_another_program_s_database_is_refused(path: Path) -> None:
+def test_foreign_database_is_refused(path: Path) -> None:
     db = sqlite3.connect(path)
     db.execute("CREATE TABLE customers (name TEXT)")
     db.close()
@@ -75,7 +75,7 @@ def test_another_program_s_database_is_refused(path: Path) -> None:
         WriteJournal(path)
 
 
-def test_a_closed_journal_says_so(path: Path) -> None:
+def test_closed_journal_raises(path: Path) -> None:
     journal = WriteJournal(path)
     journal.close()
     with pytest.raises(nervix_ffi.ClosedError):
@@ -83,7 +83,7 @@ def test_a_closed_journal_says_so(path: Path) -> None:
     journal.close()
 
 
-def test_no_statement_reads_a_whole_journal(
+def test_no_full_table_scans(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
     seen: set[str] = set()
@@ -110,7 +110,7 @@ def test_no_statement_reads_a_whole_journal(
     assert [statement for statement, plan in plans.items() if "SCAN writes" in plan] == []
 
 
-def test_the_command_line_prints_what_is_open(
+def test_cli_lists_unresolved_writes(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, path: Path
 ) -> None:
     answer(node, "SubmitBatchRequest", "OwnerLost")
@@ -131,7 +131,7 @@ def test_the_command_line_prints_what_is_open(
     assert "outcome_unknown: the batch ended OUTCOME_UNKNOWN OWNER_LOST" in run.stdout
     assert "\x1b" not in run.stdout
     assert waiting.batch_id in run.stdout
-    assert waiting.record.state == "waiting", "looking changes nothing"
+    assert waiting.record.state == "waiting", "inspection must be read-only"
     missing = printed(path.parent / "missing")
     assert (missing.returncode, missing.stdout) == (1, "")
     assert not (path.parent / "missing").exists()

@@ -1,4 +1,4 @@
-"""What a write comes to: verdicts, and what is none."""
+"""How outcomes map to accepted, rejected and undetermined writes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,9 @@ from tests.integration.verdicts.helpers import (
 from tests.support import DOMAIN, TIMEOUT_S, connect, executed, finish, python, wait
 from tests.support.endpoints import answer, producer, resends, rows
 
-#: What the node can answer a batch, and the code and the state of the write then.
+PROGRAMS = Path(__file__).parents[1] / "programs"
+
+#: The write's expected code and state for each reply.
 OUTCOMES = {
     "SchemaMismatch": ("invalid_batch", "rejected"),
     "TooManyRows": ("invalid_batch", "rejected"),
@@ -51,20 +53,20 @@ def test_only_rejection_codes_are_permanent() -> None:
     permanent += ["invalid_batch", "command_failed", "settled"]
     assert list(MUTATION_ERROR_CLASSES) == permanent
     assert {classify_mutation_error(code) for code in permanent} == {"permanent"}
-    for code in ("invalid_batch_submission", "timeout", "", "a code of next year"):
+    for code in ("invalid_batch_submission", "timeout", "", "future_code"):
         assert classify_mutation_error(code) == "transient"
 
 
 @pytest.mark.rule("P-5", "B-14")
 @pytest.mark.parametrize("name", OUTCOMES)
-def test_only_what_was_judged_is_a_verdict(
+def test_outcome_classification(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
 ) -> None:
     code, state = OUTCOMES[name]
-    answer(node, "SubmitBatchRequest", name, message="that is why")
+    answer(node, "SubmitBatchRequest", name, message="injected reason")
     write = journal.submit(quick, rows(1))
     with pytest.raises(
-        WriteRejected if state == "rejected" else WriteUndetermined, match="that is why"
+        WriteRejected if state == "rejected" else WriteUndetermined, match="injected reason"
     ) as caught:
         write.wait(timeout=TIMEOUT_S)
     assert (caught.value.batch_id, caught.value.code, write.record.state) == (
@@ -72,7 +74,7 @@ def test_only_what_was_judged_is_a_verdict(
         code,
         state,
     )
-    assert [one.batch_id for one in journal.undetermined()] == (
+    assert [entry.batch_id for entry in journal.undetermined()] == (
         [write.batch_id] if state == "undetermined" else []
     )
     journal.submit(quick, rows(2)).wait(timeout=TIMEOUT_S)
@@ -81,7 +83,7 @@ def test_only_what_was_judged_is_a_verdict(
 
 @pytest.mark.rule("P-5")
 @pytest.mark.parametrize("name", ["Draining", "ProducerEnded", "CreditExceeded"])
-def test_what_was_not_admitted_is_sent_again(
+def test_unadmitted_batch_is_resent(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
 ) -> None:
     answer(node, "SubmitBatchRequest", name)
@@ -93,14 +95,14 @@ def test_what_was_not_admitted_is_sent_again(
 # ---- the properties of a rejection
 
 
-def test_a_rejection_names_its_write_on_both_surfaces(
+def test_error_and_listener_identify_write(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
-    told: Queue[Write] = Queue()
-    journal.on_rejected(told.put)
+    rejected: Queue[Write] = Queue()
+    journal.on_rejected(rejected.put)
     answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
     unawaited = journal.submit(quick, rows(1), kind="hold", note="seat A1")
-    record = told.get(timeout=TIMEOUT_S).record
+    record = rejected.get(timeout=TIMEOUT_S).record
     assert (record.batch_id, record.code, record.kind, record.note) == (
         unawaited.batch_id,
         "invalid_batch",
@@ -117,11 +119,11 @@ def test_a_rejection_names_its_write_on_both_surfaces(
     )
 
 
-def test_a_disconnect_defers_a_rejection_and_swallows_none(
+def test_disconnect_defers_rejection(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
-    told: Queue[Write] = Queue()
-    journal.on_rejected(told.put)
+    rejected: Queue[Write] = Queue()
+    journal.on_rejected(rejected.put)
     node.control("accept", mode="refuse")
     node.control("cut")
     until(lambda: quick.state is not EndpointState.ACTIVE)
@@ -130,11 +132,11 @@ def test_a_disconnect_defers_a_rejection_and_swallows_none(
         write.wait(timeout=0)
     answer(node, "SubmitBatchRequest", "SchemaMismatch", domain=DOMAIN, ingestor="quick")
     node.control("accept", mode="accept")
-    assert told.get(timeout=TIMEOUT_S).batch_id == write.batch_id
+    assert rejected.get(timeout=TIMEOUT_S).batch_id == write.batch_id
     first = rejection(write)
     node.control("cut")
-    assert rejection(write).args == first.args, "asked again on another connection"
-    assert told.empty()
+    assert rejection(write).args == first.args, "unchanged after a reconnect"
+    assert rejected.empty()
 
 
 def test_two_devices_derive_the_same_verdict(
@@ -145,18 +147,10 @@ def test_two_devices_derive_the_same_verdict(
         writes = [journal.submit(quick, rows(1)), other.submit(quick, rows(2))]
         change_schema(node)
         changed = session.open_producer("quick", OTHER_FIELDS)
-        for one in (journal, other):
-            one.resume(changed)
+        for instance in (journal, other):
+            instance.resume(changed)
         assert [rejection(write).code for write in writes] == ["invalid_batch", "invalid_batch"]
-        code = """
-            import sys
-            from nervix_ffi.verdicts import *
-            with WriteJournal(sys.argv[1]) as journal:
-                try:
-                    journal.find(sys.argv[2]).wait()
-                except WriteRejected as verdict:
-                    print(verdict)
-        """
+        code = (PROGRAMS / "journal_verdict.py").read_text(encoding="utf-8")
         printed, errors = finish(python(code, str(path), writes[0].batch_id))
         assert (printed.strip(), errors) == (str(rejection(writes[0])), "")
 
@@ -164,14 +158,14 @@ def test_two_devices_derive_the_same_verdict(
 # ---- no verdict
 
 
-def test_a_refusal_of_this_side_raises_and_leaves_nothing(
+def test_invalid_write_is_not_recorded(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     quick: nervix_ffi.Producer,
     journal: WriteJournal,
 ) -> None:
-    told: Queue[Write] = Queue()
-    journal.on_rejected(told.put)
+    rejected: Queue[Write] = Queue()
+    journal.on_rejected(rejected.put)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="id"):
         journal.submit(quick, [{"id": "text"}])
     with pytest.raises(nervix_ffi.InvalidArgumentError, match="65537 rows"):
@@ -195,10 +189,10 @@ def test_a_refusal_of_this_side_raises_and_leaves_nothing(
     with pytest.raises(nervix_ffi.ClosedError):
         journal.submit(quick, rows(1))
     assert journal._file.records("TRUE") == []
-    assert told.empty()
+    assert rejected.empty()
 
 
-def test_the_end_of_a_producers_block_leaves_the_verdict_to_the_journal(
+def test_producer_exit_ignores_journal_failures(
     node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal
 ) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after", millis=20, count=2)
@@ -209,11 +203,11 @@ def test_the_end_of_a_producers_block_leaves_the_verdict_to_the_journal(
     writes[1].wait(timeout=TIMEOUT_S)
 
 
-# ---- sent again
+# ---- retries
 
 
 @pytest.mark.rule("P-5", "B-14")
-def test_only_an_idempotent_batch_is_sent_again_after_a_lost_outcome(
+def test_lost_outcome_resends_only_if_idempotent(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
     node.control("drop_reply", kind="SubmitBatchRequest", count=2)
@@ -231,7 +225,7 @@ def test_only_an_idempotent_batch_is_sent_again_after_a_lost_outcome(
         journal.resolve(once, accepted=False)
 
 
-def test_a_refusal_after_a_lost_outcome_is_not_the_whole_truth(
+def test_refusal_after_lost_outcome_is_undetermined(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
     answer(node, "SubmitBatchRequest", "Interrupted")
@@ -245,18 +239,14 @@ def test_a_refusal_after_a_lost_outcome_is_not_the_whole_truth(
 # ---- commands
 
 
-def test_a_command_is_accepted_or_rejected(
-    session: nervix_ffi.Session, journal: WriteJournal
-) -> None:
+def test_command_verdicts(session: nervix_ffi.Session, journal: WriteJournal) -> None:
     journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=TIMEOUT_S)
     error = rejection(journal.execute(session, "CREATE SCHEMA mine (i I64);"))
     assert (error.code, "already exists" in str(error)) == ("command_failed", True)
 
 
 @pytest.mark.rule("E-3")
-def test_a_command_is_recovered_under_its_reference_by_the_next_run(
-    node: LoopbackNode, path: Path
-) -> None:
+def test_command_is_recovered_after_restart(node: LoopbackNode, path: Path) -> None:
     node.control("drop_reply", kind="CommandRequest")
     with connect(node) as session, WriteJournal(path) as journal:
         write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0.5)
@@ -270,7 +260,7 @@ def test_a_command_is_recovered_under_its_reference_by_the_next_run(
 
 
 @pytest.mark.rule("E-4")
-def test_a_command_is_undetermined_when_nervix_has_forgotten_it(
+def test_expired_reference_is_undetermined(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     journal: WriteJournal,
@@ -286,7 +276,7 @@ def test_a_command_is_undetermined_when_nervix_has_forgotten_it(
         write.wait(timeout=TIMEOUT_S)
 
 
-def test_a_command_does_not_become_part_of_a_transaction(
+def test_command_does_not_join_transaction(
     session: nervix_ffi.Session, journal: WriteJournal
 ) -> None:
     with session.transaction() as tx:
@@ -300,10 +290,10 @@ def test_a_command_does_not_become_part_of_a_transaction(
 # ---- deadlines
 
 
-def test_a_deadline_is_enforced_only_where_something_enforces_it(
+def test_deadline_enforcement_is_opt_in(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The journal waits for two tolerances: one for the clock of each side."""
+    """The journal allows for clock skew on both sides."""
     start = 2e9
     monkeypatch.setattr(time, "time", lambda: start)
     suspend(node, quick)
@@ -313,7 +303,7 @@ def test_a_deadline_is_enforced_only_where_something_enforces_it(
     ):
         deadline = datetime.fromtimestamp(start, timezone.utc)
         late, expired = (
-            one.submit(quick, rows(1), expires_at=deadline) for one in (journal, strict)
+            instance.submit(quick, rows(1), expires_at=deadline) for instance in (journal, strict)
         )
         monkeypatch.setattr(time, "time", lambda: start + 239)
         strict._housekeeping()
@@ -324,10 +314,10 @@ def test_a_deadline_is_enforced_only_where_something_enforces_it(
         late.wait(timeout=TIMEOUT_S)
 
 
-# ---- pending is not offline
+# ---- connection state
 
 
-def test_the_connection_is_told_apart_from_the_write(
+def test_connection_state_and_pending_reason(
     node: LoopbackNode,
     session: nervix_ffi.Session,
     quick: nervix_ffi.Producer,
@@ -348,7 +338,7 @@ def test_the_connection_is_told_apart_from_the_write(
     node.control("cut")
     until(lambda: journal.connection == "unreachable")
     assert "the session is unreachable" in str(journal.submit(quick, rows(2)).pending_reason)
-    # The server lives, but does not take this connection.
+    # The server is healthy but refuses this connection.
     journal.health_url = f"{node._control.geturl()}/health"
     assert journal.connection == "connecting"
     node.stop()

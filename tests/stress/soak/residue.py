@@ -1,4 +1,4 @@
-"""What a process holds: handles of the library, threads, descriptors, memory."""
+"""Detect leaks of native handles, threads, descriptors and memory."""
 
 from __future__ import annotations
 
@@ -13,16 +13,15 @@ import pyarrow
 
 from nervix_ffi._native.handle import Handle
 
-#: Bytes that memory may have grown by from the end of the warm-up to the end: pools of Python, pyarrow, the library and libc, which
-#: depend on how many threads were in which of them at once, and the soak's own records. Of an hour it is ten bytes a millisecond.
-GROWTH = 32 << 20
+#: Allowed growth after warm-up, for allocator pools and the ledger. About 10 kB/s over an hour.
+MAX_GROWTH_BYTES = 32 << 20
 
-#: Seconds for what goes on in the background to end: connections that are being closed, threads that resolved a name.
-SETTLING = 30.0
+#: Time for closing connections and resolver threads to finish.
+CLEANUP_TIMEOUT_S = 30.0
 
 
-def resident() -> int:
-    """Bytes of this process that are in memory once its allocators gave back what they need not keep."""
+def rss_bytes() -> int:
+    """Return the RSS in bytes after trimming the allocators."""
     gc.collect()
     pyarrow.default_memory_pool().release_unused()
     # Only glibc has it, and only glibc keeps so much.
@@ -37,38 +36,38 @@ def resident() -> int:
 
 
 @dataclass(frozen=True)
-class Residue:
-    """What was there at one moment."""
+class ResourceUsage:
+    """A snapshot of the process's resources."""
 
     handles: Counter[str]
     threads: int
     descriptors: int
 
     @classmethod
-    def now(cls) -> Residue:
+    def now(cls) -> ResourceUsage:
         gc.collect()
-        live = [one for one in gc.get_objects() if isinstance(one, Handle)]
+        live = [obj for obj in gc.get_objects() if isinstance(obj, Handle)]
         return cls(
-            Counter(handle.what for handle in live if not handle.closed),
+            Counter(handle.label for handle in live if not handle.closed),
             len(list(Path("/proc/self/task").iterdir())),
             len(list(Path("/proc/self/fd").iterdir())),
         )
 
-    def beyond(self, start: Residue) -> list[str]:
-        """What is there that was not at the start."""
-        found = [
-            f"{count} handles of {what}" for what, count in (self.handles - start.handles).items()
+    def beyond(self, start: ResourceUsage) -> list[str]:
+        """Describe the resources added since ``start``."""
+        leaks = [
+            f"{count} handles of {kind}" for kind, count in (self.handles - start.handles).items()
         ]
         if self.threads > start.threads:
-            found.append(f"{self.threads - start.threads} threads")
+            leaks.append(f"{self.threads - start.threads} threads")
         if self.descriptors > start.descriptors:
-            found.append(f"{self.descriptors - start.descriptors} descriptors")
-        return found
+            leaks.append(f"{self.descriptors - start.descriptors} descriptors")
+        return leaks
 
 
-def left_behind(start: Residue) -> list[str]:
-    """What is still there beyond the start once everything had time to end."""
-    until = time.monotonic() + SETTLING
-    while (found := Residue.now().beyond(start)) and time.monotonic() < until:
+def find_leaks(start: ResourceUsage) -> list[str]:
+    """Wait for background cleanup, then describe any leaks since ``start``."""
+    until = time.monotonic() + CLEANUP_TIMEOUT_S
+    while (leaks := ResourceUsage.now().beyond(start)) and time.monotonic() < until:
         time.sleep(0.2)
-    return found
+    return leaks

@@ -1,4 +1,4 @@
-"""One soak from its start to its summary."""
+"""Run and summarize a soak test."""
 
 from __future__ import annotations
 
@@ -13,22 +13,21 @@ from typing import Any
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackError, LoopbackNode
-from tests.stress.soak.books import Books
 from tests.stress.soak.calls import TIMEOUT_S, Canceller
 from tests.stress.soak.faults import Faults
 from tests.stress.soak.graph import DOMAIN, GRAPH, RELAY
-from tests.stress.soak.residue import GROWTH, Residue, left_behind, resident
+from tests.stress.soak.ledger import Ledger
+from tests.stress.soak.residue import MAX_GROWTH_BYTES, ResourceUsage, find_leaks, rss_bytes
 from tests.stress.soak.workers import WORKERS, Worker
 
-#: Seconds between two looks at what the node counted.
-AUDIT = 5.0
-#: Seconds after which a thread that took no turn is stuck.
-STUCK = 200.0
-#: The share of the soak after which memory is measured first, and the seconds that are enough for it.
+AUDIT_INTERVAL_S = 5.0
+#: A worker that makes no progress for this long is stuck.
+STUCK_TIMEOUT_S = 200.0
+#: Warm-up lasts this fraction of the run, up to a maximum in seconds.
 WARM_SHARE, WARM = 0.35, 90.0
-#: How often memory is looked at, for the summary.
+#: Memory samples in the summary.
 SAMPLES = 12
-#: Seconds after which a silent session is given up, and after which a call that finds no answer is.
+#: In seconds.
 REQUEST_TIMEOUT, RETRY_TIMEOUT = 1.5, 3.0
 
 
@@ -38,7 +37,7 @@ class Soak:
     def __init__(self, seed: int, duration: float) -> None:
         self.seed = seed
         self.duration = duration
-        self.books = Books()
+        self.ledger = Ledger()
         self.node = LoopbackNode(3, load=GRAPH)
         self.canceller = Canceller()
         self.ending = threading.Event()
@@ -46,15 +45,15 @@ class Soak:
         self.fed = threading.Event()
         #: The numbers of rows that are submitted.
         self.rows = itertools.count(1)
-        self._dice = random.Random(f"sessions {seed}")
+        self._rng = random.Random(f"sessions {seed}")
         self._publishing = threading.Event()
 
-    # ---- what the threads use
+    # ---- helpers for workers
 
     def connect_once(self, timeout: float = TIMEOUT_S) -> nervix_ffi.Session:
-        """A session with one of the nodes, which knows of the others."""
+        """Connect to a random node, with the others as fallbacks."""
         uris = self.node.uris
-        first = self._dice.choice(uris)
+        first = self._rng.choice(uris)
         return nervix_ffi.connect(
             [first, *(uri for uri in uris if uri != first)],
             domain=DOMAIN,
@@ -64,23 +63,23 @@ class Soak:
         )
 
     def connect(self) -> nervix_ffi.Session:
-        """A session as soon as one can be had."""
+        """Connect, retrying on failure."""
         for attempt in itertools.count(1):
             try:
                 return self.connect_once()
             except (nervix_ffi.ConnectError, nervix_ffi.DeadlineError):
-                self.books.did("connect refused")
+                self.ledger.count("connect refused")
                 if attempt == 50:
                     raise
                 time.sleep(0.1)
         raise AssertionError
 
     def execute(self, statement: str) -> str:
-        """Has the node run a statement, past every session."""
+        """Execute a statement through the control endpoint."""
         return str(self.node.control("execute", domain=DOMAIN, statement=statement)["message"])
 
     def exists(self, schema: str) -> bool:
-        """Whether a schema is there, whatever any client was told."""
+        """Return whether the schema exists on the node."""
         try:
             self.execute(f"SHOW CREATE SCHEMA {schema};")
         except LoopbackError:
@@ -90,25 +89,25 @@ class Soak:
     # ---- the run
 
     def run(self) -> list[str]:
-        """Everything, and what is wrong with it."""
+        """Run the test and return the problems found."""
         sys.unraisablehook = self._unraisable
         try:
             self._warm_up()
-            start = Residue.now()
+            start = ResourceUsage.now()
             self._soak()
-            if not self.books.problems:
-                self.books.problems += left_behind(start)
-            if not self.books.problems:
+            if not self.ledger.problems:
+                self.ledger.problems += find_leaks(start)
+            if not self.ledger.problems:
                 self._check_memory()
         finally:
             self.node.stop()
-        return self.books.problems
+        return self.ledger.problems
 
-    def _unraisable(self, what: Any) -> None:
-        self.books.wrong(f"ignored in {what.object!r}: {what.exc_value!r} {what.err_msg or ''}")
+    def _unraisable(self, info: Any) -> None:
+        self.ledger.fail(f"ignored in {info.object!r}: {info.exc_value!r} {info.err_msg or ''}")
 
     def _warm_up(self) -> None:
-        """What a process keeps once it had a session is there before anything is counted."""
+        """Start the runtime before taking the leak baseline."""
         with self.connect_once() as session:
             session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
         self.node.wait(sessions={"exactly": 0}, connections={"exactly": 0}, timeout=TIMEOUT_S)
@@ -116,7 +115,7 @@ class Soak:
     def _soak(self) -> None:
         self.shared = self.connect()
         self.traffic = self.connect()
-        faults = Faults(self.node, self.books, self.seed)
+        faults = Faults(self.node, self.ledger, self.seed)
         publisher = threading.Thread(target=self._publish, name="publisher", daemon=True)
         workers = [kind(self) for kind in WORKERS]
         self.canceller.start()
@@ -126,18 +125,18 @@ class Soak:
         faults.start()
         self._watch(workers)
         faults.stop()
-        self._calm()
+        self._clear_faults()
         self.ending.set()
         self._join(workers)
         self._publishing.set()
         publisher.join(TIMEOUT_S)
         self.canceller.stop()
-        if self.books.problems:
+        if self.ledger.problems:
             return
         self._audit()
-        for reference in self.books.left_uncertain():
-            self.books.wrong(f"command {reference} was left uncertain")
-        # What the threads knew goes with them.
+        for reference in self.ledger.left_uncertain():
+            self.ledger.fail(f"command {reference} was left uncertain")
+        # Release the workers' handles.
         del workers
         self.shared.close()
         self.traffic.close()
@@ -146,7 +145,7 @@ class Soak:
         self._check_node()
 
     def _publish(self) -> None:
-        """Rows that count up, for whoever subscribes."""
+        """Publish consecutively numbered rows."""
         for number in itertools.count(1):
             if self._publishing.wait(0.02):
                 return
@@ -158,32 +157,31 @@ class Soak:
         audited = begin
         warm = begin + min(WARM, WARM_SHARE * self.duration)
         self.memory_warm = 0
-        #: What memory came to in between, in equal steps.
+        #: RSS samples at equal intervals.
         self.memory: list[int] = []
         while (
             time.monotonic() < begin + self.duration
             and not self.failed.is_set()
-            and not self.books.problems
+            and not self.ledger.problems
         ):
             self.failed.wait(0.25)
             now = time.monotonic()
-            if now - audited > AUDIT:
+            if now - audited > AUDIT_INTERVAL_S:
                 audited = now
                 self._audit()
             if not self.memory_warm and now > warm:
-                self.memory_warm = resident()
+                self.memory_warm = rss_bytes()
             if now > begin + (len(self.memory) + 1) * self.duration / SAMPLES:
-                self.memory.append(resident())
-            self._see_who_is_stuck(workers, now)
+                self.memory.append(rss_bytes())
+            self._check_progress(workers, now)
 
-    def _see_who_is_stuck(self, workers: list[Worker], now: float) -> None:
-        stuck = [worker.name for worker in workers if now - worker.last > STUCK]
+    def _check_progress(self, workers: list[Worker], now: float) -> None:
+        stuck = [worker.name for worker in workers if now - worker.last > STUCK_TIMEOUT_S]
         if stuck:
             faulthandler.dump_traceback(all_threads=True)
-            self.books.wrong(f"without a turn for {STUCK} s: {', '.join(stuck)}")
+            self.ledger.fail(f"no progress for {STUCK_TIMEOUT_S} s: {', '.join(stuck)}")
 
-    def _calm(self) -> None:
-        """Nothing is wrong any more."""
+    def _clear_faults(self) -> None:
         for name in self.node.nodes:
             self.node.control("node", node=name, state="running")
         self.node.control("accept", mode="accept")
@@ -194,31 +192,29 @@ class Soak:
         self.node.control("cut", how="abort")
 
     def _join(self, workers: list[Worker]) -> None:
-        deadline = time.monotonic() + STUCK
+        deadline = time.monotonic() + STUCK_TIMEOUT_S
         for worker in workers:
             worker.thread.join(max(0.0, deadline - time.monotonic()))
         late = [worker.name for worker in workers if worker.thread.is_alive()]
         if late:
             faulthandler.dump_traceback(all_threads=True)
-            self.books.wrong(f"did not come to an end: {', '.join(late)}")
+            self.ledger.fail(f"workers did not stop: {', '.join(late)}")
 
     def _audit(self) -> None:
-        found = self.node.counts(references=self.books.begin_audit())
-        self.books.audit(found["executed"], found["applied"])
-        for what in ("forbidden_in_transaction", "violations"):
-            if found[what]:
-                self.books.wrong(f"the node counts {what}: {found[what]}")
-        if found["batches"]["forbidden_resends"]:
-            self.books.wrong(
-                f"{found['batches']['forbidden_resends']} batches came again that must not have"
-            )
-        if found["sessions"]["ended"]["end_stream"]:
-            self.books.wrong(
-                f"{found['sessions']['ended']['end_stream']} sessions were half-closed"
+        stats = self.node.counts(references=self.ledger.begin_audit())
+        self.ledger.audit(stats["executed"], stats["applied"])
+        for label in ("forbidden_in_transaction", "violations"):
+            if stats[label]:
+                self.ledger.fail(f"the node counts {label}: {stats[label]}")
+        if stats["batches"]["forbidden_resends"]:
+            self.ledger.fail(f"{stats['batches']['forbidden_resends']} forbidden batch resends")
+        if stats["sessions"]["ended"]["end_stream"]:
+            self.ledger.fail(
+                f"{stats['sessions']['ended']['end_stream']} sessions were half-closed"
             )
 
     def _check_node(self) -> None:
-        """Nothing of ours is left in the node."""
+        """Check that the node holds no client resources."""
         nothing = {"exactly": 0}
         try:
             self.node.wait(
@@ -233,50 +229,52 @@ class Soak:
                 timeout=TIMEOUT_S,
             )
         except LoopbackError:
-            found = self.node.counts(references=[])
+            stats = self.node.counts(references=[])
             names = ("subscriptions", "clocks", "producers", "consumers", "parked_reads")
-            left = {name: found[name] for name in names if found[name]}
+            left = {name: stats[name] for name in names if stats[name]}
             sessions = [
-                session for session in found["sessions"]["list"] if session["ended"] is None
+                session for session in stats["sessions"]["list"] if session["ended"] is None
             ]
-            self.books.wrong(
-                f"something of the client is left in the node: {left}, connections {found['connections']}, sessions {sessions}; "
-                f"in the client there are {dict(Residue.now().handles)}"
+            self.ledger.fail(
+                f"leaked on node: {left}, {stats['connections']}, sessions {sessions}; "
+                f"client handles: {dict(ResourceUsage.now().handles)}"
             )
         self.last_counts = self.node.counts(references=[])
 
     def _check_memory(self) -> None:
-        self.memory_end = resident()
-        if self.memory_warm and self.memory_end - self.memory_warm > GROWTH:
-            self.books.wrong(
-                f"memory grew by {(self.memory_end - self.memory_warm) >> 10} KiB, from {self.memory_warm >> 10} KiB when warm"
+        self.memory_end = rss_bytes()
+        if self.memory_warm and self.memory_end - self.memory_warm > MAX_GROWTH_BYTES:
+            self.ledger.fail(
+                f"memory grew by {(self.memory_end - self.memory_warm) >> 10} KiB "
+                f"from {self.memory_warm >> 10} KiB when warm"
             )
 
     def summary(self) -> str:
-        """What was done, for a person."""
 
-        def line(what: str, counter: dict[str, int]) -> str:
+        def line(label: str, counter: dict[str, int]) -> str:
             items = ", ".join(
                 f"{name} {count:,}"
                 for name, count in sorted(counter.items(), key=lambda it: (-it[1], it[0]))
             )
-            return f"{what}: {items or 'none'}"
+            return f"{label}: {items or 'none'}"
 
-        books = self.books
+        ledger = self.ledger
         lines = [
             f"seed {self.seed}, {self.duration:.0f} s",
-            line("operations", books.operations),
-            line(f"{sum(books.faults.values())} faults", books.faults),
-            line("gaps", books.gaps),
-            line("uncertain", books.uncertain),
+            line("operations", ledger.operations),
+            line(f"{sum(ledger.faults.values())} faults", ledger.faults),
+            line("gaps", ledger.gaps),
+            line("uncertain", ledger.uncertain),
         ]
-        if not books.problems:
+        if not ledger.problems:
             sessions, batches = self.last_counts["sessions"], self.last_counts["batches"]
             lines.append(
-                f"the node saw {sessions['opened']:,} sessions, which ended {sessions['ended']}, and the batches {batches}"
+                f"the node saw {sessions['opened']:,} sessions, "
+                f"ended: {sessions['ended']}, batches: {batches}"
             )
             between = ", ".join(f"{sample >> 10:,}" for sample in self.memory)
             lines.append(
-                f"memory: {self.memory_warm >> 10:,} KiB when warm, {self.memory_end >> 10:,} KiB at the end; between: {between}"
+                f"memory: {self.memory_warm >> 10:,} KiB when warm, "
+                f"{self.memory_end >> 10:,} KiB at the end; between: {between}"
             )
         return "\n".join(lines)

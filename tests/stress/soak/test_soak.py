@@ -1,4 +1,4 @@
-"""Twenty seconds of the soak. An hour of it is ``python tools/stress.py soak``."""
+"""A 20-second soak test. ``python tools/stress.py soak`` runs for an hour."""
 
 from __future__ import annotations
 
@@ -40,11 +40,9 @@ import pytest
     "X-6",
     "X-7",
 )
-@pytest.mark.skipif(
-    not Path("/proc/self/task").exists(), reason="counts what is left behind in /proc"
-)
-def test_a_while_in_which_everything_fails_loses_nothing_and_does_nothing_twice(root: Path) -> None:
-    """In a process of its own, whose threads, descriptors and memory nothing else moves."""
+@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="needs /proc")
+def test_short_soak(root: Path) -> None:
+    """Use a subprocess, so that other tests do not affect the leak checks."""
     command = [
         sys.executable,
         "-W",

@@ -1,4 +1,4 @@
-"""The eight threads, and what each does over and over."""
+"""The worker threads of the soak test."""
 
 from __future__ import annotations
 
@@ -24,29 +24,29 @@ from nervix_ffi.enums import (
     SubmissionResult,
     TransactionState,
 )
-from tests.stress.soak.calls import AGAIN, ENDLESS, PERHAPS, REFUSED, TIMEOUT_S, Calls
+from tests.stress.soak.calls import REFUSED, RETRY_LIMIT_S, RETRYABLE, TIMEOUT_S, UNCERTAIN, Calls
 from tests.stress.soak.graph import BEAT, DOMAIN, EMITTER, FIELDS, INGESTOR, RELAY, note
 
 if TYPE_CHECKING:
     from tests.stress.soak.run import Soak
 
-#: Seconds between two turns of a thread, at most: what the machine has to spare for others.
-PAUSE = 0.04
+#: Maximum pause between steps, to limit CPU use.
+MAX_PAUSE_S = 0.04
 
 DELIVERIES: list[Literal["BLOCKING", "DROPPING"] | None] = ["BLOCKING", "DROPPING", None]
 
 
 class Worker:
-    """A thread that takes its turns until the soak ends, and then ends what it began."""
+    """A thread that repeats ``step`` until the run ends."""
 
     name: ClassVar[str]
 
     def __init__(self, soak: Soak) -> None:
         self.soak = soak
         self.node = soak.node
-        self.books = soak.books
-        self.dice = random.Random(f"{self.name} {soak.seed}")
-        self.calls = Calls(soak.books, self.dice, soak.canceller)
+        self.ledger = soak.ledger
+        self.rng = random.Random(f"{self.name} {soak.seed}")
+        self.calls = Calls(soak.ledger, self.rng, soak.canceller)
         self.last = time.monotonic()
         self.thread = threading.Thread(target=self._run, name=self.name, daemon=True)
 
@@ -54,42 +54,42 @@ class Worker:
         try:
             self.begin()
             while not self.soak.ending.is_set():
-                self.turn()
+                self.step()
                 self.last = time.monotonic()
-                self.soak.ending.wait(self.dice.uniform(0, PAUSE))
+                self.soak.ending.wait(self.rng.uniform(0, MAX_PAUSE_S))
             self.end()
         except BaseException:
-            self.books.wrong(f"{self.name} ended:\n{traceback.format_exc()}")
+            self.ledger.fail(f"{self.name} ended:\n{traceback.format_exc()}")
             self.soak.failed.set()
             self.soak.fed.set()
 
     def begin(self) -> None:
-        """Comes before the first turn."""
+        """Set up before the first step."""
 
-    def turn(self) -> None:
-        """Does one thing."""
+    def step(self) -> None:
+        """Perform one operation."""
         raise NotImplementedError
 
     def end(self) -> None:
-        """Comes after the last turn, when nothing goes wrong any more."""
+        """Clean up after fault injection has stopped."""
 
-    def until(self, call: Callable[[], Any]) -> Any:
-        """Calls until it is neither given up nor refused for now."""
+    def retry(self, call: Callable[[], Any]) -> Any:
+        """Retry a call after transient errors."""
         since = time.monotonic()
         while True:
             try:
                 return call()
-            except Error as failure:
-                if not isinstance(failure, AGAIN):
+            except Error as error:
+                if not isinstance(error, RETRYABLE):
                     raise
-                if time.monotonic() - since > ENDLESS:
+                if time.monotonic() - since > RETRY_LIMIT_S:
                     raise
-                self.books.did(f"tried again: {type(failure).__name__}")
+                self.ledger.count(f"tried again: {type(error).__name__}")
                 time.sleep(0.02)
 
 
-class Commander(Worker):
-    """Creates and drops models, each of its own name, and sees that each happened once."""
+class CommandWorker(Worker):
+    """Creates and drops schemas, checking that each command executes once."""
 
     name = "commander"
 
@@ -98,36 +98,36 @@ class Commander(Worker):
         self._alive: deque[str] = deque()
 
     def command(self, statement: str) -> nervix_ffi.Outcome:
-        outcome = self.calls.outcome(self.until(lambda: self.soak.shared.prepare(statement)))
-        self.books.did("command")
+        outcome = self.calls.outcome(self.retry(lambda: self.soak.shared.prepare(statement)))
+        self.ledger.count("command")
         return outcome
 
     def change(self, statement: str) -> None:
         outcome = self.command(statement)
         if not outcome.completed or outcome.already_existed:
-            self.books.wrong(f"{statement} was to happen once: {outcome}")
-        self.books.expect_executed(outcome.reference)
+            self.ledger.fail(f"{statement} did not execute exactly once: {outcome}")
+        self.ledger.expect_executed(outcome.reference)
 
-    def turn(self) -> None:
-        if len(self._alive) < 20 and self.dice.random() < 0.6:
+    def step(self) -> None:
+        if len(self._alive) < 20 and self.rng.random() < 0.6:
             name = f"c{next(self._numbers)}"
             self.change(f"CREATE SCHEMA {name} (id U32);")
             self._alive.append(name)
-            self.see(name)
+            self.check_exists(name)
         elif self._alive:
             name = self._alive.popleft()
             self.change(f"DROP SCHEMA {name};")
             if self.soak.exists(name):
-                self.books.wrong(f"schema {name} is there after it was dropped")
+                self.ledger.fail(f"schema {name} is there after it was dropped")
 
-    def see(self, name: str) -> None:
+    def check_exists(self, name: str) -> None:
         shown = self.command(f"SHOW CREATE SCHEMA {name};")
         if not shown.completed or name not in shown.message:
-            self.books.wrong(f"schema {name} was made and is not shown: {shown}")
+            self.ledger.fail(f"schema {name} was made and is not shown: {shown}")
 
     def end(self) -> None:
         for name in self._alive:
-            self.see(name)
+            self.check_exists(name)
             self.change(f"DROP SCHEMA {name};")
 
 
@@ -135,7 +135,7 @@ class Undo(Exception):
     """Ends the block of a transaction without a commit."""
 
 
-class Transactor(Worker):
+class TransactionWorker(Worker):
     """Begins transactions, and commits, reverts or abandons them."""
 
     name = "transactor"
@@ -144,11 +144,11 @@ class Transactor(Worker):
         self._session = self.soak.connect()
         self._numbers = itertools.count(1)
 
-    def turn(self) -> None:
+    def step(self) -> None:
         number = next(self._numbers)
-        names = [f"t{number}_{index}" for index in range(self.dice.randint(1, 4))]
+        names = [f"t{number}_{index}" for index in range(self.rng.randint(1, 4))]
         appended: list[str] = []
-        plan = self.dice.choice(["block", "block", "commit", "preview", "revert", "raise"])
+        plan = self.rng.choice(["block", "block", "commit", "preview", "revert", "raise"])
         committed = False
         try:
             with self._session.transaction(timeout=TIMEOUT_S) as tx:
@@ -168,30 +168,28 @@ class Transactor(Worker):
                     raise Undo
             committed = committed or plan == "block"
         except Undo:
-            self.books.did("transaction reverted")
-        except nervix_ffi.TransactionError as failure:
-            self.books.did(f"transaction lost: {type(failure).__name__}")
-            if failure.status is not None and failure.status.state == TransactionState.COMMITTED:
-                self.books.wrong(
-                    f"a transaction is called committed by what is no outcome of a commit: {failure}"
-                )
-        except nervix_ffi.CommandFailed as failure:
-            # A session that was lost, and whose attach was refused, is without its transaction.
+            self.ledger.count("transaction reverted")
+        except nervix_ffi.TransactionError as error:
+            self.ledger.count(f"transaction lost: {type(error).__name__}")
+            if error.status is not None and error.status.state == TransactionState.COMMITTED:
+                self.ledger.fail(f"COMMITTED reported without a commit outcome: {error}")
+        except nervix_ffi.CommandFailed as error:
+            # Reattaching the transaction was refused after a reconnect.
             if not any(
-                told in str(failure) for told in ("holds no transaction", "not held any more")
+                phrase in str(error) for phrase in ("holds no transaction", "no longer held")
             ):
                 raise
-            self.books.did("transaction not attached again")
-        except Error as failure:
-            outcome = self.calls.recovered(failure)
-            query = "" if failure.execution is None else failure.execution.query
+            self.ledger.count("transaction not attached again")
+        except Error as error:
+            outcome = self.calls.recover(error)
+            query = "" if error.execution is None else error.execution.query
             committed = outcome is not None and outcome.completed and query.startswith("COMMIT")
             if outcome is not None and outcome.completed and query.startswith("BEGIN"):
-                # It began all the same, and the block was not there to end it.
-                self.until(lambda: self._session.execute("REVERT;", timeout=TIMEOUT_S, check=False))
-                self.books.did("transaction begun too late")
+                # BEGIN took effect, but the block was never entered.
+                self.retry(lambda: self._session.execute("REVERT;", timeout=TIMEOUT_S, check=False))
+                self.ledger.count("transaction begun too late")
         if committed:
-            self.books.did("transaction committed")
+            self.ledger.count("transaction committed")
         self.check(names, appended, committed)
 
     def append(self, tx: nervix_ffi.Transaction, statement: str) -> str:
@@ -199,46 +197,44 @@ class Transactor(Worker):
             outcome = tx.execute(statement, **self.calls.limits())
         except nervix_ffi.CommandFailed:
             raise
-        except Error as failure:
-            found = self.calls.completed(failure)
-            if found is None:
+        except Error as error:
+            result = self.calls.completed(error)
+            if result is None:
                 raise Undo from None
-            outcome = found
+            outcome = result
         assert outcome.reference is not None
         if outcome.preview is None:
-            self.books.wrong(f"an append was completed and not admitted: {outcome}")
-        self.books.did("append")
+            self.ledger.fail(f"an append was completed and not admitted: {outcome}")
+        self.ledger.count("append")
         return outcome.reference
 
     def decided(self, call: Callable[[], nervix_ffi.Outcome]) -> bool:
-        """Whether a commit or revert completed; what became of it is found out first."""
+        """Return whether a commit or revert completed, recovering its outcome if needed."""
         try:
             return call().completed
         except nervix_ffi.CommandFailed:
             raise
-        except Error as failure:
-            return self.calls.completed(failure) is not None
+        except Error as error:
+            return self.calls.completed(error) is not None
 
     def forbidden(self) -> None:
-        if self.dice.random() < 0.3:
-            statement = self.dice.choice(
+        if self.rng.random() < 0.3:
+            statement = self.rng.choice(
                 ["ATTACH DOMAIN CLOCK;", f"CREATE SUBSCRIPTION no TO {RELAY};", f"USE {BEAT};"]
             )
             outcome = self._session.execute(statement, timeout=TIMEOUT_S, check=False)
             if outcome.disposition != Disposition.FAILED:
-                self.books.wrong(
+                self.ledger.fail(
                     f"{statement} went through while a transaction was held: {outcome}"
                 )
 
     def check(self, names: list[str], appended: list[str], committed: bool) -> None:
         for reference in appended:
-            self.books.expect_executed(reference)
-            self.books.expect_applied(reference, int(committed))
+            self.ledger.expect_executed(reference)
+            self.ledger.expect_applied(reference, int(committed))
         for name in names:
             if self.soak.exists(name) != committed:
-                self.books.wrong(
-                    f"schema {name} is {'not ' if committed else ''}there, and its transaction did{'' if committed else ' not'} commit"
-                )
+                self.ledger.fail(f"schema {name} exists={not committed}, but committed={committed}")
             if committed:
                 self.soak.execute(f"DROP SCHEMA {name};")
 
@@ -247,20 +243,20 @@ class Transactor(Worker):
 
 
 class Subscriber(Worker):
-    """Reads a relay whose rows count up: two that are not neighbours have a gap between them."""
+    """Checks that rows are consecutive unless a gap is reported."""
 
     name = "subscriber"
 
-    def turn(self) -> None:
+    def step(self) -> None:
         try:
             subscription = self.soak.shared.subscribe(
-                RELAY, delivery=self.dice.choice(DELIVERIES), **self.calls.limits()
+                RELAY, delivery=self.rng.choice(DELIVERIES), **self.calls.limits()
             )
         except nervix_ffi.CommandFailed:
-            self.books.did("subscription refused")
+            self.ledger.count("subscription refused")
             return
-        except Error as failure:
-            outcome = self.calls.recovered(failure)
+        except Error as error:
+            outcome = self.calls.recover(error)
             if outcome is not None and outcome.subscription is not None:
                 name = outcome.subscription.name
                 self.delete(
@@ -269,9 +265,9 @@ class Subscriber(Worker):
                     )
                 )
             return
-        self.books.did("subscription")
-        self.read(subscription, until=time.monotonic() + self.dice.uniform(0.5, 6.0))
-        if self.dice.random() < 0.5:
+        self.ledger.count("subscription")
+        self.read(subscription, until=time.monotonic() + self.rng.uniform(0.5, 6.0))
+        if self.rng.random() < 0.5:
             self.delete(
                 lambda: self.soak.shared.execute(
                     f"DELETE SUBSCRIPTION {subscription.name};", timeout=TIMEOUT_S
@@ -285,9 +281,9 @@ class Subscriber(Worker):
                 call()
             except nervix_ffi.CommandFailed:
                 raise
-            except Error as failure:
-                if self.calls.recovered(failure) is None:
-                    self.until(call)
+            except Error as error:
+                if self.calls.recover(error) is None:
+                    self.retry(call)
 
     def read(self, subscription: nervix_ffi.Subscription, until: float) -> None:
         last: int | None = None
@@ -299,20 +295,20 @@ class Subscriber(Worker):
                 continue
             self.last = time.monotonic()
             if not isinstance(event, Rows):
-                self.books.gap(type(event).__name__)
+                self.ledger.gap(type(event).__name__)
                 if isinstance(event, nervix_ffi.SubscriptionEnded):
-                    self.books.wrong(f"a subscription ended by itself: {event!r}")
+                    self.ledger.fail(f"a subscription ended by itself: {event!r}")
                     return
                 gap = True
                 continue
             for number in self.numbers(event):
                 if last is not None and (number <= last or (not gap and number != last + 1)):
-                    self.books.wrong(f"row {number} follows row {last} in {event!r}, gap: {gap}")
+                    self.ledger.fail(f"row {number} follows row {last} in {event!r}, gap: {gap}")
                 last, gap = number, False
 
     def numbers(self, event: Rows) -> list[int]:
-        way = self.dice.randrange(3)
-        self.books.did("rows read", len(event))
+        way = self.rng.randrange(3)
+        self.ledger.count("rows read", len(event))
         if way == 0:
             batch = event.to_arrow()
             rows = batch.to_pylist()
@@ -324,28 +320,28 @@ class Subscriber(Worker):
             if row["note"] != f"row {row['id']}" or row["value"] != (
                 None if row["id"] % 2 else row["id"]
             ):
-                self.books.wrong(f"a row is not what was published: {row}")
+                self.ledger.fail(f"a row is not what was published: {row}")
         return [row["id"] for row in rows]
 
 
-class Clockwork(Worker):
+class ClockWorker(Worker):
     """Follows a paced clock, reads its ticks and sleeps by it."""
 
     name = "clockwork"
 
-    def turn(self) -> None:
+    def step(self) -> None:
         try:
             clock = self.soak.shared.attach_clock(BEAT, **self.calls.limits())
         except nervix_ffi.RejectedError:
-            self.books.did("clock refused")
+            self.ledger.count("clock refused")
             return
-        except Error as failure:
-            if not isinstance(failure, (*PERHAPS, *REFUSED)):
+        except Error as error:
+            if not isinstance(error, (*UNCERTAIN, *REFUSED)):
                 raise
             return
-        self.books.did("clock attached")
-        until = time.monotonic() + self.dice.uniform(0.5, 5.0)
-        if self.dice.random() < 0.5:
+        self.ledger.count("clock attached")
+        until = time.monotonic() + self.rng.uniform(0.5, 5.0)
+        if self.rng.random() < 0.5:
             self.ticks(clock, until)
         else:
             self.sleeps(clock, until)
@@ -354,9 +350,9 @@ class Clockwork(Worker):
                 clock.close(**self.calls.limits())
                 return
             except nervix_ffi.CommandFailed:
-                self.books.did("clock detach refused")
-            except Error as failure:
-                if self.calls.recovered(failure) is not None:
+                self.ledger.count("clock detach refused")
+            except Error as error:
+                if self.calls.recover(error) is not None:
                     return
 
     def ticks(self, clock: nervix_ffi.Clock, until: float) -> None:
@@ -367,11 +363,11 @@ class Clockwork(Worker):
             except nervix_ffi.DeadlineError:
                 continue
             if isinstance(event, ClockGap) and event.kind == ClockEventKind.INTERRUPTED:
-                self.books.gap("ClockInterrupted")
+                self.ledger.gap("ClockInterrupted")
                 newest = 0
             elif isinstance(event, ClockChanged):
                 if event.generation < generation:
-                    self.books.wrong(f"the clock went back from generation {generation}: {event}")
+                    self.ledger.fail(f"the clock went back from generation {generation}: {event}")
                 if event.generation != generation or event.pacing is None:
                     newest = 0
                 generation = event.generation
@@ -379,77 +375,77 @@ class Clockwork(Worker):
                 if event.generation < generation or (
                     event.generation == generation and event.id <= newest
                 ):
-                    self.books.wrong(f"after tick {newest} of generation {generation} came {event}")
+                    self.ledger.fail(f"after tick {newest} of generation {generation} came {event}")
                 generation, newest = event.generation, event.id
-                self.books.did("tick")
+                self.ledger.count("tick")
 
     def sleeps(self, clock: nervix_ffi.Clock, until: float) -> None:
         while time.monotonic() < until and not self.soak.ending.is_set():
             try:
                 now = clock.read()
             except nervix_ffi.ClosedError:
-                self.books.wrong("the clock is followed no longer, and nobody ended it")
+                self.ledger.fail("the clock detached unexpectedly")
                 return
             if now.pacing is None:
                 self.soak.ending.wait(0.05)
                 continue
-            center = now.logical_time_at() + self.dice.randrange(0, 300_000_000)
+            center = now.logical_time_at() + self.rng.randrange(0, 300_000_000)
             try:
-                came = now.sleep_until(center, timeout=self.dice.choice([TIMEOUT_S, 0.05]))
+                reached = now.sleep_until(center, timeout=self.rng.choice([TIMEOUT_S, 0.05]))
             except nervix_ffi.DeadlineError:
                 continue
-            self.books.did("sleep" if came else "sleep broken off")
-            if came and now.logical_time_at() < center:
-                self.books.wrong(f"a sleep ended {center - now.logical_time_at()} ns too early")
+            self.ledger.count("sleep" if reached else "sleep interrupted")
+            if reached and now.logical_time_at() < center:
+                self.ledger.fail(f"a sleep ended {center - now.logical_time_at()} ns too early")
 
 
-class Feeder(Worker):
-    """Submits batches of rows that no other batch has, and learns what became of each."""
+class ProducerWorker(Worker):
+    """Submits batches of unique rows and records their outcomes."""
 
     name = "feeder"
 
     def begin(self) -> None:
-        self._out: deque[tuple[nervix_ffi.Submission, tuple[int, ...]]] = deque()
+        self._in_flight: deque[tuple[nervix_ffi.Submission, tuple[int, ...]]] = deque()
         self._producer = self.open()
 
     def open(self) -> nervix_ffi.Producer:
-        opened: nervix_ffi.Producer = self.until(
+        opened: nervix_ffi.Producer = self.retry(
             lambda: self.soak.traffic.open_producer(
                 INGESTOR,
                 FIELDS,
                 domain=DOMAIN,
-                credit_batches=self.dice.randint(2, 16),
+                credit_batches=self.rng.randint(2, 16),
                 **self.calls.limits(),
             )
         )
-        self.books.did("producer")
+        self.ledger.count("producer")
         return opened
 
-    def turn(self) -> None:
-        rows = tuple(itertools.islice(self.soak.rows, self.dice.randint(1, 24)))
+    def step(self) -> None:
+        rows = tuple(itertools.islice(self.soak.rows, self.rng.randint(1, 24)))
         try:
             submission = self._producer.submit(self.data(rows), **self.calls.limits())
         except (nervix_ffi.DeadlineError, nervix_ffi.CancelledError, nervix_ffi.TransportError):
-            self.books.never(rows, "it was not submitted in time")
-            self.books.did("batch not submitted")
-        except nervix_ffi.ReopenRequiredError as failure:
-            self.books.never(rows, f"the producer has to be reopened: {failure}")
+            self.ledger.expect_undelivered(rows, "it was not submitted in time")
+            self.ledger.count("batch not submitted")
+        except nervix_ffi.ReopenRequiredError as error:
+            self.ledger.expect_undelivered(rows, f"the producer has to be reopened: {error}")
             self.reopen()
         else:
-            self._out.append((submission, rows))
-            self.books.did("batch")
-        while self._out and (
-            self._out[0][0].done() or len(self._out) >= self._producer.grant.batches
+            self._in_flight.append((submission, rows))
+            self.ledger.count("batch")
+        while self._in_flight and (
+            self._in_flight[0][0].done() or len(self._in_flight) >= self._producer.grant.batches
         ):
-            if not self.take(*self._out[0]):
+            if not self.take(*self._in_flight[0]):
                 break
-            self._out.popleft()
-        if self.dice.random() < 0.005:
+            self._in_flight.popleft()
+        if self.rng.random() < 0.005:
             self.reopen()
 
     def data(self, rows: tuple[int, ...]) -> Any:
         values = [{"id": row, "note": note(row)} for row in rows]
-        if self.dice.random() < 0.5:
+        if self.rng.random() < 0.5:
             return values
         schema = pyarrow.schema(
             [pyarrow.field("id", pyarrow.uint64(), nullable=False), ("note", pyarrow.string())]
@@ -457,33 +453,33 @@ class Feeder(Worker):
         return pyarrow.RecordBatch.from_pylist(values, schema)
 
     def take(self, submission: nervix_ffi.Submission, rows: tuple[int, ...]) -> bool:
-        """Takes an outcome and enters it. False when it is not there yet."""
+        """Record the outcome, or return False if it is still pending."""
         try:
             outcome = submission.result(check=False, **self.calls.limits())
         except (nervix_ffi.DeadlineError, nervix_ffi.CancelledError):
             return False
         result = outcome.result
-        self.books.did(f"batch {getattr(result, 'name', result)}")
+        self.ledger.count(f"batch {getattr(result, 'name', result)}")
         if result == SubmissionResult.COMPLETED:
-            self.books.completed(rows)
+            self.ledger.completed(rows)
         elif result == SubmissionResult.NOT_ADMITTED:
-            self.books.never(rows, f"not admitted: {outcome}")
+            self.ledger.expect_undelivered(rows, f"not admitted: {outcome}")
         elif "may have" not in str(outcome):
-            self.books.wrong(f"an outcome that nobody knows does not say so: {outcome}")
+            self.ledger.fail(f"the message does not mention the uncertainty: {outcome}")
         return True
 
     def reopen(self) -> None:
-        """Lets go of the producer and opens another one; the outcomes of the old one come all the same."""
+        """Collect the pending outcomes and replace the producer."""
         old = self._producer
-        while self._out:
-            if self.take(*self._out[0]):
-                self._out.popleft()
+        while self._in_flight:
+            if self.take(*self._in_flight[0]):
+                self._in_flight.popleft()
         with suppress(
             nervix_ffi.DeadlineError, nervix_ffi.CancelledError, nervix_ffi.ReopenRequiredError
         ):
             old.close(**self.calls.limits())
         if old.pending():
-            self.books.wrong(f"submissions are pending whose outcomes were taken: {old.pending()}")
+            self.ledger.fail(f"submissions are pending whose outcomes were taken: {old.pending()}")
         self._producer = self.open()
 
     def end(self) -> None:
@@ -492,8 +488,8 @@ class Feeder(Worker):
         self.soak.fed.set()
 
 
-class Taker(Worker):
-    """Takes deliveries, and acknowledges, returns, rejects or leaves them."""
+class ConsumerWorker(Worker):
+    """Acknowledges, retries, rejects or abandons deliveries."""
 
     name = "taker"
 
@@ -504,39 +500,39 @@ class Taker(Worker):
         return self.soak.traffic
 
     def open(self) -> nervix_ffi.Consumer:
-        opened: nervix_ffi.Consumer = self.until(
+        opened: nervix_ffi.Consumer = self.retry(
             lambda: self.session().open_consumer(
                 EMITTER,
                 FIELDS,
                 domain=DOMAIN,
-                credit_batches=self.dice.randint(1, 8),
+                credit_batches=self.rng.randint(1, 8),
                 settle="manual",
                 **self.calls.limits(),
             )
         )
-        self.books.did("consumer")
+        self.ledger.count("consumer")
         return opened
 
-    def turn(self) -> None:
-        if self.dice.random() < 0.003:
+    def step(self) -> None:
+        if self.rng.random() < 0.003:
             self.reopen()
         self.take(0.5)
 
     def take(self, seconds: float) -> bool:
-        """Takes one delivery, if one comes in time."""
+        """Process one delivery. Return False on timeout."""
         try:
             delivery = self._consumer.next(timeout=seconds)
         except nervix_ffi.DeadlineError:
             return False
         except nervix_ffi.InterruptedReadError:
-            self.books.gap("InterruptedReadError")
+            self.ledger.gap("InterruptedReadError")
             return True
         except nervix_ffi.ReopenRequiredError:
             self.reopen()
             return True
         with delivery:
-            over = self.books.delivered(delivery.identity, self.rows(delivery))
-            self.decide(delivery, over)
+            stale = self.ledger.delivered(delivery.identity, self.rows(delivery))
+            self.decide(delivery, stale)
         return True
 
     def rows(self, delivery: nervix_ffi.Delivery) -> tuple[int, ...]:
@@ -545,64 +541,64 @@ class Taker(Worker):
             lambda: delivery.to_arrow().to_pylist(),
             lambda: pyarrow.record_batch(delivery).to_pylist(),
         ]
-        rows = self.dice.choice(ways)()
+        rows = self.rng.choice(ways)()
         for row in rows:
             if row["note"] != note(row["id"]):
-                self.books.wrong(f"a row is not what was submitted: {row}")
+                self.ledger.fail(f"a row is not what was submitted: {row}")
         return tuple(row["id"] for row in rows)
 
-    def decide(self, delivery: nervix_ffi.Delivery, over: bool) -> None:
-        # One that is over is acknowledged, since that must not be confirmed.
-        throw = 0.0 if over or self.soak.ending.is_set() else self.dice.random()
-        if throw < 0.8:
+    def decide(self, delivery: nervix_ffi.Delivery, stale: bool) -> None:
+        # Always acknowledge a stale attempt, to check that it is not confirmed.
+        roll = 0.0 if stale or self.soak.ending.is_set() else self.rng.random()
+        if roll < 0.8:
             self.settle(
                 delivery, "acknowledged", lambda **limits: delivery.ack(check=False, **limits)
             )
-        elif throw < 0.9:
+        elif roll < 0.9:
             with suppress(
                 nervix_ffi.UncertainError,
                 nervix_ffi.RejectedError,
                 nervix_ffi.DeadlineError,
                 nervix_ffi.CancelledError,
             ):
-                self.books.did("delivery given back")
+                self.ledger.count("delivery retried")
                 delivery.retry(check=False, **self.calls.limits())
-        elif throw < 0.93:
+        elif roll < 0.93:
             self.settle(
                 delivery,
                 "rejected",
                 lambda **limits: delivery.reject("no good", check=False, **limits),
             )
         else:
-            self.books.did("delivery left")
+            self.ledger.count("delivery left")
 
     def settle(
         self, delivery: nervix_ffi.Delivery, how: str, call: Callable[..., Settlement | int]
     ) -> None:
-        before = self.books.settling(delivery.identity)
+        before = self.ledger.settling(delivery.identity)
         sent = False
         while True:
             try:
                 settlement = call(**self.calls.limits())
-            except (nervix_ffi.DeadlineError, nervix_ffi.CancelledError) as failure:
-                self.books.did(f"settlement given up: {type(failure).__name__}")
+            except (nervix_ffi.DeadlineError, nervix_ffi.CancelledError) as error:
+                self.ledger.count(f"settlement given up: {type(error).__name__}")
                 sent = True
                 continue
-            except nervix_ffi.UncertainError as failure:
-                self.books.did("settlement uncertain")
-                if "may" not in str(failure):
-                    self.books.wrong(f"an uncertain settlement's error does not say so: {failure}")
+            except nervix_ffi.UncertainError as error:
+                self.ledger.count("settlement uncertain")
+                if "may" not in str(error):
+                    self.ledger.fail(f"an uncertain settlement's error does not say so: {error}")
                 return
             except nervix_ffi.RejectedError:
-                self.books.did("settlement too late")
+                self.ledger.count("settlement too late")
                 if not sent and not before:
-                    self.books.not_settled(delivery.identity)
+                    self.ledger.not_settled(delivery.identity)
                 return
             if settlement == Settlement.CONFIRMED:
-                self.books.did(f"delivery {how}")
-                self.books.settled(delivery.identity, delivery.reference)
+                self.ledger.count(f"delivery {how}")
+                self.ledger.settled(delivery.identity, delivery.reference)
             else:
-                self.books.did(f"settlement {getattr(settlement, 'name', settlement)}")
+                self.ledger.count(f"settlement {getattr(settlement, 'name', settlement)}")
             return
 
     def reopen(self) -> None:
@@ -613,15 +609,15 @@ class Taker(Worker):
         self._consumer = self.open()
 
     def end(self) -> None:
-        # Until nobody submits any more, and what was left has come again.
-        while not self.books.problems and (not self.soak.fed.is_set() or self.take(4.0)):
+        # Drain until the producer has finished and abandoned batches were redelivered.
+        while not self.ledger.problems and (not self.soak.fed.is_set() or self.take(4.0)):
             self.take(0.2)
             self.last = time.monotonic()
         self._consumer.close(timeout=TIMEOUT_S)
 
 
-class OtherTaker(Taker):
-    """Takes deliveries on a session of its own, which it drops now and then with whatever it holds."""
+class ReconnectingConsumerWorker(ConsumerWorker):
+    """Consumes on its own session, which it occasionally replaces."""
 
     name = "other taker"
 
@@ -632,12 +628,12 @@ class OtherTaker(Taker):
     def session(self) -> nervix_ffi.Session:
         return self._session
 
-    def turn(self) -> None:
-        if self.dice.random() < 0.005:
+    def step(self) -> None:
+        if self.rng.random() < 0.005:
             self._session.close()
             self._session = self.soak.connect()
             self._consumer = self.open()
-            self.books.did("session replaced")
+            self.ledger.count("session replaced")
         self.take(0.5)
 
     def end(self) -> None:
@@ -645,18 +641,18 @@ class OtherTaker(Taker):
         self._session.close()
 
 
-class Visitor(Worker):
-    """Opens sessions, does one thing and leaves in one of the ways there are."""
+class ShortSessionWorker(Worker):
+    """Opens a session for one operation, then closes or drops it."""
 
     name = "visitor"
 
-    def turn(self) -> None:
-        if self.dice.random() < 0.04:
+    def step(self) -> None:
+        if self.rng.random() < 0.04:
             self.fork()
             return
         session = self.soak.connect()
-        self.books.did("session")
-        visit = self.dice.choice(
+        self.ledger.count("session")
+        visit = self.rng.choice(
             [
                 self.show,
                 self.suggest,
@@ -669,17 +665,17 @@ class Visitor(Worker):
         )
         try:
             visit(session)
-        except Error as failure:
-            if not isinstance(failure, (*AGAIN, nervix_ffi.CommandFailed)):
+        except Error as error:
+            if not isinstance(error, (*RETRYABLE, nervix_ffi.CommandFailed)):
                 raise
-            self.books.did(f"visit broken off: {type(failure).__name__}")
-        if self.dice.random() < 0.7:
+            self.ledger.count(f"visit interrupted: {type(error).__name__}")
+        if self.rng.random() < 0.7:
             session.close()
 
     def show(self, session: nervix_ffi.Session) -> None:
         execution = session.prepare("LIST DOMAINS;")
         if DOMAIN not in self.calls.outcome(execution).message:
-            self.books.wrong(f"LIST DOMAINS does not list {DOMAIN}")
+            self.ledger.fail(f"LIST DOMAINS does not list {DOMAIN}")
 
     def suggest(self, session: nervix_ffi.Session) -> None:
         session.suggest("CREATE RE", **self.calls.limits())
@@ -688,7 +684,7 @@ class Visitor(Worker):
         subscription = session.subscribe(RELAY, delivery="DROPPING", **self.calls.limits())
         with suppress(nervix_ffi.DeadlineError):
             subscription.next(timeout=1.0)
-        if self.dice.random() < 0.5:
+        if self.rng.random() < 0.5:
             subscription.close()
 
     def follow(self, session: nervix_ffi.Session) -> None:
@@ -698,14 +694,14 @@ class Visitor(Worker):
 
     def produce(self, session: nervix_ffi.Session) -> None:
         producer = session.open_producer(INGESTOR, FIELDS, domain=DOMAIN, **self.calls.limits())
-        if self.dice.random() < 0.5:
+        if self.rng.random() < 0.5:
             producer.close(**self.calls.limits())
 
     def consume(self, session: nervix_ffi.Session) -> None:
         consumer = session.open_consumer(
             EMITTER, FIELDS, domain=DOMAIN, settle="manual", **self.calls.limits()
         )
-        if self.dice.random() < 0.5:
+        if self.rng.random() < 0.5:
             consumer.close(**self.calls.limits())
 
     def transact(self, session: nervix_ffi.Session) -> None:
@@ -713,8 +709,8 @@ class Visitor(Worker):
             raise Undo
 
     def fork(self) -> None:
-        """A child that uses nothing of ours, and a session of its own."""
-        self.books.did("fork")
+        """Check that a forked child cannot use inherited sessions but can open its own."""
+        self.ledger.count("fork")
         child = os.fork()
         if child == 0:
             os._exit(self.in_child())
@@ -723,12 +719,12 @@ class Visitor(Worker):
             ended, status = os.waitpid(child, os.WNOHANG)
             if ended:
                 if status != 0:
-                    self.books.wrong(f"a forked child ended with status {status}")
+                    self.ledger.fail(f"a forked child ended with status {status}")
                 return
             time.sleep(0.02)
         os.kill(child, 9)
         os.waitpid(child, 0)
-        self.books.wrong("a forked child did not come back")
+        self.ledger.fail("a forked child did not exit")
 
     def in_child(self) -> int:
         try:
@@ -741,20 +737,20 @@ class Visitor(Worker):
         try:
             with self.soak.connect_once(timeout=5.0) as session:
                 session.execute("LIST DOMAINS;", timeout=5.0)
-        except Error as failure:
-            return 0 if isinstance(failure, AGAIN) else 5
+        except Error as error:
+            return 0 if isinstance(error, RETRYABLE) else 5
         except BaseException:
             return 6
         return 0
 
 
 WORKERS: list[type[Worker]] = [
-    Commander,
-    Transactor,
+    CommandWorker,
+    TransactionWorker,
     Subscriber,
-    Clockwork,
-    Feeder,
-    Taker,
-    OtherTaker,
-    Visitor,
+    ClockWorker,
+    ProducerWorker,
+    ConsumerWorker,
+    ReconnectingConsumerWorker,
+    ShortSessionWorker,
 ]

@@ -1,7 +1,4 @@
-"""Frames by their number: the node's journal, and the faults that can be made at each frame of it.
-
-Owns how a fault is addressed and armed. Must not know what a host does.
-"""
+"""Locate frames in the node's trace and arm faults at them."""
 
 from __future__ import annotations
 
@@ -13,10 +10,10 @@ from typing import Any
 
 from nervix_ffi.testing import LoopbackNode
 
-#: A frame whose number nobody can tell beforehand.
+#: The number of ticks is not deterministic.
 TICK = "DomainClockTicked"
 
-#: How a connection or a stream can end beside an abort.
+#: Ways to end a connection or stream other than an abort.
 OTHER_WAYS: list[dict[str, Any]] = [
     {"how": "close"},
     {"how": "goaway"},
@@ -26,8 +23,8 @@ OTHER_WAYS: list[dict[str, Any]] = [
 
 
 @dataclass(frozen=True)
-class Place:
-    """The ``nth`` frame of a kind, as the node sees its direction, and a side of it."""
+class FaultSite:
+    """The point before or after the ``nth`` frame of a kind. Directions are the node's."""
 
     direction: str
     kind: str
@@ -40,30 +37,29 @@ class Place:
 
 @dataclass(frozen=True)
 class Fault:
-    """What happens at a place: a cut in some way, or leadership moving. ``away``: no connection is accepted after it, for a while."""
+    """A disconnect or leader change. With ``outage``, reconnects are refused for a while."""
 
-    place: Place
+    site: FaultSite
     how: str = "abort"
     code: int | None = None
     leader: str | None = None
-    away: bool = False
+    outage: bool = False
 
     def __str__(self) -> str:
-        what = (
+        action = (
             f"leader to {self.leader}"
             if self.leader
-            else self.how + (" and away" if self.away else "")
+            else self.how + (" with outage" if self.outage else "")
         )
-        return f"{what} {self.place}"
+        return f"{action} {self.site}"
 
     def arm(self, node: LoopbackNode) -> None:
-        """Has the node make it."""
-        place = self.place
+        site = self.site
         where: dict[str, Any] = {
-            "direction": place.direction,
-            "kind": place.kind,
-            "nth": place.nth,
-            "when": place.when,
+            "direction": site.direction,
+            "kind": site.kind,
+            "nth": site.nth,
+            "when": site.when,
         }
         if self.leader is not None:
             node.control("leader", leader=self.leader, **where)
@@ -72,8 +68,8 @@ class Fault:
             node.control("cut", how=self.how, **code, **where)
 
 
-class Journal:
-    """The node's journal from some point on."""
+class Trace:
+    """The node's trace since this object was created."""
 
     def __init__(self, node: LoopbackNode) -> None:
         self._node = node
@@ -83,8 +79,8 @@ class Journal:
     def _read(self, since: int) -> dict[str, Any]:
         return self._node.trace(since)
 
-    def more(self) -> list[dict[str, Any]]:
-        """The entries since the last look."""
+    def poll(self) -> list[dict[str, Any]]:
+        """Return the entries added since the last call."""
         answer = self._read(self._next)
         self._next = answer["next"]
         new: list[dict[str, Any]] = answer["entries"]
@@ -93,51 +89,47 @@ class Journal:
 
 
 def frames(entries: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """The entries that are frames."""
     return (entry for entry in entries if entry["what"] == "frame")
 
 
 def faults(entries: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """The entries that are faults."""
     return (entry for entry in entries if entry["what"] in ("cut", "leader"))
 
 
-def census(entries: Iterable[dict[str, Any]]) -> Counter[tuple[str, str]]:
-    """How many frames of each kind went each way, ticks aside."""
+def count_frames(entries: Iterable[dict[str, Any]]) -> Counter[tuple[str, str]]:
+    """Count frames by direction and kind, excluding ticks."""
     return Counter(
         (entry["direction"], entry["kind"]) for entry in frames(entries) if entry["kind"] != TICK
     )
 
 
-def places(counted: Counter[tuple[str, str]]) -> list[Place]:
-    """Both sides of every frame."""
+def sites(counted: Counter[tuple[str, str]]) -> list[FaultSite]:
+    """Return the sites before and after every frame."""
     return [
-        Place(direction, kind, nth, when)
+        FaultSite(direction, kind, nth, when)
         for (direction, kind), total in sorted(counted.items())
         for nth in range(1, total + 1)
         for when in ("before", "after")
     ]
 
 
-def cuts(places: Iterable[Place]) -> list[Fault]:
-    """The connection aborted at each place."""
-    return [Fault(place) for place in places]
+def cuts(sites: Iterable[FaultSite]) -> list[Fault]:
+    return [Fault(site) for site in sites]
 
 
-def moves(places: Iterable[Place], leader: str) -> list[Fault]:
-    """Leadership moving at each place."""
-    return [Fault(place, leader=leader) for place in places]
+def leader_changes(sites: Iterable[FaultSite], leader: str) -> list[Fault]:
+    return [Fault(site, leader=leader) for site in sites]
 
 
-def next_places(entries: list[dict[str, Any]], first: Place, within: int) -> list[Place]:
-    """Both sides of the frames that follow the fault at ``first``, up to so many."""
+def next_sites(entries: list[dict[str, Any]], first: FaultSite, within: int) -> list[FaultSite]:
+    """Return the sites of up to ``within`` frames after the first fault."""
     counted: Counter[tuple[str, str]] = Counter()
-    found: list[Place] = []
+    sites: list[FaultSite] = []
     seen = False
     for entry in entries:
         if entry["what"] in ("cut", "leader"):
             seen = True
-            # A frame before which its session ended is none that passed, and counts all the same.
+            # A frame suppressed by a cut is not traced, but still counts.
             counted[entry["direction"], entry["kind"]] += (
                 entry["what"] == "cut" and entry["when"] == "before"
             )
@@ -145,15 +137,13 @@ def next_places(entries: list[dict[str, Any]], first: Place, within: int) -> lis
             way = entry["direction"], entry["kind"]
             counted[way] += 1
             if seen and entry["kind"] != TICK:
-                found += [Place(*way, counted[way], when) for when in ("before", "after")]
-    return found[: 2 * within]
+                sites += [FaultSite(*way, counted[way], when) for when in ("before", "after")]
+    return sites[: 2 * within]
 
 
-def otherwise(faults: Iterable[Fault], dice: random.Random) -> list[Fault]:
-    """The same places, each cut in another way."""
-    return [replace(fault, **dice.choice(OTHER_WAYS)) for fault in faults]
+def with_random_close(faults: Iterable[Fault], rng: random.Random) -> list[Fault]:
+    return [replace(fault, **rng.choice(OTHER_WAYS)) for fault in faults]
 
 
-def away(faults: Iterable[Fault]) -> list[Fault]:
-    """The same faults, with nobody to connect to afterwards."""
-    return [replace(fault, away=True) for fault in faults]
+def with_outage(faults: Iterable[Fault]) -> list[Fault]:
+    return [replace(fault, outage=True) for fault in faults]

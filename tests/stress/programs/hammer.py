@@ -1,7 +1,6 @@
-"""Eight threads that use everything of one session at once, releasing what others retain and cancelling what others wait for.
+"""Use, release and cancel one session's objects from eight threads at once.
 
-Run as a program: ``hammer.py URI SEED SECONDS``. It prints DONE when nothing but what may happen happened. Must not know how the
-package keeps this safe.
+Usage: ``hammer.py URI SEED SECONDS``. Prints DONE if no unexpected error occurred.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ FIELDS = "id U64, note STRING OPTIONAL"
 NOTE = "n" * 100
 ROWS = [{"id": number, "note": NOTE} for number in range(20)]
 
-#: The failures that closing, cancelling and deadlines bring. Anything else, above all a PROTOCOL error, fails.
+#: Errors caused by closing, cancellation and deadlines. Any other error fails the run.
 EXPECTED = (
     nervix_ffi.ClosedError,
     nervix_ffi.DeadlineError,
@@ -41,35 +40,35 @@ EXPECTED = (
 
 
 class Bag:
-    """Things that threads hand to each other: what one puts, another uses, while a third may release it."""
+    """A bounded pool of objects that any thread may use or release."""
 
-    def __init__(self, room: int) -> None:
-        self._things: list[Any] = []
-        self._room = room
+    def __init__(self, capacity: int) -> None:
+        self._items: list[Any] = []
+        self._capacity = capacity
 
-    def put(self, thing: Any) -> None:
-        self._things.append(thing)
-        while len(self._things) > self._room:
+    def put(self, item: Any) -> None:
+        self._items.append(item)
+        while len(self._items) > self._capacity:
             self.take()
 
-    def look(self, chance: random.Random) -> Any:
+    def pick(self, rng: random.Random) -> Any:
         try:
-            return chance.choice(self._things)
+            return rng.choice(self._items)
         except IndexError:
             return None
 
     def take(self) -> Any:
         try:
-            return self._things.pop(0)
+            return self._items.pop(0)
         except IndexError:
             return None
 
     def clear(self) -> None:
-        self._things.clear()
+        self._items.clear()
 
 
 class Objects:
-    """A session and one of everything that it can have, opened together."""
+    """A session with one handle of each kind."""
 
     def __init__(self, uri: str) -> None:
         self.session = nervix_ffi.connect(uri, domain=DOMAIN, timeout=30)
@@ -81,8 +80,6 @@ class Objects:
 
 
 class Hammer:
-    """The threads and what they share."""
-
     def __init__(self, uri: str, seed: int, seconds: float) -> None:
         self.uri = uri
         self.seed = seed
@@ -95,47 +92,61 @@ class Hammer:
 
     def actions(self) -> list[Callable[[random.Random], object]]:
         return [
-            self.command, self.run_shared, self.run_released, self.read, self.keep_views, self.check_views, self.make_batch,
-            self.use_batch, self.release_something, self.submit, self.outcome, self.deliver, self.settle, self.tick,
-            self.cancel, self.suggest, self.subscribe,
-        ]  # fmt: skip
+            self.command,
+            self.run_shared,
+            self.run_released,
+            self.read,
+            self.keep_views,
+            self.check_views,
+            self.make_batch,
+            self.use_batch,
+            self.release_something,
+            self.submit,
+            self.outcome,
+            self.deliver,
+            self.settle,
+            self.tick,
+            self.cancel,
+            self.suggest,
+            self.subscribe,
+        ]
 
-    def limit(self, chance: random.Random) -> dict[str, Any]:
+    def limit(self, rng: random.Random) -> dict[str, Any]:
         """A short deadline, a token that another thread may trigger, or both."""
         cancel = nervix_ffi.CancelToken()
         self.cancels.put(cancel)
         return {
-            "timeout": chance.choice([0.0, 0.001, 0.01, 0.1]),
-            "cancel": chance.choice([None, cancel]),
+            "timeout": rng.choice([0.0, 0.001, 0.01, 0.1]),
+            "cancel": rng.choice([None, cancel]),
         }
 
-    def command(self, chance: random.Random) -> None:
-        self.objects.session.execute("SHOW CREATE RELAY readings;", **self.limit(chance))
+    def command(self, rng: random.Random) -> None:
+        self.objects.session.execute("SHOW CREATE RELAY readings;", **self.limit(rng))
 
-    def run_shared(self, chance: random.Random) -> None:
-        assert self.objects.execution.run(**self.limit(chance)).completed
+    def run_shared(self, rng: random.Random) -> None:
+        assert self.objects.execution.run(**self.limit(rng)).completed
 
-    def run_released(self, chance: random.Random) -> None:
-        execution = self.executions.look(chance)
-        if execution is None or chance.random() < 0.3:
+    def run_released(self, rng: random.Random) -> None:
+        execution = self.executions.pick(rng)
+        if execution is None or rng.random() < 0.3:
             execution = self.objects.session.prepare("SHOW CLUSTER STATUS;")
             self.executions.put(execution)
-        execution.run(**self.limit(chance))
+        execution.run(**self.limit(rng))
 
-    def read(self, chance: random.Random) -> None:
-        self.events.put(self.objects.subscription.next(**self.limit(chance)))
+    def read(self, rng: random.Random) -> None:
+        self.events.put(self.objects.subscription.next(**self.limit(rng)))
 
-    def keep_views(self, chance: random.Random) -> None:
-        event = self.events.look(chance)
+    def keep_views(self, rng: random.Random) -> None:
+        event = self.events.pick(rng)
         if isinstance(event, nervix_ffi.Rows):
             self.views.put(
-                chance.choice([lambda: event.frame, event.to_arrow, lambda: event.column("note")])()
+                rng.choice([lambda: event.frame, event.to_arrow, lambda: event.column("note")])()
             )
 
-    def check_views(self, chance: random.Random) -> None:
-        view = self.views.look(chance)
+    def check_views(self, rng: random.Random) -> None:
+        view = self.views.pick(rng)
         if isinstance(view, memoryview):
-            # A frame by its identifier, a batch by how Arrow's streams begin.
+            # Either a frame identifier or an Arrow IPC continuation marker.
             assert bytes(view[4:8]) in (b"NXSM", b"NXEL") or bytes(view[:4]) == b"\xff\xff\xff\xff"
         elif isinstance(view, Column):
             assert set(view.to_list()) == {NOTE}
@@ -148,13 +159,13 @@ class Hammer:
         self.views.put(batch.ipc)
         self.views.put(batch.to_arrow())
 
-    def use_batch(self, chance: random.Random) -> None:
-        batch = self.batches.look(chance)
+    def use_batch(self, rng: random.Random) -> None:
+        batch = self.batches.pick(rng)
         if batch is not None:
             assert batch.rows() == ROWS
-            self.submissions.put(self.objects.producer.submit(batch, **self.limit(chance)))
+            self.submissions.put(self.objects.producer.submit(batch, **self.limit(rng)))
 
-    def release_something(self, chance: random.Random) -> None:
+    def release_something(self, rng: random.Random) -> None:
         for bag in (
             self.batches,
             self.deliveries,
@@ -163,77 +174,77 @@ class Hammer:
             self.events,
             self.views,
         ):
-            if chance.random() < 0.3:
-                thing = bag.look(chance)
-                release = getattr(thing, "release", None) or getattr(thing, "close", None)
-                if release is not None and not isinstance(thing, memoryview):
+            if rng.random() < 0.3:
+                item = bag.pick(rng)
+                release = getattr(item, "release", None) or getattr(item, "close", None)
+                if release is not None and not isinstance(item, memoryview):
                     release()
-                elif chance.random() < 0.5:
+                elif rng.random() < 0.5:
                     bag.take()
 
-    def submit(self, chance: random.Random) -> None:
-        self.submissions.put(self.objects.producer.submit(ROWS, **self.limit(chance)))
+    def submit(self, rng: random.Random) -> None:
+        self.submissions.put(self.objects.producer.submit(ROWS, **self.limit(rng)))
 
-    def outcome(self, chance: random.Random) -> None:
-        submission = self.submissions.look(chance)
+    def outcome(self, rng: random.Random) -> None:
+        submission = self.submissions.pick(rng)
         if submission is not None:
             try:
-                submission.result(check=False, **self.limit(chance))
+                submission.result(check=False, **self.limit(rng))
             except nervix_ffi.InvalidArgumentError as error:
                 if "its outcome was taken" not in str(
                     error
                 ):  # By another thread, at the same moment.
                     raise
 
-    def deliver(self, chance: random.Random) -> None:
-        delivery = self.objects.consumer.next(**self.limit(chance))
+    def deliver(self, rng: random.Random) -> None:
+        delivery = self.objects.consumer.next(**self.limit(rng))
         self.deliveries.put(delivery)
         self.views.put(delivery.batch().ipc)
         self.views.put(delivery.to_arrow())
 
-    def settle(self, chance: random.Random) -> None:
-        delivery = self.deliveries.look(chance)
+    def settle(self, rng: random.Random) -> None:
+        delivery = self.deliveries.pick(rng)
         if delivery is not None:
             assert {row["note"] for row in delivery.rows()} == {NOTE}
-            settle = chance.choice([delivery.ack, delivery.ack, delivery.retry])
-            settle(check=False, **self.limit(chance))
+            settle = rng.choice([delivery.ack, delivery.ack, delivery.retry])
+            settle(check=False, **self.limit(rng))
 
-    def tick(self, chance: random.Random) -> None:
+    def tick(self, rng: random.Random) -> None:
         self.objects.clock.read()
-        self.objects.clock.next(**self.limit(chance))
+        self.objects.clock.next(**self.limit(rng))
 
-    def cancel(self, chance: random.Random) -> None:
-        cancel = self.cancels.look(chance)
+    def cancel(self, rng: random.Random) -> None:
+        cancel = self.cancels.pick(rng)
         if cancel is not None:
             cancel.trigger()
 
-    def suggest(self, chance: random.Random) -> None:
-        self.objects.session.suggest("CREATE ", **self.limit(chance))
+    def suggest(self, rng: random.Random) -> None:
+        self.objects.session.suggest("CREATE ", **self.limit(rng))
 
-    def subscribe(self, chance: random.Random) -> None:
+    def subscribe(self, rng: random.Random) -> None:
         with self.objects.session.subscribe("readings", delivery="DROPPING", timeout=1) as other:
-            self.events.put(other.next(**self.limit(chance)))
+            self.events.put(other.next(**self.limit(rng)))
 
-    def again(self, chance: random.Random) -> None:
-        """Closes what the others are in, in any order, and opens it anew."""
+    def reopen(self, rng: random.Random) -> None:
+        """Replace the shared objects and close the old ones, still in use, in random order."""
         old, self.objects = self.objects, Objects(self.uri)
         closing = [old.session, old.consumer, old.clock, old.producer, old.subscription]
-        for one in chance.sample(closing, chance.randint(1, len(closing))):
-            if isinstance(one, (nervix_ffi.Producer, nervix_ffi.Consumer, nervix_ffi.Clock)):
-                one.close(timeout=1)
+        for handle in rng.sample(closing, rng.randint(1, len(closing))):
+            if isinstance(handle, (nervix_ffi.Producer, nervix_ffi.Consumer, nervix_ffi.Clock)):
+                handle.close(timeout=1)
             else:
-                one.close()
+                handle.close()
         old.session.close()
 
     def work(self, index: int) -> None:
-        chance = random.Random(self.seed * THREADS + index)
+        rng = random.Random(self.seed * THREADS + index)
         actions = self.actions()
         while time.monotonic() < self.until and not self.failures:
-            action = chance.choice(actions)
+            action = rng.choice(actions)
             try:
-                if index == 0 and chance.random() < 0.01:
-                    self.again(chance)
-                action(chance)
+                if index == 0 and rng.random() < 0.01:
+                    self.reopen(rng)
+                action(rng)
                 self.done[action.__name__] += 1
             except EXPECTED:
                 pass
@@ -258,14 +269,14 @@ class Hammer:
         ):
             bag.clear()
         gc.collect()
-        # What is still seen of frames and batches outlives everything it came from.
-        chance = random.Random(self.seed)
+        # Views must outlive their owners.
+        rng = random.Random(self.seed)
         for _ in range(100):
-            self.check_views(chance)
+            self.check_views(rng)
 
 
 if __name__ == "__main__":
-    # The one warning that is documented: deliveries are dropped here unsettled.
+    # Deliveries are deliberately dropped unsettled.
     warnings.filterwarnings("ignore", ".*was not settled", ResourceWarning)
     hammer = Hammer(sys.argv[1], int(sys.argv[2]), float(sys.argv[3]))
     hammer.run()

@@ -1,4 +1,4 @@
-"""Whatever a server writes, what a person reads of it is short, and obeyed by no terminal."""
+"""Server messages are truncated and stripped of terminal control characters."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import Outcome, UncertainError
-from nervix_ffi._sync.execution import failure_of
+from nervix_ffi._sync.execution import to_exception
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import ReferenceExpired
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S, connect, endpoints, node_with
 from tests.support.endpoints import FIELDS
 
-#: What a terminal would obey (a colour, a bell, a line that takes the place of another, text that runs backwards), without end.
+#: A very long message with a colour code, a bell, a line break and a bidi override.
 EVIL = "that is why\x1b[31m\x07\r\nTraceback\u202e" + "x" * 300_000
 
 CREATE = "CREATE SCHEMA made (id U32);"
@@ -44,8 +44,8 @@ def suggest(session: nervix_ffi.Session) -> object:
     return session.suggest("CREATE ", timeout=TIMEOUT_S)
 
 
-#: A call, what the node is told before it, and the error's class.
-SAID: dict[
+#: (call, control request, expected error)
+CASES: dict[
     str, tuple[Callable[[nervix_ffi.Session], object], dict[str, Any], type[nervix_ffi.Error]]
 ] = {
     "expired": (
@@ -88,11 +88,11 @@ SAID: dict[
 
 
 @pytest.mark.rule("B-1", "C-7")
-@pytest.mark.parametrize("name", SAID)
-def test_what_a_server_says_is_told_short_and_harmless(node: LoopbackNode, name: str) -> None:
-    call, told, kind = SAID[name]
+@pytest.mark.parametrize("name", CASES)
+def test_server_message_is_sanitized(node: LoopbackNode, name: str) -> None:
+    call, control, kind = CASES[name]
     with connect(node) as session:
-        arguments = dict(told)
+        arguments = dict(control)
         node.control(arguments.pop("do"), count=1, message=EVIL, **arguments)
         with pytest.raises(kind) as caught:
             call(session)
@@ -106,13 +106,11 @@ def test_what_a_server_says_is_told_short_and_harmless(node: LoopbackNode, name:
 @pytest.mark.parametrize(
     "disposition", [Disposition.OUTCOME_UNKNOWN, Disposition.EXECUTION_REFERENCE_EXPIRED]
 )
-def test_an_outcome_that_nobody_knows_keeps_to_one_line(
-    session: nervix_ffi.Session, disposition: Disposition
-) -> None:
-    failure = failure_of(Outcome(disposition, EVIL))
-    assert isinstance(failure, UncertainError)
-    assert failure.outcome is not None
-    assert failure.outcome.message == EVIL, "a program still reads all of it"
-    assert str(failure).isprintable()
-    assert "that is why" in str(failure)
-    assert len(str(failure)) < 5000
+def test_uncertain_error_is_one_line(session: nervix_ffi.Session, disposition: Disposition) -> None:
+    error = to_exception(Outcome(disposition, EVIL))
+    assert isinstance(error, UncertainError)
+    assert error.outcome is not None
+    assert error.outcome.message == EVIL, "the attribute must keep the full message"
+    assert str(error).isprintable()
+    assert "that is why" in str(error)
+    assert len(str(error)) < 5000

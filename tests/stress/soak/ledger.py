@@ -1,6 +1,6 @@
-"""What was done and what became of it, kept by all threads, and what of that contradicts what a client promises.
+"""Record operations and outcomes, and detect violations of the client's guarantees.
 
-Every record is dropped as soon as nothing can contradict it any more, so that the books of an hour weigh what those of a minute do.
+Records are dropped once checked, so memory use does not depend on the duration.
 """
 
 from __future__ import annotations
@@ -13,16 +13,15 @@ from typing import Generic, TypeVar
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
-#: More contradictions are not kept: the first ones tell.
-PROBLEMS = 20
+MAX_PROBLEMS = 20
 
 
 class Recent(Generic[K, V]):
     """A mapping that keeps the newest entries."""
 
-    def __init__(self, room: int) -> None:
+    def __init__(self, capacity: int) -> None:
         self._entries: OrderedDict[K, V] = OrderedDict()
-        self._room = room
+        self._capacity = capacity
 
     def __contains__(self, key: K) -> bool:
         return key in self._entries
@@ -32,15 +31,15 @@ class Recent(Generic[K, V]):
 
     def put(self, key: K, value: V) -> None:
         self._entries[key] = value
-        if len(self._entries) > self._room:
+        if len(self._entries) > self._capacity:
             self._entries.popitem(last=False)
 
     def drop(self, key: K) -> None:
         self._entries.pop(key, None)
 
 
-class Books:
-    """The records of one soak. Every method may be called from any thread."""
+class Ledger:
+    """The records of one run. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -51,22 +50,22 @@ class Books:
         self.problems: list[str] = []
         #: References of commands that may have happened and have no outcome yet.
         self._open: set[str] = set()
-        #: References with how often the node must have carried out each command, to be compared by the next audit.
+        #: Expected execution count per reference, for the next audit.
         self._executed: dict[str, int] = {}
-        #: The same for what a commit carried out of each append.
+        #: Expected count of applied statements per append.
         self._applied: dict[str, int] = {}
         self._due_executed: dict[str, int] = {}
         self._due_applied: dict[str, int] = {}
         #: The delivery in which each row was seen.
         self._row_delivery: Recent[int, bytes] = Recent(40_000)
         self._delivery_rows: Recent[bytes, tuple[int, ...]] = Recent(8_000)
-        #: Rows of batches that had no effect, by what the client was told.
+        #: Rows of batches that were reported to have had no effect.
         self._never: Recent[int, str] = Recent(20_000)
         self._perhaps_settled: Recent[bytes, None] = Recent(8_000)
         #: The attempt of each delivery that was confirmed.
         self._settled: Recent[bytes, bytes] = Recent(8_000)
 
-    def did(self, operation: str, times: int = 1) -> None:
+    def count(self, operation: str, times: int = 1) -> None:
         with self._lock:
             self.operations[operation] += times
 
@@ -78,24 +77,23 @@ class Books:
         with self._lock:
             self.gaps[name] += 1
 
-    def wrong(self, problem: str) -> None:
-        """Something happened that must not."""
+    def fail(self, problem: str) -> None:
         with self._lock:
-            self._wrong(problem)
+            self._fail(problem)
 
-    def _wrong(self, problem: str) -> None:
-        if len(self.problems) < PROBLEMS:
+    def _fail(self, problem: str) -> None:
+        if len(self.problems) < MAX_PROBLEMS:
             self.problems.append(problem)
 
     # ---- commands
 
-    def may_have_happened(self, reference: str, kind: str) -> None:
+    def mark_uncertain(self, reference: str, kind: str) -> None:
         """A call ended without the command's outcome."""
         with self._lock:
             self.uncertain[kind] += 1
             self._open.add(reference)
 
-    def has_outcome(self, reference: str) -> None:
+    def mark_resolved(self, reference: str) -> None:
         """The command's outcome is known."""
         with self._lock:
             if reference in self._open:
@@ -104,7 +102,7 @@ class Books:
 
     def expect_executed(self, reference: str | None, times: int = 1) -> None:
         if reference is None:
-            self.wrong("an outcome of the server has no reference")
+            self.fail("an outcome of the server has no reference")
             return
         with self._lock:
             self._executed[reference] = times
@@ -114,20 +112,20 @@ class Books:
             self._applied[reference] = times
 
     def audit(self, executed: dict[str, int], applied: dict[str, int]) -> None:
-        """Compares what the node counted with what was expected before the count was asked for."""
+        """Compare the node's counters with the snapshot from ``begin_audit``."""
         with self._lock:
-            self._balance("carried out", self._due_executed, executed)
-            self._balance("applied", self._due_applied, applied)
+            self._compare("executed", self._due_executed, executed)
+            self._compare("applied", self._due_applied, applied)
 
-    def _balance(self, what: str, expected: dict[str, int], found: dict[str, int]) -> None:
+    def _compare(self, verb: str, expected: dict[str, int], actual: dict[str, int]) -> None:
         for reference, times in expected.items():
-            if found.get(reference, 0) != times:
-                self._wrong(
-                    f"command {reference} was {what} {found.get(reference, 0)} times, not {times}"
+            if actual.get(reference, 0) != times:
+                self._fail(
+                    f"command {reference} was {verb} {actual.get(reference, 0)} times, not {times}"
                 )
 
     def begin_audit(self) -> set[str]:
-        """What is expected by now is what the next ``audit`` compares; returns its references."""
+        """Snapshot the expectations for the next ``audit`` and return their references."""
         with self._lock:
             self._due_executed, self._executed = self._executed, {}
             self._due_applied, self._applied = self._applied, {}
@@ -139,40 +137,36 @@ class Books:
 
     # ---- batches
 
-    def never(self, rows: Sequence[int], why: str) -> None:
-        """The client was told that a batch had no effect."""
+    def expect_undelivered(self, rows: Sequence[int], reason: str) -> None:
+        """Record that these rows must never be delivered."""
         with self._lock:
             for row in rows:
                 if row in self._row_delivery:
-                    self._wrong(f"row {row} was delivered, and its batch had no effect: {why}")
-                self._never.put(row, why)
+                    self._fail(f"row {row} was delivered, but its batch had no effect: {reason}")
+                self._never.put(row, reason)
 
     def delivered(self, identity: bytes, rows: tuple[int, ...]) -> bool:
-        """A delivery was read. Whether it is known to be over: then this is an attempt from before, which nobody can settle any
-        more, as it waited here while its time ran out or its session ended, and another attempt was confirmed.
-        """
+        """Record a delivery. Return True if it is stale because another attempt was settled."""
         with self._lock:
             self.operations["delivery"] += 1
             before = self._delivery_rows.get(identity)
             if before is not None and before != rows:
-                self._wrong(
-                    f"delivery {identity.hex()} came again with other rows: {before} and then {rows}"
-                )
+                self._fail(f"delivery {identity.hex()} changed from {before} to {rows}")
             self._delivery_rows.put(identity, rows)
             for row in rows:
-                why = self._never.get(row)
-                if why is not None:
-                    self._wrong(f"row {row} was delivered, and its batch had no effect: {why}")
+                reason = self._never.get(row)
+                if reason is not None:
+                    self._fail(f"row {row} was delivered, but its batch had no effect: {reason}")
                 other = self._row_delivery.get(row)
                 if other is not None and other != identity:
-                    self._wrong(
+                    self._fail(
                         f"row {row} is in two deliveries, {other.hex()} and {identity.hex()}"
                     )
                 self._row_delivery.put(row, identity)
             return identity in self._settled
 
     def settling(self, identity: bytes) -> bool:
-        """An acknowledgement is about to be sent. Whether one was before."""
+        """Record a settlement attempt and return whether there was an earlier one."""
         with self._lock:
             before = identity in self._perhaps_settled
             self._perhaps_settled.put(identity, None)
@@ -184,13 +178,11 @@ class Books:
             self._perhaps_settled.drop(identity)
 
     def settled(self, identity: bytes, reference: bytes) -> None:
-        """The server confirmed that the delivery is over, by an acknowledgement or a rejection of this attempt."""
+        """Record a confirmed acknowledgement or rejection."""
         with self._lock:
             before = self._settled.get(identity)
             if before is not None and before != reference:
-                self._wrong(
-                    f"delivery {identity.hex()} came again after it was settled, and that was confirmed"
-                )
+                self._fail(f"delivery {identity.hex()} was settled twice")
             self._settled.put(identity, reference)
 
     def completed(self, rows: Sequence[int]) -> None:
@@ -199,9 +191,7 @@ class Books:
             for row in rows:
                 identity = self._row_delivery.get(row)
                 if identity is None:
-                    self._wrong(f"row {row} is of a completed batch, and no consumer saw it")
+                    self._fail(f"row {row} completed without being delivered")
                 elif identity not in self._perhaps_settled:
-                    self._wrong(
-                        f"row {row} is of a completed batch, and nobody acknowledged delivery {identity.hex()}"
-                    )
+                    self._fail(f"row {row} completed without an ack of delivery {identity.hex()}")
                 self._row_delivery.drop(row)

@@ -1,0 +1,84 @@
+"""Helpers for tests on the fake library. `fake_library.c` lists its commands."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import nervix_ffi
+from nervix_ffi import Consumer, Delivery, Rows, Session
+
+URI = "http://fake"
+REFERENCE = "reference-1"
+FIELDS = "id U32, name STRING OPTIONAL, secret BYTES SENSITIVE"
+ROWS = [{"id": 1, "name": "name", "secret": b"\xff"}, {"id": 2, "name": None, "secret": b"\xff"}]
+# In the order of the enum in fake_library.c.
+KINDS = (
+    "session",
+    "execution",
+    "outcome",
+    "schema",
+    "event",
+    "cancel",
+    "error",
+    "suggestions",
+    "clock event",
+    "clock",
+    "fields",
+    "producer",
+    "submission outcome",
+    "consumer",
+    "delivery",
+    "batch",
+    "builder",
+)
+
+fake = ctypes.CDLL(nervix_ffi.library().path)
+
+
+def live_objects() -> dict[str, int]:
+    """Count the library's unreleased objects by kind."""
+    return {kind: count for index, kind in enumerate(KINDS) if (count := fake.fake_live(index))}
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 20
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.001)
+
+
+def wait_until_blocked(calls: int = 1) -> None:
+    wait_until(lambda: fake.fake_waiting() >= calls)
+
+
+@contextmanager
+def signal_when_blocked(signum: int = signal.SIGINT) -> Iterator[None]:
+    """Send a signal once a call blocks in the library, and check that the call ends promptly."""
+
+    def send() -> float:
+        wait_until_blocked()
+        os.kill(os.getpid(), signum)
+        return time.monotonic()
+
+    with ThreadPoolExecutor(1) as pool:
+        sent_at = pool.submit(send)
+        try:
+            yield
+        finally:
+            assert time.monotonic() - sent_at.result() < 2, "the call did not end in time"
+
+
+def receive_rows(session: Session) -> Rows:
+    session.execute("rows s 1 3")
+    return session.next_event()
+
+
+def deliver(session: Session, consumer: Consumer) -> Delivery:
+    session.execute(f"deliver {len(ROWS)}")
+    return consumer.next()

@@ -1,0 +1,1 @@
+"""Programs that the stress tests run in subprocesses."""
