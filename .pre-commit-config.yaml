@@ -1,4 +1,4 @@
-# What CI checks in seconds, before each commit: `pip install pre-commit && pre-commit install`. The tools are those of your environment.
+# Fast checks, using the tools in your environment: `pip install pre-commit && pre-commit install`.
 repos:
   - repo: local
     hooks:

@@ -28,7 +28,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def loopback_graph() -> str | os.PathLike[str] | None:
-    """The graph to load: a file or its text. Override this fixture to supply your own."""
+    """Return the graph to load, as a path or text. Override this fixture to supply your own."""
     return None
 
 
@@ -36,7 +36,7 @@ def loopback_graph() -> str | os.PathLike[str] | None:
 def loopback_node(
     loopback_graph: str | os.PathLike[str] | None, pytestconfig: pytest.Config
 ) -> Iterator[LoopbackNode | ScratchDomain]:
-    """A new loopback node running the graph or, with ``--nervix-server``, a new domain there."""
+    """Run the graph on a new loopback node or, with ``--nervix-server``, in a new domain."""
     from nervix_ffi.testing import LoopbackNode, ScratchDomain
 
     class ServerNode(ScratchDomain):
@@ -59,6 +59,6 @@ def loopback_node(
 
 @pytest.fixture
 def loopback_session(loopback_node: LoopbackNode | ScratchDomain) -> Iterator[Session]:
-    """A session in the domain that the graph selects last."""
+    """Open a session in the domain that the graph selects last."""
     with loopback_node.connect() as session:
         yield session

@@ -1,11 +1,14 @@
-"""Collects the sales of two seconds, and adds them up with pandas, polars and DuckDB."""
+"""Sum two seconds of sales with pandas, polars and DuckDB."""
 
 import duckdb
 import polars
 
 import nervix_ffi
 
-with nervix_ffi.connect(domain="shop") as session, session.subscribe("sales") as subscription:
+with (
+    nervix_ffi.connect(domain="shop") as session,
+    session.subscribe("sales") as subscription,
+):
     sales = subscription.to_arrow(timeout=2)
 
 print(sales.to_pandas().groupby("item").cents.sum())

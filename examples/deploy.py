@@ -1,10 +1,13 @@
-"""Changes a graph: shows first what a file of statements would do, then does it. `python examples/deploy.py change.plexus`"""
+"""Preview and apply a file: `python examples/deploy.py change.plexus`."""
 
 import sys
 
 import nervix_ffi
 
-with nervix_ffi.connect(domain="shop") as session, session.plan(sys.argv[1]) as plan:
+with (
+    nervix_ffi.connect(domain="shop") as session,
+    session.plan(sys.argv[1]) as plan,
+):
     print(plan)
     if input("Apply? [y/n] ") == "y":
         plan.apply()

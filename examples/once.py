@@ -1,10 +1,10 @@
-"""Runs a command that must not run twice, also when the connection is lost in the middle of it."""
+"""Retry a command until its outcome is known, without applying it twice."""
 
 import time
 
 import nervix_ffi
 
-MAYBE = (
+RETRYABLE = (
     nervix_ffi.UncertainError,
     nervix_ffi.DeadlineError,
     nervix_ffi.ConnectError,
@@ -17,6 +17,6 @@ with nervix_ffi.connect(domain="shop") as session:
         try:
             print(command.run(timeout=10).disposition)
             break
-        except MAYBE as failure:  # It may have happened. Running the same command again finds out.
-            print(failure)
+        except RETRYABLE as error:  # The next run() recovers the outcome.
+            print(error)
             time.sleep(1)

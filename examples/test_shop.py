@@ -1,4 +1,4 @@
-"""Test a program against a graph on a loopback node: `pytest examples/test_shop.py`"""
+"""Test against a graph on a loopback node: `pytest examples/test_shop.py`."""
 
 from pathlib import Path
 

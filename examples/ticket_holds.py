@@ -1,7 +1,4 @@
-"""Holds seats in a theatre, and frees them when a hold is rejected. The box office is killed meanwhile, and started again.
-
-python examples/ticket_holds.py
-"""
+"""Reserve seats with a write journal, and free rejected holds after a crash."""
 
 from __future__ import annotations
 
@@ -23,14 +20,17 @@ USE theatre;
 CREATE SCHEMA hold (seat STRING, customer STRING);
 CREATE RELAY held SCHEMA hold UNBRANCHED;
 CREATE CLIENT PRODUCER INGESTOR holds FROM SCHEMA hold
-    MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s ON QUIESCE SUSPEND
-  TIMESTAMP NOW TO held INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG;
+  MODE ACK PARALLEL MAX 8 ACK TIMEOUT 30s RETRY POLICY BACKOFF 100ms MAX 2s
+  ON QUIESCE SUSPEND
+  TIMESTAMP NOW
+  TO held INHERIT ALL UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG
+  ON GENERAL ERROR LOG;
 START;
 """
 
 
 class BoxOffice:
-    """Holds seats. Each seat that is held has a file in ``folder``."""
+    """Seat reservations, stored as one file per seat in ``folder``."""
 
     def __init__(self, session: nervix_ffi.Session, folder: Path) -> None:
         self.seats = folder / "seats"
@@ -41,22 +41,29 @@ class BoxOffice:
         self.journal.resume(self.holds)
 
     def hold(self, seat: str, customer: str) -> Write:
-        """Holds a seat. Raises FileExistsError when somebody else does."""
-        # A crash between these two lines leaves a seat without a hold. A real box office looks for such seats when it starts.
+        """Reserve a seat, or raise FileExistsError if it is taken."""
+        # A crash between these two steps orphans the seat. A real application
+        # would check for orphans at startup.
         (self.seats / seat).touch(exist_ok=False)
         return self.journal.submit(
-            self.holds, [{"seat": seat, "customer": customer}], kind="hold", note=seat
+            self.holds,
+            [{"seat": seat, "customer": customer}],
+            kind="hold",
+            note=seat,
         )
 
     def free(self, hold: Write) -> None:
-        """Frees the seat of a rejected hold. The journal calls this at most once, in this run or in a later one."""
-        (self.seats / hold.record.note).unlink()
-        print(f"seat {hold.record.note} is free again: its hold was rejected ({hold.record.code})")
+        """Free a rejected seat. Called at most once, even across restarts."""
+        seat, code = hold.record.note, hold.record.code
+        (self.seats / seat).unlink()
+        print(f"seat {seat} is free again: its hold was rejected ({code})")
 
 
 def sell_until_killed(server: str, folder: str) -> None:
-    """The first run of the box office."""
-    office = BoxOffice(nervix_ffi.connect(server, domain="theatre"), Path(folder))
+    """Reserve seats before and during an outage, then wait to be killed."""
+    office = BoxOffice(
+        nervix_ffi.connect(server, domain="theatre"), Path(folder)
+    )
     for seat in ("A1", "A2", "A3"):
         office.hold(seat, "Ada").wait(timeout=30)
         print(f"seat {seat} is held")
@@ -71,10 +78,15 @@ def sell_until_killed(server: str, folder: str) -> None:
 
 
 def main() -> None:
-    """Runs the box office twice, with an accident in between."""
-    with tempfile.TemporaryDirectory() as folder, LoopbackNode(load=GRAPH) as node:
+    """Kill the box office during an outage, then restart it."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        LoopbackNode(load=GRAPH) as node,
+    ):
         first = subprocess.Popen(
-            [sys.executable, __file__, node.uri, folder], stdout=subprocess.PIPE, text=True
+            [sys.executable, __file__, node.uri, folder],
+            stdout=subprocess.PIPE,
+            text=True,
         )
         with first:
             for line in first.stdout or ():
@@ -87,7 +99,9 @@ def main() -> None:
         print("the box office was killed, and the theatre changes its schema")
         node.control("accept", mode="accept")
         node.control(
-            "execute", domain="theatre", statement="ALTER SCHEMA hold ADD FIELD price I64 OPTIONAL;"
+            "execute",
+            domain="theatre",
+            statement="ALTER SCHEMA hold ADD FIELD price I64 OPTIONAL;",
         )
 
         with nervix_ffi.connect(node.uri, domain="theatre") as session:
@@ -97,7 +111,10 @@ def main() -> None:
                     hold.wait(timeout=30)
             office.journal.close()
             office.holds.close()
-        print("held in the end:", *sorted(seat.name for seat in office.seats.iterdir()))
+        print(
+            "held in the end:",
+            *sorted(seat.name for seat in office.seats.iterdir()),
+        )
 
 
 if __name__ == "__main__":

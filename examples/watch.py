@@ -1,4 +1,4 @@
-"""Prints sales as they happen: those over ten dollars."""
+"""Print sales over ten dollars as they happen."""
 
 import nervix_ffi
 

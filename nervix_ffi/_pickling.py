@@ -8,6 +8,6 @@ RECONNECT = "pass the server's URL instead, and call connect() in the worker"
 COPY_ROWS = "pass its rows instead, from to_arrow() or rows()"
 
 
-def refuse_pickling(what: str, advice: str = RECONNECT) -> NoReturn:
+def refuse_pickling(label: str, advice: str = RECONNECT) -> NoReturn:
     """Raise the TypeError that explains what to pass to the other process."""
-    raise TypeError(f"cannot pickle the {what}, which belongs to this process; {advice}")
+    raise TypeError(f"cannot pickle the {label}, which belongs to this process; {advice}")

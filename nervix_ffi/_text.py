@@ -1,38 +1,37 @@
-"""Shows text that a server wrote: short, and without anything that a terminal would obey."""
+"""Truncating and sanitizing untrusted server text for display."""
 
 from __future__ import annotations
 
-#: How many characters are shown of one text, and of a name.
-LONGEST_TEXT, LONGEST_NAME = 4000, 200
+MAX_TEXT_CHARS, MAX_NAME_CHARS = 4000, 200
 
 ELLIPSIS = "\N{HORIZONTAL ELLIPSIS}"
 
 
 def cut(text: str, length: int) -> str:
-    """The text, or its first characters and an ellipsis when it is longer than ``length``."""
+    """Truncate to ``length`` characters, marking the truncation with an ellipsis."""
     return text if len(text) <= length else text[: length - 1] + ELLIPSIS
 
 
 def printable(line: str) -> str:
-    """A line without control characters."""
+    """Replace control characters, which a terminal would interpret."""
     return "".join(
         character if character.isprintable() else "\N{REPLACEMENT CHARACTER}" for character in line
     )
 
 
 def printable_name(name: str) -> str:
-    """A name, or names, within a line."""
-    return printable(cut(name, LONGEST_NAME))
+    """Truncate and sanitize a name or a list of names."""
+    return printable(cut(name, MAX_NAME_CHARS))
 
 
 def printable_text(message: str) -> str:
-    """A text of several lines."""
-    return "\n".join(map(printable, cut(message, LONGEST_TEXT).split("\n")))
+    """Truncate and sanitize a message, keeping its line breaks."""
+    return "\n".join(map(printable, cut(message, MAX_TEXT_CHARS).split("\n")))
 
 
 def one_line(message: str) -> str:
-    """A text within a line."""
-    return printable(" ".join(cut(message, LONGEST_TEXT).splitlines()))
+    """Truncate and sanitize a message, joining its lines."""
+    return printable(" ".join(cut(message, MAX_TEXT_CHARS).splitlines()))
 
 
 def describe_partial(applied: tuple[str, ...], domain_status: dict[str, str] | None) -> str:

@@ -31,7 +31,7 @@ class NamedEnum(IntEnum):
 
 
 class ErrorKind(NamedEnum):
-    """What kind of failure an error is."""
+    """The category of an error."""
 
     INVALID_ARGUMENT = 1
     CONNECT = 2
@@ -49,7 +49,7 @@ class ErrorKind(NamedEnum):
 
 
 class Disposition(NamedEnum):
-    """What a server decided about a command."""
+    """The result of a command."""
 
     COMPLETED = 1
     FAILED = 2
@@ -72,7 +72,7 @@ class CompletionStatus(NamedEnum):
 
 
 class CompletionKind(NamedEnum):
-    """What a completion is: text to insert, or a request to list a local folder."""
+    """The kind of a completion: text to insert, or a request to list a local folder."""
 
     TEXT = 1
     LOCAL_DIRECTORY_LOOKUP = 2
@@ -108,7 +108,7 @@ class Part(NamedEnum):
 
 
 class CellState(NamedEnum):
-    """Whether a cell holds a value, holds none, or is withheld."""
+    """Whether a cell has a value, is null, or is redacted."""
 
     VALUE = 1
     NULL = 2
@@ -116,7 +116,7 @@ class CellState(NamedEnum):
 
 
 class EventKind(NamedEnum):
-    """What a subscription event is."""
+    """The kind of a subscription event."""
 
     ROWS = 1
     DELIVERY_LOST = 2
@@ -128,7 +128,7 @@ class EventKind(NamedEnum):
 
 
 class ClockEventKind(NamedEnum):
-    """What a clock event is."""
+    """The kind of a clock event."""
 
     STATE = 1
     TICK = 2
@@ -138,7 +138,7 @@ class ClockEventKind(NamedEnum):
 
 
 class ClockState(NamedEnum):
-    """What a domain's clock does. Only a paced one has a period, and only a paced or an unpaced one has time."""
+    """The state of a domain clock. Only PACED and UNPACED clocks have a time."""
 
     STOPPED = 1
     UNINSTALLED = 2
@@ -169,7 +169,7 @@ class OpenRefusal(NamedEnum):
 
 
 class EndpointState(NamedEnum):
-    """What a producer or a consumer is in. INTERRUPTED: its attachment was lost, and the session restores it by itself. REOPEN_REQUIRED: the handle is over."""
+    """The state of a producer or consumer. INTERRUPTED recovers; REOPEN_REQUIRED is final."""
 
     ACTIVE = 1
     INTERRUPTED = 2
@@ -179,7 +179,7 @@ class EndpointState(NamedEnum):
 
 
 class ReopenReason(NamedEnum):
-    """Why a producer or a consumer has to be opened anew."""
+    """Why a producer or a consumer must be reopened."""
 
     DOMAIN_STOPPED = 1
     ENDPOINT_REMOVED = 2
@@ -191,21 +191,21 @@ class ReopenReason(NamedEnum):
 
 
 class AckWindow(NamedEnum):
-    """How many batches an endpoint has outstanding: one, or up to a number."""
+    """Whether an endpoint allows one batch in flight or several."""
 
     SEQUENTIAL = 1
     PARALLEL = 2
 
 
 class Admission(NamedEnum):
-    """Whether an ingestor takes batches now."""
+    """Whether an ingestor currently accepts batches."""
 
     OPEN = 1
     SUSPENDED = 2
 
 
 class SubmissionResult(NamedEnum):
-    """What became of a submitted batch. Neither PROCESSING_FAILED nor OUTCOME_UNKNOWN says that the batch had no effect."""
+    """The result of a submitted batch. A failed or unknown batch may have had effects."""
 
     NOT_ADMITTED = 1
     COMPLETED = 2
@@ -225,7 +225,7 @@ class SubmissionRefusal(NamedEnum):
 
 
 class BatchDefect(NamedEnum):
-    """What is wrong with a batch that was refused as invalid."""
+    """Why a batch is invalid."""
 
     MALFORMED = 1
     UNEXPECTED_MESSAGE = 2
@@ -245,7 +245,7 @@ class ProcessingFailure(NamedEnum):
 
 
 class SubmissionUncertainty(NamedEnum):
-    """Why nobody knows what became of a batch."""
+    """Why the outcome of a batch is unknown."""
 
     INTERRUPTED = 1
     OWNER_LOST = 2
@@ -253,7 +253,7 @@ class SubmissionUncertainty(NamedEnum):
 
 
 class Settlement(NamedEnum):
-    """What became of an acknowledgement, a retry or a rejection."""
+    """The result of an acknowledgement, a retry or a rejection."""
 
     CONFIRMED = 1
     STALE_REFERENCE = 2
@@ -263,7 +263,7 @@ class Settlement(NamedEnum):
 
 
 class Origin(NamedEnum):
-    """Whether an outcome was decided by this run of the command or recovered from an earlier one."""
+    """Whether the command ran now, or its outcome was recovered from an earlier attempt."""
 
     EXECUTED = 1
     RECOVERED = 2
@@ -308,7 +308,7 @@ class UploadFailure(NamedEnum):
 
 
 class TransactionState(NamedEnum):
-    """What became of a transaction so far."""
+    """The state of a transaction."""
 
     OPEN = 1
     COMMITTING = 2
@@ -319,7 +319,7 @@ class TransactionState(NamedEnum):
 
 
 class TransactionBinding(NamedEnum):
-    """What has become of a transaction that the host began."""
+    """Whether a transaction is still bound to the session that began it."""
 
     FINISHED = 0
     ACTIVE = 1

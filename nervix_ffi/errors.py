@@ -1,4 +1,4 @@
-"""The exceptions. Every one of them is an ``Error``."""
+"""Exceptions, which all derive from ``Error``."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from nervix_ffi._text import describe_partial, printable_text
 from nervix_ffi.enums import EndReason, ErrorKind, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
+    from nervix_ffi import Execution, Submission, aio
     from nervix_ffi._results.load import LoadResult
     from nervix_ffi._results.outcome import Outcome, TransactionStatus
     from nervix_ffi._results.submission import SubmissionOutcome
@@ -16,28 +17,31 @@ if TYPE_CHECKING:
 
 
 class Error(Exception):
-    """Any failure that this package reports.
+    """The base class of this package's exceptions (guide: "Errors and recovery").
 
-    ``execution`` is the command that failed, and ``reference`` its reference. The command may have happened: ``execution.run()``
-    finds out. ``submission`` is the batch that failed. It is None when nothing was sent.
+    An attribute that does not apply is None. Executions and submissions belong to the API that
+    raised the error, blocking or asyncio.
+
+    Attributes:
+        execution: The command that failed. ``execution.run()`` recovers its outcome.
+        reference: That command's reference.
+        submission: The batch that failed, if it was sent.
+        refusal: Why the server refused to open a producer or consumer.
+        load_result: The outcomes of the rows that ``Producer.load`` had read.
     """
 
-    #: An Execution, or that of ``nervix_ffi.aio``.
-    execution: Any = None
+    execution: Execution | aio.Execution | None = None
     reference: str | None = None
-    #: A Submission, or that of ``nervix_ffi.aio``.
-    submission: Any = None
-    #: Why the server refused to open a producer or a consumer.
+    submission: Submission | aio.Submission | None = None
     refusal: OpenRefusal | int | None = None
-    #: The outcomes of the rows that ``Producer.load`` had read when it raised this error.
     load_result: LoadResult | None = None
 
     def __str__(self) -> str:
-        # The message may quote a server.
+        # The message may contain untrusted text from the server.
         return printable_text(super().__str__())
 
     def __reduce__(self) -> tuple[object, ...]:
-        # These hold memory of this process, and cannot be pickled.
+        # Native handles cannot be pickled.
         state = {
             name: value
             for name, value in vars(self).items()
@@ -47,7 +51,7 @@ class Error(Exception):
 
 
 class InvalidArgumentError(Error, ValueError):
-    """An argument is wrong. Nothing was sent."""
+    """An argument is invalid. Nothing was sent."""
 
 
 class DataError(InvalidArgumentError):
@@ -80,61 +84,76 @@ class DataError(InvalidArgumentError):
         self.column = column
 
     def __str__(self) -> str:
-        place = [] if self.file is None else [self.file]
+        location = [] if self.file is None else [self.file]
         if self.line is not None:
-            place.append(f"line {self.line}")
+            location.append(f"line {self.line}")
         elif self.row is not None:
-            place.append(f"row {self.row}")
+            location.append(f"row {self.row}")
         if self.column is not None:
-            place.append(f'column "{self.column}"')
-        return printable_text(f"{', '.join(place)}: {self.reason}" if place else self.reason)
+            location.append(f'column "{self.column}"')
+        return printable_text(f"{', '.join(location)}: {self.reason}" if location else self.reason)
 
 
 class ConnectError(Error, ConnectionError):
-    """No session could be opened. No server answered, or the credentials were refused."""
+    """No server is reachable, or the credentials were refused."""
 
     #: Whether ``connect`` failed on wrong or missing credentials. None with the official library.
     unauthenticated: bool | None = None
 
 
 class TransportError(Error):
-    """The connection was lost. The next call opens another one."""
+    """The connection was lost. The next call reconnects."""
 
 
 class UncertainError(Error):
-    """The command may have happened. Run the same ``execution`` again to find out. A new one could do it twice."""
+    """The command's outcome is unknown (Client manual, B-1).
+
+    Recover it with ``execution.run()``. A new execution could apply the command twice.
+
+    Attributes:
+        outcome: The server's reply, if there was one.
+    """
 
     outcome: Outcome | None = None
 
 
 class ReferenceExpired(UncertainError):
-    """The command may have happened, and the cluster has forgotten it: it does so after 15 minutes by default.
+    """The cluster no longer retains the command's outcome, by default after 15 minutes.
 
-    Look for what the command would have changed. Running it again does not help.
+    The command may have run. Rerunning the execution cannot recover it; check for its effects.
     """
 
 
 class RejectedError(Error):
-    """The server refused the request. This attempt changed nothing. ``refusal`` says why no producer or consumer was opened."""
+    """The server refused the request, and this attempt had no effect.
+
+    If the request was to open a producer or consumer, ``refusal`` is the reason.
+    """
 
 
 class DeadlineError(Error, TimeoutError):
-    """The timeout passed. A command may have happened all the same: run its ``execution`` again to find out."""
+    """The timeout expired.
+
+    A command may still have run. Recover its outcome with ``execution.run()``.
+    """
 
 
 class CancelledError(Error):
-    """A ``CancelToken`` ended the call. This is not asyncio's CancelledError.
+    """A ``CancelToken`` ended the call. This is not ``asyncio.CancelledError``.
 
-    A command may have happened all the same: run its ``execution`` again to find out.
+    A command may still have run. Recover its outcome with ``execution.run()``.
     """
 
 
 class EventOverflowError(Error):
-    """Events came faster than they were read, and some are lost. Read them in a thread of its own, or subscribe to fewer."""
+    """Events were dropped because they were read too slowly.
+
+    Read them in a dedicated thread, or narrow the subscription.
+    """
 
 
 class ProtocolError(Error):
-    """The server broke the protocol, and the session ended. The next call opens another one."""
+    """The server violated the protocol. If that ended the connection, the next call reconnects."""
 
 
 class TypeMismatchError(Error, TypeError):
@@ -147,7 +166,7 @@ class TypeMismatchError(Error, TypeError):
 class ClosedError(Error):
     """The object was closed. Open a new one.
 
-    A command that was waited for may have happened. Another session can find out: see ``Session.prepare``.
+    A command in flight may have run. Recover it in another session with ``Session.prepare``.
     """
 
     def __str__(self) -> str:
@@ -168,20 +187,27 @@ class SubscriptionEndedError(ClosedError):
 
 
 class InterruptedReadError(Error):
-    """The connection of a consumer was lost. Read on: what was not acknowledged is delivered again."""
+    """A consumer lost its connection (Client manual, B-16).
+
+    Keep reading: unsettled batches are redelivered.
+    """
 
 
 class ReopenRequiredError(Error):
-    """The producer or the consumer has ended. Open a new one. ``reason`` says why."""
+    """The producer or consumer has ended. Open a new one (Client manual, B-16).
+
+    Attributes:
+        reason: Why it ended.
+    """
 
     reason: ReopenReason | int | None = None
 
 
 class UnsupportedError(Error, NotImplementedError):
-    """The loaded library cannot do this. Use the one that comes with the package."""
+    """The loaded library lacks this feature. Use the bundled one (guide: "Other libraries")."""
 
 
-#: The class for each kind of error of the library.
+#: The exception class for each native error kind.
 ERROR_CLASSES: dict[int, type[Error]] = {
     ErrorKind.INVALID_ARGUMENT: InvalidArgumentError,
     ErrorKind.CONNECT: ConnectError,
@@ -200,13 +226,17 @@ ERROR_CLASSES: dict[int, type[Error]] = {
 
 
 class CommandFailed(Error):
-    """The server did not complete a command. The message marks what is wrong in it, and ``outcome`` is the server's answer."""
+    """The server did not complete a command.
 
-    #: The first words of the statements that took effect before, if the command is part of a script.
+    Attributes:
+        outcome: The server's reply, including its diagnostics.
+        preceding: In a script, the first words of each earlier statement that stays in effect.
+        file: The script's path, if it was read from a file.
+        domain_status: After ``Plan.apply``, the status of each domain, such as "stopped".
+    """
+
     preceding: tuple[str, ...] = ()
-    #: The file of that script, if it was read from one.
     file: str | None = None
-    #: After ``Plan.apply``, the status of each domain of the script, such as "stopped".
     domain_status: dict[str, str] | None = None
 
     def __init__(self, outcome: Outcome) -> None:
@@ -219,14 +249,11 @@ class CommandFailed(Error):
 
 
 class TransactionError(CommandFailed):
-    """The transaction does not take the command: it failed, expired, was taken over, or is not what ``commit`` expected.
-
-    ``status`` says how the transaction stands.
-    """
+    """The transaction failed, expired or was taken over, or its preview is stale."""
 
     @property
     def status(self) -> TransactionStatus | None:
-        """How the transaction stands. None when the server does not say."""
+        """The transaction's status, or None if the server did not report it."""
         return self.outcome.transaction
 
 
@@ -240,13 +267,18 @@ class IncompletePlanError(TransactionError):
 
 
 class BatchFailed(Error):
-    """A batch was not processed. ``outcome`` says what became of it.
+    """A batch was refused, failed, or has an unknown outcome (guide: "Producers").
 
-    ``Producer.flush``, ``close`` and the end of a producer's block raise it once for all batches whose ``result`` nobody called.
-    ``count`` says how many there are, and ``submissions`` has the first 100.
+    Flushing or closing a producer raises this once for all failures that ``Submission.result`` has
+    not reported.
+
+    Attributes:
+        outcome: The outcome of the first failed batch.
+        count: The number of failed batches.
+        submissions: The first 100 of them.
+        failed_rows: Their rows and outcomes, which a writer sets instead of ``submissions``.
     """
 
-    #: From a writer, instead of ``submissions``: the rows and outcomes of the first 100 batches.
     failed_rows: tuple[FailedRows, ...] = ()
 
     def __init__(
@@ -266,19 +298,25 @@ class BatchFailed(Error):
 
 
 class NotAdmitted(BatchFailed):
-    """The ingestor did not take the batch. Nothing happened."""
+    """The ingestor refused the batch. It had no effect."""
 
 
 class ProcessingFailed(BatchFailed):
-    """The graph could not process the batch. A part of its effects may have happened."""
+    """The graph failed to process the batch. It may have had partial effects."""
 
 
 class OutcomeUnknown(BatchFailed):
-    """Nobody knows whether the batch was processed. Send it again only if doing it twice is harmless."""
+    """The batch may have been processed. Resend it only if its effects are idempotent."""
 
 
 class SettlementFailed(Error):
-    """A delivery was not settled as asked. ``settlement`` says why. The delivery comes again, unless it was settled before."""
+    """The server did not confirm a settlement (guide: "Consumers").
+
+    The batch is redelivered unless it was already settled.
+
+    Attributes:
+        settlement: The server's reply.
+    """
 
     def __init__(self, message: str, settlement: Settlement | int) -> None:
         super().__init__(message, settlement)

@@ -1,7 +1,4 @@
-"""Prepares the docstrings for the reference.
-
-Examples become code blocks, names of the package become links, and an enumeration gets a line with its members.
-"""
+"""Preprocess docstrings for the API reference: fence examples, link names, list enum members."""
 
 from __future__ import annotations
 
@@ -17,39 +14,40 @@ NAME = re.compile(r"``(\w+(?:\.\w+)*)(?:\(\))?``")
 
 
 class Docstrings(griffe.Extension):
-    """An extension of griffe, which mkdocstrings reads the package with."""
+    """A griffe extension for mkdocstrings."""
 
     def on_package(self, *, pkg: griffe.Module, **_: Any) -> None:
-        """Called once, with the whole package."""
+        """Process the loaded package."""
         self.prepare(pkg, pkg)
 
-    def prepare(self, found: griffe.Object, package: griffe.Module) -> None:
-        """Prepares the docstrings of an object and of everything in it."""
-        if found.docstring:
-            text = NAME.sub(lambda match: link(match, found, package), found.docstring.value)
-            found.docstring.value = EXAMPLE.sub(r"```pycon\n\g<0>\n```", text) + members(found)
-        for member in found.members.values():
+    def prepare(self, obj: griffe.Object, package: griffe.Module) -> None:
+        """Rewrite the docstrings of an object and its members."""
+        if obj.docstring:
+            text = NAME.sub(lambda match: link(match, obj, package), obj.docstring.value)
+            obj.docstring.value = EXAMPLE.sub(r"```pycon\n\g<0>\n```", text) + members(obj)
+        for member in obj.members.values():
             if not member.is_alias:
                 self.prepare(member, package)
 
 
-def members(found: griffe.Object) -> str:
-    """The members of an enumeration, with their numbers."""
-    if not found.is_class or "NamedEnum" not in map(str, found.bases):
+def members(obj: griffe.Object) -> str:
+    """Format an enum's members and values."""
+    if not obj.is_class or "NamedEnum" not in map(str, obj.bases):
         return ""
-    return "\n\n" + ", ".join(f"`{name}` {member.value}" for name, member in found.members.items())
+    return "\n\n" + ", ".join(f"`{name}` {member.value}" for name, member in obj.members.items())
 
 
-def link(match: re.Match[str], found: griffe.Object, package: griffe.Module) -> str:
-    """The name as a link to what it stands for, if that is public and no parameter."""
+def link(match: re.Match[str], obj: griffe.Object, package: griffe.Module) -> str:
+    """Link a name to its definition, unless it is private or a parameter."""
     name = match[1]
-    if found.is_function and name in found.parameters:
+    if obj.is_function and name in obj.parameters:
         return match[0]
-    for scope in (found, found.parent, package):
+    for scope in (obj, obj.parent, package):
         try:
             path = scope[name].canonical_path if scope else "_"
         except (KeyError, griffe.AliasResolutionError):
             continue
-        if path != found.path and not re.search(r"(^|\.)_", path):
-            return f'<autoref identifier="{path}" optional><code>{match[0].strip("`")}</code></autoref>'
+        if path != obj.path and not re.search(r"(^|\.)_", path):
+            label = match[0].strip("`")
+            return f'<autoref identifier="{path}" optional><code>{label}</code></autoref>'
     return match[0]

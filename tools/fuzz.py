@@ -1,11 +1,10 @@
-"""Build the fuzz targets of core/fuzz and run each of them for a while, two at a time.
+"""Build and run the fuzz targets in core/fuzz.
 
-    python tools/fuzz.py                        every target for 20 seconds
-    python tools/fuzz.py --seconds 600 abi rows the targets named, for ten minutes each
+    python tools/fuzz.py                          every target for 20 seconds
+    python tools/fuzz.py --seconds 600 abi rows   two targets, ten minutes each
 
-Each target begins with the seeds that our own encoders write, and with what earlier runs left in core/fuzz/corpus when
---keep is given. Prints how many inputs each target ran and how much of the code they reached; exits 1 when one of them
-found something, with the input kept in core/fuzz.
+Targets start from generated seeds, plus core/fuzz/corpus with --keep. Prints input counts and
+coverage. On a failure, saves the input in core/fuzz and exits 1.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ from typing import NamedTuple
 
 FUZZ = Path(__file__).resolve().parent.parent / "core" / "fuzz"
 TRIPLE = "x86_64-unknown-linux-gnu"
-# A target that hangs in its last input is given so long to be told by its own -timeout.
-GRACE = 120
-# Weighing inputs by the rarity of what they reach takes longer than running them, where each reaches so much.
-ALSO = {"abi": ["-entropic=0"]}
+# Extra time for libFuzzer's own -timeout to report a hang in the last input.
+GRACE_S = 120
+# For this target, entropic scheduling costs more than running the inputs.
+EXTRA_OPTIONS = {"abi": ["-entropic=0"]}
 
 _LAST = re.compile(r"^#(\d+)\s+DONE\s+cov: (\d+) ft: (\d+)", re.MULTILINE)
 
 
 class Run(NamedTuple):
-    """What came of one target."""
+    """The result of running one target."""
 
     target: str
     code: int
@@ -40,22 +39,25 @@ class Run(NamedTuple):
     output: str
 
     def line(self) -> str:
-        """One line of the table."""
-        found = _LAST.search(self.output)
-        if self.code or not found:
+        """Format a row of the summary table."""
+        match = _LAST.search(self.output)
+        if self.code or not match:
             return f"{self.target:12} FAILED with {self.code} after {self.seconds:.0f} s"
-        inputs, coverage, features = found.groups()
-        return f"{self.target:12} {self.seconds:5.0f} s {inputs:>9} inputs {coverage:>7} edges {features:>7} features"
+        inputs, coverage, features = match.groups()
+        return (
+            f"{self.target:12} {self.seconds:5.0f} s {inputs:>9} inputs "
+            f"{coverage:>7} edges {features:>7} features"
+        )
 
 
-def declared() -> list[str]:
-    """The targets that the crate has."""
+def list_targets() -> list[str]:
+    """Return the crate's fuzz targets."""
     return sorted(path.stem for path in (FUZZ / "fuzz_targets").glob("*.rs"))
 
 
-def built() -> Path:
-    """Build everything, and say where it lies."""
-    # The folder has the compiler's options for coverage and the sanitizer.
+def build() -> Path:
+    """Build the targets and return their directory."""
+    # The directory's Cargo configuration enables coverage and the sanitizer.
     subprocess.run(
         ["cargo", "build", "--locked", "--profile", "fuzz", "--features", "libfuzzer"],
         cwd=FUZZ,
@@ -69,7 +71,7 @@ def built() -> Path:
 
 
 def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
-    """Run one target from its seeds; what it adds goes into the folder of its own."""
+    """Run one target from its seed corpus, saving new inputs separately."""
     own.mkdir(parents=True, exist_ok=True)
     began = time.monotonic()
     command = [
@@ -82,7 +84,7 @@ def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
     command += [
         "-print_funcs=0",
         f"-artifact_prefix={FUZZ}/",
-        *ALSO.get(program.name, []),
+        *EXTRA_OPTIONS.get(program.name, []),
         str(own),
         str(corpus),
     ]
@@ -91,7 +93,7 @@ def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
             command,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            timeout=seconds + GRACE,
+            timeout=seconds + GRACE_S,
             check=False,
         )
     except subprocess.TimeoutExpired as expired:
@@ -106,26 +108,26 @@ def run(program: Path, corpus: Path, own: Path, seconds: int, seed: int) -> Run:
 
 
 def main() -> int:
-    """Build, check that the interface is reached, run, and report."""
+    """Build, check coverage of the C interface, run, and report."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("targets", nargs="*", help="all of them unless named")
+    parser.add_argument("targets", nargs="*", help="default: all")
     parser.add_argument("--seconds", type=int, default=20)
-    parser.add_argument("--jobs", type=int, default=2, help="how many run at a time")
+    parser.add_argument("--jobs", type=int, default=2, help="targets to run in parallel")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument(
         "--keep",
         action="store_true",
-        help="add what is found to core/fuzz/corpus, and begin with it",
+        help="use and extend core/fuzz/corpus",
     )
     arguments = parser.parse_args()
-    unknown = set(arguments.targets) - set(declared())
+    unknown = set(arguments.targets) - set(list_targets())
     if unknown:
         parser.error(
-            f"there is no target {', '.join(sorted(unknown))}: there are {', '.join(declared())}"
+            f"unknown target {', '.join(sorted(unknown))}: choose from {', '.join(list_targets())}"
         )
-    programs = built()
+    programs = build()
     with tempfile.TemporaryDirectory() as work:
         seeds = Path(work) / "seeds"
         corpus = FUZZ / "corpus" if arguments.keep else Path(work) / "corpus"
@@ -140,11 +142,11 @@ def main() -> int:
                     arguments.seconds,
                     arguments.seed,
                 )
-                for name in arguments.targets or declared()
+                for name in arguments.targets or list_targets()
             ]
             failed = []
-            for one in runs:
-                ended = one.result()
+            for result in runs:
+                ended = result.result()
                 print(ended.line(), flush=True)
                 if ended.code:
                     failed.append(ended)

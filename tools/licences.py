@@ -1,9 +1,9 @@
-"""Collects the licence texts of the crates that the library and the node are built from.
+"""Collect the licences of the crates in the library and the node.
 
     python tools/licences.py [--check]
 
-Writes LICENSES-THIRD-PARTY.txt: each distinct text once, under the crates that it covers. With ``--check`` it writes nothing and
-ends with 1 when the file is not what it would write. Needs cargo, and the crates that core/Cargo.lock names fetched.
+Writes LICENSES-THIRD-PARTY.txt, grouping crates by licence text. With ``--check``, exits 1 if the
+file is stale. Run ``cargo fetch`` first.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ ROOTS = ("nervix-client-ffi", "nervix-loopback")
 NAMES = ("LICENSE", "LICENCE", "COPYING", "NOTICE", "UNLICENSE")
 
 
-def built_in(metadata: dict[str, Any]) -> set[str]:
-    """The identities of the packages that the two artefacts are built from, tests and build scripts aside."""
+def runtime_dependencies(metadata: dict[str, Any]) -> set[str]:
+    """Return the IDs of linked packages, excluding dev and build dependencies."""
     nodes = {node["id"]: node for node in metadata["resolve"]["nodes"]}
     waiting = [package["id"] for package in metadata["packages"] if package["name"] in ROOTS]
     seen: set[str] = set()
@@ -46,7 +46,7 @@ def built_in(metadata: dict[str, Any]) -> set[str]:
 
 
 def collect() -> str:
-    """The text of the file."""
+    """Return the contents of the licence file."""
     run = subprocess.run(
         [
             "cargo",
@@ -61,7 +61,7 @@ def collect() -> str:
         capture_output=True,
     )
     metadata = json.loads(run.stdout)
-    wanted = built_in(metadata)
+    wanted = runtime_dependencies(metadata)
     texts: dict[str, list[str]] = {}
     silent: list[str] = []
     for package in sorted(
@@ -71,7 +71,7 @@ def collect() -> str:
             continue
         label = f"{package['name']} {package['version']} ({package['license'] or 'see its text'})"
         folder = Path(package["manifest_path"]).parent
-        # Also in its folders, where a crate may have copies of other projects.
+        # Search subdirectories too, for vendored code.
         files = sorted(
             path
             for path in folder.rglob("*")
@@ -86,7 +86,8 @@ def collect() -> str:
             )
             texts.setdefault(text, []).append(label)
     parts = [
-        "The compiled library and the loopback node contain code of the crates below, under their own licences.\n"
+        "The compiled library and the loopback node contain code of the crates below, "
+        "under their own licences.\n"
     ]
     if silent:
         parts.append(
@@ -100,7 +101,7 @@ def collect() -> str:
 
 
 def main() -> int:
-    """Writes or compares the file."""
+    """Write or check the file."""
     text = collect()
     if "--check" in sys.argv[1:]:
         if not TARGET.is_file() or TARGET.read_text(encoding="utf-8") != text:

@@ -1,4 +1,4 @@
-"""Arrow data of any library, in and out, by the Arrow PyCapsule protocol. Only ``to_arrow`` and ``to_pandas`` need pyarrow."""
+"""Arrow import and export through the PyCapsule protocol, which does not need pyarrow."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ if TYPE_CHECKING:
 
 @runtime_checkable
 class ArrowSchemaExporter(Protocol):
-    """An Arrow schema of any library."""
+    """An object that exports an Arrow schema."""
 
     def __arrow_c_schema__(self) -> object: ...
 
 
 @runtime_checkable
 class ArrowArrayExporter(Protocol):
-    """An Arrow batch of any library."""
+    """An object that exports an Arrow record batch."""
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]: ...
 
 
 @runtime_checkable
 class ArrowStreamExporter(Protocol):
-    """An Arrow table or stream of any library."""
+    """An object that exports an Arrow stream, such as a table."""
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object: ...
 
 
 def is_arrow(data: object) -> TypeGuard[ArrowArrayExporter | ArrowStreamExporter]:
-    """Whether it is an Arrow batch, table or stream. Much quicker than ``isinstance``, which looks at every member."""
+    """Test for Arrow data. This is much faster than ``isinstance`` with a protocol."""
     return hasattr(data, "__arrow_c_stream__") or hasattr(data, "__arrow_c_array__")
 
 
@@ -54,54 +54,70 @@ def _address(pointer: CData) -> int:
     return int(ffi.cast("uintptr_t", pointer))
 
 
-# The name and the destructor of each kind of capsule. A capsule does not copy its name, so the names live as long as the process.
+# Capsule names and destructors. A capsule borrows its name, so these must never be freed.
 _SCHEMA = ctypes.c_char_p(b"arrow_schema"), _address(lib.nervix_arrow_schema_destructor())
 _ARRAY = ctypes.c_char_p(b"arrow_array"), _address(lib.nervix_arrow_array_destructor())
 
 
 def import_pyarrow() -> Any:
-    """The module pyarrow. Raises ImportError that says how to install it."""
+    """Import pyarrow, or raise ImportError with installation instructions."""
     try:
         import pyarrow
-    except ImportError as missing:
-        raise ImportError("this needs pyarrow; install it with `pip install pyarrow`") from missing
+    except ImportError as error:
+        raise ImportError("this needs pyarrow; install it with `pip install pyarrow`") from error
     return pyarrow
 
 
 class Table:
-    """Rows that other libraries can read: they take the object itself, as in ``polars.DataFrame(rows)``."""
+    """Rows that Arrow libraries accept directly, as in ``polars.DataFrame(rows)``."""
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
-        """Schema and array as PyCapsules, for any consumer of the Arrow PyCapsule protocol."""
+        """Export the schema and the array as PyCapsules."""
         raise NotImplementedError
 
     def to_arrow(self) -> pyarrow.RecordBatch:
-        """The rows as a pyarrow.RecordBatch. A withheld column has nulls, and ``nervix.redacted`` in the metadata of its field."""
+        """Return the rows as a ``pyarrow.RecordBatch``.
+
+        A redacted column contains nulls and has ``nervix.redacted`` in its field metadata.
+
+        Raises:
+            ImportError: pyarrow is not installed.
+        """
         return import_pyarrow().record_batch(self)
 
     def to_pandas(self) -> pandas.DataFrame:
-        """The rows as a pandas DataFrame. Needs pyarrow. Integers with nulls have a nullable type of pandas, such as Int64."""
+        """Return the rows as a pandas DataFrame.
+
+        Integer columns with nulls get a nullable dtype, such as ``Int64``.
+
+        Raises:
+            ImportError: pandas or pyarrow is not installed.
+        """
         return to_dataframe(self.to_arrow())
 
     def to_polars(self) -> polars.DataFrame:
-        """The rows as a polars DataFrame."""
+        """Return the rows as a polars DataFrame.
+
+        Raises:
+            ImportError: polars is not installed.
+        """
         import polars
 
         return polars.DataFrame(self)
 
 
 class Exported(Table):
-    """A batch of the library that other libraries read."""
+    """An Arrow exporter for a native batch."""
 
     def __init__(self, batch: CData) -> None:
         self._batch = batch
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
-        return capsules(self._batch)
+        return export_capsules(self._batch)
 
 
-def capsules(batch: CData) -> tuple[object, object]:
-    """Schema and array of a batch of the library, as capsules that release what nobody took."""
+def export_capsules(batch: CData) -> tuple[object, object]:
+    """Export a native batch as schema and array capsules, which free any unconsumed data."""
     schema = ffi.gc(lib.nervix_arrow_schema_new(), lib.nervix_arrow_schema_free)
     array = ffi.gc(lib.nervix_arrow_array_new(), lib.nervix_arrow_array_free)
     check(lib.nxx_batch_arrow(batch, schema, array))
@@ -115,12 +131,12 @@ def _capsule(pointer: CData, kind: tuple[ctypes.c_char_p, int]) -> object:
 
 
 def schema_pointer(capsule: object) -> CData:
-    """The schema in a capsule, which must live as long as the schema is read."""
+    """Borrow the schema in a capsule. The capsule must outlive the pointer."""
     return ffi.cast("struct ArrowSchema *", _get_pointer(capsule, b"arrow_schema"))
 
 
 def to_dataframe(table: Any) -> pandas.DataFrame:
-    """The DataFrame of a pyarrow table or batch. By itself, pyarrow makes floats of integers with nulls, and changes large ones."""
+    """Convert to pandas, avoiding pyarrow's lossy cast of nullable integers to floats."""
     import pandas
 
     frame = table.to_pandas()
@@ -133,9 +149,10 @@ def to_dataframe(table: Any) -> pandas.DataFrame:
     return frame
 
 
-def stream_of(data: ArrowArrayExporter | ArrowStreamExporter) -> tuple[CData, object]:
-    """All rows of the data as a stream for the library, and what must live until the library has consumed it."""
-    # Of objects with both methods, only a RecordBatch is surely one array. In pyarrow, its stream is much slower.
+def export_stream(data: ArrowArrayExporter | ArrowStreamExporter) -> tuple[CData, object]:
+    """Return an ArrowArrayStream, and an owner to keep alive until the stream is consumed."""
+    # pyarrow exports an array much faster than a stream, but among objects that offer both, only a
+    # RecordBatch is guaranteed to be a single array.
     is_batch = type(data).__name__ == "RecordBatch"
     if hasattr(data, "__arrow_c_array__") and (is_batch or not hasattr(data, "__arrow_c_stream__")):
         pair = data.__arrow_c_array__()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data import arrow
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
-from nervix_ffi._data.column import Cells, Column, dicts, read_column
+from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
 from nervix_ffi._data.convert import convert_arrow
 from nervix_ffi._data.html import show_rows
 from nervix_ffi._data.model_reader import RowContainer, model_reader
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class Batch(Table, RowContainer):
-    """Rows for an ingestor, or from an emitter. ``Producer.batch`` and ``Delivery.batch`` return it.
+    """An immutable, thread-safe batch of rows, from ``Producer.batch`` or ``Delivery.batch``.
 
     >>> producer = session.open_producer("till", "item STRING, cents I64")
     >>> batch = producer.batch([{"item": "lamp", "cents": 4200}])
@@ -38,7 +38,11 @@ class Batch(Table, RowContainer):
     >>> batch.to_arrow().column_names
     ['item', 'cents']
 
-    Libraries that read Arrow take a batch as it is: ``polars.DataFrame(batch)``. A batch never changes, and threads can share it.
+    Arrow libraries accept a batch directly: ``polars.DataFrame(batch)``. ``len(batch)`` is the
+    number of rows. See the guide "Producers".
+
+    Attributes:
+        schema: The fields of the rows.
     """
 
     def __init__(self, schema: Schema, pointer: CData) -> None:
@@ -77,13 +81,21 @@ class Batch(Table, RowContainer):
 
     @property
     def ipc(self) -> memoryview:
-        """The batch as an Arrow IPC stream, read-only and not copied."""
+        """A read-only, zero-copy view of the batch as an Arrow IPC stream."""
         pointer, length = ffi.new("const uint8_t **"), ffi.new("size_t *")
         check(lib.nx_batch_ipc(self._pointer, pointer, length))
         return borrowed(pointer[0], length[0], self._pointer)
 
     def column(self, column: int | str) -> Column:
-        """One column, by position or by name. Raises InvalidArgumentError when there is none."""
+        """Return a copy of one column.
+
+        Args:
+            column: A field name or a zero-based index.
+
+        Raises:
+            InvalidArgumentError: There is no such column.
+            UnsupportedError: This version cannot read the column's type.
+        """
         index = self.schema.index(column)
         return read_batch_column(self._pointer, index, self.schema.fields[index], self._count)
 
@@ -94,19 +106,19 @@ class Batch(Table, RowContainer):
             read_batch_column(self._pointer, index, field, self._count)
             for index, field in enumerate(self.schema.fields)
         ]
-        return dicts(columns, self._count, datetimes)
+        return to_dicts(columns, self._count, datetimes)
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         require("nxx_batch_", "reading a batch as Arrow")
-        return arrow.capsules(self._pointer)
+        return arrow.export_capsules(self._pointer)
 
 
-#: What becomes a batch: Arrow data of any library, or rows as dicts. All rows of a table are one batch.
+#: The data for one batch: an Arrow table, a DataFrame, or rows as dicts or models.
 BatchData: TypeAlias = Batch | ArrowArrayExporter | ArrowStreamExporter | Iterable[RowLike]
 
 
 def read_batch_column(batch: CData, index: int, field: Field, rows: int) -> Column:
-    """Copies a column out of a batch of the library."""
+    """Copy a column out of a native batch."""
     functions = lib.nx_batch_states, lib.nx_batch_fixed, lib.nx_batch_varlen, lib.nx_batch_offsets
     return read_column(
         Cells(*(partial(function, batch) for function in functions)), index, field, rows
@@ -138,5 +150,5 @@ def to_batch(schema: Schema, data: BatchData, cast: bool) -> Batch:
 
 
 def arrow_schema(schema: Schema) -> pyarrow.Schema:
-    """The fields of a schema as pyarrow has them."""
+    """Convert a schema to a pyarrow schema."""
     return to_batch(batch_schema(schema), [], cast=False).to_arrow().schema

@@ -1,4 +1,4 @@
-"""Columns: copied out of the library in one piece, and read as Python values."""
+"""Copying columns out of native memory and converting them to Python values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from nervix_ffi.errors import TypeMismatchError, UnsupportedError
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: How ``struct`` and ``memoryview`` call the types of fixed width. A DATETIME is an integer of nanoseconds.
+#: The ``struct`` format of each fixed-width type. Times are integer nanoseconds.
 FORMATS: dict[Type | int, Any] = {
     Type.U8: "B",
     Type.I8: "b",
@@ -40,18 +40,21 @@ FORMATS: dict[Type | int, Any] = {
 
 @dataclass(frozen=True, repr=False)
 class Column:
-    """A copy of one column.
+    """A copy of one column, as read-only buffers.
 
     >>> producer = session.open_producer("till", "item STRING, cents I64")
     >>> column = producer.batch([{"item": "lamp", "cents": 4200}]).column("cents")
     >>> column.to_list(), column.values.tolist()
     ([4200], [4200])
 
-    ``values`` is a buffer for libraries such as numpy: ``numpy.asarray(column.values)``. ``states`` has one CellState a row. Where it
-    is not VALUE, ignore what ``values`` has.
-
-    ``values`` of STRING and BYTES are joined, and ``offsets[0]`` says where each begins and ends. In a column of lists, ``offsets[0]``
-    is about the lists, ``offsets[1]`` about their elements, and so on. Only types of variable length have offsets.
+    Attributes:
+        field: The column's name and type.
+        states: One CellState byte per row. A row's value is meaningful only if this is VALUE.
+        values: A flat buffer of the innermost values, suitable for ``numpy.asarray``. STRING and
+            BYTES values are concatenated. DATETIME and DURATION values are int64 nanoseconds.
+        offsets: ``n + 1`` uint64 offsets for each variable-length level with ``n`` items, keyed by
+            its index in ``field.levels``. For ``VEC<STRING>``, ``offsets[0]`` delimits the lists
+            and ``offsets[1]`` the strings.
     """
 
     field: Field
@@ -66,15 +69,20 @@ class Column:
         return f"<Column {printable_name(str(self.field))}, {len(self)} cells>"
 
     def to_list(self, *, datetimes: bool = False) -> list[Any]:
-        """Every cell as a Python value: None for a null, REDACTED for a withheld one.
+        """Convert the column to Python values.
 
-        A DATETIME and a DURATION are ints of nanoseconds, or with ``datetimes`` a datetime and a timedelta.
+        Args:
+            datetimes: Return DATETIME and DURATION as ``datetime`` and ``timedelta``, rounded down
+                to microseconds, instead of integer nanoseconds.
+
+        Returns:
+            One item per row, with None for a null and REDACTED for a redacted value.
         """
         cells, kind = self._innermost(), self.field.levels[-1].type
-        if datetimes and kind in _TIMES:
-            cells = list(map(_TIMES[kind], cells))
+        if datetimes and kind in _TIME_CONVERTERS:
+            cells = list(map(_TIME_CONVERTERS[kind], cells))
         for level, (_, length) in reversed(list(enumerate(self.field.levels[:-1]))):
-            cells = _cut(
+            cells = _split_at(
                 cells, range(0, len(cells) + 1, length) if length else self.offsets[level].tolist()
             )
         states, present = self.states.tobytes(), int(CellState.VALUE)
@@ -94,30 +102,32 @@ class Column:
         return split_cells(self.values.tobytes(), offsets.tobytes(), kind == Type.STRING)
 
 
-#: What makes the objects of the datetime module.
-_TIMES: dict[Type | int, Callable[[int], Any]] = {
+_TIME_CONVERTERS: dict[Type | int, Callable[[int], Any]] = {
     Type.DATETIME: to_datetime,
     Type.DURATION: lambda nanoseconds: timedelta(microseconds=nanoseconds // 1000),
 }
 
 
-def _cut(cells: Any, ends: Sequence[int]) -> list[Any]:
+def _split_at(cells: Any, ends: Sequence[int]) -> list[Any]:
     return [cells[start:end] for start, end in zip(ends, ends[1:])]
 
 
-def dicts(columns: Sequence[Column], count: int, datetimes: bool = False) -> list[dict[str, Any]]:
-    """The ``count`` rows of some columns as dicts. Raises TypeMismatchError where two columns have one name."""
+def to_dicts(
+    columns: Sequence[Column], count: int, datetimes: bool = False
+) -> list[dict[str, Any]]:
+    """Transpose columns into ``count`` dicts. Raises TypeMismatchError on duplicate names."""
     names = [column.field.name for column in columns]
     if len(set(names)) < len(names):
-        twice = next(name for name in names if names.count(name) > 1)
+        duplicate = next(name for name in names if names.count(name) > 1)
         raise TypeMismatchError(
-            f"two columns are called {twice}, so rows cannot be dicts; read column() by position, or Arrow"
+            f"two columns are called {duplicate}, so rows cannot be dicts; "
+            "use column() with an index, or to_arrow()"
         )
     return zip_cells(names, [column.to_list(datetimes=datetimes) for column in columns], count)
 
 
 class Cells(NamedTuple):
-    """Functions of the library that copy columns. They take the column, its level (``states`` takes none), and where to write."""
+    """Native column accessors. Each takes an index, a level (except ``states``) and buffers."""
 
     states: Callable[..., CData]
     fixed: Callable[..., CData]
@@ -125,20 +135,20 @@ class Cells(NamedTuple):
     offsets: Callable[..., CData]
 
 
-def _place(size: int, c_type: str = "uint8_t[]") -> tuple[memoryview, CData]:
+def _allocate(size: int, c_type: str = "uint8_t[]") -> tuple[memoryview, CData]:
     data = bytearray(size)
     return memoryview(data).toreadonly(), ffi.from_buffer(c_type, data)
 
 
 def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
-    """Copies a column. Raises UnsupportedError for a type that this version does not know."""
-    states, place = _place(rows)
-    check(cells.states(index, place, rows))
+    """Copy a column. Raises UnsupportedError for an unknown type."""
+    states, out_ptr = _allocate(rows)
+    check(cells.states(index, out_ptr, rows))
     count, offsets = rows, {}
     for level, outer in enumerate(field.levels[:-1]):
         if outer.type == Type.LIST:
-            ends, place = _place((count + 1) * 8, "uint64_t[]")
-            check(cells.offsets(index, level, place, count + 1))
+            ends, out_ptr = _allocate((count + 1) * 8, "uint64_t[]")
+            check(cells.offsets(index, level, out_ptr, count + 1))
             offsets[level] = ends.cast("Q")
             count = offsets[level][-1]
         else:
@@ -146,17 +156,17 @@ def read_column(cells: Cells, index: int, field: Field, rows: int) -> Column:
     level, kind = len(field.levels) - 1, field.levels[-1].type
     if kind in FORMATS:
         size = count * struct.calcsize(FORMATS[kind])
-        values, place = _place(size)
-        check(cells.fixed(index, level, place, size))
+        values, out_ptr = _allocate(size)
+        check(cells.fixed(index, level, out_ptr, size))
         return Column(field, states, values.cast(FORMATS[kind]), offsets)
     if kind not in (Type.STRING, Type.BYTES):
         raise UnsupportedError(
-            f"column {field.name} is of {field.type_name}, a type that this version cannot read"
+            f"column {field.name} has type {field.type_name}, which this version cannot read"
         )
     length = ffi.new("size_t *")
     check(cells.varlen(index, level, NULL, 0, NULL, 0, length))
-    values, data = _place(length[0])
-    ends, place = _place((count + 1) * 8, "uint64_t[]")
-    check(cells.varlen(index, level, place, count + 1, data, length[0], length))
+    values, data = _allocate(length[0])
+    ends, out_ptr = _allocate((count + 1) * 8, "uint64_t[]")
+    check(cells.varlen(index, level, out_ptr, count + 1, data, length[0], length))
     offsets[level] = ends.cast("Q")
     return Column(field, states, values, offsets)

@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, stream_of
+from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
 from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, read_text
@@ -24,7 +24,7 @@ def convert_arrow(
 ) -> CData:
     """Return a native batch of all rows."""
     batch, report = Out("nx_batch", lib.nx_batch_release), Out("nxx_text", lib.nxx_text_free)
-    stream, _owner = stream_of(data)
+    stream, _owner = export_stream(data)
     check(
         lib.nxx_batch_from_stream(
             schema._native, stream, *_encode(options), batch.address, report.address
@@ -62,7 +62,7 @@ def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
 def format_rows(data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions) -> bytes:
     """Return rows as CSV without a header, or as JSON Lines."""
     text = Out("nxx_text", lib.nxx_text_free)
-    stream, _owner = stream_of(data)
+    stream, _owner = export_stream(data)
     check(lib.nxx_text_from_stream(stream, *_encode(options), text.address))
     return bytes(call_with_outputs(lib.nxx_text_read, text.take(), out="bytes")[0])
 

@@ -1,4 +1,4 @@
-"""Short tables in HTML, which notebooks show instead of a repr."""
+"""HTML previews for notebooks."""
 
 from __future__ import annotations
 
@@ -16,29 +16,32 @@ if TYPE_CHECKING:
     from nervix_ffi._results.events import Rows
     from nervix_ffi._results.outcome import Outcome
 
-#: How many rows, how many fields and how many characters of a value are shown.
-ROWS, FIELDS, CHARACTERS = 10, 100, 100
+MAX_ROWS, MAX_FIELDS, MAX_VALUE_CHARS = 10, 100, 100
 
 
 def show_rows(data: Rows | Batch) -> str:
-    """The first rows, and how many there are."""
+    """Render the first rows and the row count."""
     names = [field.name for field in data.schema.fields]
-    columns = [data.column(index).to_list(datetimes=True)[:ROWS] for index in range(len(names))]
-    count = f"{len(data)} rows" if len(data) <= ROWS else f"the first {ROWS} of {len(data)} rows"
+    columns = [data.column(index).to_list(datetimes=True)[:MAX_ROWS] for index in range(len(names))]
+    count = (
+        f"{len(data)} rows"
+        if len(data) <= MAX_ROWS
+        else f"the first {MAX_ROWS} of {len(data)} rows"
+    )
     return _table(names, zip(*columns), count)
 
 
 def show_schema(schema: Schema) -> str:
-    """A line for each field, and for each field of the branch's key."""
+    """Render the row fields and the branch key fields."""
     rows = [(field.name, str(field)[len(field.name) + 1 :]) for field in schema.fields]
     rows += [
         (field.name, f"{field.type_name}, key of {schema.branch}") for field in schema.key_fields
     ]
-    return _table(["field", "type"], rows[:FIELDS], f"{len(rows)} fields")
+    return _table(["field", "type"], rows[:MAX_FIELDS], f"{len(rows)} fields")
 
 
 def show_outcome(outcome: Outcome) -> str:
-    """What the server said, and a line for each detail."""
+    """Render the server's message and the outcome's details."""
     rows = []
     for part in ("subscription", "transaction", "upload", "backup", "restore"):
         detail = reported(outcome, part)
@@ -54,12 +57,12 @@ def show_outcome(outcome: Outcome) -> str:
 def _table(names: Sequence[str], rows: Iterable[Sequence[object]], caption: str = "") -> str:
     head = "".join(f"<th>{_text(name)}</th>" for name in names)
     body = "".join(f"<tr>{''.join(map(_cell, row))}</tr>" for row in rows)
-    said = f"<caption>{caption}</caption>" if caption else ""
-    return f"<table>{said}<thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
+    caption_tag = f"<caption>{caption}</caption>" if caption else ""
+    return f"<table>{caption_tag}<thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
 
 
 def _cell(value: object) -> str:
-    # Italics tell None and REDACTED from texts of the same letters.
+    # Italics distinguish None and REDACTED from the strings "None" and "REDACTED".
     text = _text(value)
     return (
         f"<td><i>{text}</i></td>"
@@ -69,4 +72,4 @@ def _cell(value: object) -> str:
 
 
 def _text(value: object) -> str:
-    return escape(printable_text(cut(str(value), CHARACTERS)))
+    return escape(printable_text(cut(str(value), MAX_VALUE_CHARS)))

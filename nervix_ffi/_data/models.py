@@ -55,13 +55,13 @@ _CONSTRAINED = {
 
 
 class Hint(NamedTuple):
-    """What an annotation allows.
+    """A parsed type annotation.
 
     Attributes:
         kind: The type of the plain value, such as ``int`` or ``list``. ``object`` allows anything.
         wrapper: The class that holds that value, such as an Enum or ``tuple``.
         element: The hint for the elements of a list.
-        spelling: A field type given with ``Annotated``.
+        type_name: A field type given with ``Annotated``.
     """
 
     kind: Any
@@ -114,9 +114,9 @@ def model_hints(model: Any) -> dict[str, Hint]:
     """Return the fields of a model in order."""
     names = _attribute_names(model) if isinstance(model, type) else None
     if names is None and not hasattr(model, "__required_keys__"):
-        found = getattr(model, "__name__", f"an instance of {type(model).__name__}")
+        actual = getattr(model, "__name__", f"an instance of {type(model).__name__}")
         raise TypeError(
-            f"expected a dataclass, NamedTuple, TypedDict or pydantic model class, not {found}"
+            f"expected a dataclass, NamedTuple, TypedDict or pydantic model class, not {actual}"
         )
     if is_pydantic(model):
         return {
@@ -162,7 +162,7 @@ def _parse_hint(annotation: Any) -> Hint:
     origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if origin is Annotated:
         hint = _parse_hint(arguments[0])
-        notes = [one for one in arguments[1:] if isinstance(one, str)]
+        notes = [item for item in arguments[1:] if isinstance(item, str)]
         text = " ".join(note for note in notes if note.isupper())
         marked = any("SENSITIVE" in note or note.lower() == "sensitive" for note in notes)
         return hint._replace(
@@ -176,12 +176,12 @@ def _parse_hint(annotation: Any) -> Hint:
             return _parse_hint(getattr(annotation, target))
     if origin in (Union, types.UnionType, Literal):
         members = set(map(type, arguments)) if origin is Literal else arguments
-        others = [one for one in members if one not in (types.NoneType, Redacted)]
+        others = [item for item in members if item not in (types.NoneType, Redacted)]
         hint = _parse_hint(others[0]) if len(others) == 1 else Hint(annotation)
         return hint._replace(
             nullable=hint.nullable or types.NoneType in members,
             redactable=hint.redactable or Redacted in members,
-            sensitive=Redacted in members or any(_parse_hint(one).sensitive for one in others),
+            sensitive=Redacted in members or any(_parse_hint(item).sensitive for item in others),
         )
     if origin in (list, Sequence) or (origin is tuple and arguments[1:] == (...,)):
         element = _parse_hint(arguments[0] if arguments else Any)

@@ -1,4 +1,4 @@
-"""Validating rows one at a time, so that a bad row cannot spoil a later batch."""
+"""Validating rows one at a time, so that a bad row cannot fail a later batch."""
 
 from __future__ import annotations
 
@@ -129,15 +129,15 @@ def _accepted(levels: Sequence[Level]) -> tuple[Any, float, float]:
 
 def _normalize(value: Any, levels: Sequence[Level]) -> Any:
     """Copy a list, or convert another common value. Raises ValueError for anything else."""
-    (field_type, length), found = levels[0], type(value)
-    if len(levels) > 1 and found in (list, tuple) and length in (0, len(value)):
+    (field_type, length), value_type = levels[0], type(value)
+    if len(levels) > 1 and value_type in (list, tuple) and length in (0, len(value)):
         return [_normalize(item, levels[1:]) for item in value]
     kind, low, high = _accepted(levels)
-    if found is datetime and field_type == Type.DATETIME:
+    if value_type is datetime and field_type == Type.DATETIME:
         value = from_datetime(value)
-    elif found is int and kind is float and abs(value) <= 2**24:
+    elif value_type is int and kind is float and abs(value) <= 2**24:
         value = float(value)
-    elif found is not kind:
+    elif value_type is not kind:
         value = unwrap(value)
     if type(value) is kind and (kind is str or low <= value <= high):
         return value

@@ -1,4 +1,4 @@
-"""Schemas: which fields rows have."""
+"""Schemas and fields, and their conversion from strings, Arrow and native handles."""
 
 from __future__ import annotations
 
@@ -26,14 +26,26 @@ if TYPE_CHECKING:
 
 
 class Level(NamedTuple):
-    """One level of a field's type. ``length`` is the number of elements of a FIXED_LIST, and 0 for other types."""
+    """One nesting level of a field's type.
+
+    Attributes:
+        type: The type at this level, or its number if this version does not know it.
+        length: The number of elements of a FIXED_LIST, and 0 for other types.
+    """
 
     type: Type | int
     length: int = 0
 
 
 class Field(NamedTuple):
-    """A field. Its type has several ``levels`` when the values are lists: VEC<STRING> is a LIST, then a STRING."""
+    """A named, typed field of a schema.
+
+    Attributes:
+        name: The field name.
+        levels: The type, outermost level first. ``VEC<STRING>`` is a LIST, then a STRING.
+        nullable: Whether the field is ``OPTIONAL``, so that its values can be null.
+        sensitive: Whether the field is ``SENSITIVE``, so that subscriptions redact its values.
+    """
 
     name: str
     levels: tuple[Level, ...]
@@ -52,29 +64,31 @@ class Field(NamedTuple):
 
     @property
     def type_name(self) -> str:
-        """The type as in a statement, for example ``VEC<ARRAY<DATETIME, 2>>``."""
-        return _spell(self.levels)
+        """The type in Plexus syntax, such as ``VEC<ARRAY<DATETIME, 2>>``."""
+        return _format_type(self.levels)
 
     def __str__(self) -> str:
-        return f"{self.name} {self.type_name}{' OPTIONAL' if self.nullable else ''}{' SENSITIVE' if self.sensitive else ''}"
+        optional = " OPTIONAL" if self.nullable else ""
+        sensitive = " SENSITIVE" if self.sensitive else ""
+        return f"{self.name} {self.type_name}{optional}{sensitive}"
 
 
-def _spell(levels: tuple[Level, ...]) -> str:
+def _format_type(levels: tuple[Level, ...]) -> str:
     outer = levels[0].type
     if outer == Type.LIST:
-        return f"VEC<{_spell(levels[1:])}>"
+        return f"VEC<{_format_type(levels[1:])}>"
     if outer == Type.FIXED_LIST:
-        # Fixed lists in fixed lists are one array of several dimensions.
+        # Nested fixed lists are written as one multidimensional array.
         lengths = [
             str(level.length)
             for level in takewhile(lambda level: level.type == Type.FIXED_LIST, levels)
         ]
-        return f"ARRAY<{_spell(levels[len(lengths) :])}, {', '.join(lengths)}>"
+        return f"ARRAY<{_format_type(levels[len(lengths) :])}, {', '.join(lengths)}>"
     return outer.name if isinstance(outer, Type) else f"TYPE {outer}"
 
 
 class Schema:
-    """The fields of a relay, an ingestor or an emitter, in order.
+    """The ordered fields of a relay, an ingestor or an emitter.
 
     >>> schema = nervix_ffi.Schema("item STRING, cents I64 OPTIONAL, tags VEC<STRING>")
     >>> schema.names
@@ -82,11 +96,19 @@ class Schema:
     >>> print(session.open_producer("till", "item STRING, cents I64").schema)
     item STRING, cents I64
 
-    Write the fields as in a CREATE SCHEMA statement, or pass a model class, a DataFrame, an Arrow
-    table or an Arrow schema (guide: "Typed rows"). An ``OPTIONAL`` field can be null. Subscriptions
-    redact the values of a ``SENSITIVE`` field.
+    Args:
+        source: A field list as in CREATE SCHEMA, a model class, a DataFrame, an Arrow table or
+            schema, another Schema, or a tuple of Fields. See the guide "Typed rows".
+        key_fields: The fields of a branched relay's key.
+        branch: The name of a branched relay's branch.
 
-    A branched relay has a ``branch``, and the fields of its key in ``key_fields``.
+    Attributes:
+        fields: One Field per column.
+        key_fields: The fields of the branch key. Empty if unbranched.
+        branch: The branch name, or None if unbranched.
+
+    Raises:
+        InvalidArgumentError: The field list is malformed, or a column has no matching field type.
     """
 
     def __init__(
@@ -108,7 +130,7 @@ class Schema:
             self.fields = derive_fields(source)
         self.key_fields = key_fields
         self.branch = branch
-        #: The library's own schema, which batches are built from. Only the schema of a producer or a consumer has it.
+        #: The native handle for building batches. Set by ``own_schema``.
         self._native: CData = NULL
 
     def __str__(self) -> str:
@@ -156,11 +178,23 @@ class Schema:
         return f"CREATE SCHEMA {identifier(name, 'schema')} ({', '.join(map(str, fields))});"
 
     def part(self, part: Part) -> tuple[Field, ...]:
-        """The fields of the rows, or of the branch key."""
+        """Return the fields of the rows or of the branch key.
+
+        Args:
+            part: ``Part.ROWS`` or ``Part.BRANCH_KEY``.
+        """
         return self.key_fields if part == Part.BRANCH_KEY else self.fields
 
     def index(self, column: int | str, part: Part = Part.ROWS) -> int:
-        """The position of a column that is given by position or by name. Raises InvalidArgumentError when there is none."""
+        """Return the zero-based index of a column.
+
+        Args:
+            column: A field name, or an index to validate.
+            part: Whether to search the row fields or the branch key.
+
+        Raises:
+            InvalidArgumentError: There is no such column.
+        """
         names = [field.name for field in self.part(part)]
         if isinstance(column, str) and column not in names:
             column = fold_name(column, "column")
@@ -176,8 +210,6 @@ class Schema:
 #: A string such as ``"item STRING, cents I64"``, a Schema, an Arrow schema or a model class.
 SchemaLike: TypeAlias = str | Schema | ArrowSchemaExporter | type
 
-
-# ---- from a text
 
 _SCALARS = {kind.name: kind for kind in Type if kind not in (Type.LIST, Type.FIXED_LIST)}
 
@@ -220,10 +252,10 @@ class _FieldParser:
         return (*(outer or [Level(Type.LIST)]), *element)
 
     def _accept(self, text: str) -> bool:
-        found = bool(self._tokens) and self._tokens[0].text.upper() == text
-        if found:
+        matches = bool(self._tokens) and self._tokens[0].text.upper() == text
+        if matches:
             self._tokens.popleft()
-        return found
+        return matches
 
     def _expect(self, text: str) -> None:
         if not self._accept(text):
@@ -239,12 +271,10 @@ class _FieldParser:
         return InvalidArgumentError(f"invalid field list: expected {expected}, found {found}")
 
 
-# ---- from Arrow
-
-#: The codes of Arrow types, those of U8, I8 and so on first.
+#: Field types by Arrow format string. The first line relies on the order of ``Type``.
 _ARROW = dict(zip("CcSsIiLlfgbuz", _SCALARS.values()))
 _ARROW |= {"U": Type.STRING, "vu": Type.STRING, "Z": Type.BYTES, "vz": Type.BYTES}
-#: By the first two characters of the code. All but nanoseconds need ``cast`` to be sent.
+#: Matched by two-character prefix. Sending these needs ``cast``, except for nanosecond times.
 _ARROW |= {"ts": Type.DATETIME, "td": Type.DATETIME, "tD": Type.DURATION, "tt": Type.STRING}
 _ARROW |= {"d:": Type.STRING, "w:": Type.BYTES, "e": Type.F32}
 
@@ -275,27 +305,24 @@ def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
         raise InvalidArgumentError(f"field {name} {problem}; convert it, or write the fields out")
 
 
-# ---- from and to the library
-
-
 def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:
-    """The fields as the library takes them. Raises InvalidArgumentError."""
-    made = ffi.gc(lib.nx_fields_new(), lib.nx_fields_free)
+    """Build a native ``nx_fields`` list. Raises InvalidArgumentError."""
+    handle = ffi.gc(lib.nx_fields_new(), lib.nx_fields_free)
     for field in Schema(source).fields:
         name = encode(field.name, "a field's name")
         outer, *inner = field.levels
         check(
             lib.nx_fields_add(
-                made, name, len(name), outer.type, outer.length, field.nullable, field.sensitive
+                handle, name, len(name), outer.type, outer.length, field.nullable, field.sensitive
             )
         )
         for level in inner:
-            check(lib.nx_fields_element(made, level.type, level.length))
-    return made
+            check(lib.nx_fields_element(handle, level.type, level.length))
+    return handle
 
 
 def read_schema(schema: CData, lib: Lib = lib) -> Schema:
-    """A copy of a schema of the library."""
+    """Copy a native schema."""
     branch = call_with_outputs(lib.nx_schema_branch, schema, out="text")
     return Schema(
         _read_fields(schema, Part.ROWS, lib),
@@ -305,7 +332,7 @@ def read_schema(schema: CData, lib: Lib = lib) -> Schema:
 
 
 def batch_schema(source: SchemaLike) -> Schema:
-    """A schema that batches can be built from, without a producer."""
+    """Return a schema with a native handle, for building batches without a producer."""
     out = Out("nx_schema", bundled.nx_schema_free)
     check(bundled.nxx_fields_schema(native_fields(source, bundled), out.address))
     return own_schema(out.take(), bundled)
@@ -313,11 +340,11 @@ def batch_schema(source: SchemaLike) -> Schema:
 
 def own_schema(schema: CData, lib: Lib = lib) -> Schema:
     """Copy a native schema of ``lib``, so that the bundled library can build batches from it."""
-    made = read_schema(schema, lib)
+    copy = read_schema(schema, lib)
     if lib is not bundled:
-        return batch_schema(made)
-    made._native = schema
-    return made
+        return batch_schema(copy)
+    copy._native = schema
+    return copy
 
 
 def _read_fields(schema: CData, part: Part, lib: Lib) -> tuple[Field, ...]:

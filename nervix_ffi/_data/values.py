@@ -1,4 +1,4 @@
-"""Values that Python has no type for: withheld ones, and instants in nanoseconds."""
+"""The REDACTED sentinel and conversions for nanosecond timestamps."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ class Redacted:
     """
 
     __slots__ = ()
-    _only: Redacted | None = None
+    _instance: Redacted | None = None
 
     def __new__(cls) -> Redacted:
-        if cls._only is None:
-            cls._only = super().__new__(cls)
-        return cls._only
+        if cls._instance is None:
+            cls._instance = super().__new__(cls)
+        return cls._instance
 
     def __repr__(self) -> str:
         return "REDACTED"
@@ -34,14 +34,13 @@ class Redacted:
         return {"type": "is-instance", "cls": cls}
 
     def __reduce__(self) -> str:
-        return "REDACTED"  # A copy and a pickle are the one object again.
+        return "REDACTED"  # Copying and pickling preserve the singleton.
 
 
-#: Stands for the value of a sensitive field, which a subscription does not show.
+#: The placeholder that subscriptions return for the value of a SENSITIVE field.
 REDACTED: Final = Redacted()
 
-#: A value in Python. A null is None. Unless datetimes were asked for, a DATETIME is an int of nanoseconds since 1970, and a DURATION
-#: an int of nanoseconds.
+#: A cell value. By default, DATETIME (since the Unix epoch) and DURATION are integer nanoseconds.
 Value: TypeAlias = (
     bool | int | float | str | bytes | datetime | timedelta | list[Any] | Redacted | None
 )
@@ -50,20 +49,30 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
 def to_datetime(nanoseconds: int) -> datetime:
-    """A DATETIME as an aware datetime in UTC, which has no nanoseconds: it is rounded down to microseconds.
+    """Convert a DATETIME value to an aware UTC datetime, rounding down to microseconds.
 
     >>> print(nervix_ffi.to_datetime(1_700_000_000_000_000_000))
     2023-11-14 22:13:20+00:00
+
+    Args:
+        nanoseconds: Nanoseconds since the Unix epoch.
     """
     return _EPOCH + timedelta(microseconds=nanoseconds // 1000)
 
 
-def from_datetime(instant: datetime) -> int:
-    """An aware datetime or pandas.Timestamp as a DATETIME. Raises ValueError for one without a time zone."""
-    if instant.utcoffset() is None:
+def from_datetime(timestamp: datetime) -> int:
+    """Convert a datetime to a DATETIME value, in nanoseconds since the Unix epoch.
+
+    Args:
+        timestamp: An aware ``datetime`` or ``pandas.Timestamp``.
+
+    Raises:
+        ValueError: ``timestamp`` has no time zone.
+    """
+    if timestamp.utcoffset() is None:
         raise ValueError(
-            "the datetime has no zone; give it one, for example instant.replace(tzinfo=timezone.utc)"
+            "the datetime has no zone; set one, for example with .replace(tzinfo=timezone.utc)"
         )
-    return (instant - _EPOCH) // timedelta(microseconds=1) * 1000 + int(
-        getattr(instant, "nanosecond", 0)
+    return (timestamp - _EPOCH) // timedelta(microseconds=1) * 1000 + int(
+        getattr(timestamp, "nanosecond", 0)
     )

@@ -140,7 +140,9 @@ class _Splitter:
 
     def _split_files(self, sources: Iterable[object]) -> Batches:
         # Listed up front, so that a wrong name fails before anything is sent.
-        files = [file for one in sources for file in find_files(one, self._options.get("format"))]
+        files = [
+            file for source in sources for file in find_files(source, self._options.get("format"))
+        ]
         for file in files:
             if file.format in TEXT_FORMATS:
                 yield from self._split_text(file)

@@ -27,17 +27,17 @@ def draft_schema(sources: Iterable[object], options: ReadOptions) -> Schema:
     core_options = to_core_options(options)
     columns: dict[str, Report] = {}
     for file in [file for source in sources for file in find_files(source, options.get("format"))]:
-        for found in _scan(file, options.get("encoding"), core_options):
-            if found["name"].startswith("__index_level_"):
+        for scanned in _scan(file, options.get("encoding"), core_options):
+            if scanned["name"].startswith("__index_level_"):
                 continue
-            column = columns.setdefault(found["unique_name"], found)
-            before, types = column["types"], found["types"]
+            column = columns.setdefault(scanned["unique_name"], scanned)
+            before, types = column["types"], scanned["types"]
             if before is None:
                 column["types"] = types
             elif types is not None:
                 if ("BYTES" in before) != ("BYTES" in types):
                     reason = "the column holds bytes in only some of the files"
-                    raise DataError(reason, file=file.name, column=found["name"])
+                    raise DataError(reason, file=file.name, column=scanned["name"])
                 column["types"] = [name for name in before if name in types]
     if not columns:
         raise DataError("the source has no columns")
@@ -103,7 +103,7 @@ def _candidate_types(kind: Any) -> list[str]:
         return _candidate_types(kind.value_type)
     if hasattr(kind, "value_type") and not types.is_map(kind):
         elements, size = _candidate_types(kind.value_type), getattr(kind, "list_size", 0)
-        return [f"ARRAY<{one}, {size}>" if size else f"VEC<{one}>" for one in elements]
+        return [f"ARRAY<{element}, {size}>" if size else f"VEC<{element}>" for element in elements]
     if types.is_nested(kind):
         return []
     if types.is_integer(kind):

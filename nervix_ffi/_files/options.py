@@ -87,5 +87,5 @@ def _read_timezone(name: str) -> int | str | None:
             "+02:00, and install tzdata if the system has no zone database"
         ) from None
     paths = (Path(folder, name) for folder in zoneinfo.TZPATH)
-    found = next(filter(Path.is_file, paths), None) or files("tzdata") / "zoneinfo" / name
-    return found.read_bytes().hex()
+    zone_file = next(filter(Path.is_file, paths), None) or files("tzdata") / "zoneinfo" / name
+    return zone_file.read_bytes().hex()

@@ -68,7 +68,7 @@ class InputFile:
                     stream = import_pyarrow().CompressedInputStream(_Borrowed(stream), compression)
                 yield stream
             except Exception as error:
-                if not _is_damage(error):
+                if not _is_corruption(error):
                     raise
                 raise DataError(f"the file cannot be read: {error}", file=self.name) from error
 
@@ -79,9 +79,9 @@ class InputFile:
         elif stream.seekable():
             position, head = stream.tell(), stream.read(4)
             stream.seek(position)
-        found = (name for magic, name in _MAGIC_NUMBERS.items() if head.startswith(magic))
+        matches = (name for magic, name in _MAGIC_NUMBERS.items() if head.startswith(magic))
         return next(
-            found, COMPRESSIONS.get(PurePath(self.name).suffix.lower()) if len(head) < 4 else None
+            matches, COMPRESSIONS.get(PurePath(self.name).suffix.lower()) if len(head) < 4 else None
         )
 
 
@@ -98,7 +98,7 @@ class _Borrowed(io.RawIOBase):
         return bytes(self._stream.read(size))
 
 
-def _is_damage(error: Exception) -> bool:
+def _is_corruption(error: Exception) -> bool:
     pyarrow = sys.modules.get("pyarrow")
     if type(error) is OSError:  # pyarrow reports a bad checksum or page like this.
         return error.errno is None
@@ -225,8 +225,10 @@ def _list_remote(filesystem: Any, location: str) -> tuple[PurePath, list[PurePat
     if filesystem.get_file_info(location).is_file:
         return pattern, [pattern]
     root = _glob_root(pattern)
-    found = filesystem.get_file_info(FileSelector(str(root), allow_not_found=True, recursive=True))
-    paths = (PurePosixPath(info.path) for info in found if info.is_file)
+    entries = filesystem.get_file_info(
+        FileSelector(str(root), allow_not_found=True, recursive=True)
+    )
+    paths = (PurePosixPath(info.path) for info in entries if info.is_file)
     return root, [path for path in paths if _matches(path.parts, pattern.parts)]
 
 

@@ -12,7 +12,7 @@ from nervix_ffi._data.schema import Field, Schema
 from nervix_ffi._files.draft import field_name
 from nervix_ffi.errors import InvalidArgumentError
 
-_SPELLINGS = {
+_TYPE_NAMES = {
     bool: "BOOL",
     int: "I64",
     float: "F64",
@@ -25,9 +25,11 @@ _SPELLINGS = {
 
 def derive_fields(source: Any) -> tuple[Field, ...]:
     """Return the fields for a model class or a table, named as ``load`` matches them."""
-    found = _model_fields(source) if isinstance(source, type) else _table_schema(source).fields
+    source_fields = (
+        _model_fields(source) if isinstance(source, type) else _table_schema(source).fields
+    )
     fields: dict[str, Field] = {}
-    for field in found:
+    for field in source_fields:
         name = field_name(field.name)
         if name in fields:
             raise InvalidArgumentError(f"several columns would become field {name}; rename them")
@@ -55,7 +57,7 @@ def _model_fields(model: type) -> tuple[Field, ...]:
     hints, omissible = (model_hints(model) | computed_hints(model)), omissible_keys(model)
     for name, hint in hints.items():
         try:
-            (field,) = Schema(f"value {_spell(hint)}").fields
+            (field,) = Schema(f"value {_type_name(hint)}").fields
         except ValueError as error:
             raise InvalidArgumentError(f"{model.__name__}.{name}: {error}") from None
         nullable = field.nullable or hint.nullable or name in omissible
@@ -67,11 +69,11 @@ def _is_sensitive(hint: Hint) -> bool:
     return hint.sensitive or (hint.element is not None and _is_sensitive(hint.element))
 
 
-def _spell(hint: Hint) -> str:
+def _type_name(hint: Hint) -> str:
     if hint.type_name:
         return hint.type_name
     if hint.element is not None and not hint.element.nullable:
-        return f"VEC<{_spell(hint.element)}>"
-    if hint.kind not in tuple(_SPELLINGS):
+        return f"VEC<{_type_name(hint.element)}>"
+    if hint.kind not in tuple(_TYPE_NAMES):
         raise ValueError('no field type matches; name one, as in Annotated[Decimal, "STRING"]')
-    return _SPELLINGS[hint.kind]
+    return _TYPE_NAMES[hint.kind]

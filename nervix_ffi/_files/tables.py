@@ -157,7 +157,7 @@ def _read_dataset(dataset: Any) -> Iterator[RecordBatch]:
 def _check_int96(stream: Any, path: str, columns: list[str]) -> None:
     parquet = _open_parquet(stream)
     for batch in _read_parquet(parquet, stream, path) if _has_int96(parquet.schema) else ():
-        for found, declared in zip(batch.schema, parquet.schema_arrow):
-            if found.type != declared.type and found.name in columns:
+        for actual, declared in zip(batch.schema, parquet.schema_arrow):
+            if actual.type != declared.type and actual.name in columns:
                 reason = "a timestamp overflows; open the Dataset with coerce_int96_timestamp_unit"
-                raise DataError(reason, file=path, column=found.name)
+                raise DataError(reason, file=path, column=actual.name)

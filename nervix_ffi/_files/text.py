@@ -129,14 +129,23 @@ class TextReader:
 
     def _find_delimiter(self) -> str:
         headers = {delimiter: self._sample(delimiter, 0) for delimiter in ",;\t"}
-        found = [delimiter for delimiter, names in headers.items() if len(names) > 1]
-        if len(found) > 1:
-            found = [one for one in found if self._sample(one, DELIMITER_SAMPLE_ROWS)] or found[:1]
+        candidates = [delimiter for delimiter, names in headers.items() if len(names) > 1]
+        if len(candidates) > 1:
+            candidates = [
+                char for char in candidates if self._sample(char, DELIMITER_SAMPLE_ROWS)
+            ] or candidates[:1]
             # A delimiter inside a quoted name leaves stray quotes behind.
-            found = [one for one in found if '"' not in "".join(headers[one])] or found
-        if len(found) > 1 and self.parse(infer_columns, delimiter=found[0], max_rows=1)["rows"]:
-            reason = f"the delimiter could be {' or '.join(map(repr, found))}; set it"
+            candidates = [
+                char for char in candidates if '"' not in "".join(headers[char])
+            ] or candidates
+        if (
+            len(candidates) > 1
+            and self.parse(infer_columns, delimiter=candidates[0], max_rows=1)["rows"]
+        ):
+            reason = f"the delimiter could be {' or '.join(map(repr, candidates))}; set it"
             raise DataError(reason, file=self._name)
-        if found in ([], [","]) or (not self._sample(found[0], 1) and self._sample(",", 1)):
+        if candidates in ([], [","]) or (
+            not self._sample(candidates[0], 1) and self._sample(",", 1)
+        ):
             return ","
-        return found[0]
+        return candidates[0]

@@ -1,4 +1,4 @@
-/* The loops over Python objects that dominate row conversion; see _cells.py. They need the
+/* The loops over Python objects that dominate row conversion; see cells.py. They need the
  * interpreter, which the core does not link. They only copy: the core makes every decision. */
 
 #include <float.h>

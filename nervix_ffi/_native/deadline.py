@@ -1,4 +1,4 @@
-"""What ends a call that waits: its timeout, or a Cancel."""
+"""Deadlines and cancellation for blocking calls."""
 
 from __future__ import annotations
 
@@ -13,28 +13,30 @@ from nervix_ffi.errors import CancelledError, DeadlineError, InvalidArgumentErro
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: What a timeout of 0 waits, in seconds. The library ends a call whose time is over before it hands out what has arrived.
+#: The wait for a timeout of 0. The library checks the deadline before returning a ready result.
 MIN_WAIT_S = 0.01
 
 #: How often a wait outside the library checks its cancel token.
 POLL_INTERVAL_S = 0.05
 
 
-def _deadline(timeout: float | None, least: float = 0.0) -> float:
-    """The monotonic time ``timeout`` seconds from now, infinity for None."""
+def _expiry_time(timeout: float | None, min_wait: float = 0.0) -> float:
+    """Return the monotonic time ``timeout`` seconds from now, or infinity for None."""
     if timeout is None:
         return math.inf
     if not isinstance(timeout, (int, float)):
-        raise TypeError(f"timeout is a number of seconds or None, not {type(timeout).__name__}")
+        raise TypeError(
+            f"timeout must be a number of seconds or None, not {type(timeout).__name__}"
+        )
     if not timeout >= 0:
         raise InvalidArgumentError(
-            f"timeout is a number of seconds, 0 or more, or None for no limit; {timeout} is neither"
+            f"timeout must be a number of seconds, 0 or more, or None for no limit; got {timeout}"
         )
-    return time.monotonic() + max(timeout, least)
+    return time.monotonic() + max(timeout, min_wait)
 
 
 class CancelToken:
-    """Ends the calls that it is given to, from any thread.
+    """A thread-safe token that cancels every call that receives it as ``cancel``.
 
     >>> cancel = nervix_ffi.CancelToken()
     >>> cancel.trigger()
@@ -42,54 +44,65 @@ class CancelToken:
     Traceback (most recent call last):
     nervix_ffi.errors.CancelledError: ...
 
-    ``CancelToken(timeout=2.5)`` also ends them with DeadlineError 2.5 seconds after it was made, so that several calls share one timeout.
-    A command that was sent before goes on at the server.
+    Cancelling only ends the wait: a command that was already sent keeps running on the server. See
+    the guide "Errors and recovery".
+
+    Args:
+        timeout: Seconds from now after which the calls raise DeadlineError, so that they share one
+            deadline. None sets no deadline.
+
+    Attributes:
+        triggered: Whether ``trigger`` has been called.
+
+    Raises:
+        InvalidArgumentError: ``timeout`` is negative or NaN.
     """
 
     def __init__(self, timeout: float | None = None) -> None:
-        self._deadline = _deadline(timeout)
-        #: The native tokens of the calls that wait.
+        self._expires_at = _expiry_time(timeout)
+        #: The native tokens of the pending calls.
         self._calls: set[CData] = set()
-        #: Whether ``trigger`` was called.
         self.triggered = False
 
     def __reduce__(self) -> str:
         refuse_pickling("cancel token", "pass a timeout instead")
 
     def trigger(self) -> None:
-        """Ends the calls that wait, and every later call, with CancelledError."""
+        """Make all pending and future calls that use this token raise CancelledError."""
         self.triggered = True
         for token in list(self._calls):
             lib.nx_cancel_trigger(token)
 
 
 class Deadline:
-    """The deadline of one public call, fixed when the call was made, and its Cancel."""
+    """The absolute deadline and the cancel token of one public call."""
 
-    __slots__ = ("cancel", "deadline")
+    __slots__ = ("cancel", "expires_at")
 
     def __init__(
-        self, timeout: float | None, cancel: CancelToken | None, least: float = 0.0
+        self, timeout: float | None, cancel: CancelToken | None, min_wait: float = 0.0
     ) -> None:
         self.cancel = cancel
-        self.deadline = _deadline(timeout, least)
+        self.expires_at = _expiry_time(timeout, min_wait)
         if cancel is not None:
             if not isinstance(cancel, CancelToken):
-                raise TypeError(f"cancel must be a nervix_ffi.Cancel, not {type(cancel).__name__}")
-            self.deadline = min(self.deadline, cancel._deadline)
+                raise TypeError(
+                    f"cancel must be a nervix_ffi.CancelToken, not {type(cancel).__name__}"
+                )
+            self.expires_at = min(self.expires_at, cancel._expires_at)
 
     @property
-    def is_over(self) -> bool:
-        """Whether the call has to end."""
+    def expired(self) -> bool:
+        """Whether the call has timed out or been cancelled."""
         return self.remaining() == 0 or (self.cancel is not None and self.cancel.triggered)
 
     def check(self, consequence: str) -> None:
-        """Raise CancelledError or DeadlineError if the call has to end."""
+        """Raise CancelledError if the call was cancelled, or DeadlineError if it timed out."""
         if self.cancel is not None and self.cancel.triggered:
             raise CancelledError(f"cancelled: {consequence}")
         if self.remaining() == 0:
             raise DeadlineError(f"timeout: {consequence}")
 
     def remaining(self) -> float:
-        """Seconds until the deadline, 0 when it has passed, infinity without one."""
-        return max(0.0, self.deadline - time.monotonic())
+        """Return the seconds left: 0 after the deadline, and infinity without one."""
+        return max(0.0, self.expires_at - time.monotonic())

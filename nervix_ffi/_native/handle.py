@@ -26,10 +26,10 @@ TOKEN: Final = object()
 class Handle:
     """A native object that can be closed. It is freed after its last call has returned."""
 
-    __slots__ = ("_calls", "_pointer", "log", "what")
+    __slots__ = ("_calls", "_pointer", "label", "log")
 
-    def __init__(self, what: str, pointer: CData, log: Log | None = None) -> None:
-        self.what = what
+    def __init__(self, label: str, pointer: CData, log: Log | None = None) -> None:
+        self.label = label
         self._pointer: CData | None = pointer
         #: The session's log, drained after each call.
         self.log = log
@@ -37,14 +37,14 @@ class Handle:
         self._calls: set[CData] = set()
 
     def __reduce__(self) -> str:
-        refuse_pickling(self.what)
+        refuse_pickling(self.label)
 
     @property
     def pointer(self) -> CData:
         """The native pointer. Raises ClosedError after ``close``."""
         pointer = self._pointer
         if pointer is None:
-            raise ClosedError(f"the {self.what} was closed")
+            raise ClosedError(f"the {self.label} was closed")
         return pointer
 
     @property
@@ -66,7 +66,7 @@ class Handle:
 
 
 class Call:
-    """A blocking call. Poll ``is_over`` until it returns True, then call ``end``."""
+    """A blocking call. Poll ``poll`` until it returns True, then call ``end``."""
 
     __slots__ = ("_arguments", "_function", "_handle", "_owners", "_token")
 
@@ -74,36 +74,38 @@ class Call:
         self,
         handle: Handle | None,
         function: Callable[..., CData],
-        limit: Deadline,
+        deadline: Deadline,
         arguments: tuple[object, ...],
         token: CData,
     ) -> None:
         self._handle, self._function, self._token = handle, function, token
         self._arguments = [token if argument is TOKEN else argument for argument in arguments]
         #: The objects that can cancel the call.
-        self._owners: list[Any] = [owner for owner in (handle, limit.cancel) if owner is not None]
+        self._owners: list[Any] = [
+            owner for owner in (handle, deadline.cancel) if owner is not None
+        ]
         for owner in self._owners:
             owner._calls.add(token)
-        if limit.cancel is not None and limit.cancel.triggered:
+        if deadline.cancel is not None and deadline.cancel.triggered:
             self.stop()
 
-    def is_over(self) -> bool:
+    def poll(self) -> bool:
         """Start or resume the call. Return False while it is pending, and raise if it fails."""
         handle = self._handle
         try:
             if handle is None:
-                error = self._function(*self._arguments)
+                error_ptr = self._function(*self._arguments)
             else:
-                error = self._function(handle.pointer, *self._arguments)
+                error_ptr = self._function(handle.pointer, *self._arguments)
                 handle.read_log()
-            check(error)
-        except Error as failure:
+            check(error_ptr)
+        except Error as error:
             # The frames below this one would keep the native object alive after ``close``.
-            failure.__traceback__ = None
-            if isinstance(failure, CancelledError) and handle is not None and handle.closed:
-                message = f"the {handle.what} was closed while the call waited: {failure}"
+            error.__traceback__ = None
+            if isinstance(error, CancelledError) and handle is not None and handle.closed:
+                message = f"the {handle.label} was closed while the call waited: {error}"
                 raise ClosedError(message) from None
-            raise failure
+            raise error
         return not (SLICES and lib.nxx_cancel_is_pending(self._token))
 
     def stop(self) -> None:
@@ -115,7 +117,7 @@ class Call:
         if SLICES and lib.nxx_cancel_is_pending(self._token):
             self.stop()
             with suppress(Error):
-                self.is_over()
+                self.poll()
 
     def end(self) -> None:
         """Release the native token now, because a traceback may keep this object alive."""

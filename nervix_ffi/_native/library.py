@@ -15,11 +15,11 @@ from nervix_ffi._platform import LIBRARY_FILE
 try:
     from nervix_ffi._ffi import ffi
     from nervix_ffi._ffi import lib as compiled
-except ImportError as missing:  # pragma: no cover - only in a source tree that was never built
+except ImportError as error:  # pragma: no cover - only in a source tree that was never built
     raise ImportError(
-        f"nervix_ffi is not compiled ({missing}): run `pip install -e .` in the source tree, "
+        f"nervix_ffi is not compiled ({error}): run `pip install -e .` in the source tree, "
         "or start Python elsewhere if you installed a wheel"
-    ) from missing
+    ) from error
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import Lib
@@ -32,7 +32,7 @@ VARIABLE = "NERVIX_CLIENT_LIBRARY"
 #: Every function of our two headers.
 FUNCTIONS = [name for name in dir(compiled) if name.startswith(("nx_", "nxx_"))]
 
-#: What generation 2 added or changed. The `void *` is an nx_connect_options.
+#: Functions added or changed in generation 2. The `void *` is an nx_connect_options.
 _BYTES = "const uint8_t *, size_t"
 _CONNECT_FUNCTIONS = {
     "nx_connect_options_new": "void *(*)(void)",
@@ -129,7 +129,7 @@ def _open() -> tuple[Library, SimpleNamespace]:
     return Library(path, generation, is_bundled), SimpleNamespace(**functions)
 
 
-#: ``official`` has the unadapted functions of another library. Only ``_adapter`` calls them.
+#: ``official`` has the unadapted functions of another library. Only ``adapter`` calls them.
 _LIBRARY, official = _open()
 
 
@@ -139,7 +139,7 @@ def _namespace() -> Lib:
     return cast("Lib", SimpleNamespace(**{name: getattr(compiled, name) for name in dir(compiled)}))
 
 
-#: The C interface. With another library, ``_adapter`` routes each function to where it belongs.
+#: The C interface. With another library, ``adapter`` routes each function to where it belongs.
 lib = _namespace()
 
 #: The bundled library, for the two types that both libraries create: fields and schemas.

@@ -24,7 +24,7 @@ NULL: CData = ffi.NULL
 
 _NO_CREDIT = (OpenRefusal.SESSION_CAPACITY_EXHAUSTED, OpenRefusal.NODE_CAPACITY_EXHAUSTED)
 
-#: A function of the library that releases an object.
+#: A native destructor.
 Release = Callable[["CData"], object]
 
 
@@ -42,38 +42,40 @@ def require(prefix: str, feature: str) -> None:
         raise unsupported_error(feature)
 
 
-def encode(text: str, what: str) -> bytes:
-    """Encode a string argument as UTF-8. ``what`` names it in errors."""
+def encode(text: str, label: str) -> bytes:
+    """Encode a string argument as UTF-8. ``label`` names it in errors."""
     if not isinstance(text, str):
-        raise TypeError(f"{what} is text (str), not {type(text).__name__}")
+        raise TypeError(f"{label} must be a str, not {type(text).__name__}")
     try:
         return text.encode("utf-8")
-    except UnicodeEncodeError as failure:
+    except UnicodeEncodeError as error:
         raise InvalidArgumentError(
-            f"{what} has a lone surrogate at index {failure.start}; pass well-formed text"
+            f"{label} has a lone surrogate at index {error.start}; pass well-formed text"
         ) from None
 
 
-def optional(text: str | None, what: str) -> tuple[CData | bytes, int]:
+def optional(text: str | None, label: str) -> tuple[CData | bytes, int]:
     """Return the pointer and length of an optional string."""
     if text is None:
         return NULL, 0
-    data = encode(text, what)
+    data = encode(text, label)
     return data, len(data)
 
 
-#: Reads an out-parameter: from the places that were written, and the index of its own.
+#: Reads one output, given all out-pointers and the index of its first one.
 _Reader = Callable[[list["CData"], int], object]
 
 _READERS: dict[str, _Reader] = {
-    "text": lambda places, at: read_bytes(places[at], places[at + 1]).decode("utf-8", "replace"),
-    "bytes": lambda places, at: read_bytes(places[at], places[at + 1]),
+    "text": lambda out_ptrs, index: read_bytes(out_ptrs[index], out_ptrs[index + 1]).decode(
+        "utf-8", "replace"
+    ),
+    "bytes": lambda out_ptrs, index: read_bytes(out_ptrs[index], out_ptrs[index + 1]),
 }
 
 
 @cache
-def _places(out: str) -> tuple[list[str], list[tuple[_Reader, int]]]:
-    """The C types of out-parameters, and how to read them: see ``results``."""
+def _parse_outputs(out: str) -> tuple[list[str], list[tuple[_Reader, int]]]:
+    """Return the C types and readers for the ``out`` argument of ``call_with_outputs``."""
     types: list[str] = []
     readers = []
     for kind in out.split():
@@ -82,8 +84,8 @@ def _places(out: str) -> tuple[list[str], list[tuple[_Reader, int]]]:
     return types, readers
 
 
-def _value(places: list[CData], at: int) -> object:
-    return places[at][0]
+def _value(out_ptrs: list[CData], index: int) -> object:
+    return out_ptrs[index][0]
 
 
 def call_with_outputs(function: Callable[..., Any], *arguments: object, out: str) -> Any:
@@ -93,14 +95,14 @@ def call_with_outputs(function: Callable[..., Any], *arguments: object, out: str
 
         name, generation = call_with_outputs(lib.nx_event_subscription, event, out="text uint64_t")
     """
-    types, readers = _places(out)
-    places = [ffi.new(c_type) for c_type in types]
-    answer = function(*arguments, *places)
-    if answer is False:
+    types, readers = _parse_outputs(out)
+    out_ptrs = [ffi.new(c_type) for c_type in types]
+    result = function(*arguments, *out_ptrs)
+    if result is False:
         return None
-    if answer is not None and answer is not True:
-        check(answer)
-    return [reader(places, at) for reader, at in readers]
+    if result is not None and result is not True:
+        check(result)
+    return [reader(out_ptrs, index) for reader, index in readers]
 
 
 def read_bytes(pointer: CData, length: CData) -> bytes:
@@ -132,7 +134,7 @@ class Out:
 
     @property
     def pointer(self) -> CData:
-        """The object. NULL when the library made none, and after ``take``."""
+        """The native object. NULL if none was written, and after ``take``."""
         pointer: CData = self.address[0]
         return pointer
 
@@ -153,10 +155,10 @@ def read_restoration(
     function: Callable[..., bool], event: CData
 ) -> tuple[RestorationCause | int | None, str | None, float | None]:
     """Return the cause, message and retry delay in seconds of a failed restoration, if known."""
-    found = call_with_outputs(function, event, out="nxx_restoration_cause text uint64_t")
-    if found is None:
+    outputs = call_with_outputs(function, event, out="nxx_restoration_cause text uint64_t")
+    if outputs is None:
         return None, None, None
-    cause, message, delay_ns = found
+    cause, message, delay_ns = outputs
     return enum_or_int(RestorationCause, cause), message, delay_ns / 1e9
 
 
@@ -172,9 +174,9 @@ def read_error(error: CData, lib: Lib = lib) -> Error:
     refusal = call_with_outputs(lib.nx_error_open_refusal, error, out="nx_open_refusal")
     if refusal is not None and refusal[0] in _NO_CREDIT:
         message += "; pass a smaller credit_bytes to every producer and consumer, or close some"
-    failure = ERROR_CLASSES.get(lib.nx_error_kind_of(error), Error)(one_line(message))
-    if isinstance(failure, ConnectError) and has_extension("nxx_error_unauthenticated"):
-        failure.unauthenticated = lib.nxx_error_unauthenticated(error)
+    exception = ERROR_CLASSES.get(lib.nx_error_kind_of(error), Error)(one_line(message))
+    if isinstance(exception, ConnectError) and has_extension("nxx_error_unauthenticated"):
+        exception.unauthenticated = lib.nxx_error_unauthenticated(error)
     if refusal is not None:
-        failure.refusal = enum_or_int(OpenRefusal, refusal[0])
-    return failure
+        exception.refusal = enum_or_int(OpenRefusal, refusal[0])
+    return exception

@@ -53,19 +53,19 @@ def redact(text: str, statement: str = "") -> str:
     return read_text(out)
 
 
-def fold_name(name: str, what: str) -> str:
+def fold_name(name: str, kind: str) -> str:
     """Return a name as the server stores it, with ASCII letters in lower case."""
     if not isinstance(name, str):
-        raise TypeError(f"the {what} name must be a str, not {type(name).__name__}")
+        raise TypeError(f"the {kind} name must be a str, not {type(name).__name__}")
     return name.translate(_LOWER_CASE)
 
 
-def identifier(name: str, what: str) -> str:
+def identifier(name: str, kind: str) -> str:
     """Validate a name for insertion into a statement, and return it in lower case."""
-    folded = fold_name(name, what)
+    folded = fold_name(name, kind)
     if not (name.isascii() and name.isidentifier() and len(name) <= MAX_NAME_BYTES):
         raise InvalidArgumentError(
-            f"{redact(name)!r} is not a valid {what} name; use up to {MAX_NAME_BYTES} ASCII "
+            f"{redact(name)!r} is not a valid {kind} name; use up to {MAX_NAME_BYTES} ASCII "
             "letters, digits and underscores, and do not start with a digit"
         )
     return folded

@@ -116,7 +116,7 @@ def bind_params(query: str, params: Sequence[object] | None) -> str:
             return query
         params = ()
     if isinstance(params, (str, bytes, bytearray, Mapping, set, frozenset)):
-        raise TypeError("values is a list, with one value for $1, one for $2 and so on")
+        raise TypeError("params must be a list, with one value for each of $1, $2 and so on")
     parameters = {f"${number}": value for number, value in enumerate(params, 1)}
     tokens = tokenize(query, comments=False)
     words = ["", *(token.text.upper() for token in tokens), ""]
@@ -129,7 +129,7 @@ def bind_params(query: str, params: Sequence[object] | None) -> str:
             continue
         if token.text not in parameters:
             raise InvalidArgumentError(
-                f"there is no value for {token.text}; pass one item in `values` per parameter"
+                f"there is no value for {token.text}; pass one item in `params` per parameter"
             )
         # START AT and { key = value } take literals, not expressions.
         bare = before == "AT" or (in_braces and before == "=" and after in (",", "}"))
@@ -167,7 +167,7 @@ def subscribe_statement(
     """Build CREATE SUBSCRIPTION for a relay, or bind ``source`` if it is that statement."""
     if not isinstance(source, str):
         raise TypeError(
-            "source is the name of a relay or a CREATE SUBSCRIPTION statement (str), "
+            "source must be a relay name or a CREATE SUBSCRIPTION statement (str), "
             f"not {type(source).__name__}"
         )
     if [statement.kind for statement in split(source)] == ["CREATE SUBSCRIPTION"]:
@@ -194,7 +194,7 @@ def subscribe_statement(
             raise InvalidArgumentError("where must be one condition, without a second statement")
         words.append(statements[0].text.removesuffix(";"))
     elif params is not None:
-        raise InvalidArgumentError("values needs a where condition with parameters such as $1")
+        raise InvalidArgumentError("params needs a where condition with parameters such as $1")
     return " ".join(words) + ";"
 
 

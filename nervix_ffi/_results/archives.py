@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Upload:
-    """A resource version that was installed."""
+    """The result of an upload.
+
+    Attributes:
+        version: The resource version that was installed.
+    """
 
     version: int
 

@@ -15,7 +15,15 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Suggestion:
-    """One completion: ``value`` to show, and ``replacement`` for the characters from ``start`` to ``end`` of the text."""
+    """One completion.
+
+    Attributes:
+        kind: Whether it is text to insert or a request to list a local folder.
+        value: The label to display.
+        start: The offset of the first character to replace.
+        end: The offset after the last character to replace.
+        replacement: The text to insert.
+    """
 
     kind: CompletionKind | int
     value: str
@@ -24,13 +32,26 @@ class Suggestion:
     replacement: str
 
     def apply(self, text: str) -> str:
-        """The text with the completion in place."""
+        """Insert the completion.
+
+        Args:
+            text: The command that was passed to ``Session.suggest``.
+
+        Returns:
+            The completed command.
+        """
         return text[: self.start] + self.replacement + text[self.end :]
 
 
 @dataclass(frozen=True)
 class Suggestions:
-    """A page of completions. ``continuation`` asks for the next page. None on the last one."""
+    """A page of completions, returned by ``Session.suggest``.
+
+    Attributes:
+        status: Whether the lookup succeeded.
+        items: The completions.
+        continuation: The token for the next page, or None on the last one.
+    """
 
     status: CompletionStatus | int
     items: tuple[Suggestion, ...]
@@ -38,7 +59,7 @@ class Suggestions:
 
 
 def read_suggestions(suggestions: CData, text: str) -> Suggestions:
-    """A copy of a page of the library."""
+    """Copy a native page of completions for ``text``."""
     data = text.encode("utf-8")
     items = []
     for index in range(lib.nx_suggestions_count(suggestions)):
@@ -48,7 +69,7 @@ def read_suggestions(suggestions: CData, text: str) -> Suggestions:
             index,
             out="nx_completion_kind text uint32_t uint32_t text",
         )
-        # The library counts bytes.
+        # Convert byte offsets to character offsets.
         start, end = (len(data[:offset].decode("utf-8", "ignore")) for offset in (start, end))
         items.append(Suggestion(enum_or_int(CompletionKind, kind), value, start, end, replacement))
     (continuation,) = call_with_outputs(

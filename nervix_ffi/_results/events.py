@@ -1,4 +1,4 @@
-"""What a subscription reports: rows, the gaps between them, and its end."""
+"""Subscription events: rows, gaps and the end of the subscription."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from nervix_ffi._data import arrow
 from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import Batch, read_batch_column
-from nervix_ffi._data.column import Cells, Column, dicts, read_column
+from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
 from nervix_ffi._data.html import show_rows
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.schema import Schema, read_schema
@@ -25,7 +25,7 @@ from nervix_ffi._native.marshal import (
     require,
 )
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
-from nervix_ffi._text import LONGEST_TEXT, cut, printable_name, printable_text
+from nervix_ffi._text import MAX_TEXT_CHARS, cut, printable_name, printable_text
 from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, enum_or_int
 from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
 
@@ -37,53 +37,59 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False, repr=False)
 class Event(RowContainer, Table):
-    """Something that a subscription reports: Rows, a Gap, or Ended.
+    """The base class of Rows, Gap and SubscriptionEnded (guide: "Subscriptions").
 
     >>> def lamps(event: nervix_ffi.Event) -> int:
     ...     return sum(row["item"] == "lamp" for row in event.rows())
 
-    ``subscription`` is the name of the subscription. ``generation`` is the server's number for
-    it, counted per connection. It can repeat after a reconnect, so only a Gap signals lost rows.
+    Attributes:
+        subscription: The subscription's name.
+        generation: The server's number for the subscription, counted per connection. It can
+            repeat after a reconnect, so only a Gap signals lost rows.
     """
 
     subscription: str
     generation: int
 
     def __repr__(self) -> str:
-        said = ", ".join(
+        attributes = ", ".join(
             f"{name}={value!r}"
             for name, value in vars(self).items()
             if value is not None and name[0] != "_"
         )
-        return cut(f"{type(self).__name__}({said})", LONGEST_TEXT)
+        return cut(f"{type(self).__name__}({attributes})", MAX_TEXT_CHARS)
 
 
 @dataclass(eq=False, repr=False)
 class Gap(Event):
-    """Rows may be missing here, and some may come twice after it. The subscription goes on.
+    """A point where rows may be missing or repeated. The subscription continues.
 
     >>> with session.subscribe("sales") as sales:
     ...     event = sales.next()
     ...     if isinstance(event, nervix_ffi.Gap):
     ...         print(f"{event.count} rows are missing: {event.kind}")
 
-    ``kind`` says why:
+    There are five kinds (guide: "Subscriptions"):
 
     * INTERRUPTED: the connection was lost.
-    * RESTORATION_FAILED: the server refused to open the subscription again. The session asks it again.
-    * DELIVERY_LOST: the server dropped ``count`` rows, because the session did not take them in time.
-    * ROWS_SKIPPED: the server left out ``count`` rows that it could not judge or encode. ``cause`` says which of the two.
-    * CONSUMER_OVERFLOW: this program read too slowly, and the library dropped ``count`` rows. Read in a thread of its own, or have
-      the server send less with ``where`` or ``sample_rate``.
+    * RESTORATION_FAILED: the server refused to reopen the subscription. The session retries.
+    * DELIVERY_LOST: the server dropped rows because the connection was too slow.
+    * ROWS_SKIPPED: the server could not filter or encode some rows.
+    * CONSUMER_OVERFLOW: the client's buffer overflowed. Read in a dedicated thread, or reduce
+      the volume with ``where`` or ``sample_rate``.
 
-    ``message`` is what the server or the library says about it. What is not known is None.
+    Attributes:
+        kind: The kind of gap.
+        message: The explanation from the server or the library, if any.
+        count: The number of missing rows, or None if unknown. See ``is_lower_bound``.
+        cause: The reason for ROWS_SKIPPED or RESTORATION_FAILED.
+        retry_after: For RESTORATION_FAILED, the seconds until the next attempt.
     """
 
     kind: EventKind | int
     message: str | None = None
     count: int | None = None
     cause: SkipCause | RestorationCause | int | None = None
-    #: For RESTORATION_FAILED, the seconds until the next attempt. ``cause`` is why this one failed.
     retry_after: float | None = None
     _schema: Schema | None = None
 
@@ -105,12 +111,16 @@ class Gap(Event):
 
 @dataclass(eq=False, repr=False)
 class SubscriptionEnded(Event):
-    """The last event: the relay was dropped, for example.
+    """The final event of a subscription whose relay was dropped or changed.
 
     >>> with session.subscribe("sales") as sales:
     ...     event = sales.next()
     ...     if isinstance(event, nervix_ffi.SubscriptionEnded):
     ...         print(event.reason, event.message)
+
+    Attributes:
+        message: The server's explanation, or None if the library does not report it.
+        reason: Why it ended, or None if the library does not report it.
     """
 
     message: str | None = None
@@ -124,20 +134,20 @@ class SubscriptionEnded(Event):
         raise self._to_error()
 
     def _to_error(self) -> SubscriptionEndedError:
-        name, cause = printable_name(self.subscription), self.message or self.reason
+        name, cause = printable_name(self.subscription), self.message or self.reason or "unknown"
         error = SubscriptionEndedError(f"the server ended subscription {name}: {cause}")
         error.reason = self.reason
         return error
 
 
 class SchemaCache:
-    """Reads the schema of an event or a batch. The last one is cached, because most events have the same schema as the one before."""
+    """Caches the latest schema, because consecutive events usually share one."""
 
     def __init__(self) -> None:
         self._last: tuple[CData, Schema] | None = None
 
     def read(self, function: Callable[..., CData], owner: CData) -> Schema:
-        """The schema that a function of the library gives for an event or a batch."""
+        """Read the schema of a native event or batch with the accessor ``function``."""
         out = Out("nx_schema", lib.nx_schema_free)
         check(function(owner, out.address))
         pointer, last = out.take(), self._last
@@ -147,7 +157,7 @@ class SchemaCache:
 
 
 class Rows(Event):
-    """Rows of a relay. All are of one branch.
+    """Rows from one branch of a relay (guide: "Subscriptions").
 
     >>> with session.subscribe("sales") as sales:
     ...     event = sales.next()
@@ -156,7 +166,7 @@ class Rows(Event):
     >>> event.to_arrow().num_rows == len(event)
     True
 
-    polars, duckdb and every other library that reads Arrow take the event itself: ``polars.DataFrame(event)``.
+    Arrow consumers such as polars and DuckDB accept it directly: ``polars.DataFrame(event)``.
     """
 
     def __init__(
@@ -166,7 +176,7 @@ class Rows(Event):
         self._count = count
         self._event = pointer
         self._schemas = schemas
-        #: The parts that were read as a batch so far.
+        #: Filled on demand by ``_batch``.
         self._batches: dict[Part, CData] = {}
 
     def __reduce__(self) -> str:
@@ -176,7 +186,8 @@ class Rows(Event):
         return self._count
 
     def __repr__(self) -> str:
-        return f"<{self._count} Rows of {printable_name(self.subscription)} generation={self.generation}>"
+        name = printable_name(self.subscription)
+        return f"<{self._count} Rows of {name} generation={self.generation}>"
 
     def _repr_html_(self) -> str:
         return show_rows(self)
@@ -188,7 +199,7 @@ class Rows(Event):
 
     @property
     def key(self) -> dict[str, Any] | None:
-        """The values of the branch that the rows are of. None for a relay without branches."""
+        """The branch key by field name, or None for an unbranched relay."""
         return self._dicts(Part.BRANCH_KEY)[0] if self.schema.key_fields else None
 
     def _read_rows(self, model: Any, datetimes: bool) -> list[Any]:
@@ -197,11 +208,22 @@ class Rows(Event):
         return self._dicts(Part.ROWS, datetimes)
 
     def column(self, column: int | str, part: Part = Part.ROWS) -> Column:
-        """A copy of one column, by position or by name. With ``Part.BRANCH_KEY`` it is a field of the branch."""
+        """Copy one column.
+
+        Args:
+            column: Its position or name.
+            part: ``Part.BRANCH_KEY`` selects a field of the branch key.
+
+        Returns:
+            One value per row, or a single value for a field of the branch key.
+
+        Raises:
+            InvalidArgumentError: There is no such column.
+        """
         return self._column(self.schema.index(column, part), part)
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
-        return arrow.capsules(self._batch(Part.ROWS))
+        return arrow.export_capsules(self._batch(Part.ROWS))
 
     @property
     def frame(self) -> memoryview:
@@ -212,13 +234,13 @@ class Rows(Event):
 
     def _dicts(self, part: Part, datetimes: bool = False) -> list[dict[str, Any]]:
         columns = [self._column(index, part) for index in range(len(self.schema.part(part)))]
-        return dicts(columns, self._rows_of(part), datetimes)
+        return to_dicts(columns, self._row_count(part), datetimes)
 
-    def _rows_of(self, part: Part) -> int:
+    def _row_count(self, part: Part) -> int:
         return self._count if part == Part.ROWS else 1
 
     def _batch(self, part: Part) -> CData:
-        """A part as a batch of the library, which is made once."""
+        """Return the rows or the branch key as a cached native batch."""
         require("nxx_event_batch", "reading lists or Arrow from an event")
         if part not in self._batches:
             out = Out("nx_batch", lib.nx_batch_release)
@@ -229,18 +251,18 @@ class Rows(Event):
     def _column(self, index: int, part: Part) -> Column:
         field, event = self.schema.part(part)[index], self._event
         if field.is_list:
-            return read_batch_column(self._batch(part), index, field, self._rows_of(part))
+            return read_batch_column(self._batch(part), index, field, self._row_count(part))
         cells = Cells(
             states=partial(lib.nx_event_column_states, event, part),
-            fixed=lambda column, _, *places: lib.nx_event_column_fixed(
-                event, part, column, *places
+            fixed=lambda column, _, *outputs: lib.nx_event_column_fixed(
+                event, part, column, *outputs
             ),
-            varlen=lambda column, _, *places: lib.nx_event_column_varlen(
-                event, part, column, *places
+            varlen=lambda column, _, *outputs: lib.nx_event_column_varlen(
+                event, part, column, *outputs
             ),
             offsets=lib.nx_batch_offsets,  # Never called: only lists have levels.
         )
-        return read_column(cells, index, field, self._rows_of(part))
+        return read_column(cells, index, field, self._row_count(part))
 
 
 def join_events(events: list[CData]) -> tuple[CData, int]:

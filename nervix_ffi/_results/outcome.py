@@ -1,4 +1,4 @@
-"""What became of a command."""
+"""Command outcomes and their diagnostics."""
 
 from __future__ import annotations
 
@@ -38,27 +38,37 @@ from nervix_ffi.errors import (
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
 
-#: Gets the bytes of an archive that were moved, and how many there are.
+#: Called with the bytes of an archive transferred so far, and their total.
 Progress: TypeAlias = Callable[[int, int], object]
 
-#: How many diagnostics the text of an outcome shows, and how many characters of a line before, in and after the marked part.
-REMARKS, SHOWN = 20, 60
+#: The most diagnostics that a printed outcome includes.
+MAX_DIAGNOSTICS = 20
+#: The most characters shown before, inside and after a diagnostic's span.
+MAX_EXCERPT_CHARS = 60
 
 
 @dataclass(frozen=True)
 class Diagnostic:
-    """A remark of the server on a part of a command.
+    """A server message about part of a command.
 
-    ``span`` is where that part begins and ends, in bytes of UTF-8. An empty span is a place where something is missing.
+    Attributes:
+        message: The problem.
+        span: Its start and end as UTF-8 byte offsets, if known. An empty span marks where
+            something is missing.
     """
 
     message: str
     span: tuple[int, int] | None = None
 
     def render(self, query: str, first_line: int = 1) -> str:
-        """The line of ``query`` that the remark is about, with a mark under the part in question.
+        """Format the offending line with carets under the span.
 
-        ``first_line`` is the number of the first line.
+        Args:
+            query: The command that the diagnostic refers to.
+            first_line: The number of the command's first line.
+
+        Returns:
+            Two lines, or an empty string if there is no span.
         """
         if self.span is None:
             return ""
@@ -72,12 +82,12 @@ class Diagnostic:
             for part in (line[:start], line[start:end], line[end:])
         )
         before, marked, after = parts
-        if len(before) > SHOWN:
-            before = ELLIPSIS + before[-SHOWN:]
+        if len(before) > MAX_EXCERPT_CHARS:
+            before = ELLIPSIS + before[-MAX_EXCERPT_CHARS:]
         before, marked, after = (
             printable(before),
-            printable(cut(marked, SHOWN)),
-            printable(cut(after, SHOWN)),
+            printable(cut(marked, MAX_EXCERPT_CHARS)),
+            printable(cut(after, MAX_EXCERPT_CHARS)),
         )
         number = str(data.count(b"\n", 0, line_start) + first_line)
         mark = " " * _width(before) + "^" * max(1, _width(marked))
@@ -85,13 +95,13 @@ class Diagnostic:
 
 
 def _width(text: str) -> int:
-    """Columns on a terminal."""
+    """Return the display width in terminal columns."""
     return len(text) + sum(unicodedata.east_asian_width(character) in "WF" for character in text)
 
 
 @dataclass(frozen=True)
 class StatementOutcome:
-    """What became of one statement of a command that has several."""
+    """The outcome of one statement in a multi-statement command. The fields match Outcome's."""
 
     disposition: Disposition | int
     already_existed: bool
@@ -110,7 +120,13 @@ class OpenedSubscription:
 
 @dataclass(frozen=True)
 class PreviewId:
-    """What a transaction held after ``position`` operations. Two that are equal stand for the same operations."""
+    """The identifier of a transaction's preview (Client manual, X-4).
+
+    Attributes:
+        transaction: The transaction's id.
+        position: The number of operations that the preview covers.
+        digest: An opaque fingerprint, which the server compares at COMMIT.
+    """
 
     transaction: str
     position: int
@@ -132,9 +148,16 @@ class ImpactReport:
 
 @dataclass(frozen=True)
 class TransactionStatus:
-    """How a transaction stood when the server answered.
+    """The status of a transaction at the time of a reply.
 
-    ``accepted`` and ``applied`` count its operations. ``failing_operation`` (from 1) and ``error`` say why its state is FAILED.
+    Attributes:
+        id: The transaction's id.
+        domain: The domain that it changes.
+        state: Whether it is open, or how it ended.
+        accepted: The number of operations appended.
+        applied: The number of operations that took effect.
+        failing_operation: If FAILED, the operation that failed, counted from 1.
+        error: If FAILED, the server's explanation.
     """
 
     id: str
@@ -148,7 +171,12 @@ class TransactionStatus:
 
 @dataclass(frozen=True)
 class StatePage:
-    """A page of a state that a command showed. ``continuation`` asks for the next one, and is empty after the last."""
+    """One page of a relay's materialized state. ``Session.relay_state`` reads all pages.
+
+    Attributes:
+        batches: The rows, as Arrow data.
+        continuation: The token for the next page, or an empty string on the last one.
+    """
 
     batches: tuple[Table, ...]
     continuation: str
@@ -156,24 +184,39 @@ class StatePage:
 
 @dataclass(frozen=True, repr=False)
 class Outcome:
-    """What a server answered to a command.
+    """The server's reply to a command (guide: "Errors and recovery").
 
     >>> outcome = session.execute("SHOW CREATE RELAY sales;")
     >>> print(outcome.disposition, outcome.message)
     COMPLETED CREATE RELAY sales SCHEMA sale UNBRANCHED CAPACITY 1;
 
-    ``print(outcome)`` shows the message, and marks in the command what is wrong with it. ``reference`` is the command's reference.
-    ``origin`` says whether this run executed the command or recovered what an earlier one did. It is None when no server was asked.
+    Printing an outcome shows its message and diagnostics.
 
-    Some fields are there for some commands only: ``subscription``, ``upload``, ``backup``, ``restore`` and ``state``. Of a command
-    in a transaction, ``transaction`` is how that stands, ``preview`` what it holds, and ``statements`` has an outcome for each
-    statement.
+    Attributes:
+        disposition: Whether the command completed, or why it did not.
+        message: The result as text, or the error message.
+        reference: The execution's reference.
+        query: The command with its secrets redacted. ``Execution.query`` is the original.
+        diagnostics: Messages about parts of the command.
+        statements: The outcome of each statement in a multi-statement command.
+        origin: Whether the outcome is new or recovered. None for a client-side statement.
+        already_existed: Whether IF NOT EXISTS left an existing object unchanged.
+        subscription: Set for CREATE SUBSCRIPTION.
+        transaction: The status of the command's transaction, if it has one.
+        preview: The transaction's preview after the command was appended.
+        impact: Set for DESCRIBE TRANSACTION.
+        upload: Set for a completed UPLOAD.
+        upload_failure: Why the server refused an upload.
+        backup: Set for a completed BACKUP.
+        restore: Set for RESTORE.
+        state: Set for a command that reads a relay's materialized state.
+        domains: Set for LIST DOMAINS.
+        line: The command's first line in its script, counted from 1.
     """
 
     disposition: Disposition | int
     message: str
     reference: str | None = None
-    #: The command, with its secrets redacted. ``Execution.query`` is the original.
     query: str = ""
     diagnostics: tuple[Diagnostic, ...] = ()
     statements: tuple[StatementOutcome, ...] = ()
@@ -182,32 +225,28 @@ class Outcome:
     subscription: OpenedSubscription | None = None
     transaction: TransactionStatus | None = None
     preview: PreviewId | None = None
-    #: Set for DESCRIBE TRANSACTION.
     impact: ImpactReport | None = None
     upload: Upload | None = None
-    #: Why the server refused an upload.
     upload_failure: UploadFailure | int | None = None
     backup: Backup | None = None
     restore: Restore | None = None
     state: StatePage | None = None
-    #: Set for LIST DOMAINS.
     domains: tuple[Domain, ...] = ()
-    #: The line of its script that the command begins in.
     line: int = 1
 
     @property
     def completed(self) -> bool:
-        """Whether the command did what it says."""
+        """Whether the command succeeded."""
         return self.disposition == Disposition.COMPLETED
 
     def __repr__(self) -> str:
         values = {**vars(self), "message": redact(self.message)}
-        given = (
+        attributes = (
             f"{field.name}={values[field.name]!r}"
             for field in fields(self)
             if values.get(field.name, field.default) != field.default
         )
-        return f"Outcome({', '.join(given)})"
+        return f"Outcome({', '.join(attributes)})"
 
     def __str__(self) -> str:
         lines = [printable_text(redact(self.message))]
@@ -215,19 +254,19 @@ class Outcome:
             lines[0] = f"the command ended {self.disposition}" + (
                 f": {lines[0]}" if self.message else ""
             )
-        remarks = dict.fromkeys(
+        diagnostics = dict.fromkeys(
             chain(
                 self.diagnostics,
                 *(statement.diagnostics for statement in reported(self, "statements") or ()),
             )
         )
-        for remark in islice(remarks, REMARKS):
-            if remark.message != self.message:
-                lines.append(printable_text(remark.message))
-            if remark.span is not None:
-                lines.append(remark.render(self.query, self.line))
-        if len(remarks) > REMARKS:
-            lines.append(f"{ELLIPSIS} and {len(remarks) - REMARKS} more")
+        for diagnostic in islice(diagnostics, MAX_DIAGNOSTICS):
+            if diagnostic.message != self.message:
+                lines.append(printable_text(diagnostic.message))
+            if diagnostic.span is not None:
+                lines.append(diagnostic.render(self.query, self.line))
+        if len(diagnostics) > MAX_DIAGNOSTICS:
+            lines.append(f"{ELLIPSIS} and {len(diagnostics) - MAX_DIAGNOSTICS} more")
         return "\n".join(lines)
 
     def _repr_html_(self) -> str:
@@ -237,7 +276,7 @@ class Outcome:
 _DIAGNOSTIC = "text bool uint32_t uint32_t"
 
 
-def _diagnostic(query: str, message: str, has_span: bool, start: int, end: int) -> Diagnostic:
+def _make_diagnostic(query: str, message: str, has_span: bool, start: int, end: int) -> Diagnostic:
     return Diagnostic(redact(message, query), (start, end) if has_span else None)
 
 
@@ -246,12 +285,12 @@ def _redact_failure(disposition: int, message: str, query: str) -> str:
     return message if disposition == Disposition.COMPLETED else redact(message, query)
 
 
-def _statement(outcome: CData, index: int, query: str) -> StatementOutcome:
+def _read_statement(outcome: CData, index: int, query: str) -> StatementOutcome:
     disposition, existed, message, count = call_with_outputs(
         lib.nxx_outcome_statement, outcome, index, out="nx_disposition bool text size_t"
     )
-    remarks = (
-        _diagnostic(
+    diagnostics = (
+        _make_diagnostic(
             query,
             *call_with_outputs(
                 lib.nxx_outcome_statement_diagnostic, outcome, index, number, out=_DIAGNOSTIC
@@ -263,11 +302,11 @@ def _statement(outcome: CData, index: int, query: str) -> StatementOutcome:
         enum_or_int(Disposition, disposition),
         existed,
         _redact_failure(disposition, message, query),
-        tuple(remarks),
+        tuple(diagnostics),
     )
 
 
-def _subscription(outcome: CData) -> OpenedSubscription | None:
+def _read_subscription(outcome: CData) -> OpenedSubscription | None:
     opened = call_with_outputs(lib.nx_outcome_subscription, outcome, out="text uint64_t")
     if opened is None:
         return None
@@ -286,7 +325,7 @@ def _read_impact(outcome: CData) -> ImpactReport | None:
     return ImpactReport(preview, tuple(report["problems"]))
 
 
-def _transaction(outcome: CData, query: str) -> TransactionStatus | None:
+def _read_transaction(outcome: CData, query: str) -> TransactionStatus | None:
     status = call_with_outputs(
         lib.nxx_outcome_transaction,
         outcome,
@@ -313,9 +352,9 @@ def _transaction(outcome: CData, query: str) -> TransactionStatus | None:
 
 
 def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
-    """A copy of an outcome of the library."""
+    """Copy a native outcome, redacting the secrets of ``query``."""
     disposition = enum_or_int(Disposition, lib.nx_outcome_disposition(outcome))
-    # Most have little to say, and are read in one call.
+    # Fast path: most outcomes have no details and need only one call.
     plain = has_extension("nxx_outcome_") and call_with_outputs(
         lib.nxx_outcome_plain, outcome, out="text text nxx_origin"
     )
@@ -335,8 +374,8 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
     (reference,) = call_with_outputs(lib.nx_outcome_execution_reference, outcome, out="text") or (
         None,
     )
-    remarks = [
-        _diagnostic(
+    diagnostics = [
+        _make_diagnostic(
             query, *call_with_outputs(lib.nx_outcome_diagnostic, outcome, index, out=_DIAGNOSTIC)
         )
         for index in range(lib.nx_outcome_diagnostic_count(outcome))
@@ -347,8 +386,8 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
             "message": message,
             "reference": reference,
             "query": redact(query),
-            "diagnostics": tuple(remarks),
-            "subscription": _subscription(outcome),
+            "diagnostics": tuple(diagnostics),
+            "subscription": _read_subscription(outcome),
             "backup": read_backup(outcome),
             "restore": read_restore(outcome),
             "line": line,
@@ -356,7 +395,7 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         if has_extension("nxx_outcome_upload_failure"):
             known["upload_failure"] = _read_upload_failure(outcome)
         return partial_result(Outcome, known)
-    found = call_with_outputs(lib.nxx_outcome_origin, outcome, out="nxx_origin")
+    raw_origin = call_with_outputs(lib.nxx_outcome_origin, outcome, out="nxx_origin")
     admission = call_with_outputs(
         lib.nxx_outcome_admission, outcome, out="uint64_t text uint64_t bytes"
     )
@@ -365,17 +404,17 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         message,
         reference,
         redact(query),
-        tuple(remarks),
+        tuple(diagnostics),
         statements=tuple(
             [
-                _statement(outcome, index, query)
+                _read_statement(outcome, index, query)
                 for index in range(lib.nxx_outcome_statement_count(outcome))
             ]
         ),
-        origin=None if found is None else enum_or_int(Origin, found[0]),
+        origin=None if raw_origin is None else enum_or_int(Origin, raw_origin[0]),
         already_existed=lib.nxx_outcome_already_existed(outcome),
-        subscription=_subscription(outcome),
-        transaction=_transaction(outcome, query),
+        subscription=_read_subscription(outcome),
+        transaction=_read_transaction(outcome, query),
         impact=_read_impact(outcome),
         preview=None if admission is None else PreviewId(*admission[1:]),
         upload=read_upload(outcome),
@@ -383,14 +422,14 @@ def read_outcome(outcome: CData, query: str, line: int = 1) -> Outcome:
         backup=read_backup(outcome),
         restore=read_restore(outcome),
         domains=_read_domains(outcome),
-        state=_state(outcome),
+        state=_read_state(outcome),
         line=line,
     )
 
 
 def _read_upload_failure(outcome: CData) -> UploadFailure | int | None:
-    found = call_with_outputs(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
-    return None if found is None else enum_or_int(UploadFailure, found[0])
+    values = call_with_outputs(lib.nxx_outcome_upload_failure, outcome, out="nxx_upload_failure")
+    return None if values is None else enum_or_int(UploadFailure, values[0])
 
 
 def _read_domains(outcome: CData) -> tuple[Domain, ...]:
@@ -400,7 +439,7 @@ def _read_domains(outcome: CData) -> tuple[Domain, ...]:
     return tuple(Domain(**domain) for domain in json.loads(read_text(out)))
 
 
-def _state(outcome: CData) -> StatePage | None:
+def _read_state(outcome: CData) -> StatePage | None:
     page = call_with_outputs(lib.nxx_outcome_state, outcome, out="size_t text")
     if page is None:
         return None
@@ -418,19 +457,19 @@ _UNCERTAIN: dict[int, type[UncertainError]] = {
 }
 
 
-def failure_of(outcome: Outcome) -> Error:
-    """The exception for a command that did not complete."""
+def to_exception(outcome: Outcome) -> Error:
+    """Build the exception for a command that did not complete."""
     kind = _UNCERTAIN.get(outcome.disposition)
     if kind is not None:
         uncertain = kind(one_line(outcome.message))
         uncertain.outcome = outcome
         return uncertain
     status = reported(outcome, "transaction")
-    over = status is not None and status.state not in (
+    ended = status is not None and status.state not in (
         TransactionState.OPEN,
         TransactionState.COMMITTING,
     )
-    if over or outcome.disposition in (
+    if ended or outcome.disposition in (
         Disposition.PREVIEW_STALE,
         Disposition.TRANSACTION_TAKEN_OVER,
     ):

@@ -21,7 +21,7 @@ _SIGNS = {"create": "+", "alter": "~", "drop": "-", "run": ">", "unchanged": "="
 
 @dataclass(frozen=True)
 class PlanStep:
-    """What ``Plan.apply`` would do with one statement.
+    """The planned action for one statement.
 
     Attributes:
         statement: The statement and its line.

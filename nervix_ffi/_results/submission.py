@@ -1,4 +1,4 @@
-"""What became of a batch that a producer sent."""
+"""The outcome of a submitted batch."""
 
 from __future__ import annotations
 
@@ -26,10 +26,18 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class SubmissionOutcome:
-    """What became of a batch. ``result`` says it in one word.
+    """The outcome of a submitted batch (guide: "Producers").
 
-    A detail is None unless it explains the result: ``refusal`` for NOT_ADMITTED, with the ``defect`` of a batch that is not valid,
-    ``failure`` for PROCESSING_FAILED, and ``uncertainty`` for OUTCOME_UNKNOWN. After the last two, the batch may have had effects.
+    A detail that does not apply to the result is None.
+
+    Attributes:
+        result: COMPLETED, NOT_ADMITTED, PROCESSING_FAILED or OUTCOME_UNKNOWN. After the last
+            two, the batch may have had effects.
+        message: An explanation, if the batch was not completed.
+        refusal: The reason for NOT_ADMITTED.
+        defect: The problem, if the refusal is INVALID_BATCH.
+        failure: The reason for PROCESSING_FAILED.
+        uncertainty: The reason for OUTCOME_UNKNOWN.
     """
 
     result: SubmissionResult | int
@@ -45,18 +53,18 @@ class SubmissionOutcome:
         return self.result == SubmissionResult.COMPLETED
 
     def __str__(self) -> str:
-        words = (self.result, self.refusal, self.defect, self.failure, self.uncertainty)
-        said = " ".join(
-            getattr(word, "name", f"number {word}") for word in words if word is not None
+        codes = (self.result, self.refusal, self.defect, self.failure, self.uncertainty)
+        summary = " ".join(
+            getattr(code, "name", f"number {code}") for code in codes if code is not None
         )
-        doubt = (
+        caveat = (
             " (it may have had effects)"
             if self.failure
             else " (it may have been processed)"
             if self.uncertainty
             else ""
         )
-        return f"the batch ended {said}{doubt}" + (
+        return f"the batch ended {summary}{caveat}" + (
             f": {printable_text(self.message)}" if self.message else ""
         )
 
@@ -68,15 +76,15 @@ _FAILURES: dict[int, type[BatchFailed]] = {
 }
 
 
-def failure_of(
+def to_exception(
     outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1
 ) -> BatchFailed:
-    """The exception for a batch that was not completed, or for the first of several."""
+    """Build the exception for ``count`` failed batches from the outcome of the first."""
     return _FAILURES.get(outcome.result, BatchFailed)(outcome, submissions, count)
 
 
 def read_submission_outcome(outcome: CData) -> SubmissionOutcome:
-    """A copy of an outcome of the library."""
+    """Copy a native submission outcome."""
 
     def detail(function: Callable[..., CData], kind: type[E], c_type: str) -> E | int:
         return enum_or_int(kind, *call_with_outputs(function, outcome, out=c_type))

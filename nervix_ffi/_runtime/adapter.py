@@ -113,14 +113,14 @@ class _Token:
 _tokens: dict[int, _Token] = {}
 
 
-def new_token(limit: Deadline) -> CData:
+def new_token(deadline: Deadline) -> CData:
     """Create the token for one call. ``run`` enforces a deadline that the library refuses."""
-    out, seconds = Out("nx_cancel", _free_token), limit.remaining()
+    out, seconds = Out("nx_cancel", _free_token), deadline.remaining()
     if seconds > MAX_DEADLINE_S:
         out.address[0] = official.nx_cancel_new()
     else:
         check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
-    _tokens[_address(out.pointer)] = _Token(limit.deadline)
+    _tokens[_address(out.pointer)] = _Token(deadline.expires_at)
     return out.take()
 
 
@@ -183,12 +183,12 @@ def _take_worker() -> SimpleQueue[_Job] | None:
 def run(
     call: Callable[[], object],
     cancel: Callable[[], object],
-    limit: Deadline,
+    deadline: Deadline,
     between: Callable[[], object] | None,
 ) -> None:
     """Make a blocking call, on a worker thread if this thread has anything to do meanwhile."""
-    # The margin covers the time since new_token() looked at the same limit.
-    long_deadline = MAX_DEADLINE_S / 2 < limit.remaining() < math.inf
+    # The margin covers the time since new_token() checked the same deadline.
+    long_deadline = MAX_DEADLINE_S / 2 < deadline.remaining() < math.inf
     handles_signals = threading.current_thread() is threading.main_thread()
     jobs = _take_worker() if handles_signals or between or long_deadline else None
     if jobs is None:
@@ -198,7 +198,7 @@ def run(
     try:
         jobs.put(job)
         while not job.wait():
-            if long_deadline and limit.remaining() == 0:
+            if long_deadline and deadline.remaining() == 0:
                 expired = True
                 cancel()
             if between is not None:

@@ -108,9 +108,9 @@ class BatchReader:
         #: The number of the first row that is not known to have been taken from the source.
         self.position = 0
 
-    def read(self, limit: Deadline) -> tuple[int, Batch] | None:
+    def read(self, deadline: Deadline) -> tuple[int, Batch] | None:
         """Return the next batch and the number of its first row, or None at the end."""
-        limit.check("the load did not finish")
+        deadline.check("the load did not finish")
         item = next(self._batches, None)
         if item is not None:
             self.position = item[0] + len(item[1])

@@ -24,18 +24,18 @@ def milliseconds(seconds: float) -> int:
     return NO_DEADLINE_MS if seconds > 1e9 else math.ceil(seconds * 1000)
 
 
-def _token(limit: Deadline) -> CData:
+def _token(deadline: Deadline) -> CData:
     if not SLICES:
-        return _adapter.new_token(limit)
+        return _adapter.new_token(deadline)
     out = Out("nx_cancel", lib.nx_cancel_free)
-    check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(limit.remaining()), out.address))
+    check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(deadline.remaining()), out.address))
     return out.take()
 
 
 def wait(
     handle: Handle | None,
     function: Callable[..., CData],
-    limit: Deadline,
+    deadline: Deadline,
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
@@ -44,16 +44,16 @@ def wait(
     Args:
         handle: The object to pass as the first argument, if any. Closing it ends the call.
         function: The C function.
-        limit: The deadline and the cancel token.
+        deadline: The deadline and the cancel token.
         *arguments: The other arguments, with TOKEN in place of the native token.
         between: Called after each slice while the call is pending.
     """
-    call = Call(handle, function, limit, arguments, _token(limit))
+    call = Call(handle, function, deadline, arguments, _token(deadline))
     try:
         if not SLICES:
-            _adapter.run(call.is_over, call.stop, limit, between)
+            _adapter.run(call.poll, call.stop, deadline, between)
             return
-        while not call.is_over():
+        while not call.poll():
             if between is not None:
                 between()
     except BaseException:

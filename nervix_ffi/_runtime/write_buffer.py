@@ -13,7 +13,7 @@ from typing import Any
 from weakref import WeakSet
 
 from nervix_ffi._native.log import logger
-from nervix_ffi._results.submission import SubmissionOutcome, failure_of
+from nervix_ffi._results.submission import SubmissionOutcome, to_exception
 from nervix_ffi._runtime.tracker import LOG_INTERVAL_S, MAX_LISTED, Ticket
 from nervix_ffi.enums import SubmissionResult
 from nervix_ffi.errors import ClosedError, Error
@@ -158,7 +158,7 @@ class WriteBuffer:
             failures, self._failures = self._failures, []
             count, self._failure_count = self._failure_count, 0
         if failures:
-            error = failure_of(failures[0].outcome, count=count)
+            error = to_exception(failures[0].outcome, count=count)
             error.failed_rows = tuple(failures)
             raise error
 

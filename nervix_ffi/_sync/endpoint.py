@@ -66,7 +66,7 @@ class Endpoint:
 
     #: The library's name for the type, and its function that opens one.
     _kind: ClassVar[str]
-    _opens: ClassVar[str]
+    _open_function: ClassVar[str]
 
     def __init__(
         self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
@@ -108,14 +108,14 @@ class Endpoint:
         fields: SchemaLike,
         batches: int,
         size: int,
-        limit: Deadline,
+        deadline: Deadline,
     ) -> CData:
         """Open the native endpoint. The server refuses unless it has exactly these fields."""
         scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
         wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
         out = Out(f"nx_{cls._kind}", cls._function("free"))
         try:
-            wait(session, getattr(lib, cls._opens), limit, *wanted, TOKEN, out.address)
+            wait(session, getattr(lib, cls._open_function), deadline, *wanted, TOKEN, out.address)
             return out.take()
         finally:
             del out  # Frees an endpoint that opened just as the call was interrupted.
@@ -132,14 +132,14 @@ class Endpoint:
         except ClosedError:
             return EndpointState.CLOSED
 
-    def _close(self, limit: Deadline) -> None:
+    def _close(self, deadline: Deadline) -> None:
         """Close the endpoint. If the wait ends early, closing continues in the background."""
         if self._reopener is not None:
             self._reopener.session.close()
         handle = self._handle
         try:
             if not handle.closed:
-                wait(handle, self._function("close"), limit, TOKEN)
+                wait(handle, self._function("close"), deadline, TOKEN)
         except ClosedError:
             if not handle.closed:  # Otherwise another thread closed it first.
                 raise
@@ -150,14 +150,16 @@ class Endpoint:
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
-    def _ensure_open(self, limit: Deadline) -> None:
+    def _ensure_open(self, deadline: Deadline) -> None:
         """Reopen an ended endpoint, or raise, as the next call on it would."""
         handle = self._handle
         if self.state == EndpointState.REOPEN_REQUIRED:
             error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
-            self._reopen_or_raise(handle, error, limit)
+            self._reopen_or_raise(handle, error, deadline)
 
-    def _reopen_or_raise(self, ended: Handle, error: ReopenRequiredError, limit: Deadline) -> None:
+    def _reopen_or_raise(
+        self, ended: Handle, error: ReopenRequiredError, deadline: Deadline
+    ) -> None:
         """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
         reason, refusal = call_with_outputs(
             self._function("reopen_reason"), ended.pointer, out="nx_reopen_reason nx_open_refusal"
@@ -174,22 +176,22 @@ class Endpoint:
         backoff = POLL_INTERVAL_S
         while self._handle is ended:
             if not lock.acquire(blocking=False):  # Another thread is reopening it.
-                self._pause(session, POLL_INTERVAL_S, limit)
+                self._pause(session, POLL_INTERVAL_S, deadline)
                 continue
             try:
-                while self._handle is ended and (obstacle := self._reopen(session, limit)):
+                while self._handle is ended and (obstacle := self._reopen(session, deadline)):
                     if backoff == POLL_INTERVAL_S:
                         logger.warning("%r is waiting to reopen: %s", self, obstacle)
-                    self._pause(session, backoff, limit)
+                    self._pause(session, backoff, deadline)
                     backoff = min(2 * backoff, MAX_REOPEN_BACKOFF_S)
             finally:
                 lock.release()
 
-    def _reopen(self, session: Handle, limit: Deadline) -> str | None:
+    def _reopen(self, session: Handle, deadline: Deadline) -> str | None:
         """Make one attempt to reopen. Return the obstacle if a later attempt may succeed."""
         credit = self.grant.batches, self.grant.bytes
         try:
-            pointer = self._open(session, self.domain, self.name, self.schema, *credit, limit)
+            pointer = self._open(session, self.domain, self.name, self.schema, *credit, deadline)
         except (ConnectError, TransportError) as error:
             return str(error)
         except RejectedError as error:
@@ -205,9 +207,9 @@ class Endpoint:
         logger.info("reopened %r", self)
         return None
 
-    def _pause(self, session: Handle, seconds: float, limit: Deadline) -> None:
+    def _pause(self, session: Handle, seconds: float, deadline: Deadline) -> None:
         for _ in range(round(seconds / POLL_INTERVAL_S)):
-            sleep(min(POLL_INTERVAL_S, limit.remaining()))
+            sleep(min(POLL_INTERVAL_S, deadline.remaining()))
             if session.closed:
                 raise ClosedError(f"the {self._kind} was closed")
-            limit.check(f"the {self._kind} is waiting for its domain to start")
+            deadline.check(f"the {self._kind} is waiting for its domain to start")

@@ -17,7 +17,7 @@ from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._results.load import LoadResult, LoadSource, Resend, plan_load
-from nervix_ffi._results.submission import SubmissionOutcome, failure_of
+from nervix_ffi._results.submission import SubmissionOutcome, to_exception
 from nervix_ffi._runtime.concurrency import (
     BatchReader,
     Wakeup,
@@ -71,7 +71,7 @@ class Producer(Endpoint):
     """
 
     _kind = "producer"
-    _opens = "nx_session_open_ingestor"
+    _open_function = "nx_session_open_ingestor"
 
     def __init__(
         self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
@@ -119,8 +119,8 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         batch = convert(partial(self.batch, cast=cast), data)
-        ticket, limit = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
-        self._submit(ticket, batch, limit)
+        ticket, deadline = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
+        self._submit(ticket, batch, deadline)
         return Submission(self, ticket)
 
     def submit_ipc(
@@ -137,8 +137,8 @@ class Producer(Endpoint):
             The submission, whose ``result`` waits for the outcome.
         """
         with ffi.from_buffer("uint8_t[]", ipc) as data:
-            ticket, limit = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
-            self._submit(ticket, data, limit)
+            ticket, deadline = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
+            self._submit(ticket, data, deadline)
         return Submission(self, ticket)
 
     def send(
@@ -167,9 +167,9 @@ class Producer(Endpoint):
             BatchFailed: The batch was refused, failed, or has an unknown outcome.
             DeadlineError: If ``error.submission`` is set, the batch is in flight. Do not resend it.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         submission = self.submit(data, cast=cast, timeout=timeout, cancel=cancel)
-        return submission.result(timeout=limit.remaining(), cancel=cancel, check=check)
+        return submission.result(timeout=deadline.remaining(), cancel=cancel, check=check)
 
     def writer(
         self,
@@ -266,7 +266,7 @@ class Producer(Endpoint):
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
         total = _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
@@ -278,19 +278,19 @@ class Producer(Endpoint):
                 call_back(progress, done, total)
 
         try:
-            while (item := reader.read(limit)) is not None:
+            while (item := reader.read(deadline)) is not None:
                 first, batch = item
                 ticket = Ticket(ignored=True)
                 result._tickets[ticket] = range(first, first + len(batch))
-                self._submit(ticket, batch, limit)
+                self._submit(ticket, batch, deadline)
                 if ordered:
-                    self._wait_for(ticket, limit)
+                    self._wait_for(ticket, deadline)
                 report_progress()
             for ticket in list(result._tickets):
-                self._wait_for(ticket, limit)
+                self._wait_for(ticket, deadline)
                 report_progress()
         except BaseException as error:
-            self._interrupt_load(error, result, reader, limit)
+            self._interrupt_load(error, result, reader, deadline)
             raise
         result._finish(reader.position)
         if not result.completed:
@@ -331,12 +331,12 @@ class Producer(Endpoint):
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
         """
-        limit, rows = Deadline(timeout, cancel), 0
+        deadline, rows = Deadline(timeout, cancel), 0
         _, skipped = plan_load(skip, None, ())
         total = _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
         try:
-            while (item := reader.read(limit)) is not None:
+            while (item := reader.read(deadline)) is not None:
                 rows += len(item[1])
                 if progress is not None:
                     call_back(progress, skip + rows, total)
@@ -345,7 +345,7 @@ class Producer(Endpoint):
         return rows
 
     def _interrupt_load(
-        self, error: BaseException, result: LoadResult, reader: BatchReader, limit: Deadline
+        self, error: BaseException, result: LoadResult, reader: BatchReader, deadline: Deadline
     ) -> None:
         """Stop reading, wait briefly for the batches in flight, and give the error the result."""
         result.interrupted = True
@@ -353,8 +353,8 @@ class Producer(Endpoint):
         seconds = EXIT_FLUSH_TIMEOUT_S
         if isinstance(error, InvalidArgumentError):
             # The caller will fix the value and resume, which needs every outcome.
-            seconds = max(seconds, min(self.policy.ack_timeout_ns / 1e9, limit.remaining()))
-        flush = Deadline(seconds, None if limit.is_over else limit.cancel)
+            seconds = max(seconds, min(self.policy.ack_timeout_ns / 1e9, deadline.remaining()))
+        flush = Deadline(seconds, None if deadline.expired else deadline.cancel)
         try:
             reader.close()
             with suppress(Error):
@@ -400,10 +400,10 @@ class Producer(Endpoint):
             BatchFailed: Batches failed, and neither ``result`` nor an earlier flush reported them.
             DeadlineError: The timeout expired. The batches stay in flight.
         """
-        limit = Deadline(timeout, cancel, MIN_WAIT_S)
+        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         for writer in self._writers.copy():
-            writer._drain(limit)
-        self._drain(self._tracker.in_flight(), limit)
+            writer._drain(deadline)
+        self._drain(self._tracker.in_flight(), deadline)
         self._raise_failures()
 
     def close(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> None:
@@ -420,16 +420,16 @@ class Producer(Endpoint):
             BatchFailed: Batches failed, and neither ``result`` nor a flush reported them.
             DeadlineError: The timeout expired.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         try:
             for writer in self._writers.copy():
-                writer._close(limit)
-            self._drain(self._tracker.in_flight(), limit)
-            self._close(limit)
+                writer._close(deadline)
+            self._drain(self._tracker.in_flight(), deadline)
+            self._close(deadline)
             # Other threads may have submitted during the flush.
-            self._drain(self._tracker.in_flight(), limit)
+            self._drain(self._tracker.in_flight(), deadline)
         except BaseException as error:
-            self._abort(min(exit_flush_timeout(error), limit.remaining()))
+            self._abort(min(exit_flush_timeout(error), deadline.remaining()))
             raise
         self._tracker.stop_timer()
         self._raise_failures()
@@ -449,7 +449,7 @@ class Producer(Endpoint):
         """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
         return enum_or_int(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    def _submit(self, ticket: Ticket, data: Batch | CData, limit: Deadline) -> None:
+    def _submit(self, ticket: Ticket, data: Batch | CData, deadline: Deadline) -> None:
         """Submit a batch or an IPC buffer, waiting for credit and reopening if necessary."""
         function: Callable[..., CData]
         batch: tuple[object, ...]
@@ -465,15 +465,15 @@ class Producer(Endpoint):
                 try:
                     # The library refuses a batch of an invalid size without waiting.
                     if 0 < size <= self.grant.max_batch_bytes:
-                        self._reserve(ticket, size, limit)
-                    wait(ticket.handle, function, limit, *batch, TOKEN, ticket.identity_ptr)
+                        self._reserve(ticket, size, deadline)
+                    wait(ticket.handle, function, deadline, *batch, TOKEN, ticket.identity_ptr)
                     return
                 finally:
                     self._tracker.end_submit(ticket)
             except ReopenRequiredError as error:
-                self._reopen_or_raise(handle, error, limit)
+                self._reopen_or_raise(handle, error, deadline)
 
-    def _reserve(self, ticket: Ticket, size: int, limit: Deadline) -> None:
+    def _reserve(self, ticket: Ticket, size: int, deadline: Deadline) -> None:
         """Wait for credit. The first caller in line takes outcomes while the others sleep."""
         tracker = self._tracker
         if tracker.reserve(ticket, size, self.grant):
@@ -487,46 +487,49 @@ class Producer(Endpoint):
                     return
             if self.state == EndpointState.CLOSED:
                 raise ClosedError("the producer was closed; nothing was submitted")
-            limit.check(
+            deadline.check(
                 "nothing was submitted, because batches in flight hold all the credit. Check that "
                 "a consumer acknowledges the rows, or increase credit_batches or credit_bytes"
             )
             if not first:
-                turn.wait(min(POLL_INTERVAL_S if limit.cancel else 1, limit.remaining()))
+                turn.wait(min(POLL_INTERVAL_S if deadline.cancel else 1, deadline.remaining()))
                 continue
             # The library can wait for only one batch, but a later one may finish first.
-            seconds, interval = min(interval, limit.remaining()), min(2 * interval, POLL_INTERVAL_S)
+            seconds, interval = (
+                min(interval, deadline.remaining()),
+                min(2 * interval, POLL_INTERVAL_S),
+            )
             if in_flight := tracker.in_flight():
                 with suppress(DeadlineError, CancelledError):
-                    self._wait_for(in_flight[0], Deadline(seconds, limit.cancel))
+                    self._wait_for(in_flight[0], Deadline(seconds, deadline.cancel))
             elif tracker.reserve(ticket, size, self.grant):
                 return
             else:  # Other submits hold the credit while they wait for the connection.
                 sleep(seconds)
 
-    def _wait_for(self, ticket: Ticket, limit: Deadline) -> SubmissionOutcome:
+    def _wait_for(self, ticket: Ticket, deadline: Deadline) -> SubmissionOutcome:
         while ticket.outcome is None:
             with self._tracker.taking(ticket) as out:
                 arguments = ticket.identity, TOKEN, out.address
-                wait(ticket.handle, lib.nx_producer_rejoin, limit, *arguments)
+                wait(ticket.handle, lib.nx_producer_rejoin, deadline, *arguments)
             if ticket.outcome is None:  # Another thread took it and is about to record it.
                 sleep(MIN_POLL_INTERVAL_S)
         return ticket.outcome
 
-    def _drain(self, tickets: list[Ticket], limit: Deadline) -> None:
+    def _drain(self, tickets: list[Ticket], deadline: Deadline) -> None:
         self._tracker.collect()
         for ticket in tickets:
             if ticket.submitted:
-                self._wait_for(ticket, limit)
+                self._wait_for(ticket, deadline)
 
     def _abort(self, seconds: float) -> None:
         """Flush briefly, close and log what is left, while another exception propagates."""
-        limit = Deadline(seconds, None)
+        deadline = Deadline(seconds, None)
         try:
             for writer in self._writers.copy():
-                writer._abort(limit)
+                writer._abort(deadline)
             with suppress(Error):
-                self._drain(self._tracker.in_flight(), limit)
+                self._drain(self._tracker.in_flight(), deadline)
         finally:
             try:
                 with suppress(Error):
@@ -540,7 +543,7 @@ class Producer(Endpoint):
             tickets = sorted(report.tickets, key=lambda ticket: ticket.identity)
             first = tickets[0].outcome if tickets else None
             submissions = [Submission(self, ticket) for ticket in tickets]
-            raise failure_of(first or report.latest, submissions, report.counts.total())
+            raise to_exception(first or report.latest, submissions, report.counts.total())
         for writer in self._writers.copy():
             writer._buffer.raise_failures()
 
@@ -622,11 +625,11 @@ class Submission:
             DeadlineError: The timeout expired. Call ``result`` again; do not resend the batch.
         """
         try:
-            limit = Deadline(timeout, cancel, MIN_WAIT_S)
-            outcome = self.producer._wait_for(self._ticket, limit)
+            deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+            outcome = self.producer._wait_for(self._ticket, deadline)
             self.ignore_failure()
             if check and not outcome.completed:
-                raise failure_of(outcome)
+                raise to_exception(outcome)
         except Error as error:
             error.submission = self
             raise

@@ -32,6 +32,7 @@ from nervix_ffi._plexus.statements import (
 )
 from nervix_ffi._results.clock_events import ClockEvent, read_clock_event
 from nervix_ffi._results.completion import Suggestions, read_suggestions
+from nervix_ffi._results.connection import ConnectionState
 from nervix_ffi._results.domain import Domain
 from nervix_ffi._results.events import Event, SchemaCache, read_event
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress
@@ -139,13 +140,13 @@ def connect(
         raise explained from error
 
 
-def _connect(settings: Settings, limit: Deadline) -> Session:
+def _connect(settings: Settings, deadline: Deadline) -> Session:
     options, out = settings.options(), Out("nx_session", lib.nx_session_free)
     function, extra = (
         (lib.nx_session_connect, []) if options is None else (lib.nxx_session_connect, [options])
     )
     try:
-        wait(None, function, limit, *settings.arguments(), *extra, TOKEN, out.address)
+        wait(None, function, deadline, *settings.arguments(), *extra, TOKEN, out.address)
         return Session(out.take(), settings)
     finally:
         del out  # Frees a session that opened just as the call was interrupted.
@@ -186,7 +187,8 @@ class Session:
             return f"<Session {self._settings.servers[0]} closed>"
         if not has_extension("nxx_session_status"):
             return f"<Session {self._settings.servers[0]}>"
-        connection = "" if self.connection == "online" else f" {self.connection}"
+        state = self.connection_state
+        connection = "" if state == ConnectionState.ONLINE else f" {state}"
         user = (
             ""
             if self._settings.username is None
@@ -223,13 +225,9 @@ class Session:
         return str(self._status().get("server") or self._settings.servers[0])
 
     @property
-    def connection(self) -> str:
-        """The state of the connection.
-
-        One of "online", "connecting", "unreachable" (the last attempt failed and will be retried),
-        "refused" (the credentials are no longer valid) and "closed".
-        """
-        return str(self._status().get("connection", "online"))
+    def connection_state(self) -> ConnectionState:
+        """The state of the connection (guide: "Connections and TLS")."""
+        return ConnectionState(self._status().get("connection", "online"))
 
     def stats(self) -> dict[str, int]:
         """Return the session's counters, or their final values after ``close``.
@@ -263,12 +261,12 @@ class Session:
             DeadlineError: None arrived in time.
             ClosedError: The session is closed, and all its notices have been read.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         while (notice := self._pop_notice()) is None:
             if self.closed:
                 raise ClosedError("the session was closed")
-            limit.check("no notice arrived")
-            sleep(min(NOTICE_POLL_INTERVAL_S, limit.remaining()))
+            deadline.check("no notice arrived")
+            sleep(min(NOTICE_POLL_INTERVAL_S, deadline.remaining()))
         return notice
 
     def _pop_notice(self) -> Notice | None:
@@ -292,18 +290,18 @@ class Session:
         self._last_status = status
         return status
 
-    def _another(self, limit: Deadline, domain: str | None = None) -> Session:
+    def _open_sibling(self, deadline: Deadline, domain: str | None = None) -> Session:
         """Open another session with the same settings, optionally in another domain."""
         return _connect(
-            self._settings if domain is None else replace(self._settings, domain=domain), limit
+            self._settings if domain is None else replace(self._settings, domain=domain), deadline
         )
 
-    def _for_domain(self, domain: str, limit: Deadline) -> Session:
+    def _for_domain(self, domain: str, deadline: Deadline) -> Session:
         """Return a session that can address a domain. Another library needs it to be selected."""
         if library().bundled or domain == self.domain:
             return self
         if domain not in self._siblings:
-            self._siblings.setdefault(domain, self._another(limit, domain))
+            self._siblings.setdefault(domain, self._open_sibling(deadline, domain))
         return self._siblings[domain]
 
     # Commands
@@ -382,7 +380,7 @@ class Session:
             )
         require("nxx_session_prepare", "a command with a reference, a position or a preview")
         data = encode(query, "the command")
-        place = NULL if position is None else ffi.new("uint64_t *", position)
+        position_ptr = NULL if position is None else ffi.new("uint64_t *", position)
         expected: tuple[CData | bytes, int, int, CData | bytes, int] = (NULL, 0, 0, NULL, 0)
         if preview is not None:
             transaction, digest = (
@@ -390,11 +388,11 @@ class Session:
                 preview.digest,
             )
             expected = (transaction, len(transaction), preview.position, digest, len(digest))
-        known = (*optional(reference, "the reference"), place, *expected)
+        recovery = (*optional(reference, "the reference"), position_ptr, *expected)
         out = Out("nx_execution", lib.nx_execution_free)
         check(
             lib.nxx_session_prepare(
-                self._handle.pointer, data, len(data), *known, NULL, out.address
+                self._handle.pointer, data, len(data), *recovery, NULL, out.address
             )
         )
         return Execution(self._handle, query, out.take())
@@ -452,7 +450,7 @@ class Session:
             A context manager that commits on success and reverts after an exception.
         """
         require("nxx_execution_", "a transaction as a with block")
-        return Transaction(self, self._domain_of(domain), timeout, cancel)
+        return Transaction(self, self._resolve_domain(domain), timeout, cancel)
 
     def run_script(
         self,
@@ -559,50 +557,56 @@ class Session:
             InvalidArgumentError: The kind is unknown, or no domain is selected.
             RejectedError: The domain does not exist.
         """
-        kind, limit = parse_kind(kind), Deadline(timeout, cancel)
+        kind, deadline = parse_kind(kind), Deadline(timeout, cancel)
         if has_extension("nxx_session_snapshot") or kind == "resource":
-            entities = self._snapshot(domain, limit).entities
-            return sorted(name for name, its_kind in entities if its_kind == kind)
+            entities = self._snapshot(domain, deadline).entities
+            return sorted(name for name, entity_kind in entities if entity_kind == kind)
         # The official library has no snapshots, but it can complete SHOW CREATE.
-        with self._another(limit, self._domain_of(domain)) as other:
+        with self._open_sibling(deadline, self._resolve_domain(domain)) as other:
             for keyword in keywords_for(kind):
-                if names := other._complete_all(f"SHOW CREATE {keyword} ", limit):
+                if names := other._complete_all(f"SHOW CREATE {keyword} ", deadline):
                     return names
         return []
 
-    def _snapshot(self, domain: str | None, limit: Deadline) -> Snapshot:
+    def _snapshot(self, domain: str | None, deadline: Deadline) -> Snapshot:
         """Fetch a snapshot on a separate session, because no request stops further ones."""
         require("nxx_session_snapshot", "listing a domain's contents")
         name, out = (
-            encode(self._domain_of(domain), "the domain"),
+            encode(self._resolve_domain(domain), "the domain"),
             Out("nxx_text", lib.nxx_text_free),
         )
         # The configured servers may be down while this session has moved to another node.
         servers = tuple(dict.fromkeys((self.server, *self._settings.servers)))
         self._handle.pointer  # noqa: B018 - Raises ClosedError.
-        with _connect(replace(self._settings, servers=servers), limit) as other:
+        with _connect(replace(self._settings, servers=servers), deadline) as other:
             wait(
-                other._handle, lib.nxx_session_snapshot, limit, name, len(name), TOKEN, out.address
+                other._handle,
+                lib.nxx_session_snapshot,
+                deadline,
+                name,
+                len(name),
+                TOKEN,
+                out.address,
             )
         return Snapshot.from_json(read_text(out))
 
-    def _complete_all(self, text: str, limit: Deadline) -> list[str]:
+    def _complete_all(self, text: str, deadline: Deadline) -> list[str]:
         """Collect all pages of completions, starting over after a stale page."""
-        params: list[str] = []
+        names: list[str] = []
         continuation, restarts = None, 0
-        suggest = partial(self.suggest, text, page_size=100, cancel=limit.cancel)
+        suggest = partial(self.suggest, text, page_size=100, cancel=deadline.cancel)
         while True:
-            page = suggest(continuation=continuation, timeout=limit.remaining())
+            page = suggest(continuation=continuation, timeout=deadline.remaining())
             if page.status == CompletionStatus.STALE_CONTEXT and restarts < MAX_RESTARTS:
-                params, continuation, restarts = [], None, restarts + 1
+                names, continuation, restarts = [], None, restarts + 1
                 continue
             if page.status != CompletionStatus.READY:
                 raise RejectedError(f"cannot list the names in {self.domain}: {page.status}")
-            params += (item.value for item in page.items)
+            names += (item.value for item in page.items)
             if (continuation := page.continuation) is None:
-                return params
+                return names
 
-    def _domain_of(self, domain: str | None) -> str:
+    def _resolve_domain(self, domain: str | None) -> str:
         """Return the given domain, or else the selected one."""
         domain = self.domain if domain is None else domain
         if domain is None:
@@ -724,12 +728,14 @@ class Session:
         Raises:
             RejectedError: The domain does not exist, or a transaction is open.
         """
-        name, limit = self._domain_of(domain), Deadline(timeout, cancel)
+        name, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
         data = encode(name, "the domain")
-        owner = self._for_domain(name, limit)
+        owner = self._for_domain(name, deadline)
         out = Out("nxx_clock", lib.nxx_clock_free)
         try:
-            wait(owner._handle, lib.nxx_session_clock, limit, data, len(data), TOKEN, out.address)
+            wait(
+                owner._handle, lib.nxx_session_clock, deadline, data, len(data), TOKEN, out.address
+            )
         except BaseException:
             if out.pointer != NULL and library().bundled:  # It succeeded as it was interrupted.
                 del out
@@ -746,7 +752,7 @@ class Session:
         Returns:
             The latest reading, or None if the clock is not attached.
         """
-        name = self._domain_of(domain)
+        name = self._resolve_domain(domain)
         reading = read_clock(self._handle, name)
         if reading is None and name in self._siblings:
             return self._siblings[name].domain_clock()
@@ -806,13 +812,13 @@ class Session:
         Raises:
             RejectedError: The server refused, for example during a transaction. See ``refusal``.
         """
-        place, limit = self._domain_of(domain), Deadline(timeout, cancel)
+        domain, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
         ingestor = fold_name(ingestor, "ingestor")
-        fields = self._fields("INGESTOR", ingestor, place, limit) if fields is None else fields
+        fields = self._fields("INGESTOR", ingestor, domain, deadline) if fields is None else fields
         pointer = Producer._open(
-            self._handle, place, ingestor, fields, credit_batches, credit_bytes, limit
+            self._handle, domain, ingestor, fields, credit_batches, credit_bytes, deadline
         )
-        return Producer(self._handle, place, ingestor, pointer, reopen=reopen)
+        return Producer(self._handle, domain, ingestor, pointer, reopen=reopen)
 
     def open_consumer(
         self,
@@ -852,27 +858,27 @@ class Session:
             RejectedError: The server refused, for example during a transaction. See ``refusal``.
         """
         if settle not in ("manual", "auto"):
-            raise InvalidArgumentError(f"settle is 'manual' or 'auto', not {settle!r}")
+            raise InvalidArgumentError(f"settle must be 'manual' or 'auto', not {settle!r}")
         if prefetch not in (False, True):
             raise InvalidArgumentError(f"prefetch must be True or False, not {prefetch!r}")
         if prefetch:
             require("nxx_consumer_set_prefetch", "prefetch")
-        place, limit = self._domain_of(domain), Deadline(timeout, cancel)
+        domain, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
         emitter = fold_name(emitter, "emitter")
-        fields = self._fields("EMITTER", emitter, place, limit) if fields is None else fields
+        fields = self._fields("EMITTER", emitter, domain, deadline) if fields is None else fields
         pointer = Consumer._open(
-            self._handle, place, emitter, fields, credit_batches, credit_bytes, limit
+            self._handle, domain, emitter, fields, credit_batches, credit_bytes, deadline
         )
         return Consumer(
-            self._handle, place, emitter, pointer, settle=settle, prefetch=prefetch, reopen=reopen
+            self._handle, domain, emitter, pointer, settle=settle, prefetch=prefetch, reopen=reopen
         )
 
-    def _fields(self, kind: str, name: str, domain: str, limit: Deadline) -> str:
+    def _fields(self, kind: str, name: str, domain: str, deadline: Deadline) -> str:
         """Look up the current fields of an ingestor or emitter, or raise RejectedError."""
         try:
-            reply = self._show(f"{kind} {identifier(name, kind.lower())}", domain, limit)
+            reply = self._show(f"{kind} {identifier(name, kind.lower())}", domain, deadline)
             if schema := find_client_schema(reply):
-                reply = self._show(f"SCHEMA {identifier(schema, 'schema')}", domain, limit)
+                reply = self._show(f"SCHEMA {identifier(schema, 'schema')}", domain, deadline)
                 if fields := find_fields(reply):
                     return fields
             reason = "the reply to SHOW CREATE has an unknown format"
@@ -882,18 +888,21 @@ class Session:
         endpoint = Producer if kind == "INGESTOR" else Consumer
         try:
             endpoint._open(
-                self._handle, domain, name, "unknown_fields_ BOOL", 1, DEFAULT_BYTES, limit
+                self._handle, domain, name, "unknown_fields_ BOOL", 1, DEFAULT_BYTES, deadline
             )
         except RejectedError as error:
             if error.refusal != OpenRefusal.SCHEMA_MISMATCH:
                 raise
         raise RejectedError(f"cannot look up the fields of {name}: {reason}; pass fields=")
 
-    def _show(self, what: str, domain: str, limit: Deadline) -> str:
+    def _show(self, target: str, domain: str, deadline: Deadline) -> str:
         """Return the reply to SHOW CREATE."""
-        session = self._for_domain(domain, limit)
+        session = self._for_domain(domain, deadline)
         outcome = session.execute(
-            f"SHOW CREATE {what};", domain=domain, timeout=limit.remaining(), cancel=limit.cancel
+            f"SHOW CREATE {target};",
+            domain=domain,
+            timeout=deadline.remaining(),
+            cancel=deadline.cancel,
         )
         return outcome.message
 
@@ -923,22 +932,22 @@ class Session:
             RejectedError: The server is an older one that reports state only as text.
         """
         require("nxx_outcome_state", "relay_state()")
-        arrow, limit = import_pyarrow(), Deadline(timeout, cancel)
+        arrow, deadline = import_pyarrow(), Deadline(timeout, cancel)
         parts: list[pyarrow.RecordBatch] = []
-        query, after, changes, page_rows = state_statement(relay, key), "", 0, 1
+        query, after, restarts, page_rows = state_statement(relay, key), "", 0, 1
         while True:
             try:
                 outcome = self.execute(
                     f"{query}{after};",
                     domain=domain,
-                    timeout=limit.remaining(),
-                    cancel=limit.cancel,
+                    timeout=deadline.remaining(),
+                    cancel=deadline.cancel,
                 )
             except CommandFailed:
-                if not after or changes == MAX_RESTARTS:
+                if not after or restarts == MAX_RESTARTS:
                     raise
-                # The state changed, so the pages before do not belong to this one.
-                parts, after, changes = [], "", changes + 1
+                # The state changed, so the earlier pages are stale.
+                parts, after, restarts = [], "", restarts + 1
                 continue
             if outcome.state is None:
                 raise RejectedError(
@@ -983,7 +992,7 @@ class Session:
         data = encode(text, "the text to complete")
         if cursor is not None and not 0 <= cursor <= len(text):
             raise InvalidArgumentError(
-                f"cursor is 0 to {len(text)}, the length of the text, not {cursor}"
+                f"cursor must be 0 to {len(text)}, the length of the text, not {cursor}"
             )
         offset = len(text[:cursor].encode("utf-8"))
         arguments = (

@@ -1,5 +1,5 @@
 # Made by `python tools/codegen/make_sync.py` from aio/_stream.py. Do not edit.
-"""Objects that arrive one by one, such as events."""
+"""Iteration over events and deliveries."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ Item = TypeVar("Item")
 
 
 class Source:
-    """Objects that the library hands out.
+    """Receives native objects without losing any to an interruption.
 
-    An object can arrive just when the wait for it is interrupted, for example by Ctrl-C. Then the next call returns it.
+    If an object arrives just as its wait is interrupted, the next call returns it.
     """
 
     def __init__(self, c_type: str, free: Release) -> None:
         self._new = partial(Out, c_type, free)
-        #: What arrived for an interrupted call.
+        #: Objects that arrived for interrupted calls.
         self.missed: list[Out] = []
 
     def next(
         self,
         call: Callable[..., None],
-        limit: Deadline,
+        deadline: Deadline,
     ) -> Any:
         """Wait for an object with ``call``, a partial ``wait``. Return None at the end."""
         try:
@@ -42,7 +42,7 @@ class Source:
             out = self._new()
         try:
             if out.pointer == NULL:
-                call(limit, TOKEN, out.address)
+                call(deadline, TOKEN, out.address)
             return None if out.pointer == NULL else out.take()
         except BaseException:
             if out.pointer != NULL:
@@ -50,10 +50,10 @@ class Source:
             raise
 
 
-def of_session(
+def bind_wait(
     session: Handle, function: Callable[..., CData], pointer: CData
 ) -> Callable[..., None]:
-    """``wait`` for a function of another object, as a call of the session. So the call ends when the session is closed."""
+    """Bind ``wait`` to a function of ``pointer``, so that closing the session ends the call."""
     return partial(wait, session, lambda _, *arguments: function(pointer, *arguments))
 
 
@@ -73,24 +73,33 @@ class CallIterator(Generic[Item]):
 
 
 class Stream(Generic[Item]):
-    """Iterating it waits for one item after the other. Threads can share it, and each item goes to one of them."""
+    """An iterable that waits for items. Threads can share it; each item goes to one of them."""
 
-    #: Why there is no next item, and what to do.
-    _over: ClassVar[str]
+    #: The message of the ClosedError that is raised at the end.
+    _closed_message: ClassVar[str]
 
-    def _wait(self, limit: Deadline) -> Item | None:
-        """The next item, None when there will be no more."""
+    def _wait(self, deadline: Deadline) -> Item | None:
+        """Wait for the next item. Return None at the end."""
         raise NotImplementedError
 
     def __iter__(self) -> Iterator[Item]:
         return CallIterator(partial(self._wait, Deadline(None, None)))
 
     def next(self, *, timeout: float | None = None, cancel: CancelToken | None = None) -> Item:
-        """Waits for the next one. ``timeout`` is in seconds; 0 takes what has arrived.
+        """Wait for the next event or delivery.
 
-        Raises DeadlineError when the time is over, and ClosedError when there will be no more.
+        Args:
+            timeout: Seconds to wait. None waits forever, and 0 polls.
+            cancel: A token that ends the wait.
+
+        Returns:
+            The oldest unread item.
+
+        Raises:
+            DeadlineError: The timeout expired.
+            ClosedError: The stream was closed or has ended.
         """
         item = self._wait(Deadline(timeout, cancel, MIN_WAIT_S))
         if item is None:
-            raise ClosedError(self._over)
+            raise ClosedError(self._closed_message)
         return item

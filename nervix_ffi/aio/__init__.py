@@ -1,10 +1,12 @@
-"""The asyncio side: the same objects with the same names, to be awaited.
+"""The asyncio API, which mirrors the blocking one (guide: "asyncio").
 
->>> async with nervix_ffi.aio.connect("http://node-1:47391", domain="shop") as session, session.subscribe("sales") as sales:
-...     async for event in sales:
-...         print(event.rows())
+>>> async with nervix_ffi.aio.connect("http://node-1:47391") as session:
+...     async with session.subscribe("sales", domain="shop") as sales:
+...         async for event in sales:
+...             print(event.rows())
 
-What is not here is in ``nervix_ffi``: events, outcomes and exceptions are the same. Cancelling a task ends its wait and loses nothing.
+Import events, outcomes and exceptions from ``nervix_ffi``. Cancelling a task ends its wait without
+losing data.
 """
 
 from nervix_ffi.aio._clock import Clock, ClockReading

@@ -21,7 +21,7 @@ from nervix_ffi._results.clock_events import (
     read_clock_event,
 )
 from nervix_ffi._text import printable_name
-from nervix_ffi.aio._stream import Source, Stream, of_session
+from nervix_ffi.aio._stream import Source, Stream, bind_wait
 from nervix_ffi.aio._wait import wait
 from nervix_ffi.enums import ClockState, enum_or_int
 from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
@@ -88,7 +88,8 @@ class ClockReading:
         when = ""
         with suppress(Error):  # A stopped clock has no time.
             when = f" {to_datetime(self.logical_time_at(self._read_at))}"
-        return f"<ClockReading {printable_name(self.domain)} generation={self.generation} {self.state}{when}>"
+        domain = printable_name(self.domain)
+        return f"<ClockReading {domain} generation={self.generation} {self.state}{when}>"
 
     def logical_time_at(self, utc: int | datetime | None = None) -> int:
         """Convert wall-clock time to domain time.
@@ -217,7 +218,7 @@ class Clock(Stream[ClockEvent]):
     ends the attachment.
     """
 
-    _over = "the clock is no longer attached; attach it again"
+    _closed_message = "the clock is no longer attached; attach it again"
 
     def __init__(self, session: Session, domain: str, pointer: CData) -> None:
         self._session = session
@@ -250,7 +251,7 @@ class Clock(Stream[ClockEvent]):
         """
         reading = read_clock(self._session._handle, self.domain)
         if reading is None:
-            raise ClosedError(self._over)
+            raise ClosedError(self._closed_message)
         return reading
 
     async def sleep_until(
@@ -308,8 +309,8 @@ class Clock(Stream[ClockEvent]):
         if library().bundled and self._is_attached():
             lib.nxx_execution_abandon(self._detach._pointer)
 
-    async def _wait(self, limit: Deadline) -> ClockEvent | None:
+    async def _wait(self, deadline: Deadline) -> ClockEvent | None:
         event = await self._events.next(
-            of_session(self._session._handle, lib.nxx_clock_next, self._pointer), limit
+            bind_wait(self._session._handle, lib.nxx_clock_next, self._pointer), deadline
         )
         return None if event is None else read_clock_event(event)

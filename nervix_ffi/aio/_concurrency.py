@@ -143,12 +143,12 @@ class BatchReader:
         else:
             self._batches = split(source)
 
-    async def read(self, limit: Deadline) -> tuple[int, Batch] | None:
+    async def read(self, deadline: Deadline) -> tuple[int, Batch] | None:
         """Return the next batch and the number of its first row, or None at the end."""
-        limit.check("the load did not finish")
+        deadline.check("the load did not finish")
         reading = self._reading = asyncio.create_task(self._catch_exit(self._read))
         while not (await asyncio.wait([reading], timeout=POLL_INTERVAL_S))[0]:
-            limit.check("the load did not finish")
+            deadline.check("the load did not finish")
         item: tuple[int, Batch] | None = reading.result()
         if item is None and self._exit is not None:
             raise self._exit

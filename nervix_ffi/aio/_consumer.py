@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
@@ -67,8 +68,8 @@ class Consumer(Endpoint, Stream["Delivery"]):
     """
 
     _kind = "consumer"
-    _opens = "nx_session_subscribe_emitter"
-    _over = "the consumer was closed; open a new one"
+    _open_function = "nx_session_subscribe_emitter"
+    _closed_message = "the consumer was closed; open a new one"
 
     def __init__(
         self,
@@ -183,19 +184,19 @@ class Consumer(Endpoint, Stream["Delivery"]):
         Raises:
             DeadlineError: The timeout expired. Closing continues in the background.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         self.stop()
-        await self._close(limit)
+        await self._close(deadline)
 
-    async def _wait(self, limit: Deadline) -> Delivery | None:
+    async def _wait(self, deadline: Deadline) -> Delivery | None:
         try:
             while True:
                 handle = self._handle
                 try:
                     call = partial(wait, handle, lib.nx_consumer_next)
-                    return Delivery(self, await self._deliveries.next(call, limit))
+                    return Delivery(self, await self._deliveries.next(call, deadline))
                 except ReopenRequiredError as error:
-                    await self._reopen_or_raise(handle, error, limit)
+                    await self._reopen_or_raise(handle, error, deadline)
         except ClosedError:
             if self._stop.triggered:
                 return None
@@ -242,6 +243,7 @@ class Delivery(Table, RowContainer):
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
+        self._pid = os.getpid()
         self._handle = Handle("delivery", pointer, consumer._handle.log)
         self._batch: Batch | None = None
         #: How the end of a block that did not raise settles the delivery.
@@ -254,8 +256,8 @@ class Delivery(Table, RowContainer):
         self.source_relay: str = call_with_outputs(
             lib.nx_delivery_source_relay, pointer, out="text"
         )[0]
-        preview = call_with_outputs(lib.nx_delivery_branch_fingerprint, pointer, out="bytes")
-        self.branch_fingerprint: bytes | None = preview[0] if preview else None
+        fingerprint = call_with_outputs(lib.nx_delivery_branch_fingerprint, pointer, out="bytes")
+        self.branch_fingerprint: bytes | None = fingerprint[0] if fingerprint else None
         self.execution_now = int(lib.nx_delivery_execution_now(pointer))
         self._count = int(lib.nx_delivery_members(pointer))
         self._unsettled = True
@@ -292,7 +294,7 @@ class Delivery(Table, RowContainer):
             self.close()
 
     def __del__(self) -> None:
-        if self._unsettled:
+        if self._unsettled and self._pid == os.getpid():  # Only the parent of a fork can settle.
             warnings.warn(
                 f"{self!r} was not settled, and is redelivered after the emitter's ACK TIMEOUT. "
                 "Call ack(), retry(), reject() or close() on each delivery",
@@ -409,11 +411,11 @@ class Delivery(Table, RowContainer):
             logger.warning("%r was not settled, and may be redelivered: %s", self, unconfirmed)
 
     async def _settle(
-        self, limit: Deadline, check: bool, function: Callable[..., CData], *arguments: object
+        self, deadline: Deadline, check: bool, function: Callable[..., CData], *arguments: object
     ) -> Settlement | int:
         out_ptr = ffi.new("nx_settlement *")
         try:
-            await wait(self._handle, function, limit, *arguments, TOKEN, out_ptr)
+            await wait(self._handle, function, deadline, *arguments, TOKEN, out_ptr)
         except (UncertainError, RejectedError):
             self._unsettled = False
             raise

@@ -65,7 +65,7 @@ class Endpoint:
 
     #: The library's name for the type, and its function that opens one.
     _kind: ClassVar[str]
-    _opens: ClassVar[str]
+    _open_function: ClassVar[str]
 
     def __init__(
         self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
@@ -107,14 +107,16 @@ class Endpoint:
         fields: SchemaLike,
         batches: int,
         size: int,
-        limit: Deadline,
+        deadline: Deadline,
     ) -> CData:
         """Open the native endpoint. The server refuses unless it has exactly these fields."""
         scope, endpoint = encode(domain, "the domain"), encode(name, "the name")
         wanted = scope, len(scope), endpoint, len(endpoint), native_fields(fields), batches, size
         out = Out(f"nx_{cls._kind}", cls._function("free"))
         try:
-            await wait(session, getattr(lib, cls._opens), limit, *wanted, TOKEN, out.address)
+            await wait(
+                session, getattr(lib, cls._open_function), deadline, *wanted, TOKEN, out.address
+            )
             return out.take()
         finally:
             del out  # Frees an endpoint that opened just as the call was interrupted.
@@ -131,14 +133,14 @@ class Endpoint:
         except ClosedError:
             return EndpointState.CLOSED
 
-    async def _close(self, limit: Deadline) -> None:
+    async def _close(self, deadline: Deadline) -> None:
         """Close the endpoint. If the wait ends early, closing continues in the background."""
         if self._reopener is not None:
             self._reopener.session.close()
         handle = self._handle
         try:
             if not handle.closed:
-                await wait(handle, self._function("close"), limit, TOKEN)
+                await wait(handle, self._function("close"), deadline, TOKEN)
         except ClosedError:
             if not handle.closed:  # Otherwise another task closed it first.
                 raise
@@ -149,15 +151,15 @@ class Endpoint:
     def _function(cls, name: str) -> Any:
         return getattr(lib, f"nx_{cls._kind}_{name}")
 
-    async def _ensure_open(self, limit: Deadline) -> None:
+    async def _ensure_open(self, deadline: Deadline) -> None:
         """Reopen an ended endpoint, or raise, as the next call on it would."""
         handle = self._handle
         if self.state == EndpointState.REOPEN_REQUIRED:
             error = ReopenRequiredError(f"the {self._kind} has ended; open a new one")
-            await self._reopen_or_raise(handle, error, limit)
+            await self._reopen_or_raise(handle, error, deadline)
 
     async def _reopen_or_raise(
-        self, ended: Handle, error: ReopenRequiredError, limit: Deadline
+        self, ended: Handle, error: ReopenRequiredError, deadline: Deadline
     ) -> None:
         """Replace a handle that STOP ended, if the user opted in (Client manual, B-16)."""
         reason, refusal = call_with_outputs(
@@ -175,22 +177,24 @@ class Endpoint:
         backoff = POLL_INTERVAL_S
         while self._handle is ended:
             if not lock.acquire(blocking=False):  # Another task is reopening it.
-                await self._pause(session, POLL_INTERVAL_S, limit)
+                await self._pause(session, POLL_INTERVAL_S, deadline)
                 continue
             try:
-                while self._handle is ended and (obstacle := await self._reopen(session, limit)):
+                while self._handle is ended and (obstacle := await self._reopen(session, deadline)):
                     if backoff == POLL_INTERVAL_S:
                         logger.warning("%r is waiting to reopen: %s", self, obstacle)
-                    await self._pause(session, backoff, limit)
+                    await self._pause(session, backoff, deadline)
                     backoff = min(2 * backoff, MAX_REOPEN_BACKOFF_S)
             finally:
                 lock.release()
 
-    async def _reopen(self, session: Handle, limit: Deadline) -> str | None:
+    async def _reopen(self, session: Handle, deadline: Deadline) -> str | None:
         """Make one attempt to reopen. Return the obstacle if a later attempt may succeed."""
         credit = self.grant.batches, self.grant.bytes
         try:
-            pointer = await self._open(session, self.domain, self.name, self.schema, *credit, limit)
+            pointer = await self._open(
+                session, self.domain, self.name, self.schema, *credit, deadline
+            )
         except (ConnectError, TransportError) as error:
             return str(error)
         except RejectedError as error:
@@ -206,9 +210,9 @@ class Endpoint:
         logger.info("reopened %r", self)
         return None
 
-    async def _pause(self, session: Handle, seconds: float, limit: Deadline) -> None:
+    async def _pause(self, session: Handle, seconds: float, deadline: Deadline) -> None:
         for _ in range(round(seconds / POLL_INTERVAL_S)):
-            await sleep(min(POLL_INTERVAL_S, limit.remaining()))
+            await sleep(min(POLL_INTERVAL_S, deadline.remaining()))
             if session.closed:
                 raise ClosedError(f"the {self._kind} was closed")
-            limit.check(f"the {self._kind} is waiting for its domain to start")
+            deadline.check(f"the {self._kind} is waiting for its domain to start")

@@ -13,7 +13,7 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import Out, call_with_outputs, require
 from nervix_ffi._plexus.lexer import redact
-from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, failure_of, read_outcome
+from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, read_outcome, to_exception
 from nervix_ffi._runtime.concurrency import call_back, check_callback
 from nervix_ffi.aio._wait import wait
 
@@ -56,16 +56,16 @@ class Execution:
     @property
     def position(self) -> int | None:
         """The number of earlier operations in its transaction. None if unsent or outside one."""
-        found = call_with_outputs(lib.nxx_execution_position, self._pointer, out="uint64_t")
-        return found[0] if found else None
+        values = call_with_outputs(lib.nxx_execution_position, self._pointer, out="uint64_t")
+        return values[0] if values else None
 
     @property
     def preview(self) -> PreviewId | None:
         """The preview that a COMMIT expects, or None for any other command."""
-        found = call_with_outputs(
+        values = call_with_outputs(
             lib.nxx_execution_preview, self._pointer, out="text uint64_t bytes"
         )
-        return PreviewId(*found) if found else None
+        return PreviewId(*values) if values else None
 
     async def run(
         self,
@@ -119,17 +119,17 @@ class Execution:
             if self._on_outcome is not None:
                 self._on_outcome(outcome)
             if check and not outcome.completed:
-                raise failure_of(outcome)
+                raise to_exception(outcome)
             return outcome
-        except BaseException as failure:
+        except BaseException as error:
             # Ctrl-C and task cancellation must keep their types, yet the command needs recovery.
-            BaseException.__setattr__(failure, "execution", self)
-            BaseException.__setattr__(failure, "reference", self.reference)
+            BaseException.__setattr__(error, "execution", self)
+            BaseException.__setattr__(error, "reference", self.reference)
             raise
 
     def _report(self, progress: Progress) -> None:
-        moved = call_with_outputs(
+        counts = call_with_outputs(
             lib.nxx_session_progress, self._session.pointer, self._pointer, out="uint64_t uint64_t"
         )
-        if moved is not None:
-            call_back(progress, *moved)
+        if counts is not None:
+            call_back(progress, *counts)

@@ -17,7 +17,7 @@ from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._results.load import LoadItem, LoadResult, LoadSource, Resend, plan_load
-from nervix_ffi._results.submission import SubmissionOutcome, failure_of
+from nervix_ffi._results.submission import SubmissionOutcome, to_exception
 from nervix_ffi._runtime.tracker import (
     EXIT_FLUSH_TIMEOUT_S,
     SubmissionTracker,
@@ -71,7 +71,7 @@ class Producer(Endpoint):
     """
 
     _kind = "producer"
-    _opens = "nx_session_open_ingestor"
+    _open_function = "nx_session_open_ingestor"
 
     def __init__(
         self, session: Handle, domain: str, name: str, pointer: CData, *, reopen: bool
@@ -119,8 +119,8 @@ class Producer(Endpoint):
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         batch = await convert(partial(self.batch, cast=cast), data)
-        ticket, limit = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
-        await self._submit(ticket, batch, limit)
+        ticket, deadline = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
+        await self._submit(ticket, batch, deadline)
         return Submission(self, ticket)
 
     async def submit_ipc(
@@ -138,8 +138,8 @@ class Producer(Endpoint):
         """
         await asyncio.sleep(0)  # A loop of submits must let other tasks run.
         with ffi.from_buffer("uint8_t[]", ipc) as data:
-            ticket, limit = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
-            await self._submit(ticket, data, limit)
+            ticket, deadline = Ticket(), Deadline(timeout, cancel, MIN_WAIT_S)
+            await self._submit(ticket, data, deadline)
         return Submission(self, ticket)
 
     async def send(
@@ -168,9 +168,9 @@ class Producer(Endpoint):
             BatchFailed: The batch was refused, failed, or has an unknown outcome.
             DeadlineError: If ``error.submission`` is set, the batch is in flight. Do not resend it.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         submission = await self.submit(data, cast=cast, timeout=timeout, cancel=cancel)
-        return await submission.result(timeout=limit.remaining(), cancel=cancel, check=check)
+        return await submission.result(timeout=deadline.remaining(), cancel=cancel, check=check)
 
     def writer(
         self,
@@ -267,7 +267,7 @@ class Producer(Endpoint):
             DeadlineError: The timeout expired.
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
         total = await _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
@@ -279,19 +279,19 @@ class Producer(Endpoint):
                 await call_back(progress, done, total)
 
         try:
-            while (item := await reader.read(limit)) is not None:
+            while (item := await reader.read(deadline)) is not None:
                 first, batch = item
                 ticket = Ticket(ignored=True)
                 result._tickets[ticket] = range(first, first + len(batch))
-                await self._submit(ticket, batch, limit)
+                await self._submit(ticket, batch, deadline)
                 if ordered:
-                    await self._wait_for(ticket, limit)
+                    await self._wait_for(ticket, deadline)
                 await report_progress()
             for ticket in list(result._tickets):
-                await self._wait_for(ticket, limit)
+                await self._wait_for(ticket, deadline)
                 await report_progress()
         except BaseException as error:
-            await self._interrupt_load(error, result, reader, limit)
+            await self._interrupt_load(error, result, reader, deadline)
             raise
         result._finish(reader.position)
         if not result.completed:
@@ -332,12 +332,12 @@ class Producer(Endpoint):
             OSError: A file cannot be opened.
             DeadlineError: The timeout expired.
         """
-        limit, rows = Deadline(timeout, cancel), 0
+        deadline, rows = Deadline(timeout, cancel), 0
         _, skipped = plan_load(skip, None, ())
         total = await _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
         try:
-            while (item := await reader.read(limit)) is not None:
+            while (item := await reader.read(deadline)) is not None:
                 rows += len(item[1])
                 if progress is not None:
                     await call_back(progress, skip + rows, total)
@@ -346,7 +346,7 @@ class Producer(Endpoint):
         return rows
 
     async def _interrupt_load(
-        self, error: BaseException, result: LoadResult, reader: BatchReader, limit: Deadline
+        self, error: BaseException, result: LoadResult, reader: BatchReader, deadline: Deadline
     ) -> None:
         """Stop reading, wait briefly for the batches in flight, and give the error the result."""
         result.interrupted = True
@@ -354,8 +354,8 @@ class Producer(Endpoint):
         seconds = EXIT_FLUSH_TIMEOUT_S
         if isinstance(error, InvalidArgumentError):
             # The caller will fix the value and resume, which needs every outcome.
-            seconds = max(seconds, min(self.policy.ack_timeout_ns / 1e9, limit.remaining()))
-        flush = Deadline(seconds, None if limit.is_over else limit.cancel)
+            seconds = max(seconds, min(self.policy.ack_timeout_ns / 1e9, deadline.remaining()))
+        flush = Deadline(seconds, None if deadline.expired else deadline.cancel)
         try:
             await reader.close()
             with suppress(Error):
@@ -403,10 +403,10 @@ class Producer(Endpoint):
             BatchFailed: Batches failed, and neither ``result`` nor an earlier flush reported them.
             DeadlineError: The timeout expired. The batches stay in flight.
         """
-        limit = Deadline(timeout, cancel, MIN_WAIT_S)
+        deadline = Deadline(timeout, cancel, MIN_WAIT_S)
         for writer in self._writers.copy():
-            await writer._drain(limit)
-        await self._drain(self._tracker.in_flight(), limit)
+            await writer._drain(deadline)
+        await self._drain(self._tracker.in_flight(), deadline)
         self._raise_failures()
 
     async def close(
@@ -425,16 +425,16 @@ class Producer(Endpoint):
             BatchFailed: Batches failed, and neither ``result`` nor a flush reported them.
             DeadlineError: The timeout expired.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         try:
             for writer in self._writers.copy():
-                await writer._close(limit)
-            await self._drain(self._tracker.in_flight(), limit)
-            await self._close(limit)
+                await writer._close(deadline)
+            await self._drain(self._tracker.in_flight(), deadline)
+            await self._close(deadline)
             # Other tasks may have submitted during the flush.
-            await self._drain(self._tracker.in_flight(), limit)
+            await self._drain(self._tracker.in_flight(), deadline)
         except BaseException as error:
-            await self._abort(min(exit_flush_timeout(error), limit.remaining()))
+            await self._abort(min(exit_flush_timeout(error), deadline.remaining()))
             raise
         self._tracker.stop_timer()
         self._raise_failures()
@@ -454,7 +454,7 @@ class Producer(Endpoint):
         """Whether the ingestor admits batches now. It is SUSPENDED while reconnecting."""
         return enum_or_int(Admission, lib.nx_producer_admission(self._handle.pointer))
 
-    async def _submit(self, ticket: Ticket, data: Batch | CData, limit: Deadline) -> None:
+    async def _submit(self, ticket: Ticket, data: Batch | CData, deadline: Deadline) -> None:
         """Submit a batch or an IPC buffer, waiting for credit and reopening if necessary."""
         function: Callable[..., CData]
         batch: tuple[object, ...]
@@ -470,15 +470,17 @@ class Producer(Endpoint):
                 try:
                     # The library refuses a batch of an invalid size without waiting.
                     if 0 < size <= self.grant.max_batch_bytes:
-                        await self._reserve(ticket, size, limit)
-                    await wait(ticket.handle, function, limit, *batch, TOKEN, ticket.identity_ptr)
+                        await self._reserve(ticket, size, deadline)
+                    await wait(
+                        ticket.handle, function, deadline, *batch, TOKEN, ticket.identity_ptr
+                    )
                     return
                 finally:
                     self._tracker.end_submit(ticket)
             except ReopenRequiredError as error:
-                await self._reopen_or_raise(handle, error, limit)
+                await self._reopen_or_raise(handle, error, deadline)
 
-    async def _reserve(self, ticket: Ticket, size: int, limit: Deadline) -> None:
+    async def _reserve(self, ticket: Ticket, size: int, deadline: Deadline) -> None:
         """Wait for credit. The first caller in line takes outcomes while the others sleep."""
         tracker = self._tracker
         if tracker.reserve(ticket, size, self.grant):
@@ -492,46 +494,51 @@ class Producer(Endpoint):
                     return
             if self.state == EndpointState.CLOSED:
                 raise ClosedError("the producer was closed; nothing was submitted")
-            limit.check(
+            deadline.check(
                 "nothing was submitted, because batches in flight hold all the credit. Check that "
                 "a consumer acknowledges the rows, or increase credit_batches or credit_bytes"
             )
             if not first:
-                await turn.wait(min(POLL_INTERVAL_S if limit.cancel else 1, limit.remaining()))
+                await turn.wait(
+                    min(POLL_INTERVAL_S if deadline.cancel else 1, deadline.remaining())
+                )
                 continue
             # The library can wait for only one batch, but a later one may finish first.
-            seconds, interval = min(interval, limit.remaining()), min(2 * interval, POLL_INTERVAL_S)
+            seconds, interval = (
+                min(interval, deadline.remaining()),
+                min(2 * interval, POLL_INTERVAL_S),
+            )
             if in_flight := tracker.in_flight():
                 with suppress(DeadlineError, CancelledError):
-                    await self._wait_for(in_flight[0], Deadline(seconds, limit.cancel))
+                    await self._wait_for(in_flight[0], Deadline(seconds, deadline.cancel))
             elif tracker.reserve(ticket, size, self.grant):
                 return
             else:  # Other submits hold the credit while they wait for the connection.
                 await sleep(seconds)
 
-    async def _wait_for(self, ticket: Ticket, limit: Deadline) -> SubmissionOutcome:
+    async def _wait_for(self, ticket: Ticket, deadline: Deadline) -> SubmissionOutcome:
         while ticket.outcome is None:
             with self._tracker.taking(ticket) as out:
                 arguments = ticket.identity, TOKEN, out.address
-                await wait(ticket.handle, lib.nx_producer_rejoin, limit, *arguments)
+                await wait(ticket.handle, lib.nx_producer_rejoin, deadline, *arguments)
             if ticket.outcome is None:  # Another task took it and is about to record it.
                 await sleep(MIN_POLL_INTERVAL_S)
         return ticket.outcome
 
-    async def _drain(self, tickets: list[Ticket], limit: Deadline) -> None:
+    async def _drain(self, tickets: list[Ticket], deadline: Deadline) -> None:
         self._tracker.collect()
         for ticket in tickets:
             if ticket.submitted:
-                await self._wait_for(ticket, limit)
+                await self._wait_for(ticket, deadline)
 
     async def _abort(self, seconds: float) -> None:
         """Flush briefly, close and log what is left, while another exception propagates."""
-        limit = Deadline(seconds, None)
+        deadline = Deadline(seconds, None)
         try:
             for writer in self._writers.copy():
-                await writer._abort(limit)
+                await writer._abort(deadline)
             with suppress(Error):
-                await self._drain(self._tracker.in_flight(), limit)
+                await self._drain(self._tracker.in_flight(), deadline)
         finally:
             try:
                 with suppress(Error):
@@ -545,7 +552,7 @@ class Producer(Endpoint):
             tickets = sorted(report.tickets, key=lambda ticket: ticket.identity)
             first = tickets[0].outcome if tickets else None
             submissions = [Submission(self, ticket) for ticket in tickets]
-            raise failure_of(first or report.latest, submissions, report.counts.total())
+            raise to_exception(first or report.latest, submissions, report.counts.total())
         for writer in self._writers.copy():
             writer._buffer.raise_failures()
 
@@ -627,11 +634,11 @@ class Submission:
             DeadlineError: The timeout expired. Call ``result`` again; do not resend the batch.
         """
         try:
-            limit = Deadline(timeout, cancel, MIN_WAIT_S)
-            outcome = await self.producer._wait_for(self._ticket, limit)
+            deadline = Deadline(timeout, cancel, MIN_WAIT_S)
+            outcome = await self.producer._wait_for(self._ticket, deadline)
             self.ignore_failure()
             if check and not outcome.completed:
-                raise failure_of(outcome)
+                raise to_exception(outcome)
         except Error as error:
             error.submission = self
             raise

@@ -20,7 +20,7 @@ from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._results.plan_step import ACTIONS, PlanStep, compare_fields
 from nervix_ffi._text import describe_partial
 from nervix_ffi.aio._concurrency import call_back, check_callback
-from nervix_ffi.aio._transaction import REVERT_TIMEOUT, Transaction
+from nervix_ffi.aio._transaction import REVERT_TIMEOUT_S, Transaction
 from nervix_ffi.enums import Disposition
 from nervix_ffi.errors import (
     ClosedError,
@@ -63,13 +63,13 @@ async def run_statements(
             outcomes.append(await execution.run(cancel=cancel))
             if on_outcome is not None:
                 await call_back(on_outcome, outcomes[-1])
-    except BaseException as failure:
-        if isinstance(failure, CommandFailed):
-            failure.preceding = _list_effects(statements, outcomes)
+    except BaseException as error:
+        if isinstance(error, CommandFailed):
+            error.preceding = _list_effects(statements, outcomes)
         if begun is not None:
             try:
                 with suppress(Error):
-                    await session._prepare("REVERT;").run(timeout=REVERT_TIMEOUT)
+                    await session._prepare("REVERT;").run(timeout=REVERT_TIMEOUT_S)
             finally:
                 lib.nxx_execution_abandon(begun._pointer)
         raise
@@ -114,7 +114,7 @@ class Plan:
             statements, identifier(domain, "domain") if domain else session.domain
         )
         self._steps: dict[Stage, list[PlanStep]] = {}
-        self._own: Session | None = None
+        self._plan_session: Session | None = None
         self._transaction: Transaction | None = None
         #: The stage that ``_transaction`` contains when planning ends.
         self._prepared: Stage | None = None
@@ -152,29 +152,29 @@ class Plan:
         """The statements that the server can only validate during ``apply``."""
         return tuple(step.statement for step in self.steps if not step.checked)
 
-    async def _check(self, limit: Deadline) -> None:
-        self._own = await self._session._another(limit)
-        status = await self._domain_status(limit)
-        await self._predict(dict(status), limit)
+    async def _check(self, deadline: Deadline) -> None:
+        self._plan_session = await self._session._open_sibling(deadline)
+        status = await self._domain_status(deadline)
+        await self._predict(dict(status), deadline)
         checkable = self._select_checkable(status)
         reports = []
         for stages in checkable.values():
             # A stage builds on the earlier ones, so they are checked in one transaction.
-            transaction = await self._begin(stages[0], limit)
+            transaction = await self._begin(stages[0], deadline)
             for stage in stages:
-                await self._append(transaction, stage, limit)
-                report = await self._inspect(transaction, limit)
+                await self._append(transaction, stage, deadline)
+                report = await self._inspect(transaction, deadline)
             reports.append(report.message)
         self.report = "\n".join(reports)
         first = next((stage for stage in self._stages if stage.transactional), None)
         if first is not None and first.domain in checkable:
             if list(checkable.values()) != [[first]]:
-                transaction = await self._begin(first, limit)
-                await self._append(transaction, first, limit)
-                await self._inspect(transaction, limit)
+                transaction = await self._begin(first, deadline)
+                await self._append(transaction, first, deadline)
+                await self._inspect(transaction, deadline)
             self._prepared = first
 
-    async def _predict(self, status: dict[str, str], limit: Deadline) -> None:
+    async def _predict(self, status: dict[str, str], deadline: Deadline) -> None:
         """Work out the action of each statement, updating ``status`` as the script would."""
         dropped: set[tuple[str | None, str, str]] = set()
         for stage in self._stages:
@@ -203,17 +203,17 @@ class Plan:
                         step = replace(step, action="unchanged", note=_UNCHANGED)
                     status.setdefault(head.name, "stopped")
                 elif head.if_not_exists and stage.transactional and model not in dropped:
-                    step = await self._compare(step, outline, limit)
+                    step = await self._compare(step, outline, deadline)
                 self._steps[stage].append(step)
 
-    async def _compare(self, step: PlanStep, outline: Outline, limit: Deadline) -> PlanStep:
+    async def _compare(self, step: PlanStep, outline: Outline, deadline: Deadline) -> PlanStep:
         """Mark a CREATE IF NOT EXISTS as unchanged if the server has its model."""
         kind, name = outline.head.kind, outline.tokens[outline.name_index].text
         read = "DESCRIBE" if kind == "resource" else "SHOW CREATE"
-        assert self._own is not None
-        execution = self._own._prepare(f"{read} {kind.upper()} {name};", step.domain)
+        assert self._plan_session is not None
+        execution = self._plan_session._prepare(f"{read} {kind.upper()} {name};", step.domain)
         try:
-            existing = await execution.run(timeout=limit.remaining(), cancel=limit.cancel)
+            existing = await execution.run(timeout=deadline.remaining(), cancel=deadline.cancel)
         except CommandFailed:
             return step
         warning = ""
@@ -254,27 +254,27 @@ class Plan:
                 checkable.setdefault(domain, []).append(stage)
         return checkable
 
-    async def _domain_status(self, limit: Deadline) -> dict[str, str]:
-        domains = await self._session.domains(timeout=limit.remaining(), cancel=limit.cancel)
+    async def _domain_status(self, deadline: Deadline) -> dict[str, str]:
+        domains = await self._session.domains(timeout=deadline.remaining(), cancel=deadline.cancel)
         return {domain.name: domain.status for domain in domains}
 
-    async def _begin(self, stage: Stage, limit: Deadline) -> Transaction:
-        assert self._own is not None
+    async def _begin(self, stage: Stage, deadline: Deadline) -> Transaction:
+        assert self._plan_session is not None
         if self._transaction is not None and not self._transaction.finished:
-            await self._transaction.revert(timeout=limit.remaining(), cancel=limit.cancel)
-        self._transaction = self._own.transaction(stage.domain)
-        await self._transaction.begin(timeout=limit.remaining(), cancel=limit.cancel)
+            await self._transaction.revert(timeout=deadline.remaining(), cancel=deadline.cancel)
+        self._transaction = self._plan_session.transaction(stage.domain)
+        await self._transaction.begin(timeout=deadline.remaining(), cancel=deadline.cancel)
         return self._transaction
 
-    async def _append(self, transaction: Transaction, stage: Stage, limit: Deadline) -> None:
+    async def _append(self, transaction: Transaction, stage: Stage, deadline: Deadline) -> None:
         for statement in stage.statements:
             execution = transaction._prepare(statement.text, line=statement.line)
-            await execution.run(timeout=limit.remaining(), cancel=limit.cancel)
+            await execution.run(timeout=deadline.remaining(), cancel=deadline.cancel)
 
-    async def _inspect(self, transaction: Transaction, limit: Deadline) -> Outcome:
+    async def _inspect(self, transaction: Transaction, deadline: Deadline) -> Outcome:
         """Refresh the transaction's preview, and raise if its graph does not build."""
         outcome = await transaction.execute(
-            "DESCRIBE TRANSACTION;", timeout=limit.remaining(), cancel=limit.cancel
+            "DESCRIBE TRANSACTION;", timeout=deadline.remaining(), cancel=deadline.cancel
         )
         if outcome.impact is None:
             raise ProtocolError("the reply to DESCRIBE TRANSACTION has no impact report")
@@ -316,12 +316,12 @@ class Plan:
         if self._finished:
             raise ClosedError("the plan was already applied or closed; plan again")
         self._finished = True
-        limit, outcomes = Deadline(None, cancel), []
+        deadline, outcomes = Deadline(None, cancel), []
         try:
-            await self._require_current(limit)
+            await self._require_current(deadline)
             for stage in self._stages:
                 run = self._commit if stage.transactional else self._run
-                outcomes.append(await run(stage, limit))
+                outcomes.append(await run(stage, deadline))
                 if on_outcome is not None:
                     await call_back(on_outcome, outcomes[-1])
         except BaseException as error:
@@ -329,13 +329,13 @@ class Plan:
             raise
         return outcomes
 
-    async def _require_current(self, limit: Deadline) -> None:
+    async def _require_current(self, deadline: Deadline) -> None:
         """Refuse an expired or stale plan before a STOP or an upload can take effect."""
         if self._prepared is None or self._transaction is None:
             return
         reviewed = self._transaction.preview
         try:
-            outcome = await self._inspect(self._transaction, limit)
+            outcome = await self._inspect(self._transaction, deadline)
         except CommandFailed as error:
             message = f"{error.outcome.message}; plan again"
             raise TransactionError(replace(error.outcome, message=message)) from error
@@ -345,17 +345,17 @@ class Plan:
                 replace(outcome, disposition=Disposition.PREVIEW_STALE, message=message)
             )
 
-    async def _commit(self, stage: Stage, limit: Deadline) -> Outcome:
+    async def _commit(self, stage: Stage, deadline: Deadline) -> Outcome:
         transaction = self._transaction
         if transaction is None or stage is not self._prepared:
-            transaction = await self._begin(stage, limit)
-            await self._append(transaction, stage, limit)
-            await self._inspect(transaction, limit)
+            transaction = await self._begin(stage, deadline)
+            await self._append(transaction, stage, deadline)
+            await self._inspect(transaction, deadline)
         elif self.applied:  # The script's own STOP, START or UPLOAD made the preview stale.
-            await self._inspect(transaction, limit)
+            await self._inspect(transaction, deadline)
         steps, count = self._steps[stage], None
         try:
-            outcome = await transaction.commit(expected=transaction.preview, cancel=limit.cancel)
+            outcome = await transaction.commit(expected=transaction.preview, cancel=deadline.cancel)
         except BaseException:
             # A failed commit may have applied its first operations.
             count = transaction.status.applied if transaction.status else 0
@@ -367,18 +367,18 @@ class Plan:
                 logger.warning("%s", step.warning)
         return replace(outcome, line=stage.statements[0].line)
 
-    async def _run(self, stage: Stage, limit: Deadline) -> Outcome:
+    async def _run(self, stage: Stage, deadline: Deadline) -> Outcome:
         (statement,) = stage.statements
         verb = Outline(statement.text).head.verb
         if verb in _STATUS_AFTER and stage.domain is not None:
-            status = await self._domain_status(limit)
+            status = await self._domain_status(deadline)
             if note := _skip_reason(verb, stage.domain, status):
                 return Outcome(
                     Disposition.COMPLETED, note, already_existed=True, line=statement.line
                 )
         domain = None if statement.selects else stage.domain
         execution = self._session._prepare(statement.text, domain, line=statement.line)
-        outcome = await execution.run(cancel=limit.cancel)
+        outcome = await execution.run(cancel=deadline.cancel)
         if verb not in _NO_EFFECT and not outcome.already_existed:
             self.applied.append(statement)
         return outcome
@@ -392,7 +392,7 @@ class Plan:
         }
         try:
             with suppress(Error):
-                current = await self._domain_status(Deadline(REVERT_TIMEOUT, None))
+                current = await self._domain_status(Deadline(REVERT_TIMEOUT_S, None))
                 status = {name: current[name] for name in status if name in current}
         finally:
             if isinstance(error, CommandFailed):
@@ -403,19 +403,19 @@ class Plan:
     async def close(self) -> None:
         """Discard whatever was not applied, and close the plan's connection."""
         self._finished = True
-        if self._own is not None and not self._own.closed:
+        if self._plan_session is not None and not self._plan_session.closed:
             try:
                 if self._transaction is not None and not self._transaction.finished:
-                    limit = Deadline(REVERT_TIMEOUT, None)
+                    deadline = Deadline(REVERT_TIMEOUT_S, None)
                     if self._transaction.status is None:  # Recover an interrupted BEGIN.
-                        await self._transaction.begin(timeout=limit.remaining())
-                    await self._transaction.revert(timeout=limit.remaining())
+                        await self._transaction.begin(timeout=deadline.remaining())
+                    await self._transaction.revert(timeout=deadline.remaining())
             except CommandFailed:
                 pass  # It never began, or has already ended.
             except Error as error:
                 logger.warning("the plan's transaction may stay open until it expires: %s", error)
             finally:
-                await self._own.close()
+                await self._plan_session.close()
 
 
 def _skip_reason(verb: str, domain: str, status: dict[str, str]) -> str:

@@ -28,7 +28,7 @@ from nervix_ffi._results.events import (
 from nervix_ffi._runtime.event_queue import EventQueue
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._concurrency import to_thread
-from nervix_ffi.aio._stream import CallIterator, Source, Stream, of_session
+from nervix_ffi.aio._stream import CallIterator, Source, Stream, bind_wait
 from nervix_ffi.enums import EventKind
 from nervix_ffi.errors import (
     ClosedError,
@@ -68,7 +68,7 @@ class Subscription(Stream[Event]):
         schema: The relay's schema when it was opened. Each Rows event has the current one.
     """
 
-    _over = "the subscription was closed; subscribe again"
+    _closed_message = "the subscription was closed; subscribe again"
 
     def __init__(self, session: Handle, name: str, generation: int, schema: Schema) -> None:
         self._session = session
@@ -228,15 +228,15 @@ class Subscription(Stream[Event]):
             raise InvalidArgumentError("pass rows, timeout, or both, so that collecting can stop")
         import_pyarrow()
         events: list[CData] = []
-        unread, limit = 0, Deadline(timeout, cancel, MIN_WAIT_S)
+        unread, deadline = 0, Deadline(timeout, cancel, MIN_WAIT_S)
         try:
             with suppress(DeadlineError):
                 while rows is None or unread < rows:
-                    if (event := await self._next(limit)) is None:
+                    if (event := await self._next(deadline)) is None:
                         if events:
                             break
                         self._raise_if_ended()
-                        raise ClosedError(self._over)
+                        raise ClosedError(self._closed_message)
                     if lib.nx_event_kind_of(event) == EventKind.ROWS:
                         events.append(event)
                         unread += lib.nx_event_row_count(event)
@@ -250,18 +250,18 @@ class Subscription(Stream[Event]):
         finally:
             self._queue.put_back(events, unread)
 
-    async def _wait(self, limit: Deadline) -> Event | None:
-        if (event := await self._next(limit)) is None:
+    async def _wait(self, deadline: Deadline) -> Event | None:
+        if (event := await self._next(deadline)) is None:
             self._raise_if_ended()
             return None
         return self._read(event)
 
-    async def _next(self, limit: Deadline) -> CData | None:
+    async def _next(self, deadline: Deadline) -> CData | None:
         await asyncio.sleep(0)  # A backlog must not starve other tasks.
-        event = self._queue.pop_event(fetch=self._can_fetch() and not limit.is_over)
+        event = self._queue.pop_event(fetch=self._can_fetch() and not deadline.expired)
         if event is None or self._session.closed:
-            call = of_session(self._session, lib.nxx_subscription_next, self._pointer)
-            event = await self._source.next(call, limit)
+            call = bind_wait(self._session, lib.nxx_subscription_next, self._pointer)
+            event = await self._source.next(call, deadline)
         return event
 
     def _can_fetch(self) -> bool:
@@ -286,5 +286,5 @@ class Subscription(Stream[Event]):
     def _raise_if_ended(self) -> None:
         if self._ended is not None:
             raise self._ended._to_error()
-        if self._close.alive:  # A concurrent reader has the Ended event, or a statement deleted it.
+        if self._close.alive:  # A concurrent reader has the final event, or a statement deleted it.
             raise SubscriptionEndedError("the subscription ended or was deleted; subscribe again")

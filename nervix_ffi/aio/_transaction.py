@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from nervix_ffi.aio._session import Session
 
 #: How long a block that raised waits for its REVERT, in seconds.
-REVERT_TIMEOUT = 2.0
+REVERT_TIMEOUT_S = 2.0
 
 
 class Transaction:
@@ -57,14 +57,14 @@ class Transaction:
             f"<Transaction of {self.domain}, {self.status.state if self.status else 'not begun'}>"
         )
 
-    def _standing(self) -> int:
-        """Whether the session holds the transaction, lost it, or ended it."""
+    def _binding(self) -> int:
+        """Return whether the transaction is active, lost or finished."""
         return int(lib.nxx_execution_binding(self._begin._pointer))
 
     @property
     def finished(self) -> bool:
         """Whether it was committed, reverted or taken over, or has failed or expired."""
-        return self.status is not None and self._standing() != TransactionBinding.ACTIVE
+        return self.status is not None and self._binding() != TransactionBinding.ACTIVE
 
     async def __aenter__(self) -> Transaction:
         try:
@@ -78,8 +78,8 @@ class Transaction:
         try:
             if kind is not None:
                 with suppress(Error):
-                    await self.revert(timeout=REVERT_TIMEOUT)
-            elif self._standing() != TransactionBinding.FINISHED and not self._reverting:
+                    await self.revert(timeout=REVERT_TIMEOUT_S)
+            elif self._binding() != TransactionBinding.FINISHED and not self._reverting:
                 # If the transaction was lost, the commit raises the reason.
                 await self.commit(timeout=self._timeout, cancel=self._cancel)
         finally:
@@ -92,7 +92,7 @@ class Transaction:
         """Begin the transaction and return the outcome. Entering a ``with`` block does this.
 
         Args:
-            timeout: Seconds to wait, or None for no limit.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: Interrupts the call.
 
         Raises:
@@ -116,7 +116,7 @@ class Transaction:
         Args:
             query: The statements. They may refer to models that are appended later.
             params: The parameters ``$1``, ``$2`` and so on.
-            timeout: Seconds to wait, or None for no limit.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: Interrupts the call.
             check: If False, return a refusal instead of raising it.
 
@@ -137,7 +137,7 @@ class Transaction:
         """Return the server's impact report as text, and refresh ``preview``.
 
         Args:
-            timeout: Seconds to wait, or None for no limit.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: Interrupts the call.
         """
         return (await self.execute("DESCRIBE TRANSACTION;", timeout=timeout, cancel=cancel)).message
@@ -153,12 +153,12 @@ class Transaction:
 
         Args:
             expected: The ``preview`` that was reviewed. Defaults to the latest one.
-            timeout: Seconds to wait, or None for no limit.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: Interrupts the call.
 
         Raises:
             TransactionError: The commit failed, or the preview is stale because the transaction
-                or the domain changed. A stale transaction stays open: call ``preview`` and retry.
+                or the domain changed. A stale transaction stays open: call ``describe`` and retry.
             UncertainError: The outcome is unknown. Rerun ``error.execution`` to recover it.
         """
         return await self._prepare("COMMIT;", expected).run(timeout=timeout, cancel=cancel)
@@ -169,7 +169,7 @@ class Transaction:
         """Discard the transaction and return the outcome.
 
         Args:
-            timeout: Seconds to wait, or None for no limit.
+            timeout: Seconds to wait. None waits up to ``retry_timeout``.
             cancel: Interrupts the call.
         """
         self._reverting = True
@@ -184,10 +184,10 @@ class Transaction:
             execution = self._session._prepare(query, self.domain, self.status.id, line)
         else:
             execution = self._session.prepare(query, preview=preview)
-        execution._on_outcome = self._learn
+        execution._on_outcome = self._record_outcome
         return execution
 
-    def _learn(self, outcome: Outcome) -> None:
+    def _record_outcome(self, outcome: Outcome) -> None:
         self.status = outcome.transaction or self.status
         self.preview = outcome.preview or self.preview
         if outcome.impact is not None and self.status is not None:

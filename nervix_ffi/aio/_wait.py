@@ -51,12 +51,12 @@ class _Waker:
         except NotImplementedError:  # The default loop on Windows cannot watch a descriptor.
             Thread(target=self._watch, args=(descriptor[0], ref(loop)), daemon=True).start()
 
-    def token(self, limit: Deadline) -> tuple[int, CData]:
+    def token(self, deadline: Deadline) -> tuple[int, CData]:
         """Return the key and the token for a new call."""
         key, out = next(self._keys), Out("nx_cancel", lib.nx_cancel_free)
         check(
             lib.nxx_cancel_woken_by(
-                self._pointer, key, milliseconds(limit.remaining()), out.address
+                self._pointer, key, milliseconds(deadline.remaining()), out.address
             )
         )
         return key, out.take()
@@ -103,19 +103,19 @@ _WAKERS: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waker] = WeakKeyDictionar
 async def wait(
     handle: Handle | None,
     function: Callable[..., CData],
-    limit: Deadline,
+    deadline: Deadline,
     *arguments: object,
     between: Callable[[], object] | None = None,
 ) -> None:
     """Await a call: see ``nervix_ffi._runtime.wait.wait``. Cancelling the task cancels the call."""
     loop = asyncio.get_running_loop()
     waker = _WAKERS.get(loop) or _WAKERS.setdefault(loop, _Waker(loop))
-    key, token = waker.token(limit)
-    call = Call(handle, function, limit, arguments, token)
+    key, token = waker.token(deadline)
+    call = Call(handle, function, deadline, arguments, token)
     longest = LOG_INTERVAL_S if between is None else SLICE_MS / 1000
     try:
-        while not call.is_over():
-            await waker.sleep(key, min(longest, limit.remaining() + 0.001))
+        while not call.poll():
+            await waker.sleep(key, min(longest, deadline.remaining() + 0.001))
             if between is not None:
                 between()
     except BaseException:
@@ -126,7 +126,7 @@ async def wait(
 
 
 class Opening(Coroutine[Any, Any, T]):
-    """Something that is being opened: ``await`` it, or use it in an ``async with`` block."""
+    """A coroutine that opens a resource. Await it, or use it in an ``async with`` block."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         self._coroutine = coroutine
@@ -147,7 +147,7 @@ class Opening(Coroutine[Any, Any, T]):
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(
-            f"this is not open yet, so it has no {name}: write await before the call that opens it, or async with"
+            f"coroutine has no attribute {name!r}; use await or async with to open it first"
         )
 
     async def __aenter__(self) -> T:
@@ -165,10 +165,10 @@ class Opening(Coroutine[Any, Any, T]):
 
 
 def opens(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[T]]:
-    """Makes a coroutine function return an Opening."""
+    """Make a coroutine function's result usable in ``async with``."""
 
     @wraps(function)
-    def begin(*arguments: P.args, **options: P.kwargs) -> Opening[T]:
+    def wrapper(*arguments: P.args, **options: P.kwargs) -> Opening[T]:
         return Opening(function(*arguments, **options))
 
-    return begin
+    return wrapper

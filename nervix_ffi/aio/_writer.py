@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from nervix_ffi._data.row_encoder import RowEncoder
 from nervix_ffi._native.deadline import POLL_INTERVAL_S, CancelToken, Deadline
 from nervix_ffi._native.log import logger
-from nervix_ffi._results.submission import SubmissionOutcome, failure_of
+from nervix_ffi._results.submission import SubmissionOutcome, to_exception
 from nervix_ffi._runtime.tracker import EXIT_FLUSH_TIMEOUT_S, exit_flush_timeout
 from nervix_ffi._runtime.write_buffer import Chunk, FailedRows, Waiters, WriteBuffer, WriterStats
 from nervix_ffi._text import printable_name
@@ -126,7 +126,7 @@ class Writer:
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         values, size = self._encoder.encode(row)
-        buffer, limit = self._buffer, None
+        buffer, deadline = self._buffer, None
         while True:
             with buffer.lock:
                 chunk = buffer.open
@@ -137,8 +137,8 @@ class Writer:
                         buffer.seal()
                     return self._receipt
                 buffer.seal()
-            limit = limit or Deadline(timeout, cancel)
-            if receipt := await self._start_batch(values, size, limit):
+            deadline = deadline or Deadline(timeout, cancel)
+            if receipt := await self._start_batch(values, size, deadline):
                 return receipt
 
     async def flush(
@@ -174,12 +174,12 @@ class Writer:
             BatchFailed: Rows were not completed, as in ``flush``.
             DeadlineError: The timeout expired.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         self._check_can_wait()
         try:
-            await self._close(limit)
+            await self._close(deadline)
         except BaseException as error:
-            await self._abort(Deadline(min(exit_flush_timeout(error), limit.remaining()), None))
+            await self._abort(Deadline(min(exit_flush_timeout(error), deadline.remaining()), None))
             raise
         self.producer._writers.discard(self)
         self._buffer.raise_failures()
@@ -201,7 +201,7 @@ class Writer:
         # on_failure may write, but cannot wait: no room is freed until it returns.
         return len(self._buffer.unsent) < self._max_unsent or self._reporter.is_current()
 
-    async def _start_batch(self, values: Any, size: int, limit: Deadline) -> Receipt | None:
+    async def _start_batch(self, values: Any, size: int, deadline: Deadline) -> Receipt | None:
         """Start a batch with the row. Return None if another task got there first."""
         if size > self._batch_bytes:
             self._check_size(values)
@@ -210,7 +210,7 @@ class Writer:
         await self._wait_until(
             lambda: self._has_room() or buffer.open or buffer.error,
             buffer.waiters,
-            limit,
+            deadline,
             "the row was not written, because the buffer is full. Check that the ingestor is "
             "reachable and that a consumer acknowledges the rows",
         )
@@ -229,22 +229,22 @@ class Writer:
             buffer.waiters.wake()
             return self._receipt
 
-    async def _drain(self, limit: Deadline) -> None:
+    async def _drain(self, deadline: Deadline) -> None:
         with self._buffer.lock:
             self._buffer.seal()
             chunks = [*self._buffer.sent, *self._buffer.unsent]
         for chunk in chunks:
-            await self._wait_for(chunk, limit)
+            await self._wait_for(chunk, deadline)
 
-    async def _close(self, limit: Deadline) -> None:
+    async def _close(self, deadline: Deadline) -> None:
         self._buffer.refuse_writes(ClosedError("the writer was closed"))
-        await self._drain(limit)
+        await self._drain(deadline)
 
-    async def _abort(self, limit: Deadline) -> None:
+    async def _abort(self, deadline: Deadline) -> None:
         """Flush briefly and report what is left, while another exception propagates."""
         try:
             with suppress(Error):
-                await self._close(limit)
+                await self._close(deadline)
         finally:
             self._aborted.trigger()
             with suppress(Error):  # Only a slow on_failure can delay this.
@@ -253,18 +253,18 @@ class Writer:
             if self._finalizer.detach():
                 self._buffer.log_unfinished("was closed")
 
-    async def _wait_for(self, chunk: Chunk, limit: Deadline) -> None:
+    async def _wait_for(self, chunk: Chunk, deadline: Deadline) -> None:
         consequence = "the rows are still buffered or in flight; do not write them again"
-        await self._wait_until(lambda: not chunk.rows, chunk.waiters, limit, consequence)
+        await self._wait_until(lambda: not chunk.rows, chunk.waiters, deadline, consequence)
 
     async def _wait_until(
-        self, ready: Callable[[], object], waiters: Waiters, limit: Deadline, consequence: str
+        self, ready: Callable[[], object], waiters: Waiters, deadline: Deadline, consequence: str
     ) -> None:
         while not ready():
             self._check_can_wait()
             self._start_workers()  # They may have been cancelled from outside.
-            limit.check(consequence)
-            seconds = min(POLL_INTERVAL_S if limit.cancel else 1, limit.remaining())
+            deadline.check(consequence)
+            seconds = min(POLL_INTERVAL_S if deadline.cancel else 1, deadline.remaining())
             await _wait(ready, waiters, seconds)
 
     def _check_can_wait(self) -> None:
@@ -308,9 +308,9 @@ class Writer:
             if buffer.open is chunk:
                 buffer.open = None
         try:
-            limit = Deadline(None, self._aborted)
-            limit.check("the writer was closed")
-            await self.producer._submit(ticket, self._encoder.batch(chunk.rows), limit)
+            deadline = Deadline(None, self._aborted)
+            deadline.check("the writer was closed")
+            await self.producer._submit(ticket, self._encoder.batch(chunk.rows), deadline)
         except Exception as error:
             if isinstance(error, (ClosedError, ReopenRequiredError)):
                 buffer.refuse_writes(copy.copy(error))
@@ -326,9 +326,9 @@ class Writer:
     async def _report_outcomes(self) -> None:
         sent = self._buffer.sent
         while await self._has_work(self._reporter, sent):
-            oldest, limit = sent[0], Deadline(OVERTAKE_INTERVAL_S, self._aborted)
+            oldest, deadline = sent[0], Deadline(OVERTAKE_INTERVAL_S, self._aborted)
             try:
-                await self.producer._wait_for(oldest.ticket, limit)
+                await self.producer._wait_for(oldest.ticket, deadline)
             except Error as error:
                 self.producer._tracker.collect()
                 if not (isinstance(error, DeadlineError) or oldest.ticket.outcome):
@@ -411,9 +411,9 @@ class Receipt:
             BatchFailed: The row was refused, failed, or has an unknown outcome.
             DeadlineError: The timeout expired. Call ``result`` again; do not write the row again.
         """
-        limit = Deadline(timeout, cancel)
+        deadline = Deadline(timeout, cancel)
         while (outcome := self.outcome) is None:
-            await self._writer._wait_for(self._chunk, limit)
+            await self._writer._wait_for(self._chunk, deadline)
         if check and not outcome.completed:
-            raise failure_of(outcome)
+            raise to_exception(outcome)
         return outcome

@@ -1,6 +1,6 @@
 """The ``nervix`` command line, which needs the ``cli`` extra.
 
-click, because it starts in half of the time that typer takes, which is built on it. rich and prompt_toolkit draw and read.
+It uses click rather than typer, which takes twice as long to start.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from nervix_ffi._platform import use_utf8_pipes
 
 
 def main() -> None:
-    """Runs the command."""
+    """Run the command line."""
     if not all(map(find_spec, ("click", "rich", "prompt_toolkit", "pyarrow"))):
         sys.exit("nervix needs more packages: pip install click prompt_toolkit pyarrow rich")
     if isinstance(sys.stdout, io.TextIOWrapper):  # A pipe may have a legacy code page.

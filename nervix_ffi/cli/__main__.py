@@ -1,4 +1,4 @@
-"""``python -m nervix_ffi.cli`` is the command ``nervix``."""
+"""Entry point for ``python -m nervix_ffi.cli``."""
 
 from nervix_ffi.cli import main
 

@@ -20,10 +20,10 @@ from nervix_ffi._runtime.settings import DEFAULT_USER, read_settings
 from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.enums import SubmissionResult
 
-#: Each command with its module and what it does, as ``nervix --help`` has them.
+#: The module and summary of each command, grouped as in ``nervix --help``.
 COMMANDS = {
     "Rows": {
-        "watch": ("watch", "Show the rows of a relay as they come, or write them to a file."),
+        "watch": ("watch", "Show a relay's rows as they arrive, or write them to a file."),
         "load": ("load", "Send files to an ingestor: CSV, JSON Lines, Parquet or Arrow."),
         "consume": ("consume", "Receive the rows of an emitter into files, and acknowledge them."),
     },
@@ -49,7 +49,7 @@ COMMANDS = {
 EPILOG = """\b
 Examples:
   nervix node trips.csv              run a loopback node with a graph for this file
-  nervix watch trips                 in another terminal: see the rows that pass
+  nervix watch trips                 in another terminal: show rows as they arrive
   nervix load trips_in trips.csv     in a third one: send the file
   nervix -c "LIST DOMAINS;"          run a statement
 
@@ -67,8 +67,7 @@ Exit status:
   130  interrupted; a command in flight may still take effect
 """
 
-#: Seconds.
-CONNECT_TIMEOUT = 10
+CONNECT_TIMEOUT_S = 10
 
 FAILED, UNREACHABLE, UNKNOWN, INTERRUPTED = 1, 3, 4, 130
 
@@ -92,7 +91,7 @@ class Commands(click.Group):
         for title, section in COMMANDS.items():
             with formatter.section(title):
                 formatter.write_dl(
-                    [(name, said) for name, (_, said) in section.items()], col_max=10
+                    [(name, summary) for name, (_, summary) in section.items()], col_max=10
                 )
 
     def invoke(self, ctx: click.Context) -> Any:
@@ -103,11 +102,11 @@ class Commands(click.Group):
         except KeyboardInterrupt as error:
             fail(f"interrupted{_describe_uncertainty(error)}", INTERRUPTED)
         except errors.Error as error:
-            fail(f"{error}{_describe_uncertainty(error)}", status_of(error))
+            fail(f"{error}{_describe_uncertainty(error)}", exit_status(error))
         except BrokenPipeError:
             raise
-        except (OSError, ImportError, ValueError) as failure:
-            fail(str(failure), FAILED)
+        except (OSError, ImportError, ValueError) as error:
+            fail(str(error), FAILED)
 
 
 def is_uncertain(error: BaseException) -> bool:
@@ -125,19 +124,19 @@ def _describe_uncertainty(error: BaseException) -> str:
 
 def fail(message: str, status: int) -> NoReturn:
     """Print an error and exit."""
-    from nervix_ffi.cli._output import say
+    from nervix_ffi.cli._output import print_status
 
-    say(message, "red")
+    print_status(message, "red")
     raise click.exceptions.Exit(status)
 
 
-def status_of(failure: errors.Error) -> int:
-    """The exit status for an error."""
-    if isinstance(failure, errors.ConnectError):
+def exit_status(error: errors.Error) -> int:
+    """Return the exit status for an error."""
+    if isinstance(error, errors.ConnectError):
         return UNREACHABLE
-    if isinstance(failure, errors.BatchFailed):
-        return UNKNOWN if failure.outcome.result == SubmissionResult.OUTCOME_UNKNOWN else FAILED
-    if isinstance(failure, (errors.UncertainError, errors.DeadlineError, errors.TransportError)):
+    if isinstance(error, errors.BatchFailed):
+        return UNKNOWN if error.outcome.result == SubmissionResult.OUTCOME_UNKNOWN else FAILED
+    if isinstance(error, (errors.UncertainError, errors.DeadlineError, errors.TransportError)):
         return UNKNOWN
     return FAILED
 
@@ -147,7 +146,7 @@ OPTIONS = (
         "-s",
         "--server",
         metavar="ADDRESS",
-        help="Where to connect, for example node-1 or https://node-1:47391.",
+        help="The server, for example node-1 or https://node-1:47391.",
     ),
     click.option(
         "-d", "--domain", metavar="NAME", help="The domain. Optional if there is only one."
@@ -156,7 +155,7 @@ OPTIONS = (
         "-u",
         "--user",
         metavar="NAME",
-        help="Who you are. The password is asked for, or in NERVIX_PASSWORD.",
+        help="The username. The password comes from NERVIX_PASSWORD or a prompt.",
     ),
     click.option(
         "--ca-file",
@@ -177,22 +176,22 @@ with_reference = click.option(
     help="Resume an interrupted command by its reference, without running it twice.",
 )
 
-as_json = click.option("--json", is_flag=True, help="Print JSON, for programs.")
+as_json = click.option("--json", is_flag=True, help="Print JSON.")
 
 
-def connects(function: Callable[..., Any]) -> Callable[..., Any]:
+def with_connection(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the connection options to a command, passed as a dict in its first argument."""
 
     @functools.wraps(function)
     @click.pass_context
     def command(ctx: click.Context, *arguments: Any, **values: Any) -> Any:
-        own = {
+        overrides = {
             name: values.pop(name) for name in ("server", "domain", "user", "ca_file", "timeout")
         }
-        # They can stand before the command, too.
+        # The options may also precede the subcommand.
         ctx.obj = {
             **(ctx.obj or {}),
-            **{name: value for name, value in own.items() if value is not None},
+            **{name: value for name, value in overrides.items() if value is not None},
         }
         return function(ctx.obj, *arguments, **values)
 
@@ -201,59 +200,59 @@ def connects(function: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
-    """Connect with the options of ``connects``, selecting the only domain by default."""
+def open_session(connect_options: dict[str, Any], *, needs_domain: bool = True) -> Session:
+    """Connect with the options of ``with_connection``, selecting the only domain by default."""
     from nervix_ffi.cli._output import show_log
 
     show_log()
     settings = read_settings(
-        given.get("server"),
-        domain=given.get("domain") or None,
-        username=given.get("user"),
+        connect_options.get("server"),
+        domain=connect_options.get("domain") or None,
+        username=connect_options.get("user"),
         password=None,
-        ca_file=given.get("ca_file"),
+        ca_file=connect_options.get("ca_file"),
     )
     password = None
     if settings.username is not None and settings.password is None:
         if not sys.stdin.isatty():
-            raise click.UsageError(
-                f"Put the password of {settings.username} into the variable NERVIX_PASSWORD."
-            )
+            raise click.UsageError(f"No password for {settings.username}. Set NERVIX_PASSWORD.")
         password = click.prompt(f"Password of {settings.username}", hide_input=True, err=True)
     try:
         session = connect(
-            given.get("server"),
-            username=given.get("user"),
+            connect_options.get("server"),
+            username=connect_options.get("user"),
             password=password,
-            domain=given.get("domain") or None,
-            ca_file=given.get("ca_file"),
-            request_timeout=given.get("timeout"),
-            retry_timeout=given.get("timeout"),
-            archive_timeout=given.get("timeout"),
-            timeout=given.get("timeout", CONNECT_TIMEOUT),
+            domain=connect_options.get("domain") or None,
+            ca_file=connect_options.get("ca_file"),
+            request_timeout=connect_options.get("timeout"),
+            retry_timeout=connect_options.get("timeout"),
+            archive_timeout=connect_options.get("timeout"),
+            timeout=connect_options.get("timeout", CONNECT_TIMEOUT_S),
         )
-    except errors.DeadlineError as failure:
+    except errors.DeadlineError as error:
         raise errors.ConnectError(
-            f"{failure}: check the address, and whether a firewall is in the way"
-        ) from failure
+            f"{error}: check the address, and whether a firewall blocks it"
+        ) from error
     except errors.ConnectError as error:
         if error.unauthenticated and settings.username is None and sys.stdin.isatty():
-            return opened({**given, "user": DEFAULT_USER}, needs_domain=needs_domain)
+            return open_session(
+                {**connect_options, "user": DEFAULT_USER}, needs_domain=needs_domain
+            )
         raise
     # An empty --domain selects none, to resume a command that was sent without one.
-    wants_domain = session.domain is None and (needs_domain or given.get("domain") != "")
+    wants_domain = session.domain is None and (needs_domain or connect_options.get("domain") != "")
     if wants_domain and has_extension("nxx_outcome_domains"):
         names = [domain.name for domain in session.domains()]
         if len(names) == 1:
             session.use(names[0])
         elif needs_domain:
             session.close()
-            there = (
+            hint = (
                 f"there are {', '.join(names)}. Name one with --domain"
                 if names
                 else "there is none yet"
             )
-            fail(f"Which domain? On this server {there}.", FAILED)
+            fail(f"Which domain? On this server {hint}.", FAILED)
     return session
 
 
@@ -267,11 +266,11 @@ def opened(given: dict[str, Any], *, needs_domain: bool = True) -> Session:
 @click.option("-c", "statements", metavar="STATEMENTS", help="Run statements.")
 @with_reference
 @as_json
-@connects
+@with_connection
 @click.pass_context
 def nervix(
     ctx: click.Context,
-    given: dict[str, Any],
+    connect_options: dict[str, Any],
     statements: str | None,
     reference: str | None,
     json: bool,
@@ -291,12 +290,14 @@ def nervix(
     if statements is None and sys.stdin.isatty():
         from nervix_ffi.cli._shell import shell
 
-        shell(given)
+        shell(connect_options)
         return
     from nervix_ffi.cli._scripts import run_script
 
-    run_script(given, sys.stdin.read() if statements is None else statements, json, reference)
+    run_script(
+        connect_options, sys.stdin.read() if statements is None else statements, json, reference
+    )
 
 
-# From these, click guesses which command was meant.
+# click uses these names for "Did you mean" suggestions.
 nervix.commands = dict.fromkeys(nervix.list_commands(click.Context(nervix)), nervix)

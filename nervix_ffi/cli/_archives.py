@@ -19,13 +19,13 @@ from nervix_ffi._partial import reported
 from nervix_ffi._plexus.lexer import identifier
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome
-from nervix_ffi.cli._app import as_json, connects, opened, with_reference
-from nervix_ffi.cli._output import err, out, print_json, say, show_outcome, table_of
+from nervix_ffi.cli._app import as_json, open_session, with_connection, with_reference
+from nervix_ffi.cli._output import err, make_table, out, print_json, print_status, show_outcome
 from nervix_ffi.cli._resume import prepare, resumable
 
 
 def _transfer(
-    given: dict[str, Any],
+    connect_options: dict[str, Any],
     title: str,
     query: str,
     reference: str | None,
@@ -41,7 +41,7 @@ def _transfer(
         TimeElapsedColumn(),
     )
     with (
-        opened(given, needs_domain=needs_domain) as session,
+        open_session(connect_options, needs_domain=needs_domain) as session,
         resumable(session) if can_resume else nullcontext(),
         Progress(*columns, console=err, disable=not err.is_terminal) as bar,
     ):
@@ -63,7 +63,7 @@ def _show(outcome: Outcome, json: bool) -> None:
     show_outcome(outcome)
     if outcome.restore is not None and reported(outcome.restore, "steps"):
         steps = ((step.kind, step.domain or "", step.outcome) for step in outcome.restore.steps)
-        out.print(table_of(["step", "domain", "outcome"], steps))
+        out.print(make_table(["step", "domain", "outcome"], steps))
 
 
 @click.command()
@@ -71,13 +71,13 @@ def _show(outcome: Outcome, json: bool) -> None:
 @click.argument("folder", type=click.Path(exists=True, file_okay=False))
 @with_reference
 @as_json
-@connects
+@with_connection
 def upload(
-    given: dict[str, Any], resource: str, folder: str, reference: str | None, json: bool
+    connect_options: dict[str, Any], resource: str, folder: str, reference: str | None, json: bool
 ) -> None:
     """Upload FOLDER as a new version of RESOURCE."""
     query = bind_params(f"UPLOAD RESOURCE {identifier(resource, 'resource')} VERSION $1;", [folder])
-    _show(_transfer(given, f"Uploading {folder}", query, reference), json)
+    _show(_transfer(connect_options, f"Uploading {folder}", query, reference), json)
 
 
 @click.command()
@@ -87,9 +87,9 @@ def upload(
 @click.option("--without-resources", is_flag=True, help="Leave out uploaded resources.")
 @with_reference
 @as_json
-@connects
+@with_connection
 def backup(
-    given: dict[str, Any],
+    connect_options: dict[str, Any],
     file: str | None,
     output: str | None,
     cluster: bool,
@@ -110,7 +110,10 @@ def backup(
     if file != "-":
         query = bind_params(template, [file])
         _show(
-            _transfer(given, f"Saving to {file}", query, reference, needs_domain=not cluster), json
+            _transfer(
+                connect_options, f"Saving to {file}", query, reference, needs_domain=not cluster
+            ),
+            json,
         )
         return
     if json or reference is not None or sys.stdout.isatty():
@@ -120,12 +123,12 @@ def backup(
         path = Path(folder, "backup")
         query = bind_params(template, [str(path)])
         outcome = _transfer(
-            given, "Saving", query, None, needs_domain=not cluster, can_resume=False
+            connect_options, "Saving", query, None, needs_domain=not cluster, can_resume=False
         )
         with path.open("rb") as archive:
             shutil.copyfileobj(archive, sys.stdout.buffer)
         sys.stdout.buffer.flush()
-    say(outcome.message)
+    print_status(outcome.message)
 
 
 @click.command()
@@ -144,9 +147,9 @@ def backup(
 @click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
 @with_reference
 @as_json
-@connects
+@with_connection
 def restore(
-    given: dict[str, Any],
+    connect_options: dict[str, Any],
     file: str,
     source: str | None,
     name: str | None,
@@ -183,4 +186,6 @@ def restore(
         "WITHOUT SOURCE OFFSETS" * without_source_offsets,
     )
     query = bind_params(f"RESTORE {' '.join(filter(None, clauses))};", [file])
-    _show(_transfer(given, f"Restoring {file}", query, reference, needs_domain=False), json)
+    _show(
+        _transfer(connect_options, f"Restoring {file}", query, reference, needs_domain=False), json
+    )

@@ -14,8 +14,8 @@ from nervix_ffi import Delivery
 from nervix_ffi._files.options import FORMATS, TEXT_FORMATS
 from nervix_ffi._files.writers import Writer
 from nervix_ffi._platform import sync_directory
-from nervix_ffi.cli._app import as_json, connects, opened
-from nervix_ffi.cli._output import err, out, print_json, say
+from nervix_ffi.cli._app import as_json, open_session, with_connection
+from nervix_ffi.cli._output import err, out, print_json, print_status
 
 
 def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
@@ -51,9 +51,9 @@ def _store(delivery: Delivery, folder: Path, file_format: str) -> Path:
     help='The emitter\'s fields, if the server does not report them: "item STRING, cents I64".',
 )
 @as_json
-@connects
+@with_connection
 def consume(
-    given: dict[str, Any],
+    connect_options: dict[str, Any],
     emitter: str,
     output: str | None,
     file_format: str,
@@ -70,15 +70,15 @@ def consume(
     if to_stdout and file_format not in TEXT_FORMATS:
         raise click.UsageError(f"-o - needs one of the formats {', '.join(TEXT_FORMATS)}.")
     with (
-        opened(given) as session,
+        open_session(connect_options) as session,
         session.open_consumer(emitter, fields) as consumer,
         Writer(None, file_format, consumer.schema) if to_stdout else nullcontext() as stdout,
     ):
         if stdout is None:
             folder.mkdir(parents=True, exist_ok=True)
             if err.is_terminal:
-                say(
-                    f"Waiting for rows. Each delivery becomes a file in {folder}. Ctrl-C ends.",
+                print_status(
+                    f"Waiting for rows. Each delivery becomes a file in {folder}. Ctrl-C to stop.",
                     "dim",
                 )
         try:

@@ -1,4 +1,4 @@
-"""``nervix doctor``: what works and what does not, and what to do about it."""
+"""``nervix doctor``: diagnose the installation and the connection."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from rich.text import Text
 
 import nervix_ffi
 from nervix_ffi import ConnectError, Error, Session
-from nervix_ffi.cli._app import FAILED, UNREACHABLE, as_json, connects, opened
+from nervix_ffi.cli._app import FAILED, UNREACHABLE, as_json, open_session, with_connection
 from nervix_ffi.cli._output import out, print_json
 from nervix_ffi.errors import CommandFailed, ReferenceExpired, RejectedError
 
-#: What was looked at, whether it is as it should be, and what there is to say.
+#: The name of a check, whether it passed, and a message.
 Finding = tuple[str, bool, str]
 
 
-def _findings(given: dict[str, Any]) -> Iterator[Finding]:
+def _run_checks(connect_options: dict[str, Any]) -> Iterator[Finding]:
     try:
         package = version("nervix-ffi")
     except PackageNotFoundError:
@@ -32,29 +32,29 @@ def _findings(given: dict[str, Any]) -> Iterator[Finding]:
     )
     yield "library", True, nervix_ffi.library().path
     try:
-        session = opened(given, needs_domain=False)
-    except ConnectError as failure:
+        session = open_session(connect_options, needs_domain=False)
+    except ConnectError as error:
         yield (
             "connection",
             False,
-            f"{failure}. To name another server, use --server or NERVIX_SERVER",
+            f"{error}. To use another server, set --server or NERVIX_SERVER",
         )
         return
     with session:
         yield "connection", True, repr(session).strip("<>")
         if nervix_ffi.library().bundled:
-            yield from _domain(session)
+            yield from _check_domain(session)
         else:
             yield "domains", True, "not checked, because that needs the bundled library"
 
 
-def _domain(session: Session) -> Iterator[Finding]:
+def _check_domain(session: Session) -> Iterator[Finding]:
     status = {domain.name: domain.status for domain in session.domains()}
-    there = (
-        ", ".join(f"{name} ({how})" for name, how in status.items())
-        or "none yet: CREATE UNPACED DOMAIN makes one"
+    summary = (
+        ", ".join(f"{name} ({state})" for name, state in status.items())
+        or "none yet: create one with CREATE UNPACED DOMAIN"
     )
-    yield "domains", bool(status), there
+    yield "domains", bool(status), summary
     if session.domain is not None and session.domain not in status:
         yield (
             "domain",
@@ -68,41 +68,42 @@ def _domain(session: Session) -> Iterator[Finding]:
         yield (
             "domain",
             False,
-            f"{session.domain} is stopped, so no rows pass. Start it: nervix -d {session.domain} -c 'START;'",
+            f"{session.domain} is stopped, so it processes no rows. "
+            f"Start it: nervix -d {session.domain} -c 'START;'",
         )
-    yield _clock(session)
+    yield _check_clock(session)
 
 
-def _clock(session: Session) -> Finding:
-    """Whether the server takes the time of this machine, which each command that changes something has in its reference."""
+def _check_clock(session: Session) -> Finding:
+    """Check for clock skew. The server validates the timestamp in each execution reference."""
     try:
-        with session.transaction() as nothing:
-            nothing.revert()
-    except Error as failure:
+        with session.transaction() as transaction:
+            transaction.revert()
+    except Error as error:
         # No typed reply identifies a fast clock, so every refusal gets the advice.
-        if isinstance(failure, (ReferenceExpired, RejectedError, CommandFailed)):
+        if isinstance(error, (ReferenceExpired, RejectedError, CommandFailed)):
             advice = "Check this machine's clock (timedatectl set-ntp true)"
-            return "clock", False, f"{advice}. The server refused an empty transaction: {failure}"
-        return "clock", False, f"A transaction that changes nothing failed: {failure}"
-    return "clock", True, "The server takes the time of this machine"
+            return "clock", False, f"{advice}. The server refused an empty transaction: {error}"
+        return "clock", False, f"An empty transaction failed: {error}"
+    return "clock", True, "The server accepts this machine's clock"
 
 
 @click.command()
 @as_json
-@connects
-def doctor(given: dict[str, Any], json: bool) -> None:
-    """Look at everything that a connection needs, and say what to do about what is wrong. Changes nothing."""
-    wrong = []
-    for name, good, said in _findings(given):
-        wrong += [] if good else [name]
+@with_connection
+def doctor(connect_options: dict[str, Any], json: bool) -> None:
+    """Check the installation and the connection, and suggest fixes. Changes nothing."""
+    failed = []
+    for name, passed, message in _run_checks(connect_options):
+        failed += [] if passed else [name]
         if json:
-            print_json({"check": name, "good": good, "message": said})
+            print_json({"check": name, "good": passed, "message": message})
         else:
             out.print(
                 Text.assemble(
-                    ("ok     " if good else "WRONG  ", "green" if good else "bold red"),
-                    f"{name:11} {said}",
+                    ("ok     " if passed else "FAIL   ", "green" if passed else "bold red"),
+                    f"{name:11} {message}",
                 )
             )
-    if wrong:
-        raise click.exceptions.Exit(UNREACHABLE if "connection" in wrong else FAILED)
+    if failed:
+        raise click.exceptions.Exit(UNREACHABLE if "connection" in failed else FAILED)

@@ -57,5 +57,5 @@ def draft(sources: tuple[str, ...], options: ReadOptions) -> None:
     nervix draft sales.csv > sales.plexus
     nervix run sales.plexus
     nervix load -d trial sales_in sales.csv
-    """
+    """  # noqa: D301 (click needs a literal backspace)
     click.echo(draft_graph(sources, options), nl=False)

@@ -12,8 +12,8 @@ from rich.tree import Tree
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._results.snapshot import Edge, Node, Snapshot
 from nervix_ffi._text import printable
-from nervix_ffi.cli._app import as_json, connects, opened
-from nervix_ffi.cli._output import out, print_json, say
+from nervix_ffi.cli._app import as_json, open_session, with_connection
+from nervix_ffi.cli._output import out, print_json, print_status
 
 _COLOURS = {"relay": "cyan", "ingestor": "green", "emitter": "magenta"}
 _SUFFIXES = {".mmd": "mermaid", ".mermaid": "mermaid", ".dot": "dot", ".gv": "dot"}
@@ -82,7 +82,9 @@ def render_dot(snapshot: Snapshot) -> str:
 def _read_graph(snapshot: Snapshot) -> tuple[list[Node], list[Edge]]:
     nodes, edges = snapshot.read_graph()
     if not nodes and any(kind == "relay" for _, kind in snapshot.entities):
-        say("The domain has relays, but the server reported no graph. Is it running?", "yellow")
+        print_status(
+            "The domain has relays, but the server reported no graph. Is it running?", "yellow"
+        )
     return nodes, edges
 
 
@@ -92,14 +94,16 @@ def _read_graph(snapshot: Snapshot) -> tuple[list[Node], list[Edge]]:
 )
 @click.option("-o", "--output", metavar="FILE", help="Export to a .mmd or .dot file.")
 @as_json
-@connects
-def graph(given: dict[str, Any], syntax: str | None, output: str | None, json: bool) -> None:
+@with_connection
+def graph(
+    connect_options: dict[str, Any], syntax: str | None, output: str | None, json: bool
+) -> None:
     """Draw the dataflow graph of a domain, or export it as Mermaid or DOT."""
     if json and (syntax or output):
         raise click.UsageError("--json cannot be combined with --format or --output.")
     if output and not (syntax := syntax or _SUFFIXES.get(Path(output).suffix.lower())):
         raise click.UsageError("Name a .mmd or .dot file, or pass --format.")
-    with opened(given) as session:
+    with open_session(connect_options) as session:
         snapshot = session._snapshot(None, Deadline(None, None))
     if json:
         nodes, edges = _read_graph(snapshot)

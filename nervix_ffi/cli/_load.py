@@ -15,8 +15,8 @@ from rich.text import Text
 from nervix_ffi import DataError, LoadResult, ReadOptions
 from nervix_ffi._files.paths import find_files
 from nervix_ffi._text import printable
-from nervix_ffi.cli._app import FAILED, UNKNOWN, as_json, connects, opened
-from nervix_ffi.cli._output import count_of, err, out, print_json, say
+from nervix_ffi.cli._app import FAILED, UNKNOWN, as_json, open_session, with_connection
+from nervix_ffi.cli._output import err, out, pluralize, print_json, print_status
 from nervix_ffi.cli._read_options import with_read_options
 
 #: After this long without an outcome, the progress bar suggests a cause.
@@ -61,9 +61,9 @@ def _progress_bar(name: str) -> Iterator[Callable[[int, int | None], None] | Non
 @click.option("--dry-run", is_flag=True, help="Validate every row and send nothing.")
 @with_read_options(conversion=True)
 @as_json
-@connects
+@with_connection
 def load(
-    given: dict[str, Any],
+    connect_options: dict[str, Any],
     ingestor: str,
     sources: tuple[str, ...],
     fields: str | None,
@@ -89,7 +89,10 @@ def load(
             raise click.UsageError(f"{error.strerror}: {error.filename}") from None
     names = list(map(_display_name, sources))
     results: list[LoadResult] = []
-    with opened(given) as session, session.open_producer(ingestor, fields) as producer:
+    with (
+        open_session(connect_options) as session,
+        session.open_producer(ingestor, fields) as producer,
+    ):
         for index, (source, name) in enumerate(zip(sources, names)):
             try:
                 with _progress_bar(name) as progress:
@@ -115,7 +118,7 @@ def load(
                 print_json({"file": name, "status": "valid", "rows": 0, "valid_rows": rows})
             else:
                 out.print(
-                    Text(f"{printable(name)}: {count_of(rows, 'valid row')}; nothing was sent")
+                    Text(f"{printable(name)}: {pluralize(rows, 'valid row')}; nothing was sent")
                 )
     total = sum(results, LoadResult())
     if not total.completed:
@@ -137,7 +140,7 @@ def _report(
         summary = "not started" if status == "not_started" else result
         out.print(Text(f"{printable(name)}: {summary}", "" if status == "completed" else "yellow"))
         if error is not None and result.resume_offset:
-            say(f"To resume, load {name} with --skip {result.resume_offset}.")
+            print_status(f"To resume, load {name} with --skip {result.resume_offset}.")
         return
     report: dict[str, Any] = {
         "file": name,

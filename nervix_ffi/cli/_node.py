@@ -12,7 +12,7 @@ import click
 from nervix_ffi._files.paths import detect_format
 from nervix_ffi.cli._app import FAILED, as_json, fail
 from nervix_ffi.cli._draft import draft_graph
-from nervix_ffi.cli._output import out, print_json, say, text_of
+from nervix_ffi.cli._output import out, print_json, print_status, safe_text
 from nervix_ffi.testing import DemoShop, LoopbackNode, PartialGraphWarning
 from nervix_ffi.testing._node import LoopbackError
 
@@ -23,7 +23,7 @@ from nervix_ffi.testing._node import LoopbackError
     "--port",
     default=47391,
     show_default=True,
-    help="Where it listens, on this machine only. 0 is any free port.",
+    help="The localhost port to listen on. 0 picks a free port.",
 )
 @as_json
 def node(file: str | None, port: int, json: bool) -> None:
@@ -45,7 +45,7 @@ def node(file: str | None, port: int, json: bool) -> None:
                 else LoopbackNode(load=graph, start=True, options=["--listen", f"127.0.0.1:{port}"])
             )
         for warning in caught:
-            say(f"Warning: {warning.message}", "yellow")
+            print_status(f"Warning: {warning.message}", "yellow")
         with running, suppress(KeyboardInterrupt):
             if json:
                 print_json({"server": running.uri})
@@ -59,15 +59,15 @@ def node(file: str | None, port: int, json: bool) -> None:
 
 
 def _show_hints(server: str, port: int, graph: str | None, file: str | None) -> None:
-    out.print(f"A small Nervix is at {server}, until you press Ctrl-C. In another terminal, try:\n")
+    out.print(f"Loopback node at {server} (Ctrl-C to stop). In another terminal:\n")
     hints = ["graph", ""]
     if graph is None:
         hints = [f"-d shop {hint}" for hint in ("watch sales", "load till FILE", *hints)]
     elif graph != file:
-        made = re.findall(r"(?:RELAY|INGESTOR) (\w+)", graph)
-        hints = [f"watch {made[0]}", f"load {made[1]} {file or 'FILE'}", *hints]
+        names = re.findall(r"(?:RELAY|INGESTOR) (\w+)", graph)
+        hints = [f"watch {names[0]}", f"load {names[1]} {file or 'FILE'}", *hints]
     for hint in hints:
         out.print(
-            text_of(f"  nervix{'' if port == 47391 else f' -s {server}'} {hint}".rstrip()),
+            safe_text(f"  nervix{'' if port == 47391 else f' -s {server}'} {hint}".rstrip()),
             soft_wrap=True,
         )

@@ -1,4 +1,4 @@
-"""What the commands print: outcomes, tables, values, JSON, and what the package logs."""
+"""Terminal and JSON output."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._text import printable
 
-#: Data goes to ``out``, and what is about it to ``err``. In a terminal they are one, so that a live line knows of both.
+#: Data goes to ``out`` and status messages to ``err``. In a terminal they share one console, so
+#: that neither corrupts a live display.
 _terminal = sys.stdout.isatty()
 out = Console(highlight=False, soft_wrap=not _terminal, width=None if _terminal else 1000)
 err = (
@@ -33,40 +34,40 @@ _PAIR = re.compile(r"(\w[\w .-]*):(\s.*|)", re.DOTALL)
 _KEY = re.compile(r" (\w+)=")
 
 
-def say(message: str, style: str = "") -> None:
-    """Prints something that is no data."""
-    err.print(text_of(message, style))
+def print_status(message: str, style: str = "") -> None:
+    """Print a status message."""
+    err.print(safe_text(message, style))
 
 
-def text_of(message: str, style: str = "") -> Text:
+def safe_text(message: str, style: str = "") -> Text:
     """Return styled text with terminal control characters escaped."""
     return Text("\n".join(map(printable, message.splitlines())), style=style)
 
 
-class _Lines(logging.Handler):
-    """Shows what the package logs, such as a lost connection. That there is one is no news before one was lost."""
+class _LogHandler(logging.Handler):
+    """Prints log records, staying silent until the first warning."""
 
-    _lost = False
+    _warned = False
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._lost = self._lost or record.levelno > logging.INFO
-        if not self._lost:
+        self._warned = self._warned or record.levelno > logging.INFO
+        if not self._warned:
             return
         gap = record.args[-1] if isinstance(record.args, tuple) and record.args else None
         if isinstance(gap, Gap):
-            say(f"Rows may be missing here: {gap}", "yellow")
+            print_status(f"Rows may be missing here: {gap}", "yellow")
         else:
-            say(record.getMessage(), "dim")
+            print_status(record.getMessage(), "dim")
 
 
 def show_log() -> None:
-    """Shows what the package logs."""
+    """Route the package's log to the console."""
     logger = logging.getLogger("nervix_ffi")
-    logger.handlers, logger.propagate = [_Lines()], False
+    logger.handlers, logger.propagate = [_LogHandler()], False
     logger.setLevel(logging.INFO)
 
 
-def listed(message: str) -> list[dict[str, str]]:
+def parse_listing(message: str) -> list[dict[str, str]]:
     """Return the rows of a SHOW listing or a DESCRIBE reply, or [] for any other message."""
     lines = [_KEY.split(line) for line in message.splitlines()]
     if lines and all(len(parts) > 1 and " " not in parts[0] for parts in lines):
@@ -81,42 +82,44 @@ def listed(message: str) -> list[dict[str, str]]:
 def show_outcome(outcome: Outcome) -> None:
     """Print a redacted reply. In a terminal, a listing that fits becomes a table."""
     message = redact(outcome.message)
-    if out.is_terminal and (rows := listed(message)):
+    if out.is_terminal and (rows := parse_listing(message)):
         names = list(dict.fromkeys(name for row in rows for name in row))
         cells = [[row.get(name, "") for name in names] for row in rows]
-        table = table_of(names, cells, header=names != ["name", "value"])
+        table = make_table(names, cells, header=names != ["name", "value"])
         if out.measure(table, options=out.options.update_width(10_000)).maximum <= out.width:
             out.print(table)
             return
-    out.print(text_of(message))
+    out.print(safe_text(message))
 
 
-def table_of(names: Sequence[str], rows: Iterable[Sequence[Any]], *, header: bool = True) -> Table:
-    """A table without lines around it."""
+def make_table(
+    names: Sequence[str], rows: Iterable[Sequence[Any]], *, header: bool = True
+) -> Table:
+    """Build a borderless table."""
     table = Table(
         box=None, show_header=header, header_style="bold", pad_edge=False, padding=(0, 3, 0, 0)
     )
     for name in names:
         table.add_column(printable(name), no_wrap=True)
     for row in rows:
-        table.add_row(*(cell if isinstance(cell, Text) else text_of(str(cell)) for cell in row))
+        table.add_row(*(cell if isinstance(cell, Text) else safe_text(str(cell)) for cell in row))
     return table
 
 
 def print_json(value: object) -> None:
-    """Prints a value as a line of JSON."""
-    out.out(json.dumps(value, default=_other), highlight=False)
+    """Print a value as one line of JSON."""
+    out.out(json.dumps(value, default=_json_default), highlight=False)
 
 
-def _other(value: object) -> object:
+def _json_default(value: object) -> object:
     return value.hex() if isinstance(value, (bytes, memoryview)) else str(value)
 
 
-def count_of(count: int, noun: str) -> str:
+def pluralize(count: int, noun: str) -> str:
     """Return a phrase such as "1 row" or "1,200 rows"."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-def instant(nanoseconds: int) -> str:
-    """A DATETIME as text."""
+def format_timestamp(nanoseconds: int) -> str:
+    """Format a timestamp as RFC 3339 with nanoseconds."""
     return f"{to_datetime(nanoseconds):%Y-%m-%dT%H:%M:%S}.{nanoseconds % 10**9:09}Z"

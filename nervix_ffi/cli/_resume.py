@@ -19,7 +19,7 @@ from nervix_ffi._results.outcome import PreviewId
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.session import Session
 from nervix_ffi.cli._app import is_uncertain
-from nervix_ffi.cli._output import say
+from nervix_ffi.cli._output import print_status
 from nervix_ffi.errors import ReferenceExpired
 
 
@@ -47,7 +47,7 @@ def resumable(session: Session) -> Iterator[None]:
             if library().bundled:
                 _print_hint(execution, session.domain)
             else:  # It cannot repeat a command under an earlier reference.
-                say(f"The command's reference is {execution.reference}.")
+                print_status(f"The command's reference is {execution.reference}.")
         raise
 
 
@@ -59,7 +59,7 @@ def _print_hint(execution: Execution, domain: str | None) -> None:
     elif position is not None or split(execution.query)[0].kind == "BEGIN":
         return  # Its transaction is never committed, so it has no effect.
     secrets = "" if query == execution.query else ", with the secrets filled in"
-    say(f"To recover the outcome safely, run this on the same server{secrets}:")
+    print_status(f"To recover the outcome safely, run this on the same server{secrets}:")
     command = ["nervix", "--domain", domain or "", "--reference", token, "-c", query]
     # Not through rich, which rewrites whitespace: a repetition needs the exact text.
     click.echo(f"  {shlex.join(command)}", err=True)

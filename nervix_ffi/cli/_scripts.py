@@ -13,8 +13,15 @@ import click
 from nervix_ffi import CommandFailed, Outcome, Plan, TransactionError
 from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._plexus.statements import split
-from nervix_ffi.cli._app import FAILED, as_json, connects, fail, opened
-from nervix_ffi.cli._output import listed, out, print_json, say, show_outcome, text_of
+from nervix_ffi.cli._app import FAILED, as_json, fail, open_session, with_connection
+from nervix_ffi.cli._output import (
+    out,
+    parse_listing,
+    print_json,
+    print_status,
+    safe_text,
+    show_outcome,
+)
 from nervix_ffi.cli._resume import prepare, resumable
 
 _files = click.argument(
@@ -37,20 +44,20 @@ def _script(files: tuple[Any, ...]) -> Iterator[str]:
         for file, text in zip(files, texts):
             if line <= text.count("\n"):
                 error.outcome = replace(error.outcome, line=line)
-                say(f"In {file.name}:")
+                print_status(f"In {file.name}:")
                 break
             line -= text.count("\n")
         raise
 
 
 def run_script(
-    given: dict[str, Any], script: str, json: bool, reference: str | None = None
+    connect_options: dict[str, Any], script: str, json: bool, reference: str | None = None
 ) -> None:
     """Run statements, or resume one by its reference, printing each outcome as it arrives."""
     report = _print_outcome if json else show_outcome
     if reference is not None and len(split(script)) != 1:
         raise click.UsageError("--reference needs exactly the statement that was interrupted.")
-    with opened(given, needs_domain=False) as session, resumable(session):
+    with open_session(connect_options, needs_domain=False) as session, resumable(session):
         if reference is None:
             session.run_script(script + "\n", on_outcome=report)
         else:
@@ -59,27 +66,27 @@ def run_script(
 
 def _print_outcome(outcome: Outcome) -> None:
     message = redact(outcome.message)
-    print_json({"line": outcome.line, "message": message, "rows": listed(message)})
+    print_json({"line": outcome.line, "message": message, "rows": parse_listing(message)})
 
 
 @click.command()
 @_files
 @as_json
-@connects
-def run(given: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
+@with_connection
+def run(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
     """Run the statements in FILE one by one, stopping at the first failure.
 
     Earlier statements stay in effect. To preview the changes, use plan and apply.
     """
     with _script(files) as script:
-        run_script(given, script, json)
+        run_script(connect_options, script, json)
 
 
 @contextmanager
-def _planned(given: dict[str, Any], files: tuple[Any, ...]) -> Iterator[Plan]:
+def _planned(connect_options: dict[str, Any], files: tuple[Any, ...]) -> Iterator[Plan]:
     with (
         _script(files) as script,
-        opened(given, needs_domain=False) as session,
+        open_session(connect_options, needs_domain=False) as session,
         session.plan(script) as changes,
         resumable(session),
     ):
@@ -88,9 +95,9 @@ def _planned(given: dict[str, Any], files: tuple[Any, ...]) -> Iterator[Plan]:
 
 def _show_plan(changes: Plan) -> None:
     if changes.report:
-        out.print(text_of(changes.report, "dim"), end="\n\n")
+        out.print(safe_text(changes.report, "dim"), end="\n\n")
     for step in changes.steps:
-        out.print(text_of(str(step), "yellow" if step.warning else _STYLES.get(step.action, "")))
+        out.print(safe_text(str(step), "yellow" if step.warning else _STYLES.get(step.action, "")))
     if not changes.steps:
         out.print(str(changes))
 
@@ -98,10 +105,10 @@ def _show_plan(changes: Plan) -> None:
 @click.command()
 @_files
 @as_json
-@connects
-def plan(given: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
+@with_connection
+def plan(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
     """Check FILE on the server and show what it would change."""
-    with _planned(given, files) as changes:
+    with _planned(connect_options, files) as changes:
         if not json:
             _show_plan(changes)
             return
@@ -116,19 +123,19 @@ def plan(given: dict[str, Any], files: tuple[Any, ...], json: bool) -> None:
 @_files
 @click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @as_json
-@connects
-def apply(given: dict[str, Any], files: tuple[Any, ...], yes: bool, json: bool) -> None:
+@with_connection
+def apply(connect_options: dict[str, Any], files: tuple[Any, ...], yes: bool, json: bool) -> None:
     """Show what FILE would change, then apply it.
 
     In a terminal, this asks for confirmation. Elsewhere, a plan that drops a model needs --yes.
     """
-    with _planned(given, files) as changes:
+    with _planned(connect_options, files) as changes:
         interactive = not yes and sys.stdin.isatty()
         drops = [str(step) for step in changes.steps if step.action == "drop"]
         if not json:
             _show_plan(changes)
         elif interactive:
-            say(str(changes))
+            print_status(str(changes))
         if interactive:
             click.confirm("Apply this?", abort=True, err=True)
         elif drops and not yes:

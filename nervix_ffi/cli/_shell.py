@@ -1,4 +1,4 @@
-"""The shell: what ``nervix`` without a command is."""
+"""The interactive shell."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._plexus.lexer import identifier, redact, tokenize
 from nervix_ffi._results.snapshot import keywords_for
-from nervix_ffi.cli._app import UNKNOWN, opened, status_of
+from nervix_ffi.cli._app import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
-from nervix_ffi.cli._output import out, say, show_outcome, table_of
+from nervix_ffi.cli._output import make_table, out, print_status, show_outcome
 from nervix_ffi.cli._watch import Screen, follow
 from nervix_ffi.enums import TransactionState
 
@@ -50,7 +50,7 @@ def unfinished(text: str) -> str:
     return text[start:]
 
 
-class _Colours(Lexer):
+class _Highlighter(Lexer):
     def lex_document(self, document: Document) -> Callable[[int], StyleAndTextTuples]:
         text, end = document.text, 0
         fragments: StyleAndTextTuples = []
@@ -61,15 +61,15 @@ class _Colours(Lexer):
         return list(split_lines([*fragments, ("", text[end:])])).__getitem__
 
 
-#: What people type without a semicolon.
-_WORDS = ("exit", "quit", "help")
+#: Commands that need no semicolon.
+_BARE_COMMANDS = ("exit", "quit", "help")
 
-#: What the server is asked to complete for a shortcut.
-_AS = {"\\c ": "USE ", "\\w ": "SHOW CREATE RELAY "}
+#: The statement prefix used to complete each shortcut's argument.
+_COMPLETION_PREFIXES = {"\\c ": "USE ", "\\w ": "SHOW CREATE RELAY "}
 
 
 class _Completer(Completer):
-    """Asks the server what can come next."""
+    """Fetches completions from the server."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -84,7 +84,11 @@ class _Completer(Completer):
                 names = sorted({name for name, _ in entities if name.startswith(text[3:].lower())})
                 yield from (Completion(name, start_position=3 - len(text)) for name in names)
                 return
-            text = _AS[text[:3]] + text[3:] if text[:3] in _AS else unfinished(text)
+            text = (
+                _COMPLETION_PREFIXES[text[:3]] + text[3:]
+                if text[:3] in _COMPLETION_PREFIXES
+                else unfinished(text)
+            )
             if text.startswith("\\") or not (text or complete_event.completion_requested):
                 return
             for item in self._session.suggest(text, page_size=100, timeout=2).items:
@@ -101,39 +105,38 @@ class _History(FileHistory):
 
 
 class Shell:
-    """Reads statements, runs them and shows what the server says."""
+    """A read-eval-print loop for Plexus statements."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        #: Whether a transaction is open.
-        self._begun = False
-        #: The statement that may have happened.
-        self._doubt: Execution | None = None
+        self._in_transaction = False
+        #: The last execution, if its outcome is unknown.
+        self._uncertain: Execution | None = None
         self._shortcuts: dict[str, tuple[Callable[[str], object], str, str]] = {
-            "\\l": (self._list_domains, "", "the domains"),
-            "\\c": (self._use, "DOMAIN", "work in another domain"),
-            "\\d": (self._describe, "[NAME]", "what the domain has, or what NAME is"),
-            "\\g": (self._draw, "", "the graph"),
-            "\\w": (self._watch, "RELAY [CONDITION]", "the rows of a relay as they come"),
+            "\\l": (self._list_domains, "", "list domains"),
+            "\\c": (self._use, "DOMAIN", "switch domain"),
+            "\\d": (self._describe, "[NAME]", "list the domain's entities, or describe one"),
+            "\\g": (self._draw, "", "draw the graph"),
+            "\\w": (self._watch, "RELAY [CONDITION]", "watch a relay"),
             "\\i": (self._run_file, "FILE", "run a file of statements"),
-            "\\r": (self._ask_again, "", "find out what an interrupted statement did"),
-            "\\q": (self._quit, "", "leave, as Ctrl-D does"),
+            "\\r": (self._recover, "", "recover the outcome of an interrupted statement"),
+            "\\q": (self._quit, "", "quit (or Ctrl-D)"),
         }
 
     def run(self) -> None:
-        """Reads and runs until the end."""
+        """Read and run statements until the user exits."""
         path = HISTORY.expanduser()
         try:
             path.touch(mode=0o600)
             history: History = _History(str(path))
-        except OSError:  # The home cannot be written to.
+        except OSError:  # The home directory is not writable.
             history = InMemoryHistory()
         prompt: PromptSession[str] = PromptSession(
             history=history,
             auto_suggest=AutoSuggestFromHistory(),
             completer=_Completer(self._session),
             complete_in_thread=True,
-            lexer=_Colours(),
+            lexer=_Highlighter(),
             multiline=True,
             prompt_continuation=lambda width, _, __: " " * (width - 2) + "> ",
             key_bindings=_keys(),
@@ -147,26 +150,27 @@ class Shell:
             except EOFError:
                 break
             except KeyboardInterrupt as stop:
-                self._doubt = getattr(stop, "execution", None)
-                if self._doubt is not None:
-                    say(
-                        "Interrupted. The statement may happen all the same: \\r finds out.",
+                self._uncertain = getattr(stop, "execution", None)
+                if self._uncertain is not None:
+                    print_status(
+                        "Interrupted. The statement may still take effect: use \\r to check.",
                         "yellow",
                     )
-            except Error as failure:
-                if isinstance(failure, CommandFailed):
-                    self._note_transaction(failure.outcome)
-                self._doubt = failure.execution if status_of(failure) == UNKNOWN else None
-                say(str(failure), "red")
-            except (OSError, ValueError) as failure:
-                say(str(failure), "red")
-        if self._begun:
-            say(self._session.execute("REVERT;", check=False).message)
+            except Error as error:
+                if isinstance(error, CommandFailed):
+                    self._note_transaction(error.outcome)
+                execution = error.execution if exit_status(error) == UNKNOWN else None
+                self._uncertain = execution if isinstance(execution, Execution) else None
+                print_status(str(error), "red")
+            except (OSError, ValueError) as error:
+                print_status(str(error), "red")
+        if self._in_transaction:
+            print_status(self._session.execute("REVERT;", check=False).message)
 
     def _prompt(self) -> str:
-        """The prompt. It is drawn each second, and the log is read each time: so a lost connection shows while nobody types."""
+        """Return the prompt. Each redraw drains the log, so disconnects show up while idle."""
         self._session.notices()
-        return f"{self._session.domain or 'nervix'}{'*' if self._begun else ''}> "
+        return f"{self._session.domain or 'nervix'}{'*' if self._in_transaction else ''}> "
 
     def _run(self, text: str) -> None:
         name, _, rest = text.partition(" ")
@@ -175,17 +179,15 @@ class Shell:
             raise EOFError
         if name in ("\\?", "help"):
             shortcuts = [
-                (f"{name} {argument}", said)
-                for name, (_, argument, said) in self._shortcuts.items()
+                (f"{name} {argument}", summary)
+                for name, (_, argument, summary) in self._shortcuts.items()
             ]
-            out.print(table_of(["", ""], shortcuts, header=False))
-            out.print(
-                "Everything else is a statement, and ends with a semicolon. Tab shows what can come next."
-            )
+            out.print(make_table(["", ""], shortcuts, header=False))
+            out.print("End statements with a semicolon. Press Tab to complete.")
         elif name in self._shortcuts:
             self._shortcuts[name][0](rest.strip(" ;"))
         elif text.startswith("\\"):
-            say(f"There is no {name}. \\? shows what there is.", "red")
+            print_status(f"Unknown command {name}. Type \\? for help.", "red")
         elif text:
             self._session.run_script(text + "\n", on_outcome=self._show)
 
@@ -198,16 +200,17 @@ class Shell:
 
     def _note_transaction(self, outcome: Outcome) -> None:
         if outcome.transaction is not None:
-            self._begun = outcome.transaction.state == TransactionState.OPEN
+            self._in_transaction = outcome.transaction.state == TransactionState.OPEN
 
     def _list_domains(self, _: str) -> None:
         paces = (
-            (one, "unpaced" if one.period is None else f"paced, {one.period / 1e9:g} s")
-            for one in self._session.domains()
+            (domain, "unpaced" if domain.period is None else f"paced, {domain.period / 1e9:g} s")
+            for domain in self._session.domains()
         )
         out.print(
-            table_of(
-                ["domain", "status", "clock"], [(one.name, one.status, pace) for one, pace in paces]
+            make_table(
+                ["domain", "status", "clock"],
+                [(domain.name, domain.status, pace) for domain, pace in paces],
             )
         )
 
@@ -216,15 +219,17 @@ class Shell:
         if name.lower() in names:
             self._session.use(name)
         else:
-            say(f"There is no domain {name!r}. Domains: {', '.join(names) or 'none'}.", "red")
+            print_status(
+                f"There is no domain {name!r}. Domains: {', '.join(names) or 'none'}.", "red"
+            )
 
     def _describe(self, name: str) -> None:
-        name, found = name.lower(), self._session._snapshot(None, Deadline(None, None)).entities
+        name, entities = name.lower(), self._session._snapshot(None, Deadline(None, None)).entities
         if not name:
-            out.print(table_of(["name", "kind"], found))
-        elif name not in dict(found):
-            say(f"The domain has no {name}. \\d lists what it has.", "red")
-        for kind in [kind for one, kind in found if one == name]:
+            out.print(make_table(["name", "kind"], entities))
+        elif name not in dict(entities):
+            print_status(f"The domain has no {name}. Use \\d to list its entities.", "red")
+        for kind in [kind for entity, kind in entities if entity == name]:
             # Many kinds support only one of the two statements.
             outcomes = [
                 self._session.execute(f"{verb} {keyword} {identifier(name, kind)};", check=False)
@@ -240,8 +245,8 @@ class Shell:
     def _draw(self, _: str) -> None:
         out.print(render_tree(self._session._snapshot(None, Deadline(None, None))))
 
-    def _watch(self, what: str) -> None:
-        relay, _, condition = what.partition(" ")
+    def _watch(self, argument: str) -> None:
+        relay, _, condition = argument.partition(" ")
         with (
             self._session.subscribe(relay, where=condition or None) as rows,
             suppress(KeyboardInterrupt),
@@ -251,12 +256,12 @@ class Shell:
     def _run_file(self, path: str) -> None:
         self._session.run_script(Path(path).expanduser(), on_outcome=self._show)
 
-    def _ask_again(self, _: str) -> None:
-        if self._doubt is None:
+    def _recover(self, _: str) -> None:
+        if self._uncertain is None:
             out.print("No statement is in doubt.")
         else:
-            self._show(self._doubt.run())
-            self._doubt = None
+            self._show(self._uncertain.run())
+            self._uncertain = None
 
     def _quit(self, _: str) -> None:
         raise EOFError
@@ -267,7 +272,7 @@ def _keys() -> KeyBindings:
 
     @keys.add("enter")
     def _(event: KeyPressEvent) -> None:
-        """Takes the chosen completion, runs complete statements, or begins a new line."""
+        """Accept a completion, run complete statements, or start a new line."""
         buffer = event.current_buffer
         if (
             buffer.complete_state is not None
@@ -276,7 +281,7 @@ def _keys() -> KeyBindings:
             buffer.complete_state = None
         elif (
             buffer.text.startswith("\\")
-            or buffer.text.strip() in _WORDS
+            or buffer.text.strip() in _BARE_COMMANDS
             or not unfinished(buffer.text)
         ):
             buffer.validate_and_handle()
@@ -286,10 +291,13 @@ def _keys() -> KeyBindings:
     return keys
 
 
-def shell(given: dict[str, Any]) -> None:
-    """Opens a session and the shell."""
-    with opened(given, needs_domain=False) as session:
+def shell(connect_options: dict[str, Any]) -> None:
+    """Connect and run the shell."""
+    with open_session(connect_options, needs_domain=False) as session:
         out.print(
-            Text(f"{session.server}. Statements end with a semicolon. \\? helps.", style="dim")
+            Text(
+                f"{session.server}. Statements end with a semicolon. Type \\? for help.",
+                style="dim",
+            )
         )
         Shell(session).run()

@@ -20,8 +20,8 @@ from nervix_ffi._data.convert import format_rows
 from nervix_ffi._files.options import FORMATS
 from nervix_ffi._files.paths import detect_format
 from nervix_ffi._text import printable
-from nervix_ffi.cli._app import FAILED, as_json, connects, fail, opened
-from nervix_ffi.cli._output import count_of, err, out, table_of
+from nervix_ffi.cli._app import FAILED, as_json, fail, open_session, with_connection
+from nervix_ffi.cli._output import err, make_table, out, pluralize
 
 if TYPE_CHECKING:
     from nervix_ffi._files.writers import Writer
@@ -51,8 +51,8 @@ class Screen:
         total = sum(count for _, count in self._pending)
         while self._pending and len(lines) < room:
             rows, count = self._pending.pop()
-            spelled = format_rows(rows, {"format": "jsonl"}).splitlines()
-            lines = spelled[:count][len(lines) - room :] + lines
+            formatted = format_rows(rows, {"format": "jsonl"}).splitlines()
+            lines = formatted[:count][len(lines) - room :] + lines
         self._pending.clear()
         if lines:
             cells = [[_cell(row, name) for name in self._names] for row in map(loads, lines)]
@@ -66,12 +66,12 @@ class Screen:
         ]
         header = self._lines_since_header + len(cells) > out.height - 2
         self._lines_since_header = len(cells) + (0 if header else self._lines_since_header)
-        table = table_of(self._names, cells, header=header)
+        table = make_table(self._names, cells, header=header)
         if sum(self._widths) + 3 * len(self._widths) <= out.width:
             for column, width in zip(table.columns, self._widths):
                 column.min_width = width
         if omitted:
-            out.print(Text(f"... {count_of(omitted, 'more row')}", style="dim"))
+            out.print(Text(f"... {pluralize(omitted, 'more row')}", style="dim"))
         out.print(table)
 
 
@@ -130,7 +130,7 @@ def follow(
     """
     seen, missing, flushed = 0, None, 0.0
     live = Live(
-        get_renderable=lambda: Text(f"{count_of(seen, 'row')}. Ctrl-C ends.", style="dim"),
+        get_renderable=lambda: Text(f"{pluralize(seen, 'row')}. Ctrl-C to stop.", style="dim"),
         console=err,
         transient=True,
     )
@@ -176,9 +176,9 @@ def follow(
     help="Receive only this share of the batches.",
 )
 @as_json
-@connects
+@with_connection
 def watch(
-    given: dict[str, Any],
+    connect_options: dict[str, Any],
     relay: str,
     where: str | None,
     count: int | None,
@@ -191,14 +191,14 @@ def watch(
     """Show the rows that pass RELAY from now on, until Ctrl-C.
 
     A pipe receives JSON Lines. If a file or pipe may have missed rows, the exit status is 1; use
-    take when every row matters.
+    consume when every row matters.
     """
     path = None if output == "-" else output
     on_screen = out.is_terminal and not (output or file_format or json)
     file_format = file_format or ("jsonl" if path is None else detect_format(path))
     if file_format is None:
         raise click.UsageError(f"{path} does not end in .{', .'.join(FORMATS)}; pass --format.")
-    with opened(given) as session:
+    with open_session(connect_options) as session:
 
         def subscribe() -> Subscription:
             return session.subscribe(
@@ -224,7 +224,7 @@ def watch(
             with Writer(path, file_format, rows.schema, redacted=True) as writer:
                 missing = follow(rows, writer, count, show_count=path is not None, stop=stop)
     if missing is not None:
-        lacks = f"lacks at least {count_of(missing, 'row')}" if missing else "may lack rows"
+        lacks = f"lacks at least {pluralize(missing, 'row')}" if missing else "may lack rows"
         fail(f"The output {lacks}. To receive every row, use nervix consume on an emitter.", FAILED)
 
 

@@ -197,7 +197,7 @@ class NervixDatasink(Datasink[None]):
     @contextmanager
     def _open_producer(self, task: int, fields: Schema | None) -> Iterator[Producer]:
         """Open a producer on the task's server, or on the next one that has credit left."""
-        limit, servers = Deadline(self._credit_timeout, None), self._settings.servers
+        deadline, servers = Deadline(self._credit_timeout, None), self._settings.servers
         backoff = _MIN_BACKOFF_S
         for turn in count(task):
             first = turn % len(servers)
@@ -209,9 +209,9 @@ class NervixDatasink(Datasink[None]):
                     )
                 break
             except RejectedError as error:
-                if error.refusal != OpenRefusal.NODE_CAPACITY_EXHAUSTED or limit.is_over:
+                if error.refusal != OpenRefusal.NODE_CAPACITY_EXHAUSTED or deadline.expired:
                     raise
-            time.sleep(min(random.uniform(backoff / 2, backoff), limit.remaining()))
+            time.sleep(min(random.uniform(backoff / 2, backoff), deadline.remaining()))
             backoff = min(2 * backoff, _MAX_BACKOFF_S)
         try:
             yield producer

@@ -26,17 +26,21 @@ from nervix_ffi._sync.session import Session, connect
 from nervix_ffi.errors import Error
 from nervix_ffi.testing._graph import IsolatedGraph
 
-#: The variable that names another node binary.
+#: The environment variable that overrides the path of the node executable.
 VARIABLE = "NERVIX_LOOPBACK"
 
-#: Seconds: longer than the node itself waits for anything.
-_CONTROL_TIMEOUT = 660.0
+#: Longer than any of the node's own timeouts.
+_CONTROL_TIMEOUT_S = 660.0
 
 _PACKAGED = Path(__file__).resolve().parent.parent / NODE_FILE
 
 
 class LoopbackError(Exception):
-    """The node did not start or refused a request. ``status`` is the HTTP status, if any."""
+    """The node did not start or refused a request.
+
+    Attributes:
+        status: The HTTP status from the control endpoint, or None if there was no response.
+    """
 
     def __init__(self, message: str, status: int | None = None) -> None:
         super().__init__(message)
@@ -45,12 +49,12 @@ class LoopbackError(Exception):
 
 def binary() -> Path:
     """Return the path of the node executable, or raise LoopbackError if it is missing."""
-    named = os.environ.get(VARIABLE)
-    path = Path(named) if named else _PACKAGED
+    override = os.environ.get(VARIABLE)
+    path = Path(override) if override else _PACKAGED
     if not path.is_file():
         where = (
             f"named by {VARIABLE}"
-            if named
+            if override
             else f"part of this package; {VARIABLE} can name another"
         )
         raise LoopbackError(
@@ -72,7 +76,7 @@ class LoopbackNode:
     ... '''
     >>> with LoopbackNode(load=GRAPH) as node, node.connect() as session:
     ...     subscription = session.subscribe("sales")
-    ...     answer = node.publish("sales", [{"item": "lamp", "cents": 4200}])
+    ...     reply = node.publish("sales", [{"item": "lamp", "cents": 4200}])
     ...     subscription.next(timeout=10).rows()
     [{'item': 'lamp', 'cents': 4200}]
 
@@ -247,7 +251,11 @@ class LoopbackNode:
         return str(domains[0]) if len(domains) == 1 else None
 
     def connect(self, **options: Any) -> Session:
-        """Open a session in ``domain``. ``options`` are passed to ``nervix_ffi.connect``."""
+        """Open a blocking session to the first node, with its credentials and ``domain``.
+
+        Args:
+            **options: Arguments for ``nervix_ffi.connect``, which override those defaults.
+        """
         return connect(self.uri, **{"domain": self.domain, **self._credentials, **options})
 
     def publish(
@@ -262,7 +270,7 @@ class LoopbackNode:
             cast: Whether to convert columns of other types.
 
         Returns:
-            The control endpoint's reply.
+            The number of rows published, as ``{"rows": n}``.
 
         Raises:
             InvalidArgumentError: The rows do not match the relay's schema.
@@ -284,8 +292,19 @@ class LoopbackNode:
     def control(self, action: str, /, **body: object) -> dict[str, Any]:
         """Send a request to the control endpoint and return its JSON reply.
 
+        Common actions and their parameters:
+
+        * ``execute``: run ``statement`` in ``domain``. The reply has a ``message``.
+        * ``cut``: drop connections now, or at the frame that ``direction``, ``kind`` and ``when``
+          select.
+        * ``accept``: set the ``mode`` for new connections to "accept", "refuse" or "stall".
+        * ``node``: set the ``state`` of ``node`` to "stopped" or "running".
+        * ``leader``: move leadership to ``leader``, a node name or None.
+
+        Most faults also accept the filters ``session``, ``node``, ``kind``, ``nth`` and ``count``.
+
         Args:
-            action: One of the actions listed in ``core/node/README.md``.
+            action: An action from ``core/node/README.md``, which lists them all.
             **body: The action's parameters.
 
         Raises:
@@ -298,6 +317,20 @@ class LoopbackNode:
 
         Args:
             references: Report only these commands and the open sessions, for a shorter reply.
+
+        Returns:
+            A dict with these keys, which ``core/node/README.md`` describes in full.
+
+            * ``connections``: ``opened``, ``open`` and ``refused``.
+            * ``sessions``: ``opened``, ``open``, ``ended`` by cause, and a ``list`` of sessions.
+            * ``frames``: ``in`` and ``out``, each by frame kind.
+            * ``calls``: other gRPC calls and authentication failures, by kind.
+            * ``executed`` and ``applied``: commands, by execution reference.
+            * ``batches``: ``received``, ``resent``, ``forbidden_resends`` and ``contents``.
+            * ``published_rows``: the total number of rows published.
+            * ``subscriptions``, ``clocks``, ``producers``, ``consumers``, ``outstanding_batches``,
+              ``parked_reads``, ``blocked_publications`` and ``held``: current counts.
+            * ``violations`` and ``forbidden_in_transaction``: protocol errors by clients.
         """
         return (
             self._request("GET", "counts")
@@ -307,13 +340,13 @@ class LoopbackNode:
 
     def transactions(self) -> list[dict[str, Any]]:
         """Return every transaction, with its state, owner and statements."""
-        found: list[dict[str, Any]] = self._request("GET", "transactions")["transactions"]
-        return found
+        entries: list[dict[str, Any]] = self._request("GET", "transactions")["transactions"]
+        return entries
 
     def batches(self) -> list[dict[str, Any]]:
         """Return each distinct batch received, oldest first, with its outcomes."""
-        found: list[dict[str, Any]] = self._request("GET", "batches")["batches"]
-        return found
+        entries: list[dict[str, Any]] = self._request("GET", "batches")["batches"]
+        return entries
 
     def trace(self, since: int = 0) -> dict[str, Any]:
         """Return the trace ``entries`` from number ``since``, and the ``next`` number."""
@@ -344,7 +377,9 @@ class LoopbackNode:
         content: str = "application/json",
     ) -> dict[str, Any]:
         host = self._control.hostname or "127.0.0.1"
-        connection = http.client.HTTPConnection(host, self._control.port, timeout=_CONTROL_TIMEOUT)
+        connection = http.client.HTTPConnection(
+            host, self._control.port, timeout=_CONTROL_TIMEOUT_S
+        )
         try:
             connection.request(
                 method,
@@ -354,19 +389,19 @@ class LoopbackNode:
             )
             response = connection.getresponse()
             data, status = response.read(), response.status
-        except OSError as failure:
+        except OSError as error:
             raise LoopbackError(
-                f"the control endpoint does not answer {action}: {failure}"
-            ) from failure
+                f"the control endpoint does not answer {action}: {error}"
+            ) from error
         finally:
             connection.close()
-        answer: dict[str, Any] = json.loads(data) if data else {}
+        reply: dict[str, Any] = json.loads(data) if data else {}
         if status >= 400:
             raise LoopbackError(
-                f"the node refused {action.partition('?')[0]}: {answer.get('error', answer)}",
+                f"the node refused {action.partition('?')[0]}: {reply.get('error', reply)}",
                 status,
             )
-        return answer
+        return reply
 
 
 def _first_line(process: subprocess.Popen[bytes], timeout: float) -> bytes:

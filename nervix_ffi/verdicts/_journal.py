@@ -50,7 +50,7 @@ _MIN_POLL_SECONDS = 0.001
 
 
 def classify_mutation_error(code: str) -> str:
-    """Classify an error code, as listed in the recipe "Writes that must settle".
+    """Classify an error code, as listed in the recipe "The write journal".
 
     Args:
         code: The code of a verdict or a record.
@@ -179,7 +179,7 @@ class WriteJournal:
     each destination. After a restart, reopen the file and call ``resume``.
 
     A journal is thread-safe, and processes can share its file. It works with blocking producers,
-    sessions and callbacks only. The recipe "Writes that must settle" covers use from asyncio.
+    sessions and callbacks only. The recipe "The write journal" covers use from asyncio.
 
     Args:
         path: The journal file, which only its owner can read. Use one file per cluster.
@@ -237,25 +237,25 @@ class WriteJournal:
         """
         if self._file.closed:
             return
-        limit = Deadline(timeout, None)
-        self._stop(self._report, limit)  # First, because handlers may submit writes.
+        deadline = Deadline(timeout, None)
+        self._stop(self._report, deadline)  # First, because handlers may submit writes.
         self._sender.closing.trigger()
-        self._stop(self._sender.reopen_producers, limit)
-        self._stop(self._sender.send_commands, limit)
-        self._stop(self._sender.send_batches, limit)
+        self._stop(self._sender.reopen_producers, deadline)
+        self._stop(self._sender.send_commands, deadline)
+        self._stop(self._sender.send_batches, deadline)
         self._release(self._file.process)
         self._file.close()
 
-    def _stop(self, task: Callable[[], None], limit: Deadline) -> None:
+    def _stop(self, task: Callable[[], None], deadline: Deadline) -> None:
         # An unanswered command is retried back to back, so wait only for the current attempts.
         def attempts() -> set[tuple[str, int]]:
             return set(self._file.select("batch_id, attempts", IN_FLIGHT))
 
         current = attempts()
-        self._file.until(lambda: current.isdisjoint(attempts()), limit.remaining())
+        self._file.until(lambda: current.isdisjoint(attempts()), deadline.remaining())
         self._tasks.discard(task)
         self._file.wake()
-        self._threads[task].join(min(limit.remaining(), threading.TIMEOUT_MAX))
+        self._threads[task].join(min(deadline.remaining(), threading.TIMEOUT_MAX))
 
     def submit(
         self,
@@ -295,7 +295,7 @@ class WriteJournal:
             JournalError: The batch could not be recorded, and was not sent.
         """
         _require_blocking(producer, Producer)
-        limit = Deadline(timeout, None)
+        deadline = Deadline(timeout, None)
         batch, grant = producer.batch(rows, cast=cast), producer.grant
         data = bytes(batch.ipc)
         if len(batch) > grant.max_batch_rows or len(data) > grant.max_batch_bytes:
@@ -325,7 +325,7 @@ class WriteJournal:
                 write.batch_id not in self._sender.unsent
                 or not self._can_send(producer, destination)
             ),
-            limit.remaining(),
+            deadline.remaining(),
         )
         return write
 
@@ -334,7 +334,7 @@ class WriteJournal:
         session: Session,
         statement: str,
         *,
-        values: Sequence[object] | None = None,
+        params: Sequence[object] | None = None,
         kind: str = "",
         note: str = "",
         timeout: float | None = None,
@@ -347,7 +347,7 @@ class WriteJournal:
         Args:
             session: A blocking session. The command runs in its selected domain.
             statement: One statement. It never joins a transaction.
-            values: The parameters ``$1``, ``$2`` and so on.
+            params: The parameters ``$1``, ``$2`` and so on.
             kind: Selects the handler registered with ``add_compensation``.
             note: Text to store with the write.
             timeout: Seconds to wait. After that, the command continues in the background.
@@ -363,7 +363,7 @@ class WriteJournal:
         """
         _require_blocking(session, Session)
         require("nxx_session_prepare", "journalling a command")
-        limit, query = Deadline(timeout, None), bind_params(statement, values)
+        deadline, query = Deadline(timeout, None), bind_params(statement, params)
         statements = split(query)
         if len(statements) != 1 or statements[0].kind not in ("", "DOMAIN", "COMMAND", "READ"):
             raise InvalidArgumentError(
@@ -386,7 +386,7 @@ class WriteJournal:
                 or destination in self._sender.stalled
                 or write._is_settled()
             ),
-            limit.remaining(),
+            deadline.remaining(),
         )
         return write
 
@@ -421,7 +421,7 @@ class WriteJournal:
 
     @property
     def connection(self) -> str:
-        """The connection state, as in ``Session.connection``.
+        """The connection state, as in ``Session.connection_state``.
 
         A producer only knows whether it is online. Pass its session to ``resume`` for details.
         """
@@ -440,7 +440,7 @@ class WriteJournal:
         state = "connecting"
         for target in self._sender.targets.copy().values():
             if isinstance(target, Session):
-                return target.connection
+                return target.connection_state
             if target.state == EndpointState.ACTIVE:
                 state = "online"
         return state

@@ -157,7 +157,7 @@ class Sender:
             result = _execute(session, record)
         except Error as error:
             result = Result("no_answer", str(error))
-            if isinstance(error, DeadlineError) and session.connection == "online":
+            if isinstance(error, DeadlineError) and session.connection_state == "online":
                 return result  # The command is merely slow.
         if result.code in ("no_answer", "not_sent"):
             self.stalled[record.destination] = time.monotonic() + 2 * POLL_SECONDS

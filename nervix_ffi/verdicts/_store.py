@@ -222,15 +222,15 @@ class JournalFile:
 
     def until(self, condition: Callable[[], T], timeout: float | None = None) -> T:
         """Wait up to ``timeout`` seconds for ``condition``, and return its last result."""
-        limit = Deadline(timeout, None)
+        deadline = Deadline(timeout, None)
         while True:
             waiter: SimpleQueue[None] = SimpleQueue()
             try:
                 self._waiters.add(waiter)
-                if (result := condition()) or limit.is_over:
+                if (result := condition()) or deadline.expired:
                     return result
                 with suppress(Empty):
-                    waiter.get(timeout=min(limit.remaining(), POLL_SECONDS))
+                    waiter.get(timeout=min(deadline.remaining(), POLL_SECONDS))
             finally:
                 self._waiters.discard(waiter)
 

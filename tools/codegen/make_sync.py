@@ -1,7 +1,6 @@
-"""Makes the blocking side of the package from its asyncio side.
+"""Generate the blocking API from the asyncio API by removing ``async`` and ``await``.
 
-``python tools/codegen/make_sync.py`` writes the modules; with ``--check`` it says whether they are current. Both sides are one code: this
-script takes ``async`` and ``await`` out.
+With ``--check``, report stale modules instead of writing them.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ MODULES = (
     "transaction",
 )
 
-#: What is replaced, in this order.
+#: Substitutions, applied in order.
 CHANGES = (
     (r"@opens\n *", ""),
     (r"import opens, wait\b", "import wait"),
@@ -48,7 +47,7 @@ CHANGES = (
 
 
 def blocking(name: str) -> str:
-    """The text of a blocking module."""
+    """Return the source of a blocking module."""
     text = (PACKAGE / "aio" / f"_{name}.py").read_text(encoding="utf-8")
     for pattern, replacement in CHANGES:
         text = re.sub(pattern, replacement, text)
@@ -63,7 +62,7 @@ def blocking(name: str) -> str:
 
 
 def main(arguments: list[str]) -> int:
-    """Writes the modules, or names those that are not current."""
+    """Write or check the modules."""
     changed = []
     for name in MODULES:
         path, text = PACKAGE / "_sync" / f"{name}.py", blocking(name)

@@ -1,10 +1,10 @@
-"""Reads the session protocol's FlatBuffers schema and the value rules written beside its fields.
+"""Parse the protocol's FlatBuffers schema and its validation rules.
 
-A rule stands in braces in a trailing comment of a field, ``count: ulong; // {nonzero}``, or of the
-line that opens a table, ``table BackupCut { // {check}``. ``wire_types`` turns what is read here into
-Rust; nothing here knows Rust.
+Rules are written in braces in a trailing comment, on a field (``count: ulong; // {nonzero}``) or a
+table (``table BackupCut { // {check}``).
 
-Each folder of schema files is one form of the protocol. ``merge`` makes one schema of them, whose numbers have a column for each form.
+Each schema directory is one protocol version. ``merge`` combines them into a single schema with
+per-version slots and discriminants, which ``wire_types`` turns into Rust.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ TABLE_RULE = re.compile(r"check")
 
 
 class SchemaError(Exception):
-    """The schema holds something that the generators do not understand."""
+    """The schema uses an unsupported construct."""
 
 
 @dataclass(frozen=True)
 class Field:
-    """One member of a table or struct.
+    """A field of a table or struct.
 
-    ``slots`` are its vtable offsets, one for each form (a union's is its type's). It is 0 in a form that lacks the field.
+    ``slots`` has its vtable offset in each protocol version, or 0 where it is absent. For a union,
+    this is the offset of the type tag.
     """
 
     name: str
@@ -75,7 +76,7 @@ class Record:
 class Choice:
     """An enum or a union.
 
-    ``numbers`` has those of each member, one for each form. It is None in a form that lacks the member.
+    ``numbers`` has each member's discriminant per protocol version, or None where it is absent.
     """
 
     name: str
@@ -84,22 +85,22 @@ class Choice:
 
     @property
     def members(self) -> tuple[str, ...]:
-        """The names."""
+        """The member names."""
         return tuple(self.numbers)
 
-    def listed(self, form: int) -> list[str]:
-        """The members of one form, in wire order."""
-        found = [
-            (numbers[form], name)
+    def listed(self, version: int) -> list[str]:
+        """Return the members of one protocol version, in wire order."""
+        numbered = [
+            (numbers[version], name)
             for name, numbers in self.numbers.items()
-            if numbers[form] is not None
+            if numbers[version] is not None
         ]
-        return [name for _, name in sorted(found)]
+        return [name for _, name in sorted(numbered)]
 
 
 @dataclass(frozen=True)
 class Schema:
-    """Everything the schema files declare, in the order of the files and within them."""
+    """All declarations, in source order."""
 
     enums: dict[str, Choice]
     structs: dict[str, Record]
@@ -108,7 +109,7 @@ class Schema:
     order: tuple[str, ...]
 
     def empty(self, table: str) -> bool:
-        """Whether the table has no field, so that its presence is all it says."""
+        """Return whether the table has no fields."""
         return not self.tables[table].fields
 
     def reachable(self, name: str, *, through_vectors: bool = True) -> set[str]:
@@ -123,7 +124,7 @@ class Schema:
         return seen
 
     def direct(self, name: str, *, through_vectors: bool = True) -> Iterator[str]:
-        """The types that type ``name`` mentions itself."""
+        """Yield the types that ``name`` references directly."""
         if name in self.unions:
             yield from self.unions[name].members
         record = self.tables.get(name) or self.structs.get(name)
@@ -146,7 +147,7 @@ FIELD = re.compile(
 
 
 def read(directory: Path) -> Schema:
-    """The schema of all .fbs files in ``directory``. SchemaError when one cannot be understood."""
+    """Parse all .fbs files in ``directory``, raising SchemaError on unsupported syntax."""
     schema = Schema({}, {}, {}, {}, ())
     bodies: list[tuple[Path, re.Match[str]]] = []
     for path in sorted(directory.glob("*.fbs")):
@@ -196,15 +197,15 @@ def _fields(path: Path, record: str, body: str, unions: set[str]) -> Iterator[Fi
         slot += 4 if match["type"] in unions else 2
 
 
-def _rules(path: Path, place: str, comment: str, known: re.Pattern[str]) -> tuple[str, ...]:
+def _rules(path: Path, location: str, comment: str, known: re.Pattern[str]) -> tuple[str, ...]:
     rules = tuple(re.findall(r"\{([^}]*)\}", comment))
     for rule in rules:
         if not known.fullmatch(rule):
-            raise SchemaError(f"{path}: {place}: unknown rule {{{rule}}}")
+            raise SchemaError(f"{path}: {location}: unknown rule {{{rule}}}")
     return rules
 
 
-#: What a later form calls otherwise, and nothing else changed about it.
+#: Declarations that the newer version renamed without other changes.
 RENAMED = {
     "NodeEndpoints": "LeaderEndpoints",
     "AllOfParametrizerCoverage": "DeclaredBranchCoverage",
@@ -217,21 +218,21 @@ RENAMED = {
 
 
 def merge(older: Schema, newer: Schema, unread: set[str]) -> Schema:
-    """Both forms as one schema. ``unread`` names fields, and members, of the newer one that nothing here needs."""
+    """Merge two protocol versions, omitting the newer one's fields and members in ``unread``."""
 
     def renamed(name: str) -> str:
         return RENAMED.get(name, name)
 
     def fields(name: str, old: Record | None, new: Record | None) -> tuple[Field, ...]:
-        found = {field.name: field for field in (old.fields if old else ())}
-        merged = {key: replace(field, slots=(*field.slots, 0)) for key, field in found.items()}
+        old_fields = {field.name: field for field in (old.fields if old else ())}
+        merged = {key: replace(field, slots=(*field.slots, 0)) for key, field in old_fields.items()}
         for field in new.fields if new else ():
             if f"{name}.{field.name}" in unread:
                 continue
             key = renamed(field.name)
-            same = found.get(key)
+            same = old_fields.get(key)
             if same is not None and (same.type, same.vector) != (renamed(field.type), field.vector):
-                raise SchemaError(f"{name}.{key} has another type in each form")
+                raise SchemaError(f"{name}.{key} has different types in the two versions")
             merged[key] = replace(
                 same or field,
                 name=key,
@@ -241,12 +242,12 @@ def merge(older: Schema, newer: Schema, unread: set[str]) -> Schema:
         return tuple(merged.values())
 
     def record(name: str, old: Record | None, new: Record | None) -> Record:
-        whole = old or new
-        assert whole is not None
+        base = old or new
+        assert base is not None
         one_form = fields(name, old, new)
-        if old is None or new is None:  # Nothing of it is missing where it is.
+        if old is None or new is None:  # Only one version has this record.
             one_form = tuple(replace(field, slots=(max(field.slots),) * 2) for field in one_form)
-        return replace(whole, name=name, fields=one_form)
+        return replace(base, name=name, fields=one_form)
 
     def choice(name: str, old: Choice | None, new: Choice | None) -> Choice:
         before = {member: numbers[0] for member, numbers in (old.numbers if old else {}).items()}
@@ -264,7 +265,7 @@ def merge(older: Schema, newer: Schema, unread: set[str]) -> Schema:
 
     def both(kind: str, make: Callable[..., T]) -> dict[str, T]:
         old = getattr(older, kind)
-        new = {renamed(name): one for name, one in getattr(newer, kind).items()}
+        new = {renamed(name): declaration for name, declaration in getattr(newer, kind).items()}
         return {name: make(name, old.get(name), new.get(name)) for name in {**old, **new}}
 
     order = dict.fromkeys([*older.order, *map(renamed, newer.order)])
@@ -278,5 +279,5 @@ def merge(older: Schema, newer: Schema, unread: set[str]) -> Schema:
 
 
 def snake(name: str) -> str:
-    """``DomainInfo`` as ``domain_info``, the way flatc spells it."""
+    """Convert a name to snake case, as flatc does."""
     return re.sub(r"(?<!^)([A-Z])", r"_\1", name).lower()
