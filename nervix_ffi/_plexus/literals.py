@@ -21,7 +21,12 @@ def format_literal(value: object, *, expression: bool = True) -> str:
     """
     value = plain(value)
     if isinstance(value, (list, tuple, set, frozenset)):
-        return f"({', '.join(_format_scalar(plain(item), True) for item in value)})"
+        items = [plain(item) for item in value]
+        texts = [_format_scalar(item, True) for item in items]
+        integers = [item for item in items if type(item) is int and item >= 0]
+        if len(integers) == len(items) and max(integers, default=0) not in _I64:
+            texts = [f"('{item}' AS U64)" for item in integers]  # IN needs a single type.
+        return f"({', '.join(texts)})"
     return _format_scalar(value, expression)
 
 

@@ -31,6 +31,12 @@ _HEADS = (
     *((1, "client"), (1, "endpoint"), (1, "domain"), (1, "codec"), (2, "codec")),
 )
 
+_SECOND_WORDS = {"start": (";", "at"), "stop": (";", "enforce", "cancel")}
+_VERBS = {
+    *("create", "alter", "drop", "use", "upload", "start", "stop", "set", "rebind", "reset"),
+    *("backup", "restore", "activate", "cordon", "uncordon", "drain", "relocate"),
+}
+
 
 class Head(NamedTuple):
     """The start of a statement in lower case. Parts that it lacks are empty."""
@@ -116,6 +122,15 @@ class Stage:
     explicit: bool = False
 
 
+def _check_start_or_stop(statement: Statement, words: list[str]) -> None:
+    """Check the two statements that a plan may skip, in which case no server parses them."""
+    expected = _SECOND_WORDS.get(words[0]) if len(words) > 1 else None
+    if expected and (words[1] not in expected or not _VERBS.isdisjoint(words[1:])):
+        raise InvalidArgumentError(
+            f"{statement}: unexpected text after {words[0].upper()}; is a semicolon missing?"
+        )
+
+
 def group_stages(statements: list[Statement], domain: str | None) -> list[Stage]:
     """Group each BEGIN ... COMMIT block, and each other run of model changes, into one stage.
 
@@ -126,6 +141,7 @@ def group_stages(statements: list[Statement], domain: str | None) -> list[Stage]
     begin: Statement | None = None
     for statement in statements:
         words = Outline(statement.text).words
+        _check_start_or_stop(statement, words)
         if words == ["begin", ";"] and begin is None:
             begin = statement
             stages.append(Stage(domain, [], transactional=True, explicit=True))

@@ -33,11 +33,13 @@ class Statement:
         kind: Empty for a model change, "READ", "DOMAIN" for a command about a whole domain,
             "COMMAND" for one about users, nodes or the cluster, or the head of a statement that
             the client handles itself, such as "USE" or "BEGIN".
+        file: The file that contains it, if the script consists of several files.
     """
 
     text: str
     line: int
     kind: str
+    file: str | None = None
 
     @property
     def selects(self) -> str | None:
@@ -63,7 +65,8 @@ class Statement:
 
     def __str__(self) -> str:
         first, *rest = redact(self.text).splitlines()
-        return f"line {self.line}: {first}{' ...' if rest else ''}"
+        prefix = f"{self.file}, " if self.file else ""
+        return f"{prefix}line {self.line}: {first}{' ...' if rest else ''}"
 
 
 def read_script(source: str | os.PathLike[str]) -> str:
@@ -71,19 +74,19 @@ def read_script(source: str | os.PathLike[str]) -> str:
     if is_script(source):
         return str(source)
     try:
-        return Path(source).read_text(encoding="utf-8")
+        return Path(source).read_text(encoding="utf-8-sig")
     except FileNotFoundError as error:
         hint = "no such file; a statement ends with a semicolon"
         raise FileNotFoundError(error.errno, hint, redact(os.fspath(source))) from None
 
 
 @contextmanager
-def naming_file(source: str | os.PathLike[str]) -> Iterator[None]:
+def naming_file(source: str | os.PathLike[str] | None) -> Iterator[None]:
     """Record the script's path in a CommandFailed."""
     try:
         yield
     except CommandFailed as failure:
-        if not is_script(source):
+        if source is not None and not is_script(source):
             failure.file = os.fspath(source)
         raise
 
@@ -93,7 +96,7 @@ def is_script(source: str | os.PathLike[str]) -> bool:
     return isinstance(source, str) and (";" in source or "\n" in source)
 
 
-def split(script: str) -> list[Statement]:
+def split(script: str, file: str | None = None) -> list[Statement]:
     """Split a script into classified statements."""
     data = encode(script, "the script")
     out = Out("nxx_text", lib.nxx_text_free)
@@ -103,6 +106,7 @@ def split(script: str) -> list[Statement]:
             data[part["start"] : part["end"]].decode("utf-8") + ";",
             data.count(b"\n", 0, part["start"]) + 1,
             part["kind"],
+            file,
         )
         for part in json.loads(read_text(out))
     ]
@@ -130,6 +134,11 @@ def bind_params(query: str, params: Sequence[object] | None) -> str:
         if token.text not in parameters:
             raise InvalidArgumentError(
                 f"there is no value for {token.text}; pass one item in `params` per parameter"
+            )
+        neighbours = query[token.start - 1 : token.start] + query[token.end : token.end + 1]
+        if any(character.isalnum() or character in "_.$" for character in neighbours):
+            raise InvalidArgumentError(
+                f"{token.text} would merge with the text next to it; add a space"
             )
         # START AT and { key = value } take literals, not expressions.
         bare = before == "AT" or (in_braces and before == "=" and after in (",", "}"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Callable, Container
 from contextlib import suppress
@@ -15,7 +16,7 @@ from nervix_ffi._native.log import logger
 from nervix_ffi._partial import reported
 from nervix_ffi._plexus.lexer import identifier
 from nervix_ffi._plexus.outline import Outline, Stage, group_stages
-from nervix_ffi._plexus.statements import BOUNDARIES, Statement
+from nervix_ffi._plexus.statements import BOUNDARIES, Statement, naming_file
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._results.plan_step import ACTIONS, PlanStep, compare_fields
 from nervix_ffi._text import describe_partial
@@ -60,7 +61,8 @@ async def run_statements(
             execution = session._prepare(statement.text, domain, line=statement.line)
             if statement.kind in BOUNDARIES:
                 begun = execution if statement.kind == "BEGIN" else None
-            outcomes.append(await execution.run(cancel=cancel))
+            with naming_file(statement.file):
+                outcomes.append(await execution.run(cancel=cancel))
             if on_outcome is not None:
                 await call_back(on_outcome, outcomes[-1])
     except BaseException as error:
@@ -177,6 +179,7 @@ class Plan:
     async def _predict(self, status: dict[str, str], deadline: Deadline) -> None:
         """Work out the action of each statement, updating ``status`` as the script would."""
         dropped: set[tuple[str | None, str, str]] = set()
+        restores = False
         for stage in self._stages:
             self._steps[stage] = []
             for statement in stage.statements:
@@ -186,6 +189,11 @@ class Plan:
                     raise InvalidArgumentError(
                         f"{statement}: no domain is selected; add USE, or specify a domain"
                     )
+                restores = restores or head.verb == "restore"
+                if head.verb in _STATUS_AFTER and stage.domain not in status and not restores:
+                    raise InvalidArgumentError(f"{statement}: there is no domain {stage.domain}")
+                if head.verb == "upload":
+                    _check_upload(statement, outline)
                 step = PlanStep(statement, stage.domain, ACTIONS.get(head.verb, "run"))
                 model = stage.domain, head.kind, head.name
                 if head.verb == "drop":
@@ -269,7 +277,8 @@ class Plan:
     async def _append(self, transaction: Transaction, stage: Stage, deadline: Deadline) -> None:
         for statement in stage.statements:
             execution = transaction._prepare(statement.text, line=statement.line)
-            await execution.run(timeout=deadline.remaining(), cancel=deadline.cancel)
+            with naming_file(statement.file):
+                await execution.run(timeout=deadline.remaining(), cancel=deadline.cancel)
 
     async def _inspect(self, transaction: Transaction, deadline: Deadline) -> Outcome:
         """Refresh the transaction's preview, and raise if its graph does not build."""
@@ -378,7 +387,8 @@ class Plan:
                 )
         domain = None if statement.selects else stage.domain
         execution = self._session._prepare(statement.text, domain, line=statement.line)
-        outcome = await execution.run(cancel=deadline.cancel)
+        with naming_file(statement.file):
+            outcome = await execution.run(cancel=deadline.cancel)
         if verb not in _NO_EFFECT and not outcome.already_existed:
             self.applied.append(statement)
         return outcome
@@ -416,6 +426,16 @@ class Plan:
                 logger.warning("the plan's transaction may stay open until it expires: %s", error)
             finally:
                 await self._plan_session.close()
+
+
+def _check_upload(statement: Statement, outline: Outline) -> None:
+    index = outline.find("version")
+    if index is None or outline.tokens[index].kind != "string":
+        return
+    text = outline.tokens[index].text
+    quote = text.index("$", 1) + 1 if text.startswith("$") else 1
+    if not os.path.exists(os.path.expanduser(text[quote:-quote])):
+        raise InvalidArgumentError(f"{statement}: the directory does not exist")
 
 
 def _skip_reason(verb: str, domain: str, status: dict[str, str]) -> str:

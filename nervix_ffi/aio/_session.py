@@ -22,6 +22,7 @@ from nervix_ffi._native.marshal import NULL, Out, check, encode, optional, read_
 from nervix_ffi._plexus.lexer import fold_name, identifier
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
+    Statement,
     bind_params,
     naming_file,
     read_script,
@@ -505,14 +506,17 @@ class Session:
         Raises:
             CommandFailed: The server refused a statement.
             IncompletePlanError: The resulting graph would not build.
-            InvalidArgumentError: The script misuses BEGIN or COMMIT, selects no domain, or
-                creates a domain that exists.
+            InvalidArgumentError: The script misuses BEGIN or COMMIT, selects no domain, creates
+                a domain that exists, uploads a missing directory, or has an invalid START or STOP.
         """
+        with naming_file(script):
+            return await self._plan(split(read_script(script)), domain, Deadline(timeout, cancel))
+
+    async def _plan(self, statements: list[Statement], domain: str | None, limit: Deadline) -> Plan:
         require("nxx_execution_", "plan()")
-        plan = Plan(self, split(read_script(script)), domain)
+        plan = Plan(self, statements, domain)
         try:
-            with naming_file(script):
-                await plan._check(Deadline(timeout, cancel))
+            await plan._check(limit)
         except BaseException:
             await plan.close()
             raise

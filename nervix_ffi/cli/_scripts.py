@@ -5,14 +5,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import Any
 
 import click
 
-from nervix_ffi import CommandFailed, Outcome, Plan, TransactionError
+from nervix_ffi import Outcome, Plan
+from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._plexus.lexer import redact
-from nervix_ffi._plexus.statements import split
+from nervix_ffi._plexus.statements import Statement, split
+from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._app import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import (
     out,
@@ -31,23 +32,9 @@ _files = click.argument(
 _STYLES = {"create": "green", "drop": "red", "alter": "yellow", "unchanged": "dim", "skip": "dim"}
 
 
-@contextmanager
-def _script(files: tuple[Any, ...]) -> Iterator[str]:
-    """Join the files into one script, and map a refused statement back to its file and line."""
-    texts = [file.read() + "\n;\n" for file in files]
-    try:
-        yield "".join(texts)
-    except TransactionError:  # Not tied to one statement.
-        raise
-    except CommandFailed as error:
-        line = error.outcome.line
-        for file, text in zip(files, texts):
-            if line <= text.count("\n"):
-                error.outcome = replace(error.outcome, line=line)
-                print_status(f"In {file.name}:")
-                break
-            line -= text.count("\n")
-        raise
+def _read(files: tuple[Any, ...]) -> list[Statement]:
+    several = len(files) > 1
+    return [each for file in files for each in split(file.read(), file.name if several else None)]
 
 
 def run_script(
@@ -78,16 +65,17 @@ def run(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) -> 
 
     Earlier statements stay in effect. To preview the changes, use plan and apply.
     """
-    with _script(files) as script:
-        run_script(connect_options, script, json)
+    statements = _read(files)
+    with open_session(connect_options, needs_domain=False) as session, resumable(session):
+        run_statements(session, statements, None, None, _print_outcome if json else show_outcome)
 
 
 @contextmanager
 def _planned(connect_options: dict[str, Any], files: tuple[Any, ...]) -> Iterator[Plan]:
+    statements = _read(files)
     with (
-        _script(files) as script,
         open_session(connect_options, needs_domain=False) as session,
-        session.plan(script) as changes,
+        session._plan(statements, None, Deadline(None, None)) as changes,
         resumable(session),
     ):
         yield changes
@@ -113,7 +101,12 @@ def plan(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) ->
             _show_plan(changes)
             return
         steps = [
-            {**vars(step), "statement": redact(step.statement.text), "line": step.statement.line}
+            {
+                **vars(step),
+                "statement": redact(step.statement.text),
+                "file": step.statement.file,
+                "line": step.statement.line,
+            }
             for step in changes.steps
         ]
         print_json({"steps": steps, "report": changes.report})

@@ -86,6 +86,10 @@ class IsolatedGraph:
         """Record a part that does not run."""
         self._omitted.setdefault(f"{head.kind} {head.name}", reason)
 
+    def is_omitted(self, head: Head) -> bool:
+        """Return whether a statement is about a part that does not run."""
+        return f"{head.kind} {head.name}" in self._omitted
+
     def warn(self) -> None:
         """Emit one warning for all omitted parts."""
         if self._omitted:
@@ -171,7 +175,7 @@ class IsolatedGraph:
             return statement.text
         if head.verb != "create":
             converted = (self.domain, head.kind, head.name) in self._replaced
-            if f"{head.kind} {head.name}" in self._omitted:
+            if self.is_omitted(head):
                 return None
             if converted and head.verb == "alter":
                 self._omitted[str(head)] = "alters a connector"

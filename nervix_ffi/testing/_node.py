@@ -202,6 +202,8 @@ class LoopbackNode:
             if unsupported and head.verb == "create" and head.kind in ("ingestor", "emitter"):
                 graph.omit(head, "uses a clause or function that the loopback node lacks")
                 return
+            if head.verb in ("alter", "drop") and graph.is_omitted(head):
+                return
             location = f"{graph.file or 'load'}:{statement.line}"
             reason = redact(str(error), statement.text)
             raise LoopbackError(f"cannot load the graph: {location}: {head}: {reason}") from None

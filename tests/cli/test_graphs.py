@@ -57,8 +57,15 @@ def test_error_names_file_and_line(nervix: Nervix, change: Path, tmp_path: Path)
     for command in ("plan", "run"):
         result = nervix(command, change, second)
         assert result.returncode == 1
-        assert f"In {second}:" in result.stderr
+        assert f"{second}:" in result.stderr
         assert "2 | CREATE RELAY;\n  |             ^" in result.stderr
+
+
+def test_steps_count_lines_per_file(nervix: Nervix, change: Path, tmp_path: Path) -> None:
+    second = tmp_path / "second.plexus"
+    second.write_text("\nCREATE SCHEMA note (body STRING);")
+    step = json.loads(nervix("plan", "--json", change, second).stdout)["steps"][-1]
+    assert (step["file"], step["line"]) == (str(second), 2)
 
 
 def test_exit_status_reflects_outcome(nervix: Nervix, node: LoopbackNode) -> None:

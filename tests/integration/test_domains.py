@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 import pytest
@@ -88,3 +89,18 @@ def test_listing_restarts_if_names_change_between_pages(
             "s0",
             *(f"s{number}" for number in range(100, 250)),
         ]
+
+
+def test_snapshot_has_fields_and_statistics() -> None:
+    script = """CREATE SCHEMA s (id U64, grid ARRAY<F32, 2, 3> OPTIONAL);
+        CREATE RELAY r SCHEMA s UNBRANCHED; START;"""
+    with LoopbackNode(load=script) as node, node.connect() as session:
+        rows = session.subscribe("r", where="input.id IN $1", params=[[1, 2**63]])
+        node.publish("r", [{"id": 1}, {"id": 2}, {"id": 2**63}])
+        assert [row["id"] for row in rows.next(timeout=30).rows()] == [1, 2**63]
+        graph = json.loads(session._snapshot(None, Deadline(30, None)).graph_json)
+    assert graph["statistics"]["messages_total"] == 3
+    assert graph["nodes"][0]["schema_fields"] == [
+        {"name": "id", "ty": "U64"},
+        {"name": "grid", "ty": "ARRAY<ARRAY<F32, 3>, 2>", "optional": True},
+    ]

@@ -66,6 +66,11 @@ def test_connector_ingestor_takes_a_producer() -> None:
     }
 
 
+def test_omitted_ingestor_can_be_dropped() -> None:
+    with pytest.warns(PartialGraphWarning):
+        LoopbackNode(load=GRAPH + "DROP INGESTOR joined;", protocol="nxel").stop()
+
+
 def test_server_keeps_processors_but_nothing_external() -> None:
     graph = IsolatedGraph(GRAPH, loopback=False, start=True, suffix="_1")
     texts = [statement.text for stage in graph.stages for statement in stage.statements]

@@ -56,6 +56,27 @@ def test_every_file_layout_applies_twice(session: Session, upload: str) -> None:
             assert (exists(session, "RELAY visits"), status(session)) == (True, "running"), script
 
 
+def test_plan_checks_statements_outside_transactions(session: Session, tmp_path: Path) -> None:
+    for script in (
+        f"START\n{SCHEMA}",
+        f"START AT NOW\n{SCHEMA}",
+        f"STOP; STOP\n{SCHEMA}",
+        "START DOMAIN other;",
+        "STOP; USE missing; START;",
+        f"STOP; UPLOAD RESOURCE files VERSION '{tmp_path / 'missing'}';",
+        f"STOP; UPLOAD RESOURCE files VERSION $a${tmp_path / 'missing'}$a$;",
+    ):
+        with pytest.raises(nervix_ffi.InvalidArgumentError):
+            session.plan(script)
+
+
+def test_plan_ignores_a_byte_order_mark(session: Session, tmp_path: Path) -> None:
+    path = tmp_path / "graph.plexus"
+    path.write_text(f"USE {DOMAIN}; {SCHEMA}", encoding="utf-8-sig")
+    with session.plan(path) as plan:
+        assert len(plan.checked) == 1
+
+
 def test_plan_spans_domains(session: Session) -> None:
     session.execute("CREATE UNPACED DOMAIN other;")
     with session.plan(f"{SCHEMA} USE other; {SCHEMA} USE {DOMAIN}; {RELAY}") as plan:

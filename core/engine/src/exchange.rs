@@ -29,7 +29,7 @@ pub(crate) enum PendingRequest {
     Reopen(SubscriptionId),
     /// Deletes a subscription whose reader was too slow.
     Drop(SubscriptionId),
-    Suggest(CallId),
+    Lookup(CallId),
     Cancel,
     /// Checks that the server is still responsive.
     Probe,

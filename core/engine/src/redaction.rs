@@ -20,7 +20,9 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
     let mut found: Vec<Token<'_>> = Vec::new();
     let mut context = Context::Plain;
     let mut about_license = false;
+    let mut sets_credential = false;
     let mut open_braces = 0_usize;
+    let mut in_commented_map = false;
     let (mut second_last, mut last) = ("", "");
     let any_of = |word: &str, all: &[&str]| all.iter().any(|one| word.eq_ignore_ascii_case(one));
     let starts_map = |word: &str| any_of(word, &["CONFIG", "HEADERS"]);
@@ -29,11 +31,18 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         if token.kind == TokenKind::Comment {
             let body = token.text.trim_start_matches('/');
             let has_secret = || !in_comment && !secrets(body, true).is_empty();
-            if context != Context::Plain || has_secret() {
+            if context != Context::Plain || in_commented_map || has_secret() {
                 found.push(token);
+            }
+            let mut previous = "";
+            for inner in tokenize(body) {
+                in_commented_map |= starts_map(previous) && inner.is("{");
+                in_commented_map &= !inner.is("}");
+                previous = inner.text;
             }
             continue;
         }
+        in_commented_map = false;
         let is_string = token.contents().is_some();
         let is_delimiter = any_of(token.text, &["{", "}", "=", ",", ";"]);
         let touches_secret = found
@@ -42,10 +51,19 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         let is_key = tokens.peek().is_some_and(|next| next.is("="));
         let follows_keyword =
             starts_map(last) || starts_map(second_last) && any_of(last, &["=", "(", "["]);
-        let opens_map = follows_keyword && (token.is("{") || is_string && is_key);
+        let opens_map = follows_keyword && (token.is("{") || is_key && (is_string || last == "("));
         let is_operator = context == Context::Map && token.kind == TokenKind::Symbol;
         about_license |= any_of(token.text, &["ACTIVATE", "LICENSE"]);
-        if touches_secret && !is_delimiter && !is_operator {
+        sets_credential |= any_of(last, &["CREATE", "ALTER", "EXISTS"])
+            && any_of(token.text, &["USER"])
+            || any_of(last, &["ACTIVATE"]) && any_of(token.text, &["LICENSE"]);
+        sets_credential &= !token.is(";");
+        // A password is followed by a semicolon or a clause, unless it contains its own quote.
+        let continues_password = context == Context::Plain
+            && any_of(second_last, &["PASSWORD"])
+            && found.last().is_some_and(|secret| secret.text == last)
+            && !any_of(token.text, &[";", "LABELS"]);
+        if touches_secret && !is_delimiter && !is_operator || continues_password {
             context = Context::Broken;
         } else if context == Context::Plain && opens_map {
             context = Context::Map;
@@ -57,10 +75,19 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
             Context::Plain => {
                 let names_secret =
                     |word| any_of(word, &["PASSWORD"]) || about_license && any_of(word, &["KEY"]);
-                names_secret(last) && (is_string || any_of(second_last, &["WITH"]))
-                    || names_secret(second_last) && last == "=" && is_string
+                // Elsewhere, a bare word after `password` is the type of a field.
+                let is_value = is_string || sets_credential;
+                let key_follows = tokens
+                    .peek()
+                    .is_some_and(|next| any_of(next.text, &["WITH"]));
+                names_secret(last) && (is_value || any_of(second_last, &["WITH"]))
+                    || names_secret(second_last) && last == "=" && is_value
+                    || any_of(last, &["LICENSE"]) && is_string && !key_follows
             }
         };
+        if swallows_opening_quote(&token) {
+            context = Context::Broken;
+        }
         if is_secret {
             found.push(token);
             if token.kind == TokenKind::Unterminated || context == Context::Plain && !is_string {
@@ -77,6 +104,15 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         (second_last, last) = (last, token.text);
     }
     found
+}
+
+/// Whether a string lacks its closing quote, and so ends at the opening quote of a secret.
+fn swallows_opening_quote(token: &Token<'_>) -> bool {
+    let contents = token.contents().unwrap_or_default().to_ascii_uppercase();
+    let contents: String = contents.split_whitespace().collect();
+    ["WITHPASSWORD", "WITHKEY", "CONFIG{", "HEADERS{"]
+        .iter()
+        .any(|end| contents.ends_with(end))
 }
 
 /// Returns the range of a token without its quotes or comment marker.

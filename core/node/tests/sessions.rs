@@ -236,6 +236,10 @@ async fn select_domain_sends_snapshot() {
         session.event().await,
         ServerBody::ClusterObserved(_)
     ));
+    assert!(matches!(
+        session.event().await,
+        ServerBody::DomainSnapshotObserved(repeated) if repeated.domain == "d"
+    ));
     let ReplyBody::DomainSelectionOutcome(outcome) = session.ask(select("e")).await else {
         panic!("no selection")
     };

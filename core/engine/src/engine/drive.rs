@@ -141,7 +141,7 @@ impl Engine {
                     Err(Error::new(kind, format!("no reply arrived: {text}"))),
                 );
                 if let Some(conn) = lookup.flight {
-                    self.cancel_request(now, conn, PendingRequest::Suggest(call));
+                    self.cancel_request(now, conn, PendingRequest::Lookup(call));
                 }
             }
         }
@@ -262,7 +262,7 @@ impl Engine {
                 continue;
             };
             let request = lookup.request.clone();
-            match self.send(now, conn, PendingRequest::Suggest(call), request) {
+            match self.send(now, conn, PendingRequest::Lookup(call), request) {
                 Ok(()) => {
                     if let Some(lookup) = self.lookups.get_mut(&call) {
                         lookup.flight = Some(conn);

@@ -421,13 +421,6 @@ impl Engine {
         text: &str,
     ) {
         let failed = match pending {
-            // The endpoint died with the connection, so opening it again is safe.
-            PendingRequest::Open(call, _) if kind == ErrorKind::Transport => {
-                if let Some(open) = self.endpoints.opens.get_mut(&call) {
-                    open.flight = None;
-                }
-                None
-            }
             PendingRequest::Open(call, _) => {
                 let error = Error::new(kind, format!("nothing was opened: {text}"));
                 self.endpoints.opens.remove(&call).map(|_| (call, error))

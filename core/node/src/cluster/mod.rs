@@ -614,7 +614,8 @@ impl Cluster {
     }
 
     pub fn snapshot(&self, domain: &str) -> Option<nervix_wire::types::DomainSnapshotObserved> {
-        self.state.lock().world.snapshot(domain)
+        let state = self.state.lock();
+        state.world.snapshot(domain, Now(state.clock.now()))
     }
 
     pub fn no_domain(&self, domain: &str) -> String {

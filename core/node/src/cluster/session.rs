@@ -7,7 +7,7 @@ use std::time::Duration;
 use nervix_wire::types::ReplyBody;
 use nervix_wire::Dialect;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{watch, Notify};
 use tokio::time::{sleep_until, Instant};
 
 use crate::faults::{FaultSite, LeaderMove};
@@ -117,6 +117,8 @@ pub struct Session {
     pub user: String,
     pub outbox: Arc<Outbox>,
     pub flights: Mutex<PendingRequests>,
+    /// The domain whose snapshots the session receives.
+    pub selected: watch::Sender<Option<String>>,
     names: Mutex<Names>,
 }
 
@@ -128,6 +130,7 @@ impl Session {
             user,
             outbox: Arc::new(Outbox::new(dialect)),
             flights: Mutex::default(),
+            selected: watch::Sender::new(None),
             names: Mutex::new(Names::default()),
         }
     }

@@ -245,6 +245,11 @@ impl Domain {
                 ))
             })
             .collect::<Result<Vec<_>, String>>()?;
+        if let Some(state) = flow.relays.get_mut(relay) {
+            for batch in &batches {
+                state.traffic.record(now, batch.rows(), batch.bytes);
+            }
+        }
         flow.publish(relay, batches);
         Ok(())
     }

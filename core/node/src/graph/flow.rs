@@ -67,7 +67,7 @@ pub struct Flow {
     pub generation: u64,
     clock: Option<PacedClock>,
     seed: [u8; 32],
-    relays: BTreeMap<String, RelayState>,
+    pub relays: BTreeMap<String, RelayState>,
     ingestors: BTreeMap<String, IngestorState>,
     emitters: BTreeMap<String, EmitterState>,
     consumers: BTreeMap<ConsumerId, Consumer>,
@@ -730,6 +730,7 @@ impl Flow {
                     break;
                 };
                 moved = true;
+                relay.traffic.record(moment.now, batch.rows(), batch.bytes);
                 self.ledger.add_shares(&batch.origins, relay.attached);
                 self.ledger.acknowledge(moment.now, &batch.origins);
                 if let Some(last) = batch.rows().checked_sub(1).filter(|_| relay.materialized) {

@@ -13,6 +13,7 @@ use super::delivery::Source;
 use super::ids::Now;
 use super::ledger::{push_origin, select_origins, Ledger, Origin};
 use super::program::{self, Failures, Program, Reads, RowFailure};
+use super::snapshot::Traffic;
 use crate::plexus::ast::{Field, Relay};
 
 /// Admission pauses when more than this is waiting to enter a relay.
@@ -66,6 +67,7 @@ pub struct RelayState {
     /// The number of emitters that read this relay.
     pub emitters: usize,
     pub attached: u64,
+    pub traffic: Traffic,
 }
 
 impl RelayState {
@@ -79,6 +81,7 @@ impl RelayState {
             first: 0,
             emitters: 0,
             attached: 0,
+            traffic: Traffic::default(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The domain snapshot that follows a SelectDomainRequest. It has no statistics.
+//! The domain snapshot that follows a SelectDomainRequest.
 
 use nervix_wire::types::{
     DomainEntity, DomainEntityEntry, DomainSnapshotObserved, ModelEntity, NodeRef, ResourceEntity,
@@ -6,12 +6,100 @@ use nervix_wire::types::{
 use serde_json::{json, Value};
 
 use super::domain::Domain;
+use super::ids::Now;
 use super::staging::model_kind;
 use super::World;
-use crate::plexus::ast::{MessageError, Model, Name};
+use crate::plexus::ast::{Field, FieldType, MessageError, Model, Name};
+
+const SECOND_NANOS: i64 = 1_000_000_000;
+
+/// Counts of the messages, bytes and batches that entered a relay, in that order.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Traffic {
+    total: [usize; 3],
+    /// The second since the epoch that `current` covers. `previous` covers the one before it.
+    second: i64,
+    current: [usize; 3],
+    previous: [usize; 3],
+}
+
+impl Traffic {
+    pub fn record(&mut self, now: Now, rows: usize, bytes: usize) {
+        self.advance(now);
+        add(&mut self.total, [rows, bytes, 1]);
+        add(&mut self.current, [rows, bytes, 1]);
+    }
+
+    fn advance(&mut self, now: Now) {
+        let second = now.0 / SECOND_NANOS;
+        if second != self.second {
+            let counts = std::mem::take(&mut self.current);
+            self.previous = if second == self.second + 1 {
+                counts
+            } else {
+                [0; 3]
+            };
+            self.second = second;
+        }
+    }
+}
+
+fn add(sums: &mut [usize; 3], counts: [usize; 3]) {
+    for (sum, count) in sums.iter_mut().zip(counts) {
+        *sum = sum.saturating_add(count);
+    }
+}
+
+/// Sums the traffic of one relay, or of all. Rates cover the last complete second.
+fn statistics(domain: &Domain, relay: Option<&str>, now: Now) -> Value {
+    let (mut totals, mut rates) = ([0; 3], [0; 3]);
+    for (name, state) in domain.flow.iter().flat_map(|flow| &flow.relays) {
+        if relay.is_none_or(|relay| relay == name) {
+            let mut traffic = state.traffic;
+            traffic.advance(now);
+            add(&mut totals, traffic.total);
+            add(&mut rates, traffic.previous);
+        }
+    }
+    let mut entries = serde_json::Map::new();
+    for ((unit, total), rate) in ["messages", "bytes", "batches"]
+        .iter()
+        .zip(totals)
+        .zip(rates)
+    {
+        let rate = f64::from(u32::try_from(rate).unwrap_or(u32::MAX));
+        entries.insert(format!("{unit}_per_second"), rate.into());
+        entries.insert(format!("{unit}_total"), total.into());
+    }
+    entries.into()
+}
+
+fn schema_field(field: &Field) -> Value {
+    let entries = [
+        ("name", json!(field.name.text)),
+        ("ty", json!(type_name(&field.field_type))),
+        ("optional", json!(field.optional)),
+        ("sensitive", json!(field.sensitive)),
+    ];
+    entries
+        .into_iter()
+        .filter(|(_, value)| value.as_bool() != Some(false))
+        .collect()
+}
+
+/// Unlike SHOW CREATE, a snapshot nests the dimensions of an array.
+fn type_name(field_type: &FieldType) -> String {
+    match field_type {
+        FieldType::Scalar(_) => field_type.to_string(),
+        FieldType::List(element) => format!("VEC<{}>", type_name(element)),
+        FieldType::FixedList { element, length } => {
+            format!("ARRAY<{}, {length}>", type_name(element))
+        }
+    }
+}
 
 impl World {
-    pub fn snapshot(&self, domain: &str) -> Option<DomainSnapshotObserved> {
+    pub fn snapshot(&self, domain: &str, now: Now) -> Option<DomainSnapshotObserved> {
         let domain = self.domains.get(domain)?;
         let entities = domain.catalog.models.keys().map(|(kind, name)| {
             let name = name.clone();
@@ -28,13 +116,13 @@ impl World {
         });
         Some(DomainSnapshotObserved {
             domain: domain.name.clone(),
-            graph_json: graph(domain).to_string(),
+            graph_json: graph(domain, now).to_string(),
             entities: entities.collect(),
         })
     }
 }
 
-fn graph(domain: &Domain) -> Value {
+fn graph(domain: &Domain, now: Now) -> Value {
     let relay_id = |name: &Name| format!("relay:{}", name.text);
     let error_edge = |id: &str, policy: &MessageError| match policy {
         MessageError::SendTo { relay, .. } => {
@@ -63,11 +151,20 @@ fn graph(domain: &Domain) -> Value {
             }
             _ => continue,
         };
-        nodes.push(json!({ "id": id, "label": name, "role": role, "status": "OK" }));
+        let mut node = json!({ "id": id, "label": name, "role": role, "status": "OK" });
+        if let (Model::Relay(relay), Some(node)) = (model, node.as_object_mut()) {
+            let schema = domain.catalog.schema(&relay.schema.text);
+            let fields = schema.iter().flat_map(|schema| &schema.fields);
+            node.insert("schema".into(), json!(relay.schema.text));
+            node.insert("schema_fields".into(), fields.map(schema_field).collect());
+            node.insert("statistics".into(), statistics(domain, Some(name), now));
+        }
+        nodes.push(node);
     }
     let edges: Vec<_> = edges
         .iter()
         .map(|(from, to, kind)| json!({ "source": from, "target": to, "kind": kind }))
         .collect();
-    json!({ "domain": domain.name, "nodes": nodes, "edges": edges })
+    let statistics = statistics(domain, None, now);
+    json!({ "domain": domain.name, "statistics": statistics, "nodes": nodes, "edges": edges })
 }

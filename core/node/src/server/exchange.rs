@@ -1,6 +1,7 @@
 //! The Exchange call: reads a session's requests, executes them in order and writes the replies.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use h2::RecvStream;
 use nervix_wire::types::{
@@ -31,6 +32,8 @@ use crate::transport::outbox::{Finish, Next};
 
 const MIN_PROGRESS_INTERVAL_MS: u64 = 100;
 
+const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Serves a session from its first frame to its end.
 pub async fn serve(
     cluster: Arc<Cluster>,
@@ -42,6 +45,7 @@ pub async fn serve(
     let session = cluster.open_session(node, user, dialect);
     let writer = tokio::spawn(write(cluster.clone(), session.clone(), call, connection));
     let reporter = tokio::spawn(report_progress(session.clone()));
+    let snapshots = tokio::spawn(repeat_snapshots(cluster.clone(), session.clone()));
     let reader = Reader {
         cluster: cluster.clone(),
         session: session.clone(),
@@ -51,6 +55,23 @@ pub async fn serve(
     // The writer ends by itself once the outbox is closed.
     let _ = writer.await;
     reporter.abort();
+    snapshots.abort();
+}
+
+/// Sends snapshots of the selected domain. The first one accompanies the reply instead.
+async fn repeat_snapshots(cluster: Arc<Cluster>, session: Arc<Session>) {
+    let mut selected = session.selected.subscribe();
+    loop {
+        let domain = selected.borrow_and_update().clone();
+        tokio::select! {
+            _ = selected.changed() => {}
+            () = tokio::time::sleep(SNAPSHOT_INTERVAL), if domain.is_some() => {
+                if let Some(snapshot) = domain.and_then(|domain| cluster.snapshot(&domain)) {
+                    session.outbox.frame(ServerBody::DomainSnapshotObserved(snapshot));
+                }
+            }
+        }
+    }
 }
 
 /// Sends progress reports for slow requests until the session ends.
@@ -658,7 +679,7 @@ fn handle(
             domains: cluster.domains(),
         })
         .into()),
-        ClientRequest::SelectDomainRequest(request) => select(cluster, request.domain),
+        ClientRequest::SelectDomainRequest(request) => select(cluster, session, request.domain),
         ClientRequest::SubscribeRequest(request) => {
             cluster.subscribe(session, &request).map(|subscribed| {
                 Answer::opening(
@@ -749,7 +770,7 @@ fn in_transaction(
     })
 }
 
-fn select(cluster: &Cluster, domain: String) -> Result<Answer, RequestRejected> {
+fn select(cluster: &Cluster, session: &Session, domain: String) -> Result<Answer, RequestRejected> {
     if domain.is_empty() {
         return Err(rejected(
             RequestRejection::InvalidRequest,
@@ -759,6 +780,7 @@ fn select(cluster: &Cluster, domain: String) -> Result<Answer, RequestRejected> 
     }
     let mut after = Vec::new();
     let selection = if let Some(snapshot) = cluster.snapshot(&domain) {
+        session.selected.send_replace(Some(domain.clone()));
         after.push(ServerBody::DomainSnapshotObserved(snapshot));
         after.push(ServerBody::ClusterObserved(cluster.observed()));
         DomainSelection::DomainSelected(DomainSelected { domain })
