@@ -67,7 +67,7 @@ async fn repeat_snapshots(cluster: Arc<Cluster>, session: Arc<Session>) {
             _ = selected.changed() => {}
             () = tokio::time::sleep(SNAPSHOT_INTERVAL), if domain.is_some() => {
                 if let Some(snapshot) = domain.and_then(|domain| cluster.snapshot(&domain)) {
-                    session.outbox.frame(ServerBody::DomainSnapshotObserved(snapshot));
+                    session.outbox.send_message(ServerBody::DomainSnapshotObserved(snapshot));
                 }
             }
         }

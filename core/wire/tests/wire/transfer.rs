@@ -141,7 +141,7 @@ fn empty_or_overlong_part_is_rejected() {
     );
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     reassembler.push(9, &part(10, 0, b"five!")).unwrap();
-    assert!(refused(reassembler.push(9, &part(10, 5, b"six..."))).contains("more than"));
+    assert!(refused(reassembler.push(9, &part(10, 5, b"six..."))).contains("exceed"));
 }
 
 fn joined(whole: Vec<u8>) -> Result<Option<ServerMessage>, Violation> {
