@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import random
+import sys
+import threading
 import time
 import uuid
 from collections.abc import Iterable, Iterator
@@ -12,13 +14,15 @@ from dataclasses import replace
 from functools import lru_cache
 from itertools import count
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import pyarrow
 import pyarrow.fs
 import pyarrow.parquet
 import ray
-from ray.data import DataContext, Datasink
+from ray.data import DataContext, Dataset, Datasink
 from ray.data.block import BlockAccessor
+from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from nervix_ffi._data.convert import convert_arrow
@@ -37,19 +41,31 @@ _SEND_ROUNDS = 4
 _MIN_BACKOFF_S, _MAX_BACKOFF_S = 0.1, 5.0
 _STATUSES = ("not_admitted", "failed", "unknown")
 
+#: The thread that is writing through each sink. It is kept here because sinks are pickled.
+_writers: WeakKeyDictionary[NervixDatasink, threading.Thread] = WeakKeyDictionary()
+_writers_lock = threading.Lock()
+
 
 class WriteIncomplete(Error):
     """Not every row of a write was processed. An error that stopped it is the `__cause__`.
 
     Attributes:
         result: The row counts. If Ray aborted the job, rows that no task reached are not counted.
+        counts_lost: The actor that kept the counts died. Every row's outcome is then unknown,
+            including rows that `result` does not count.
     """
 
-    def __init__(self, result: WriteResult) -> None:
-        super().__init__(result)
+    def __init__(self, result: WriteResult, counts_lost: bool = False) -> None:
+        super().__init__(result, counts_lost)
         self.result = result
+        self.counts_lost = counts_lost
 
     def __str__(self) -> str:
+        if self.counts_lost:
+            return (
+                "the write's ledger actor died, so the outcome of every row is unknown. "
+                "Rows were possibly processed; check before resending"
+            )
         message = f"the write is incomplete: {self.result}"
         if self.result.failed or self.result.unknown:
             message += ". Failed and unknown rows were possibly processed; check before resending"
@@ -63,11 +79,32 @@ def _start_ledger(node_id: str, _job_id: str) -> Any:
     return ray.remote(Ledger).options(num_cpus=0, scheduling_strategy=placement).remote()
 
 
+def _open_ledger(write_id: str) -> Any:
+    """Register a write, replacing a ledger that has died since the last one."""
+    context = ray.get_runtime_context()
+    for _ in range(2):
+        ledger = _start_ledger(context.get_node_id(), context.get_job_id())
+        try:
+            ray.get(ledger.open.remote(write_id))
+        except RayError as error:
+            _start_ledger.cache_clear()
+            cause = error
+        else:
+            return ledger
+    raise WriteIncomplete(WriteResult()) from cause
+
+
+def _check_context(context: DataContext) -> None:
+    if context.max_errored_blocks:
+        raise InvalidArgumentError("set max_errored_blocks to 0, or Ray drops rows unreported")
+
+
 class NervixDatasink(Datasink[None]):
     """A destination for `Dataset.write_datasink` that loads an ingestor (guide: "Scaling out").
 
     The write raises WriteIncomplete unless every row was processed. A retried task never resends
-    rows that may have been admitted (Client manual, P-5).
+    rows that may have been admitted (Client manual, P-5). A sink runs one write at a time, and
+    raises InvalidArgumentError for a second one.
 
     Args:
         ingestor: The ingestor's name.
@@ -120,11 +157,27 @@ class NervixDatasink(Datasink[None]):
         """Keep Ray from fusing the write with earlier steps, which would hide the final schema."""
         return 1
 
+    @property
+    def supports_distributed_writes(self) -> bool:
+        """Reserve the sink for the calling thread's write, and return True.
+
+        `write_datasink` reads this first. `on_write_start` would not do: it runs on another
+        thread, and not at all if Ray drops every block.
+        """
+        dataset = sys._getframe(1).f_locals.get("self")  # Ray passes it to no hook.
+        if isinstance(dataset, Dataset):
+            _check_context(dataset.context)
+        current = threading.current_thread()
+        with _writers_lock:
+            writer = _writers.get(self, current)  # Ctrl-C leaves an entry behind.
+            if writer is not current and writer.is_alive():
+                raise InvalidArgumentError("this sink is already writing; use one for each write")
+            _writers[self] = current
+        self.result, self._ledger = WriteResult(), None
+        return True
+
     def on_write_start(self, schema: pyarrow.Schema | None = None) -> None:
         """Check the credentials, the ingestor and the columns. Ray calls this on the driver."""
-        self.result, self._ledger = WriteResult(), None
-        if DataContext.get_current().max_errored_blocks:
-            raise InvalidArgumentError("set max_errored_blocks to 0, or Ray drops rows unreported")
         with connect(**self._connect_options) as session:
             self._settings = session._settings
         with self._open_producer(0, self._fields) as producer:
@@ -135,14 +188,8 @@ class NervixDatasink(Datasink[None]):
             convert_arrow(self._schema, no_rows, to_core_options(self._read_options))
         if self._unprocessed is not None:
             self._unprocessed.create()
-        context, self._write_id = ray.get_runtime_context(), uuid.uuid4().hex
-        ledger = _start_ledger(context.get_node_id(), context.get_job_id())
-        try:
-            ray.get(ledger.open.remote(self._write_id))
-        except ray.exceptions.RayActorError:
-            _start_ledger.cache_clear()
-            raise
-        self._ledger = ledger
+        self._write_id = uuid.uuid4().hex
+        self._ledger = _open_ledger(self._write_id)
 
     def write(self, blocks: Iterable[Any], ctx: Any) -> None:
         """Send one task's blocks. Ray calls this on a worker, and again if the worker dies."""
@@ -166,6 +213,7 @@ class NervixDatasink(Datasink[None]):
                 in_doubt = state == "lost"
                 if len(table) and (self._idempotent or not in_doubt):
                     try:
+                        _check_context(DataContext.get_current())  # Here it is the dataset's.
                         # Connect before claiming rows, so that a death meanwhile is harmless.
                         if producer is None and claim(0):
                             opening = self._open_producer(attempt.task, self._schema)
@@ -180,16 +228,32 @@ class NervixDatasink(Datasink[None]):
 
     def on_write_complete(self, write_result: Any) -> None:
         """Set `result`, and raise unless every row was processed. Ray calls this on the driver."""
-        self._conclude(None)
+        self._conclude(None, write_result.num_rows)
 
     def on_write_failed(self, error: Exception) -> None:
         """Set `result` and raise WriteIncomplete after Ray aborted a write that had started."""
         self._conclude(error)
 
-    def _conclude(self, ray_error: Exception | None) -> None:
+    def _conclude(self, ray_error: Exception | None, rows: int = 0) -> None:
+        current = threading.current_thread()
+        with _writers_lock:
+            # Ray also calls on_write_failed if on_write_complete raises, which freed the sink.
+            if _writers.get(self, current) is not current:
+                return
+            _writers[self] = current
+        try:
+            self._close_ledger(ray_error, rows)
+        finally:
+            del _writers[self]
+
+    def _close_ledger(self, ray_error: Exception | None, rows: int) -> None:
         ledger, self._ledger = self._ledger, None
         if ledger is not None:
-            self.result, error, finished = ray.get(ledger.close.remote(self._write_id))
+            try:
+                self.result, error, finished = ray.get(ledger.close.remote(self._write_id))
+            except RayError as lost:
+                self.result = WriteResult(unknown=rows)
+                raise WriteIncomplete(self.result, counts_lost=True) from lost
             complete = finished and self.result == WriteResult(self.result.processed)
             if error or ray_error or not complete:
                 raise WriteIncomplete(self.result) from error or ray_error

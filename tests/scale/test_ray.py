@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pickle
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -31,6 +33,43 @@ def test_write_accounts_for_every_row(shop: Shop, tmp_path: Path) -> None:
     assert sorted(shop.arrived() + read_saved(tmp_path / "unknown")) == list(range(4000))
 
 
+@pytest.mark.filterwarnings("ignore")  # Ray's own.
+@pytest.mark.usefixtures("ray_cluster")
+def test_unaccountable_writes_raise(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    import ray
+
+    from nervix_ffi.ray import NervixDatasink, WriteIncomplete
+
+    sink, start = NervixDatasink("till", server=shop.url), NervixDatasink.on_write_start
+    sales, lenient = (ray.data.from_arrow(make_sales([1])) for _ in range(2))
+    lenient.context.max_errored_blocks = -1
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="max_errored_blocks"):
+        lenient.write_datasink(sink)
+
+    def kill_ledger(self: NervixDatasink, schema: Any) -> None:
+        start(self, schema)
+        with pytest.raises(ray.exceptions.RayActorError):
+            ray.get(self._ledger.__ray_terminate__.remote())
+
+    monkeypatch.setattr(NervixDatasink, "on_write_start", kill_ledger)
+    with pytest.raises(WriteIncomplete) as caught:
+        sales.write_datasink(sink)
+    assert pickle.loads(pickle.dumps(caught.value)).counts_lost
+
+    errors = []
+
+    def write_again(self: NervixDatasink, schema: Any) -> None:
+        monkeypatch.undo()
+        start(self, schema)
+        with ThreadPoolExecutor() as pool:
+            errors.append(type(pool.submit(sales.write_datasink, self).exception()))
+
+    monkeypatch.setattr(NervixDatasink, "on_write_start", write_again)
+    sales.write_datasink(sink)
+    assert errors == [nervix_ffi.InvalidArgumentError]
+    assert (sink.result, shop.arrived()) == (WriteResult(1), [1])
+
+
 def test_superseded_attempt_cannot_send_or_report() -> None:
     ledger, (first, second, third) = Ledger(), (Attempt("write", 0, name) for name in "abc")
     ledger.open("write")
@@ -53,8 +92,8 @@ def test_rows_of_a_dead_task_stay_in_doubt(
     ledger, actor = Ledger(), Mock()
     for name in ("open", "begin", "claim", "stop", "finish", "close"):
         getattr(actor, name).remote = getattr(ledger, name)
-    monkeypatch.setattr("nervix_ffi.ray.ray", Mock(get=lambda value: value))
-    monkeypatch.setattr("nervix_ffi.ray._start_ledger", lambda *_: actor)
+    monkeypatch.setattr("nervix_ffi.ray._datasink.ray", Mock(get=lambda value: value))
+    monkeypatch.setattr("nervix_ffi.ray._datasink._start_ledger", lambda *_: actor)
     sink = NervixDatasink("till", server=shop.url, idempotent=True)
     sink.on_write_start()
     dead = Attempt(sink._write_id, 0, "dead")
@@ -64,12 +103,8 @@ def test_rows_of_a_dead_task_stay_in_doubt(
         shop.node.control("execute", domain="shop", statement="STOP;")
         sink.write([make_sales([1, 2, 3])], Mock(task_idx=0))
     with pytest.raises(WriteIncomplete):
-        sink.on_write_complete(None)
+        sink.on_write_complete(Mock())
     assert sink.result == WriteResult(unknown=3 if retried else 0)
-
-    monkeypatch.setattr("nervix_ffi.ray.DataContext.get_current", Mock)  # Allows errored blocks.
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="max_errored_blocks"):
-        sink.on_write_start()
 
 
 def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:
