@@ -127,7 +127,7 @@ def build_parser() -> argparse.ArgumentParser:
     option("--effects", f"file of applied effects (default: {EFFECTS})", parse=Path)
     flag("--replay", "first resubmit the ledger's incomplete readings")
     flag("--follow-generations", "after a STOP, continue with the next START")
-    option("--deadline", "time to wait for final outcomes, or for the clock", "10m", parse_duration)
+    option("--deadline", "time to wait for credit, outcomes or the clock", "10m", parse_duration)
     return parser
 
 

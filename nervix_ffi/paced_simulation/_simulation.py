@@ -72,6 +72,10 @@ class SetupError(Exception):
     """The domain or the files cannot be used for this run."""
 
 
+class CreditTimeout(Exception):
+    """No credit became available within the deadline."""
+
+
 class GenerationEnded(Exception):
     """The generation has ended. The argument is the reason."""
 
@@ -175,11 +179,14 @@ class Simulation:
             except nervix_ffi.CancelledError:
                 if self.thread_error is None:
                     report("STOPPING reason=interrupted")
+            except CreditTimeout:
+                report("STOPPING reason=deadline")
+                return self._finish(consumers, 0)  # The outcomes are already overdue.
             except SetupError:
                 report("STOPPING reason=clock_unavailable")
-                self._finish(consumers)
+                self._finish(consumers, options.deadline)
                 raise
-            return self._finish(consumers)
+            return self._finish(consumers, options.deadline)
 
     # ---- thread coordination
 
@@ -567,7 +574,7 @@ class Simulation:
                     if error.reason in GENERATION_REASONS:
                         raise GenerationEnded(format_enum(error.reason)) from error
                     self._open_producer(f"reason={format_enum(error.reason)}")
-        except (GenerationEnded, nervix_ffi.CancelledError):
+        except (CreditTimeout, GenerationEnded, nervix_ffi.CancelledError):
             self._count(readings=len(readings))
             self._record_outcome(tick, readings, "not_admitted", "not_sent")
             raise
@@ -597,7 +604,8 @@ class Simulation:
                 f"WAITING credit outstanding_batches={len(outstanding)} "
                 f"outstanding_bytes={sum(outstanding)}"
             )
-            self._wait(available)
+            if not self._wait(available, self.options.deadline):
+                raise CreditTimeout
 
     def _await_outcome(
         self, tick: int, readings: Sequence[Reading], submission: nervix_ffi.Submission
@@ -629,11 +637,11 @@ class Simulation:
 
     # ---- shutdown
 
-    def _finish(self, consumers: list[threading.Thread]) -> int:
+    def _finish(self, consumers: list[threading.Thread], timeout: float) -> int:
         """Await outcomes and notices, print the summary, and return the exit status."""
         signal.signal(signal.SIGINT, signal.default_int_handler)  # Ctrl-C ends the program now.
-        self.cancel, deadline = nervix_ffi.CancelToken(), time.monotonic() + self.options.deadline
-        self._wait(lambda: not self.outstanding, self.options.deadline)
+        self.cancel, deadline = nervix_ffi.CancelToken(), time.monotonic() + timeout
+        self._wait(lambda: not self.outstanding, timeout)
         outstanding, missing = len(self.outstanding), self.notices - self.effects.applied
         if missing:
             report(f"WAITING notices outstanding={len(missing)}")

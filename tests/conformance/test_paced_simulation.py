@@ -472,10 +472,10 @@ def test_invalid_options_exit_2(
 
 
 @pytest.mark.rule("P-5")
-def test_outstanding_outcomes_exit_1(tmp_path: Path, node: LoopbackNode) -> None:
-    driver = Driver(
-        tmp_path, "--ticks", "2", "--consumer-delay", "1m", "--deadline", "200ms", node=node
-    )
+@pytest.mark.parametrize("ticks", ["2", "50"], ids=["at the end", "waiting for credit"])
+def test_outstanding_outcomes_exit_1(tmp_path: Path, node: LoopbackNode, ticks: str) -> None:
+    options = "--credit-batches", "2", "--consumer-delay", "1m", "--deadline", "200ms"
+    driver = Driver(tmp_path, "--ticks", ticks, *options, node=node)
     status, errors = driver.finish()
     assert (status, errors) == (1, "error: 2 outcomes were outstanding at the deadline\n")
     assert driver.summary()["completed"] == 0
