@@ -86,6 +86,10 @@ class IsolatedGraph:
         """Record a part that does not run."""
         self._omitted.setdefault(f"{head.kind} {head.name}", reason)
 
+    def omit_change(self, head: Head, reason: str) -> None:
+        """Record an ALTER that is not applied to a part that does run."""
+        self._omitted[str(head)] = reason
+
     def is_omitted(self, head: Head) -> bool:
         """Return whether a statement is about a part that does not run."""
         return f"{head.kind} {head.name}" in self._omitted
@@ -178,7 +182,7 @@ class IsolatedGraph:
             if self.is_omitted(head):
                 return None
             if converted and head.verb == "alter":
-                self._omitted[str(head)] = "alters a connector"
+                self.omit_change(head, "alters a connector")
                 return None
             return statement.text
         if _is_client_endpoint(outline):

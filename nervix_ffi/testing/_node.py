@@ -204,6 +204,9 @@ class LoopbackNode:
                 return
             if head.verb in ("alter", "drop") and graph.is_omitted(head):
                 return
+            if unsupported and head.verb == "alter" and head.kind in ("ingestor", "emitter"):
+                graph.omit_change(head, "the loopback node keeps the original definition")
+                return
             location = f"{graph.file or 'load'}:{statement.line}"
             reason = redact(str(error), statement.text)
             raise LoopbackError(f"cannot load the graph: {location}: {head}: {reason}") from None

@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from nervix_ffi._plexus.outline import Outline
-from nervix_ffi.testing import LoopbackError, LoopbackNode, PartialGraphWarning, ScratchDomain
+from nervix_ffi.testing import (
+    SHOP_GRAPH,
+    LoopbackError,
+    LoopbackNode,
+    PartialGraphWarning,
+    ScratchDomain,
+)
 from nervix_ffi.testing._graph import IsolatedGraph
 
 TAIL = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"
@@ -69,6 +75,12 @@ def test_connector_ingestor_takes_a_producer() -> None:
 def test_omitted_ingestor_can_be_dropped() -> None:
     with pytest.warns(PartialGraphWarning):
         LoopbackNode(load=GRAPH + "DROP INGESTOR joined;", protocol="nxel").stop()
+
+
+@pytest.mark.parametrize("change", ["ALTER EMITTER ledger", "ALTER INGESTOR till"])
+def test_altered_client_endpoint_is_named(change: str) -> None:
+    with pytest.warns(PartialGraphWarning, match=change):
+        LoopbackNode(load=f"{SHOP_GRAPH.read_text()}{change} SET FLUSH IMMEDIATE;").stop()
 
 
 def test_server_keeps_processors_but_nothing_external() -> None:
