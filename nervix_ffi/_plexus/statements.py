@@ -33,7 +33,7 @@ class Statement:
         kind: Empty for a model change, "READ", "DOMAIN" for a command about a whole domain,
             "COMMAND" for one about users, nodes or the cluster, or the head of a statement that
             the client handles itself, such as "USE" or "BEGIN".
-        file: The file that contains it, if the script consists of several files.
+        file: The file that contains it, if known.
     """
 
     text: str

@@ -33,8 +33,7 @@ _STYLES = {"create": "green", "drop": "red", "alter": "yellow", "unchanged": "di
 
 
 def _read(files: tuple[Any, ...]) -> list[Statement]:
-    several = len(files) > 1
-    return [each for file in files for each in split(file.read(), file.name if several else None)]
+    return [each for file in files for each in split(file.read(), file.name)]
 
 
 def run_script(

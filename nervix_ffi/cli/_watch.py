@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 FLUSH_INTERVAL_S = 0.1
 #: How long a stopped recording may take to write the rows that it has already received.
 DRAIN_TIMEOUT_S = 5
+#: Spare terminal cells in each column, so that slightly wider values do not move the others.
+COLUMN_SLACK = 4
 
 
 class Screen:
@@ -36,7 +38,7 @@ class Screen:
 
     def __init__(self, names: tuple[str, ...]) -> None:
         self._names = names
-        self._widths = [len(name) for name in names]
+        self._widths = [0] * len(names)
         self._lines_since_header = out.height
         self._pending: list[tuple[Rows, int]] = []
 
@@ -61,10 +63,17 @@ class Screen:
     def _draw(self, cells: list[list[Text]], omitted: int) -> None:
         for cell in chain(*cells):
             cell.truncate(out.width // 2, overflow="ellipsis")
-        self._widths = [
-            max(width, *map(len, column)) for width, column in zip(self._widths, zip(*cells))
+        needed = [
+            max(len(name), *(cell.cell_len for cell in column))
+            for name, column in zip(self._names, zip(*cells))
         ]
-        header = self._lines_since_header + len(cells) > out.height - 2
+        # Printed rows cannot be realigned, so wider columns start under a new header.
+        widened = any(need > width for need, width in zip(needed, self._widths))
+        if widened:
+            spare = (out.width - sum(map(max, needed, self._widths))) // len(needed) - 3
+            slack = max(0, min(COLUMN_SLACK, spare))
+            self._widths = [max(width, need + slack) for need, width in zip(needed, self._widths)]
+        header = widened or self._lines_since_header + len(cells) > out.height - 2
         self._lines_since_header = len(cells) + (0 if header else self._lines_since_header)
         table = make_table(self._names, cells, header=header)
         if sum(self._widths) + 3 * len(self._widths) <= out.width:

@@ -54,8 +54,8 @@ def test_apply_confirms_in_terminal(
 def test_error_names_file_and_line(nervix: Nervix, change: Path, tmp_path: Path) -> None:
     second = tmp_path / "second.plexus"
     second.write_text("// Not yet\nCREATE RELAY;\n")
-    for command in ("plan", "run"):
-        result = nervix(command, change, second)
+    for arguments in (["plan", change], ["run"], ["apply"]):
+        result = nervix(*arguments, second)
         assert result.returncode == 1
         assert f"{second}:" in result.stderr
         assert "2 | CREATE RELAY;\n  |             ^" in result.stderr

@@ -14,7 +14,10 @@ from typing import Any
 import pyarrow
 import pyarrow.parquet
 import pytest
+from rich.text import Text
 
+from nervix_ffi.cli._output import out
+from nervix_ffi.cli._watch import Screen
 from nervix_ffi.testing import LoopbackNode
 from tests.cli.conftest import Nervix
 from tests.support.terminal import CTRL_C, Terminal
@@ -105,6 +108,17 @@ def test_watch_table_shows_gaps(node: LoopbackNode, terminal: Callable[..., Term
     screen.expect("more rows", "la…   999", "1,002 rows. Ctrl-C to stop.")
     screen.type(CTRL_C)
     assert screen.status() == 0
+
+
+def test_watch_aligns_rows_with_their_header() -> None:
+    screen = Screen(("item", "cents"))
+    with out.capture() as captured:
+        for item in ("bulb", "shade", "灯" * 7, "a"):
+            screen._draw([[Text(item), Text("1")]], 0)
+    lines = Text.from_ansi(captured.get()).plain.splitlines()
+    offsets = [Text(line.rstrip().rpartition(" ")[0]).cell_len for line in lines]
+    assert lines[3].split() == ["item", "cents"]
+    assert offsets == [offsets[0]] * 3 + [offsets[3]] * 3
 
 
 def test_load_reports_results_and_errors(nervix: Nervix, tmp_path: Path) -> None:
