@@ -27,7 +27,7 @@ def test_rule_needs_test_or_reason() -> None:
     assert module.problems(rules, {"F-1": ["a test"]}) == ["F-2 has neither a test nor a reason"]
     assert module.problems(rules, {"F-1": ["a test"], "F-2": ["a test"]}) == []
     assert module.problems(rules[:1], {"F-1": ["a test"], "F-9": ["b"]}) == [
-        "b names F-9, which is no rule"
+        "b names F-9, which is not a known rule"
     ]
 
 

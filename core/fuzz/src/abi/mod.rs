@@ -453,7 +453,7 @@ impl<'n> Harness<'n> {
                 self.command("d", "ATTACH DOMAIN CLOCK");
                 if u.arbitrary()? {
                     if u.arbitrary()? {
-                        let _ = self.node.execute("d", "CREATE SCHEMA made (b U8)");
+                        self.command("d", "CREATE RELAY broken SCHEMA missing UNBRANCHED");
                     }
                     self.command("d", "COMMIT");
                     self.step("nxx_execution_preview", &[]);
@@ -506,7 +506,7 @@ impl<'n> Harness<'n> {
             8 => {
                 self.command("d", "CREATE SUBSCRIPTION v TO r WHERE id / (id - id) > id");
                 self.step("nx_producer_submit", &[]);
-                for _ in 0..3 {
+                for _ in 0..8 {
                     self.step("nx_session_next_event", &[]);
                     self.step("nxx_event_skip_cause", &[]);
                 }
