@@ -7,7 +7,7 @@ MAX_TEXT_CHARS, MAX_NAME_CHARS = 4000, 200
 ELLIPSIS = "\N{HORIZONTAL ELLIPSIS}"
 
 
-def cut(text: str, length: int) -> str:
+def truncate(text: str, length: int) -> str:
     """Truncate to ``length`` characters, marking the truncation with an ellipsis."""
     return text if len(text) <= length else text[: length - 1] + ELLIPSIS
 
@@ -21,17 +21,17 @@ def printable(line: str) -> str:
 
 def printable_name(name: str) -> str:
     """Truncate and sanitize a name or a list of names."""
-    return printable(cut(name, MAX_NAME_CHARS))
+    return printable(truncate(name, MAX_NAME_CHARS))
 
 
 def printable_text(message: str) -> str:
     """Truncate and sanitize a message, keeping its line breaks."""
-    return "\n".join(map(printable, cut(message, MAX_TEXT_CHARS).split("\n")))
+    return "\n".join(map(printable, truncate(message, MAX_TEXT_CHARS).split("\n")))
 
 
 def one_line(message: str) -> str:
     """Truncate and sanitize a message, joining its lines."""
-    return printable(" ".join(cut(message, MAX_TEXT_CHARS).splitlines()))
+    return printable(" ".join(truncate(message, MAX_TEXT_CHARS).splitlines()))
 
 
 def describe_partial(applied: tuple[str, ...], domain_status: dict[str, str] | None) -> str:

@@ -209,7 +209,13 @@ impl Header {
             let arguments = arguments.collect::<Vec<_>>().join(", ");
             let a = if arguments.is_empty() { "_" } else { "a" };
             let result = if kind == "void" { "; 0" } else { " as u64" };
-            writeln!(code, "    Function {{\n        name: \"{name}\",\n        gives: {},\n        takes: &[{takes}],", self.gives(kind)).unwrap();
+            writeln!(
+                code,
+                "    Function {{\n        name: \"{name}\",\n        gives: {},\
+                \n        takes: &[{takes}],",
+                self.gives(kind)
+            )
+            .unwrap();
             writeln!(
                 code,
                 "        call: |{a}| unsafe {{ {name}({arguments}){result} }},\n    }},"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._data.values import Redacted
 from nervix_ffi._partial import reported
-from nervix_ffi._text import cut, printable_text
+from nervix_ffi._text import printable_text, truncate
 
 if TYPE_CHECKING:
     from nervix_ffi._data.batch import Batch
@@ -72,4 +72,4 @@ def _cell(value: object) -> str:
 
 
 def _text(value: object) -> str:
-    return escape(printable_text(cut(str(value), MAX_VALUE_CHARS)))
+    return escape(printable_text(truncate(str(value), MAX_VALUE_CHARS)))

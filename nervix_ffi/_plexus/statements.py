@@ -16,7 +16,7 @@ from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import Out, check, encode, read_text
 from nervix_ffi._plexus.lexer import MAX_NAME_BYTES, identifier, redact, tokenize
 from nervix_ffi._plexus.literals import format_literal
-from nervix_ffi._text import cut
+from nervix_ffi._text import truncate
 from nervix_ffi.errors import CommandFailed, InvalidArgumentError
 
 #: The kinds of statements that begin or end a transaction.
@@ -58,7 +58,7 @@ class Statement:
         """The leading words, such as "CREATE SCHEMA visit"."""
         tokens = tokenize(redact(self.text), comments=False)
         words = takewhile(lambda token: token.kind in ("word", "number"), tokens)
-        return cut(" ".join(word.text for word in words), 60)
+        return truncate(" ".join(word.text for word in words), 60)
 
     def __repr__(self) -> str:
         return f"Statement(text={redact(self.text)!r}, line={self.line}, kind={self.kind!r})"

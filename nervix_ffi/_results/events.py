@@ -25,7 +25,7 @@ from nervix_ffi._native.marshal import (
     require,
 )
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
-from nervix_ffi._text import MAX_TEXT_CHARS, cut, printable_name, printable_text
+from nervix_ffi._text import MAX_TEXT_CHARS, printable_name, printable_text, truncate
 from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, enum_or_int
 from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
 
@@ -57,7 +57,7 @@ class Event(RowContainer, Table):
             for name, value in vars(self).items()
             if value is not None and name[0] != "_"
         )
-        return cut(f"{type(self).__name__}({attributes})", MAX_TEXT_CHARS)
+        return truncate(f"{type(self).__name__}({attributes})", MAX_TEXT_CHARS)
 
 
 @dataclass(eq=False, repr=False)

@@ -25,7 +25,7 @@ from nervix_ffi._results.archives import (
     read_upload,
 )
 from nervix_ffi._results.domain import Domain
-from nervix_ffi._text import ELLIPSIS, cut, one_line, printable, printable_text
+from nervix_ffi._text import ELLIPSIS, one_line, printable, printable_text, truncate
 from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure, enum_or_int
 from nervix_ffi.errors import (
     CommandFailed,
@@ -86,8 +86,8 @@ class Diagnostic:
             before = ELLIPSIS + before[-MAX_EXCERPT_CHARS:]
         before, marked, after = (
             printable(before),
-            printable(cut(marked, MAX_EXCERPT_CHARS)),
-            printable(cut(after, MAX_EXCERPT_CHARS)),
+            printable(truncate(marked, MAX_EXCERPT_CHARS)),
+            printable(truncate(after, MAX_EXCERPT_CHARS)),
         )
         number = str(data.count(b"\n", 0, line_start) + first_line)
         mark = " " * _width(before) + "^" * max(1, _width(marked))

@@ -45,7 +45,7 @@ class _Waker:
         check(lib.nxx_waker_new(descriptor, out.address))
         self._pointer = out.take()
         self._keys, self._ready_keys = count(1), ffi.new("uint64_t[]", MAX_WOKEN)
-        self._asleep: dict[int, asyncio.Future[None]] = {}
+        self._waiters: dict[int, asyncio.Future[None]] = {}
         try:
             loop.add_reader(descriptor[0], lambda: self._wake(self._take_keys()))
         except NotImplementedError:  # The default loop on Windows cannot watch a descriptor.
@@ -67,7 +67,7 @@ class _Waker:
 
     def _wake(self, keys: list[int]) -> None:
         for key in keys:
-            _end(self._asleep.get(key))
+            _resolve(self._waiters.get(key))
 
     def _watch(self, descriptor: int, loop_ref: ref[asyncio.AbstractEventLoop]) -> None:
         """Forward wake-ups from a thread, until the loop is closed or collected."""
@@ -83,16 +83,16 @@ class _Waker:
     async def sleep(self, key: int, seconds: float) -> None:
         """Wait until the call can be resumed, for at most ``seconds``."""
         loop = asyncio.get_running_loop()
-        self._asleep[key] = future = loop.create_future()
-        timer = loop.call_later(seconds, _end, future)
+        self._waiters[key] = future = loop.create_future()
+        timer = loop.call_later(seconds, _resolve, future)
         try:
             await future
         finally:
             timer.cancel()
-            del self._asleep[key]
+            del self._waiters[key]
 
 
-def _end(future: asyncio.Future[None] | None) -> None:
+def _resolve(future: asyncio.Future[None] | None) -> None:
     if future is not None and not future.done():
         future.set_result(None)
 
@@ -112,10 +112,10 @@ async def wait(
     waker = _WAKERS.get(loop) or _WAKERS.setdefault(loop, _Waker(loop))
     key, token = waker.token(deadline)
     call = Call(handle, function, deadline, arguments, token)
-    longest = LOG_INTERVAL_S if between is None else SLICE_MS / 1000
+    max_sleep_s = LOG_INTERVAL_S if between is None else SLICE_MS / 1000
     try:
         while not call.poll():
-            await waker.sleep(key, min(longest, deadline.remaining() + 0.001))
+            await waker.sleep(key, min(max_sleep_s, deadline.remaining() + 0.001))
             if between is not None:
                 between()
     except BaseException:

@@ -13,21 +13,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.cli.conftest import GRAPH, Nervix
 from tests.support.terminal import Terminal
 
-#: A preload library that skews the system clock by SKEW_S seconds.
-CLOCK = r"""
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <stdlib.h>
-#include <time.h>
-int clock_gettime(clockid_t id, struct timespec *time) {
-  static int (*original)(clockid_t, struct timespec *);
-  if (!original)
-        original = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
-  int result = original(id, time);
-  if (id == CLOCK_REALTIME) time->tv_sec += atol(getenv("SKEW_S"));
-  return result;
-}
-"""
+PROGRAMS = Path(__file__).parent / "programs"
 
 
 def test_all_checks_pass(nervix: Nervix) -> None:
@@ -39,8 +25,7 @@ def test_all_checks_pass(nervix: Nervix) -> None:
 
 @pytest.mark.unix
 def test_clock_skew(nervix: Nervix, tmp_path: Path) -> None:
-    source, library = tmp_path / "clock.c", tmp_path / "clock.so"
-    source.write_text(CLOCK)
+    source, library = PROGRAMS / "skew_clock.c", tmp_path / "clock.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
     for wrong in ("3600", "-3600"):
         result = nervix("doctor", LD_PRELOAD=str(library), SKEW_S=wrong)

@@ -13,6 +13,8 @@ from nervix_ffi.testing import LoopbackNode
 from tests.cli.conftest import Nervix
 from tests.support.terminal import CTRL_C, Terminal
 
+PROGRAMS = Path(__file__).parent / "programs"
+
 CHANGE = """\
 CREATE SCHEMA refund (item STRING);
 CREATE RELAY refunds SCHEMA refund UNBRANCHED;
@@ -160,25 +162,14 @@ def test_backup_survives_reconnect_and_restores(
 def test_help_lists_commands_without_slow_imports(
     run_python: Callable[..., subprocess.CompletedProcess[str]],
 ) -> None:
-    result = run_python("""
-import sys
-from click.testing import CliRunner
-from nervix_ffi.cli._app import COMMANDS, nervix
-
-shown = CliRunner().invoke(nervix, ["--help"]).output
-assert all(f"  {name} " in shown for section in COMMANDS.values() for name in section)
-slow = {"rich", "prompt_toolkit", "pyarrow", "nervix_ffi.testing"} & set(sys.modules)
-assert not slow, slow
-""")
+    result = run_python((PROGRAMS / "show_help.py").read_text(encoding="utf-8"))
     assert result.returncode == 0, result.stderr
 
 
 def test_missing_dependencies_message(
     run_python: Callable[..., subprocess.CompletedProcess[str]],
 ) -> None:
-    result = run_python(
-        "import sys; sys.modules['click'] = None\nfrom nervix_ffi.cli import main\nmain()"
-    )
+    result = run_python((PROGRAMS / "without_click.py").read_text(encoding="utf-8"))
     assert result.returncode == 1
     assert (
         result.stderr

@@ -23,7 +23,7 @@ from tests.scale.support import Shop, is_first, make_dataset, make_sales, read_s
 from tests.support import Running, wait
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # Ray's own.
-ALL = list(range(4000))
+ALL_IDS = list(range(4000))
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -31,7 +31,7 @@ def second_node(ray_cluster: Any) -> Any:
     return ray_cluster.add_node(num_cpus=1, object_store_memory=100 << 20)
 
 
-def hooked(after_send: Callable[[], object]) -> type[NervixDatasink]:
+def make_sink_class(after_send: Callable[[], object]) -> type[NervixDatasink]:
     class Hooked(NervixDatasink):
         def _send(self, *arguments: Any) -> Any:
             result = super()._send(*arguments)
@@ -45,9 +45,9 @@ def assert_accounted(shop: Shop, result: WriteResult, folder: Path) -> None:
     """No row arrived twice, and every missing row was counted and saved."""
     arrived, saved = shop.arrived(), read_saved(folder)
     assert len(arrived) == len(set(arrived))
-    assert {*arrived, *saved} == set(ALL)
+    assert {*arrived, *saved} == set(ALL_IDS)
     assert not set(arrived) & set(read_saved(folder / "not_admitted"))
-    assert (sum(astuple(result)), result.processed) == (len(ALL), len(ALL) - len(saved))
+    assert (sum(astuple(result)), result.processed) == (len(ALL_IDS), len(ALL_IDS) - len(saved))
 
 
 def test_worker_dies_before_sending(shop: Shop, tmp_path: Path) -> None:
@@ -59,11 +59,11 @@ def test_worker_dies_before_sending(shop: Shop, tmp_path: Path) -> None:
 
     make_dataset().write_datasink(Dying("till", server=shop.url))
     assert (tmp_path / "died").exists()
-    assert shop.arrived() == ALL
+    assert shop.arrived() == ALL_IDS
 
 
 def test_worker_dies_after_sending(shop: Shop, tmp_path: Path) -> None:
-    dying = hooked(lambda: is_first(tmp_path / "died") and os._exit(1))
+    dying = make_sink_class(lambda: is_first(tmp_path / "died") and os._exit(1))
     sink = dying("till", server=shop.url, unprocessed_path=tmp_path.as_uri())
     with pytest.raises(WriteIncomplete):
         make_dataset().write_datasink(sink)
@@ -73,14 +73,14 @@ def test_worker_dies_after_sending(shop: Shop, tmp_path: Path) -> None:
 
 def test_idempotent_write_resends(shop: Shop, tmp_path: Path) -> None:
     shop.node.control("cut", direction="in", kind="SubmitBatchRequest", when="before")
-    dying = hooked(lambda: is_first(tmp_path / "died") and os._exit(1))
+    dying = make_sink_class(lambda: is_first(tmp_path / "died") and os._exit(1))
     make_dataset().write_datasink(sink := dying("till", server=shop.url, idempotent=True))
     arrived = shop.arrived()
-    assert (sink.result, len(arrived), set(arrived)) == (WriteResult(4000), 5000, set(ALL))
+    assert (sink.result, len(arrived), set(arrived)) == (WriteResult(4000), 5000, set(ALL_IDS))
 
 
 def test_aborted_job_reports_counts(shop: Shop) -> None:
-    sink = hooked(lambda: 1 / 0)("till", server=shop.url)
+    sink = make_sink_class(lambda: 1 / 0)("till", server=shop.url)
     with pytest.raises(WriteIncomplete) as caught:
         make_dataset(tasks=1).write_datasink(sink)
     assert caught.value.result == WriteResult(unknown=4000)
@@ -99,7 +99,7 @@ def test_connections_are_cut(shop: Shop, tmp_path: Path, when: str) -> None:
 def test_leader_moves(shop: Shop) -> None:
     shop.node.control("leader", leader="node-2", direction="in", kind="SubmitBatchRequest", nth=2)
     make_dataset().write_datasink(NervixDatasink("till", server=shop.url))
-    assert shop.arrived() == ALL
+    assert shop.arrived() == ALL_IDS
 
 
 def test_tasks_spread_over_servers(shop: Shop) -> None:
@@ -111,7 +111,7 @@ def test_tasks_spread_over_servers(shop: Shop) -> None:
 
 
 def test_bad_value_stops_the_write(shop: Shop, tmp_path: Path) -> None:
-    tables = [make_sales(ALL[first : first + 1000]) for first in range(0, 4000, 1000)]
+    tables = [make_sales(ALL_IDS[first : first + 1000]) for first in range(0, 4000, 1000)]
     tables[1] = tables[1].set_column(0, "item", pyarrow.array(["lamp"] * 999 + [None]))
     sink = NervixDatasink("till", server=shop.url, unprocessed_path=tmp_path)
     with pytest.raises(WriteIncomplete) as caught:
@@ -131,21 +131,21 @@ def test_driver_checks_come_first(shop: Shop) -> None:
 
 
 def test_schema_after_a_transformation_counts(shop: Shop) -> None:
-    source = ray.data.from_arrow(pyarrow.table({"id": ALL}))
+    source = ray.data.from_arrow(pyarrow.table({"id": ALL_IDS}))
     frames = source.map_batches(lambda batch: make_sales(batch["id"]).to_pandas(), batch_size=None)
     for dataset in (frames, frames.materialize()):
         dataset.write_datasink(NervixDatasink("till", server=shop.url))
-        assert shop.arrived() == ALL
+        assert shop.arrived() == ALL_IDS
 
 
 def test_eighty_producers_on_one_node(shop: Shop) -> None:
     """The tasks are threads here, because 80 Ray workers need more than 10 GB."""
     release = threading.Event()
-    sink = hooked(release.wait)("till", server=shop.url.partition(",")[0], domain="shop")
+    sink = make_sink_class(release.wait)("till", server=shop.url.partition(",")[0], domain="shop")
     sink.on_write_start()
     with ThreadPoolExecutor(80) as pool:
         tasks = [
-            pool.submit(sink.write, [make_sales(ALL[task::80])], SimpleNamespace(task_idx=task))
+            pool.submit(sink.write, [make_sales(ALL_IDS[task::80])], SimpleNamespace(task_idx=task))
             for task in range(80)
         ]
         try:
@@ -154,7 +154,7 @@ def test_eighty_producers_on_one_node(shop: Shop) -> None:
             release.set()
     assert [task.exception() for task in tasks] == [None] * 80
     sink.on_write_complete(None)
-    assert shop.arrived() == ALL
+    assert shop.arrived() == ALL_IDS
 
 
 def test_ray_node_is_removed(
@@ -167,7 +167,7 @@ def test_ray_node_is_removed(
             (tmp_path / "sent").touch()
             time.sleep(300)
 
-    sink = hooked(hang_on_second_node)("till", server=shop.url, unprocessed_path=tmp_path)
+    sink = make_sink_class(hang_on_second_node)("till", server=shop.url, unprocessed_path=tmp_path)
     placement = {"scheduling_strategy": NodeAffinitySchedulingStrategy(node_id, soft=True)}
     write = Running(lambda: make_dataset().write_datasink(sink, ray_remote_args=placement))
     while not (tmp_path / "sent").exists():

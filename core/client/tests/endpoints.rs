@@ -45,7 +45,11 @@ fn batch(fields: Vec<RowField>, rows: usize) -> Batch {
     builder.finish().unwrap()
 }
 
-fn expected<'a>(endpoint: &'a str, fields: &'a [RowField], bytes: u64) -> EndpointOptions<'a> {
+fn endpoint_options<'a>(
+    endpoint: &'a str,
+    fields: &'a [RowField],
+    bytes: u64,
+) -> EndpointOptions<'a> {
     EndpointOptions {
         domain: "d",
         endpoint,
@@ -64,13 +68,13 @@ fn connect() -> (Server, Session) {
 
 fn producer(session: &Session) -> Producer {
     session
-        .open_ingestor(&expected("in", &fields(), 1 << 20), None)
+        .open_ingestor(&endpoint_options("in", &fields(), 1 << 20), None)
         .unwrap()
 }
 
 fn consumer(session: &Session) -> Consumer {
     session
-        .subscribe_emitter(&expected("out", &fields(), 1 << 20), None)
+        .subscribe_emitter(&endpoint_options("out", &fields(), 1 << 20), None)
         .unwrap()
 }
 
@@ -128,11 +132,11 @@ fn submit_deliver_and_settle() {
 #[test]
 fn refused_open_reports_reason() {
     let (_server, session) = connect();
-    let refused = session.open_ingestor(&expected("refused", &fields(), 1), None);
+    let refused = session.open_ingestor(&endpoint_options("refused", &fields(), 1), None);
     let error = refused.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Rejected);
     assert_eq!(error.refusal, Some(OpenRefusal::EndpointNotFound));
-    let refused = session.open_ingestor(&expected("in", &fields(), 0), None);
+    let refused = session.open_ingestor(&endpoint_options("in", &fields(), 0), None);
     assert_eq!(refused.unwrap_err().kind, ErrorKind::InvalidArgument);
 }
 

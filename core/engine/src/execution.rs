@@ -34,7 +34,7 @@ pub(crate) struct Execution {
     /// An attempt went unanswered, so a later refusal does not prove that it had no effect.
     pub(crate) in_doubt: bool,
     /// The exchange on which its request is in flight.
-    pub(crate) flight: Option<ConnId>,
+    pub(crate) in_flight: Option<ConnId>,
     pub(crate) outcome: Option<Arc<Outcome>>,
     /// Whether a call has received the outcome.
     pub(crate) reported: bool,
@@ -66,7 +66,7 @@ impl Execution {
             recovered: false,
             sent: Arc::default(),
             in_doubt: false,
-            flight: None,
+            in_flight: None,
             outcome: None,
             reported: false,
             archive: None,

@@ -12,8 +12,10 @@ use nervix_wire::types::{RowField, RowSchema};
 use crate::given;
 
 /// The fields of every relay here, as Plexus and as the client has them.
-const FIELDS: &str = "a U8, b I8 OPTIONAL, c U16, d I32 OPTIONAL, e U64, f F32, g F64 OPTIONAL, h BOOL OPTIONAL, \
-    i STRING OPTIONAL, j BYTES, k DATETIME OPTIONAL, l VEC<STRING> OPTIONAL, m ARRAY<I16, 2, 2>, n VEC<ARRAY<BOOL, 3>>";
+const FIELDS: &str = "a U8, b I8 OPTIONAL, c U16, d I32 OPTIONAL, e U64, f F32, \
+    g F64 OPTIONAL, h BOOL OPTIONAL, \
+    i STRING OPTIONAL, j BYTES, k DATETIME OPTIONAL, l VEC<STRING> OPTIONAL, \
+    m ARRAY<I16, 2, 2>, n VEC<ARRAY<BOOL, 3>>";
 
 pub fn schema() -> Arc<RowSchema> {
     use nervix_wire::types::{
@@ -59,7 +61,8 @@ pub fn schema() -> Arc<RowSchema> {
 }
 
 thread_local! {
-    static RELAY: RefCell<Relay> = RefCell::new(Relay::new(FIELDS).expect("these fields make a schema"));
+    static RELAY: RefCell<Relay> =
+        RefCell::new(Relay::new(FIELDS).expect("these fields make a schema"));
     static SCHEMA: Arc<RowSchema> = schema();
 }
 

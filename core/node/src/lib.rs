@@ -78,8 +78,8 @@ async fn serve(options: Options) -> Result<(), String> {
     let exit_with_parent = options.exit_with_parent;
     let mut end = pin!(async {
         tokio::select! {
-            () = ended(wait_for_signal) => {}
-            () = ended(end_of_input), if exit_with_parent => {}
+            () = run_blocking(wait_for_signal) => {}
+            () = run_blocking(end_of_input), if exit_with_parent => {}
             () = platform::parent_exit(), if exit_with_parent => {}
         }
     });
@@ -188,7 +188,7 @@ fn announce(cluster: &Cluster, control: SocketAddr) -> Result<(), String> {
 }
 
 /// Awaits a blocking function.
-async fn ended(wait: impl FnOnce() + Send + 'static) {
+async fn run_blocking(wait: impl FnOnce() + Send + 'static) {
     let (ended, end) = oneshot::channel();
     std::thread::spawn(move || {
         wait();

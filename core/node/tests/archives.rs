@@ -18,7 +18,7 @@ use nervix_wire::types::{
 };
 use serde_json::json;
 use support::archives::{
-    begin, command_as, download, download_as, ended, entry, joined, restore, restore_as,
+    begin, command_as, download, download_as, entry, finish_tar, joined, restore, restore_as,
     restore_start, tar, upload, upload_start,
 };
 use support::{call, command, CallEnd, Node, Session};
@@ -51,7 +51,7 @@ async fn upload_creates_next_version() {
     let node = with_resource(&[]).await;
     let address = node.address(0);
     let long = format!("{}/file", "n".repeat(150));
-    let archive = ended(vec![
+    let archive = finish_tar(vec![
         entry("model/", b'5', b""),
         entry("model/weights", b'0', &[7; 3000]),
         entry("././@LongLink", b'L', format!("{long}\0").as_bytes()),
@@ -68,7 +68,7 @@ async fn upload_creates_next_version() {
         };
         assert_eq!(installed(&reply), &expected);
     }
-    let mut session = Session::begun(&address).await;
+    let mut session = Session::open_ready(&address).await;
     let described = session
         .command(command(Some("d"), "DESCRIBE RESOURCE x;"))
         .await;
@@ -129,7 +129,7 @@ async fn invalid_upload_installs_nothing() {
         total_bytes,
         ..start.clone()
     };
-    let link = ended(vec![entry("a", b'2', b"")]);
+    let link = finish_tar(vec![entry("a", b'2', b"")]);
     let outside = tar(&[("../a", b"1")]);
     let text = vec![b'x'; archive.len()];
     let undeclared = UploadStart {
@@ -154,7 +154,7 @@ async fn invalid_upload_installs_nothing() {
         assert_eq!(failed(&reply).failure, failure, "{}", reply.message);
     }
     let mut unstarted = begin(&address, "UploadResource").await;
-    unstarted.send_uploaded(b"x").await;
+    unstarted.send_upload_chunks(b"x").await;
     let reply = unstarted.upload_reply().await.unwrap();
     assert_eq!(reply.request_id, None);
     assert_eq!(failed(&reply).failure, UploadFailure::InvalidStream);
@@ -265,7 +265,7 @@ fn completed(outcome: CommandOutcome) -> CommandOutcome {
 
 /// Runs a BACKUP that must complete, and returns its reference and summary.
 async fn back_up(node: &Node, statement: &str) -> (String, BackupArchiveSummary) {
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let outcome = completed(session.command(command(Some("d"), statement)).await);
     (outcome.execution_reference, outcome.backup.unwrap())
 }
@@ -374,7 +374,7 @@ async fn backup_uses_requested_cut() {
 #[tokio::test]
 async fn backup_retry_may_change_file_but_not_scope() {
     let node = with_content(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let first = command(Some("d"), "BACKUP DOMAIN d TO 'a';");
     let original = completed(session.command(first.clone()).await);
     let elsewhere = CommandRequest {

@@ -114,7 +114,7 @@ async fn scenario() -> Node {
 #[tokio::test]
 async fn attaches_at_most_once() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let missing = attached(session.ask(attach("nowhere")).await);
     assert!(
         matches!(&missing, DomainClockAttachDisposition::DomainNotFound(missing)
@@ -130,7 +130,7 @@ async fn attaches_at_most_once() {
         again,
         DomainClockAttachDisposition::DomainClockAlreadyAttached(_)
     ));
-    let mut other = Session::begun(&node.address(0)).await;
+    let mut other = Session::open_ready(&node.address(0)).await;
     follow(&mut other, "conformance").await;
     assert_eq!(node.counts().await["clocks"], 2);
     assert!(matches!(
@@ -146,7 +146,7 @@ async fn attaches_at_most_once() {
 #[tokio::test]
 async fn follows_generations_and_reconnects() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let first = follow(&mut session, "conformance").await;
     assert_eq!(first.generation, 1);
     assert_eq!(
@@ -194,7 +194,7 @@ async fn follows_generations_and_reconnects() {
     node.post("cut", json!({})).await;
     session.end().await;
     step(&node, "25ms").await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     assert_eq!(follow(&mut session, "conformance").await, clock);
     let fourth = tick(&mut session).await;
     assert_eq!((fourth.generation, fourth.tick_id), (2, 2));
@@ -213,7 +213,7 @@ async fn follows_generations_and_reconnects() {
 #[tokio::test]
 async fn coalesces_ticks_for_slow_reader() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     step(&node, "10s").await;
     // 10 s at double speed is 200 periods. Ticks may be skipped but never repeated.
@@ -234,7 +234,7 @@ async fn coalesces_ticks_for_slow_reader() {
 #[tokio::test]
 async fn events_follow_attach_reply() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post("delay", json!({"kind": "AttachDomainClockRequest"}))
         .await;
     let request = session.send(attach("conformance")).await;
@@ -262,7 +262,7 @@ async fn events_follow_attach_reply() {
 #[tokio::test]
 async fn cancelled_attach_has_no_effect() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for (when, stage) in [
         ("before", CancellationStage::BeforeAdmission),
         ("after", CancellationStage::AfterAdmission),
@@ -295,7 +295,7 @@ async fn cancelled_attach_has_no_effect() {
 #[tokio::test]
 async fn attachment_ends_with_its_domain() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     node.execute(Some("conformance"), &["STOP;"]).await;
     node.post("remove_domain", json!({"domain": "conformance"}))
@@ -334,7 +334,7 @@ async fn reports_every_clock_state() {
         ],
     )
     .await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let stopped = DomainClockObservation {
         generation: 0,
         state: DomainClockObservedState::StoppedDomainClock,
@@ -369,7 +369,7 @@ async fn reports_every_clock_state() {
 #[tokio::test]
 async fn injected_attach_replies() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "answer",
         json!({"kind": "AttachDomainClockRequest", "with": "RequestFailed", "count": 2}),
@@ -399,7 +399,7 @@ async fn injected_attach_replies() {
 #[tokio::test]
 async fn injected_clock_frames() {
     let node = scenario().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "clock_frame",
         json!({"what": "tick", "domain": "conformance", "generation": 7, "tick_id": 3}),
@@ -436,7 +436,7 @@ async fn injected_clock_frames() {
 #[tokio::test]
 async fn ticks_in_real_time() {
     let node = Node::start(&["--load", SCENARIO]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     let first = tick(&mut session).await;
     let second = tick(&mut session).await;
@@ -447,7 +447,7 @@ async fn ticks_in_real_time() {
 #[tokio::test]
 async fn followers_serve_clocks() {
     let node = Node::start(&["--frozen-time", "--nodes", "3", "--load", SCENARIO]).await;
-    let mut session = Session::begun(&node.address(2)).await;
+    let mut session = Session::open_ready(&node.address(2)).await;
     follow(&mut session, "conformance").await;
     tick(&mut session).await;
     node.post("leader", json!({"leader": "node-2"})).await;

@@ -118,7 +118,7 @@ async fn parallel_node() -> Node {
 #[tokio::test]
 async fn open_refusal_reasons() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let s = &mut session;
     let named = |domain, ingestor| open_ingestor(domain, ingestor, numbers(), 1, MIB);
     assert_eq!(
@@ -179,7 +179,7 @@ async fn open_refusal_reasons() {
 #[tokio::test]
 async fn rejects_duplicate_identity() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     session.send_as(producer, ingestor(1, MIB)).await;
     let body = session.reply_to(producer).await;
@@ -194,7 +194,7 @@ async fn rejects_duplicate_identity() {
 #[tokio::test]
 async fn sessions_and_nodes_share_their_limits() {
     let node = node().await;
-    let mut many = Session::begun(&node.address(0)).await;
+    let mut many = Session::open_ready(&node.address(0)).await;
     for _ in 0..32 {
         many.producer(ingestor(1, 1)).await;
         many.consumer(emitter(1, 64 * KIB)).await;
@@ -211,7 +211,7 @@ async fn sessions_and_nodes_share_their_limits() {
     node.wait(json!({"producers": 0, "consumers": 0})).await;
     let mut sessions = Vec::new();
     for _ in 0..4 {
-        let mut session = Session::begun(&node.address(0)).await;
+        let mut session = Session::open_ready(&node.address(0)).await;
         let (producer, opened) = session.producer(ingestor(1_024, 16 * MIB)).await;
         assert_eq!(opened.max_batch_bytes, 4 * MIB - 256);
         session.producer(ingestor(1, 16 * MIB)).await;
@@ -226,7 +226,7 @@ async fn sessions_and_nodes_share_their_limits() {
         );
         sessions.push((session, producer));
     }
-    let mut last = Session::begun(&node.address(0)).await;
+    let mut last = Session::open_ready(&node.address(0)).await;
     assert_eq!(
         refused_producer(&mut last, ingestor(1, 1)).await,
         ProducerRefusal::NodeCapacityExhausted
@@ -248,7 +248,7 @@ async fn sessions_and_nodes_share_their_limits() {
 #[tokio::test]
 async fn batch_beyond_the_credit_ends_its_producer() {
     let node = parallel_node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let within = session.submit(producer, &rows([1])).await;
     let beyond = session.submit(producer, &rows([2])).await;
@@ -273,7 +273,7 @@ async fn batch_beyond_the_credit_ends_its_producer() {
 #[tokio::test]
 async fn invalid_batch_is_refused_and_frees_credit() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, opened) = session.producer(ingestor(1, MIB)).await;
     let good = rows([1]);
     let end = good.len() - 8;
@@ -318,7 +318,7 @@ fn length_at(stream: &[u8], at: usize) -> usize {
 #[tokio::test]
 async fn endpoints_end_with_their_models() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let parked = session.send(read(consumer)).await;
@@ -344,7 +344,7 @@ async fn endpoints_end_with_their_models() {
 #[tokio::test]
 async fn batches_do_not_count_as_requests_in_flight() {
     let node = parallel_node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(100, MIB)).await;
     let mut submissions = Vec::new();
     for n in 0..100 {
@@ -372,7 +372,7 @@ async fn batches_do_not_count_as_requests_in_flight() {
 #[tokio::test]
 async fn submitted_batch_cannot_be_cancelled() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let submission = session.submit(producer, &rows([1])).await;
@@ -394,7 +394,7 @@ async fn submitted_batch_cannot_be_cancelled() {
 #[tokio::test]
 async fn close_waits_for_every_outcome() {
     let node = parallel_node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(4, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let first = session.submit(producer, &rows([1])).await;
@@ -418,7 +418,7 @@ async fn close_waits_for_every_outcome() {
 #[tokio::test]
 async fn one_pending_read_per_consumer() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let parked = session.send(read(consumer)).await;
     node.wait(json!({"parked_reads": 1})).await;
@@ -435,7 +435,7 @@ async fn one_pending_read_per_consumer() {
 #[tokio::test]
 async fn settlement_checks_consumer_and_reference() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let (other, _) = session.consumer(emitter(1, MIB)).await;
@@ -508,7 +508,7 @@ async fn unsettled_delivery_times_out() {
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let submission = session.submit(producer, &rows([1])).await;
@@ -536,7 +536,7 @@ async fn unsettled_delivery_times_out() {
 #[tokio::test]
 async fn stop_ends_endpoints_after_outcomes() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, first) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let submission = session.submit(producer, &rows([1])).await;
@@ -565,7 +565,7 @@ async fn stop_ends_endpoints_after_outcomes() {
 #[tokio::test]
 async fn ingestor_is_suspended_and_resumed() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let body = json!({"domain": "d", "ingestor": "i"});
     node.post("suspend", body.clone()).await;
@@ -593,7 +593,7 @@ async fn ingestor_is_suspended_and_resumed() {
 #[tokio::test]
 async fn producers_are_ended_for_each_reason() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for (name, reason) in [
         ("EndpointChanged", ProducerEndReason::EndpointChanged),
         ("EndpointRemoved", ProducerEndReason::EndpointRemoved),
@@ -622,7 +622,7 @@ async fn producers_are_ended_for_each_reason() {
 #[tokio::test]
 async fn redelivers_after_consumer_ends() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     session.submit(producer, &rows([1])).await;
@@ -646,7 +646,7 @@ async fn redelivers_after_consumer_ends() {
 #[tokio::test]
 async fn delayed_outcome_delays_producer_end() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     node.post("delay", json!({"kind": "SubmitBatchRequest"}))
         .await;
@@ -668,7 +668,7 @@ async fn delayed_outcome_delays_producer_end() {
 #[tokio::test]
 async fn dropped_replies_still_take_effect() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     node.post("drop_reply", json!({"kind": "SettleEmitterBatchRequest"}))
@@ -727,7 +727,7 @@ const SUBMISSIONS: &[&str] = &[
 #[tokio::test]
 async fn injected_endpoint_replies() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     for with in SUBMISSIONS {
@@ -811,7 +811,7 @@ async fn injected_endpoint_replies() {
 #[tokio::test]
 async fn counts_resends_after_busy() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     node.post(
@@ -849,7 +849,7 @@ async fn counts_resends_after_busy() {
 #[tokio::test]
 async fn clear_removes_injected_replies() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     for (kind, with, endpoint) in [
@@ -878,7 +878,7 @@ async fn clear_removes_injected_replies() {
 #[tokio::test]
 async fn injected_description_changes() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (_, producer) = session.producer(ingestor(2, MIB)).await;
     let (_, consumer) = session.consumer(emitter(2, MIB)).await;
     for change in [
@@ -917,7 +917,7 @@ async fn injected_description_changes() {
 #[tokio::test]
 async fn injected_producer_frames() {
     let node = node().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "producer_frame",
         json!({"producer": 9, "what": "suspended"}),
@@ -945,8 +945,8 @@ async fn endpoints_survive_leader_change() {
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
-    let mut feeding = Session::begun(&node.address(2)).await;
-    let mut reading = Session::begun(&node.address(1)).await;
+    let mut feeding = Session::open_ready(&node.address(2)).await;
+    let mut reading = Session::open_ready(&node.address(1)).await;
     let (producer, _) = feeding.producer(ingestor(1, MIB)).await;
     let (consumer, _) = reading.consumer(emitter(1, MIB)).await;
     let parked = reading.send(read(consumer)).await;
@@ -968,10 +968,10 @@ async fn endpoints_survive_leader_change() {
 #[tokio::test]
 async fn session_end_releases_endpoints() {
     let node = node().await;
-    let mut feeding = Session::begun(&node.address(0)).await;
+    let mut feeding = Session::open_ready(&node.address(0)).await;
     let (producer, _) = feeding.producer(ingestor(1, MIB)).await;
     feeding.submit(producer, &rows([3])).await;
-    let mut reading = Session::begun(&node.address(0)).await;
+    let mut reading = Session::open_ready(&node.address(0)).await;
     let (consumer, _) = reading.consumer(emitter(1, MIB)).await;
     let delivery = reading.next(consumer).await;
     reading.send(read(consumer)).await;
@@ -985,7 +985,7 @@ async fn session_end_releases_endpoints() {
     }))
     .await;
     // Submitted batches are still processed, and unsettled ones are redelivered.
-    let mut other = Session::begun(&node.address(0)).await;
+    let mut other = Session::open_ready(&node.address(0)).await;
     let (consumer, _) = other.consumer(emitter(1, MIB)).await;
     let again = other.next(consumer).await;
     assert_eq!(again.identity, delivery.identity);
@@ -1001,11 +1001,11 @@ async fn blocking_subscription_stalls_producers() {
     let node = parallel_node().await;
     node.execute(Some("d"), &["STOP;", "DROP EMITTER e;", "START;"])
         .await;
-    let mut reading = Session::begun(&node.address(0)).await;
+    let mut reading = Session::open_ready(&node.address(0)).await;
     reading
         .subscribe("CREATE SUBSCRIPTION x TO r BLOCKING;")
         .await;
-    let mut feeding = Session::begun(&node.address(0)).await;
+    let mut feeding = Session::open_ready(&node.address(0)).await;
     let (producer, opened) = feeding.producer(ingestor(8, 8 * MIB)).await;
     let wide: Vec<u32> = (0..opened.max_batch_rows.min(20_000)).collect();
     let batch = rows(wide.iter().copied());
@@ -1036,7 +1036,7 @@ async fn open_before_begin_stays_outside_transaction() {
         .with_endpoints("PARALLEL MAX 8")
         .await;
     for _ in 0..50 {
-        let mut session = Session::begun(&node.address(0)).await;
+        let mut session = Session::open_ready(&node.address(0)).await;
         let opens = [
             session.send(ingestor(1, MIB)).await,
             session.send(emitter(1, MIB)).await,

@@ -26,7 +26,7 @@ fn show() -> ClientRequest {
 #[tokio::test]
 async fn cut_modes() {
     let node = Node::start(&[]).await;
-    for (body, over) in [
+    for (body, expected_end) in [
         (json!({}), CallEnd::Lost),
         (json!({"how": "abort"}), CallEnd::Lost),
         (json!({"how": "reset", "code": 2}), CallEnd::Reset(2)),
@@ -36,9 +36,9 @@ async fn cut_modes() {
             CallEnd::Status(14),
         ),
     ] {
-        let mut session = Session::begun(&node.address(0)).await;
+        let mut session = Session::open_ready(&node.address(0)).await;
         assert_eq!(node.post("cut", body.clone()).await["sessions"], 1);
-        assert_eq!(session.end().await, over, "{body}");
+        assert_eq!(session.end().await, expected_end, "{body}");
         node.wait(json!({"sessions": 0})).await;
     }
     assert_eq!(node.counts().await["sessions"]["ended"]["server"], 5);
@@ -59,7 +59,7 @@ async fn cut_at_frame() {
     .into_iter()
     .enumerate()
     {
-        let mut session = Session::begun(&node.address(0)).await;
+        let mut session = Session::open_ready(&node.address(0)).await;
         // The second command triggers the cut.
         node.post(
             "cut",
@@ -82,7 +82,7 @@ async fn cut_at_frame() {
         assert_eq!(seen, answered, "{direction} {kind} {when} {how}");
         let counted = node.counts().await["executed"][&request.execution_reference] == 1;
         assert_eq!(counted, executed, "{direction} {kind} {when} {how}");
-        let mut session = Session::begun(&node.address(0)).await;
+        let mut session = Session::open_ready(&node.address(0)).await;
         let outcome = session.command(request).await;
         let expected = if executed {
             OutcomeOrigin::Recovered
@@ -97,7 +97,7 @@ async fn cut_at_frame() {
 #[tokio::test]
 async fn dropped_reply_is_recovered() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post("drop_reply", json!({})).await;
     let request = command(None, "CREATE UNPACED DOMAIN d;");
     session
@@ -118,7 +118,7 @@ async fn dropped_reply_is_recovered() {
 #[tokio::test]
 async fn injected_disposition() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for (name, execute) in [("a", false), ("b", true)] {
         node.post(
             "disposition",
@@ -169,7 +169,7 @@ async fn injected_disposition() {
 #[tokio::test]
 async fn injected_rejection() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "reject",
         json!({"kind": "ListDomainsRequest", "reason": "ServerBusy", "count": 2}),
@@ -193,7 +193,7 @@ async fn injected_rejection() {
 #[tokio::test]
 async fn interleaved_transfer_parts() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post("parts", json!({"bytes": 16, "notices": true}))
         .await;
     let id = session.send(show()).await;
@@ -235,7 +235,7 @@ async fn interleaved_transfer_parts() {
 #[tokio::test]
 async fn corrupted_frames() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for defect in [
         "identifier",
         "union_tag",
@@ -268,7 +268,7 @@ async fn corrupted_frames() {
 #[tokio::test]
 async fn wrong_reference() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post("wrong_reference", json!({})).await;
     let request = command(None, "SHOW CLUSTER STATUS;");
     let wrong = session.command(request.clone()).await;
@@ -279,7 +279,7 @@ async fn wrong_reference() {
 #[tokio::test]
 async fn raw_frames_and_notices_are_sent() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let notice = ServerNotice {
         level: NoticeLevel::Warning,
         message: "soon".to_owned(),
@@ -319,7 +319,7 @@ async fn sessions_are_ended_with_each_reason() {
             "LeaderRedirect",
         ),
     ] {
-        let mut session = Session::begun(&node.address(0)).await;
+        let mut session = Session::open_ready(&node.address(0)).await;
         node.post("end", body).await;
         let ServerBody::SessionEnding(ending) = session.event().await else {
             panic!("no ending")
@@ -342,8 +342,8 @@ async fn sessions_are_ended_with_each_reason() {
 async fn nodes_stop_start_and_refuse_connections() {
     let node = Node::start(&["--nodes", "3"]).await;
     let exchange = "/nervix.session.Session/Exchange";
-    let mut on_leader = Session::begun(&node.address(0)).await;
-    let mut follower = Session::begun(&node.address(1)).await;
+    let mut on_leader = Session::open_ready(&node.address(0)).await;
+    let mut follower = Session::open_ready(&node.address(1)).await;
     let health = node
         .post("node", json!({"node": "node-1", "state": "stopped"}))
         .await;
@@ -361,7 +361,7 @@ async fn nodes_stop_start_and_refuse_connections() {
         .post("node", json!({"node": "node-1", "state": "running"}))
         .await;
     assert_eq!(health["leader"], "node-1");
-    Session::begun(&node.address(0)).await;
+    Session::open_ready(&node.address(0)).await;
 
     node.post("accept", json!({"mode": "refuse", "node": "node-1"}))
         .await;
@@ -370,9 +370,9 @@ async fn nodes_stop_start_and_refuse_connections() {
         Some(None)
     );
     node.wait(json!({"connections_refused": 1})).await;
-    Session::begun(&node.address(1)).await;
+    Session::open_ready(&node.address(1)).await;
     node.post("accept", json!({"mode": "accept"})).await;
-    Session::begun(&node.address(0)).await;
+    Session::open_ready(&node.address(0)).await;
 }
 
 #[tokio::test]
@@ -393,14 +393,14 @@ async fn clock_freezes_and_advances() {
 #[tokio::test]
 async fn silence_stalls_connection() {
     let node = Node::start(&["--nodes", "3"]).await;
-    let mut silent = Session::begun(&node.address(0)).await;
-    let mut other = Session::begun(&node.address(1)).await;
+    let mut silent = Session::open_ready(&node.address(0)).await;
+    let mut other = Session::open_ready(&node.address(1)).await;
     let done = node.post("silence", json!({"node": "node-1"})).await;
     assert_eq!(done["connections"], 1);
     silent.send(show()).await;
     // The other node's sessions, and new ones of the same node, are served.
     other.ask(show()).await;
-    let mut later = Session::begun(&node.address(0)).await;
+    let mut later = Session::open_ready(&node.address(0)).await;
     later.ask(show()).await;
     assert_eq!(node.counts().await["frames"]["in"]["CommandRequest"], 2);
     node.post("silence", json!({"silent": false})).await;
@@ -421,7 +421,7 @@ async fn silence_stalls_connection() {
 #[tokio::test]
 async fn counts_violations() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "reject",
         json!({"kind": "CommandRequest", "reason": "InvalidRequest"}),

@@ -291,7 +291,7 @@ async fn typed_rows_round_trip() {
     let suffix = if support::NXEL { "plexus" } else { "nspl" };
     let graph = format!("{SCENARIO}.{suffix}");
     let node = Node::start(&["--nodes", "3", "--load", &graph]).await;
-    let mut session = Session::begun(&node.address(1)).await;
+    let mut session = Session::open_ready(&node.address(1)).await;
 
     let body = session
         .ask(open_ingestor(
@@ -430,7 +430,7 @@ async fn typed_rows_round_trip() {
     node.wait(json!({"producers": 0, "consumers": 0, "outstanding_batches": 0}))
         .await;
 
-    let mut session = Session::begun(&node.address(2)).await;
+    let mut session = Session::open_ready(&node.address(2)).await;
     let Endpoints { producer, consumer } = opened(&mut session).await;
     assert_eq!(
         session.ack(consumer, &unsettled).await,

@@ -75,9 +75,9 @@ async fn opens_session_and_runs_command() {
 async fn repeated_reference_recovers_conflicts_or_expires() {
     let node = Node::start(&[]).await;
     let first = command(None, "CREATE UNPACED DOMAIN d;");
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let executed = session.command(first.clone()).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let recovered = session.command(first.clone()).await;
     assert_eq!(recovered.origin, OutcomeOrigin::Recovered);
     assert_eq!(recovered.disposition, executed.disposition);
@@ -119,7 +119,7 @@ async fn repeated_reference_recovers_conflicts_or_expires() {
 #[tokio::test]
 async fn bad_references_are_rejected_before_any_effect() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for bad in ["", "a b", "read-1"] {
         let request = CommandRequest {
             execution_reference: bad.to_owned(),
@@ -145,7 +145,7 @@ async fn bad_references_are_rejected_before_any_effect() {
 #[tokio::test]
 async fn refuses_multiple_and_client_side_statements() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for (query, named) in [
         (
             "CREATE UNPACED DOMAIN d; CREATE UNPACED DOMAIN e;",
@@ -174,7 +174,7 @@ async fn refuses_multiple_and_client_side_statements() {
 #[tokio::test]
 async fn invalid_request_names_field_and_keeps_session() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for page_size in [0, 101] {
         let rejected = rejection(session.ask(suggest(page_size)).await);
         assert_eq!(rejected.rejection, RequestRejection::InvalidRequest);
@@ -215,7 +215,7 @@ async fn select_domain_sends_snapshot() {
     let node = Node::start(&[]).await;
     node.post("execute", json!({"statement": "CREATE UNPACED DOMAIN d;"}))
         .await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let select = |domain: &str| {
         ClientRequest::SelectDomainRequest(SelectDomainRequest {
             domain: domain.to_owned(),
@@ -253,7 +253,7 @@ async fn select_domain_sends_snapshot() {
 #[tokio::test]
 async fn requests_in_flight_are_limited_and_unique() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "delay",
         json!({"kind": "ListDomainsRequest", "when": "before", "count": 64}),
@@ -287,7 +287,7 @@ async fn requests_in_flight_are_limited_and_unique() {
 #[tokio::test]
 async fn cancel_reports_admission() {
     let node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for (when, stage, executed) in [
         ("before", CancellationStage::BeforeAdmission, false),
         ("after", CancellationStage::AfterAdmission, true),
@@ -356,7 +356,7 @@ async fn followers_redirect_commands_and_serve_reads() {
             .await
             .disposition
     ));
-    let mut leader = Session::begun(&node.address(0)).await;
+    let mut leader = Session::open_ready(&node.address(0)).await;
     let executed = leader.command(create.clone()).await;
     assert!(completed(&executed.disposition));
     assert_eq!(executed.origin, OutcomeOrigin::Executed);
@@ -421,15 +421,15 @@ async fn credentials_are_required_where_a_password_is_set() {
 async fn framing_errors_end_call_with_status() {
     let node = Node::start(&[]).await;
     let address = node.address(0);
-    let mut session = Session::begun(&address).await;
+    let mut session = Session::open_ready(&address).await;
     session.send_raw(0, b"not a frame").await;
     assert_eq!(session.end().await, CallEnd::Status(13));
-    let mut session = Session::begun(&address).await;
+    let mut session = Session::open_ready(&address).await;
     session
         .send_raw(0, &vec![0; nervix_wire::FRAME_LIMIT + 1])
         .await;
     assert_eq!(session.end().await, CallEnd::Status(11));
-    let mut session = Session::begun(&address).await;
+    let mut session = Session::open_ready(&address).await;
     session.send_raw(1, b"compressed").await;
     assert_eq!(session.end().await, CallEnd::Status(12));
     let counts = node.wait(json!({"ended": {"server": 3}})).await;
@@ -441,14 +441,14 @@ async fn framing_errors_end_call_with_status() {
 async fn distinguishes_session_ends() {
     let node = Node::start(&[]).await;
     let address = node.address(0);
-    let mut session = Session::begun(&address).await;
+    let mut session = Session::open_ready(&address).await;
     session.half_close();
     assert_eq!(session.end().await, CallEnd::Status(0));
     node.wait(json!({"ended": {"end_stream": 1}})).await;
-    let mut session = Session::begun(&address).await;
+    let mut session = Session::open_ready(&address).await;
     session.reset();
     node.wait(json!({"ended": {"reset": 1}})).await;
-    let session = Session::begun(&address).await;
+    let session = Session::open_ready(&address).await;
     drop(session);
     let counts = node.wait(json!({"sessions": 0, "sessions_ended": 3})).await;
     assert_eq!(
@@ -467,14 +467,14 @@ fn terminate(process: &Child) {
 #[tokio::test]
 async fn sigterm_notifies_sessions() {
     let mut node = Node::start(&[]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     terminate(&node.child);
     let ServerBody::SessionEnding(ending) = session.event().await else {
         panic!("no ending")
     };
     assert_eq!(ending.reason, SessionEndReason::ServerShuttingDown);
     assert_eq!(session.end().await, CallEnd::Status(0));
-    assert!(node.ended().await.success());
+    assert!(node.wait_for_exit().await.success());
 }
 
 #[tokio::test]
@@ -494,7 +494,7 @@ async fn sigterm_interrupts_load() {
         line,
         nxel: false
     }
-    .ended()
+    .wait_for_exit()
     .await
     .success());
 }
@@ -526,7 +526,7 @@ async fn exits_with_parent_despite_open_stdin() {
 async fn exits_with_parent() {
     let mut node = Node::start(&[]).await;
     drop(node.child.stdin.take());
-    assert!(node.ended().await.success());
+    assert!(node.wait_for_exit().await.success());
 }
 
 #[tokio::test]
@@ -541,7 +541,7 @@ async fn loads_script_before_serving() {
     .unwrap();
     let node = Node::start(&["--load", path.to_str().unwrap()]).await;
     std::fs::remove_file(&path).unwrap();
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let shown = session
         .command(command(Some("d"), "SHOW CREATE RELAY r;"))
         .await;
@@ -593,7 +593,7 @@ async fn unknown_field_prevents_action() {
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let rows = json!([{"n": 1}]);
     for (action, mut body) in [
         (
@@ -673,5 +673,5 @@ async fn unknown_field_prevents_action() {
     };
     assert_eq!(list.domains.len(), 1);
     assert!(session.events.is_empty(), "{:?}", session.events);
-    Session::begun(&node.address(0)).await;
+    Session::open_ready(&node.address(0)).await;
 }

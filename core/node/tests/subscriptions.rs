@@ -19,7 +19,7 @@ use serde_json::json;
 use support::{subscribe, Node, Session};
 
 /// Frames of rows that a lane holds.
-const LANE: usize = 16;
+const LANE_CAPACITY_FRAMES: usize = 16;
 
 fn unsubscribe(name: &str) -> ClientRequest {
     ClientRequest::UnsubscribeRequest(UnsubscribeRequest {
@@ -82,7 +82,7 @@ fn rows(numbers: std::ops::Range<u32>) -> serde_json::Value {
 #[tokio::test]
 async fn rows_follow_the_opening_reply_in_frames_of_at_most_256() {
     let node = Node::start(&[]).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     assert_eq!(
         (
@@ -114,12 +114,12 @@ async fn rows_follow_the_opening_reply_in_frames_of_at_most_256() {
 #[tokio::test]
 async fn name_is_exclusive_until_deleted() {
     let node = Node::start(&[]).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let first = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     assert!(failed(
         &session.ask(subscribe("CREATE SUBSCRIPTION x TO r;")).await
     ));
-    let mut other = Session::begun(&node.address(0)).await;
+    let mut other = Session::open_ready(&node.address(0)).await;
     let second = other.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     let ReplyBody::UnsubscribeOutcome(outcome) = session.ask(unsubscribe("x")).await else {
         panic!("no outcome")
@@ -141,7 +141,7 @@ async fn name_is_exclusive_until_deleted() {
 #[tokio::test]
 async fn invalid_statement_has_diagnostic() {
     let node = Node::start(&[]).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     for statement in [
         "CREATE SUBSCRIPTION x TO nothing;",
         "SHOW CLUSTER STATUS;",
@@ -164,7 +164,7 @@ async fn invalid_statement_has_diagnostic() {
 #[tokio::test]
 async fn name_is_reusable_after_end() {
     let node = Node::start(&[]).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     for statement in [
         "STOP;",
@@ -199,7 +199,7 @@ async fn name_is_reusable_after_end() {
 #[tokio::test]
 async fn dropping_counts_lost_rows() {
     let node = Node::start(&[]).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session
         .subscribe("CREATE SUBSCRIPTION x TO r DROPPING;")
         .await;
@@ -222,14 +222,14 @@ async fn dropping_counts_lost_rows() {
     }
     assert_eq!(received + lost, u64::from(times * batch));
     assert!(lost > 0);
-    assert!(received >= (LANE as u64) * u64::from(batch));
+    assert!(received >= (LANE_CAPACITY_FRAMES as u64) * u64::from(batch));
 }
 
 // rule: S-9
 #[tokio::test]
 async fn blocking_applies_backpressure() {
     let node = Arc::new(Node::start(&[]).await.with_relay().await);
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session
         .subscribe("CREATE SUBSCRIPTION x TO r BLOCKING;")
         .await;
@@ -255,7 +255,7 @@ async fn blocking_applies_backpressure() {
 #[tokio::test]
 async fn session_end_unblocks_relay() {
     let node = Arc::new(Node::start(&[]).await.with_relay().await);
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     session
         .subscribe("CREATE SUBSCRIPTION x TO r BLOCKING;")
         .await;

@@ -32,7 +32,7 @@ const RELAY: &str = "CREATE RELAY tr SCHEMA t UNBRANCHED;";
 
 async fn started() -> (Node, Session) {
     let node = Node::start(&[]).await.with_relay().await;
-    let session = Session::begun(&node.address(0)).await;
+    let session = Session::open_ready(&node.address(0)).await;
     (node, session)
 }
 
@@ -327,7 +327,7 @@ async fn reverts_on_request_or_clean_close() {
     assert!(!exists(&node, "SCHEMA t").await);
 
     for (clean, state) in [(true, "REVERTED"), (false, "OPEN")] {
-        let mut session = Session::begun(&node.address(0)).await;
+        let mut session = Session::open_ready(&node.address(0)).await;
         let id = begin(&mut session).await;
         if clean {
             session.half_close();
@@ -358,12 +358,12 @@ async fn transaction_expires_unless_it_is_renewed() {
         .await
         .with_relay()
         .await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let id = begin(&mut session).await;
     node.post("clock", json!({"advance": "9m"})).await;
     append(&mut session, 0, SCHEMA).await;
     node.post("clock", json!({"advance": "9m"})).await;
-    let mut other = Session::begun(&node.address(0)).await;
+    let mut other = Session::open_ready(&node.address(0)).await;
     attached(&mut other, &id).await;
     node.post("clock", json!({"advance": "9m"})).await;
     // An inspection does not renew it.
@@ -394,7 +394,7 @@ async fn transaction_survives_session_loss() {
     node.wait(json!({"sessions": 0})).await;
 
     // Recovering BEGIN does not attach the transaction.
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let recovered = session.command(started).await;
     assert_eq!(recovered.origin, OutcomeOrigin::Recovered);
     let outcome = session.command(at(1, RELAY)).await;
@@ -436,7 +436,7 @@ async fn transaction_survives_session_loss() {
 async fn takeover_is_reported_once() {
     let (node, mut session) = started().await;
     let id = begin(&mut session).await;
-    let mut other = Session::begun(&node.address(0)).await;
+    let mut other = Session::open_ready(&node.address(0)).await;
     attached(&mut other, &id).await;
     let outcome = session.command(at(0, SCHEMA)).await;
     assert!(matches!(
@@ -511,7 +511,7 @@ async fn attach_refusal_reasons() {
 #[tokio::test]
 async fn leader_change_detaches_transaction() {
     let node = Node::start(&["--nodes", "3"]).await.with_relay().await;
-    let mut first = Session::begun(&node.address(0)).await;
+    let mut first = Session::open_ready(&node.address(0)).await;
     let id = begin(&mut first).await;
     append(&mut first, 0, SCHEMA).await;
     node.post("leader", json!({"leader": "node-2"})).await;
@@ -528,7 +528,7 @@ async fn leader_change_detaches_transaction() {
         inspect(&mut first, None, None).await,
         InspectionDisposition::LeaderRedirect(_)
     ));
-    let mut second = Session::begun(&node.address(1)).await;
+    let mut second = Session::open_ready(&node.address(1)).await;
     // Without an attach the session holds nothing.
     assert!(failed(&second.command(at(1, RELAY)).await));
     attached(&mut second, &id).await;
@@ -540,7 +540,7 @@ async fn leader_change_detaches_transaction() {
         outcome.disposition,
         CommandDisposition::TransactionTakenOver(_)
     ));
-    let mut third = Session::begun(&node.address(0)).await;
+    let mut third = Session::open_ready(&node.address(0)).await;
     attached(&mut third, &id).await;
     assert!(completed(&third.command(at(2, "COMMIT;")).await));
     assert!(exists(&node, "RELAY tr").await);
@@ -577,7 +577,7 @@ async fn refuses_and_counts_forbidden_requests() {
         .await
         .with_endpoints("PARALLEL MAX 4")
         .await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     session.subscribe("CREATE SUBSCRIPTION a TO r;").await;
     begin(&mut session).await;
     let ReplyBody::SubscribeOutcome(outcome) =

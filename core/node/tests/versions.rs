@@ -42,10 +42,10 @@ async fn node_announces_limits_before_its_first_frame() {
 #[tokio::test]
 async fn session_keeps_initial_limits() {
     let node = Node::start(&NXEL_ARGS).await.with_relay().await;
-    let mut before = Session::begun(&node.address(0)).await;
+    let mut before = Session::open_ready(&node.address(0)).await;
     let limits = json!({"node": "node-1", "frame": 1024, "transfer": 100_000, "string": 50_000});
     node.post("limits", limits).await;
-    let mut after = Session::begun(&node.address(0)).await;
+    let mut after = Session::open_ready(&node.address(0)).await;
     assert_eq!(before.dialect.limits, Limits::default());
     assert_eq!(after.dialect.limits.frame, 1024);
     // A reply, and rows, that do not fit one frame of the smaller limit.
@@ -61,7 +61,7 @@ async fn session_keeps_initial_limits() {
     };
     assert!(part.total_bytes > 1024);
     assert_eq!(before.command(shown).await.message, schema);
-    let mut after = Session::begun(&node.address(0)).await;
+    let mut after = Session::open_ready(&node.address(0)).await;
     after.subscribe("CREATE SUBSCRIPTION s TO r;").await;
     let rows: Vec<_> = (0..100).map(|n| json!({ "n": n })).collect();
     node.post(
@@ -130,7 +130,7 @@ async fn refuses_archive_with_different_limits() {
     served
         .send_upload(UploadPart::UploadStart(upload_start("one", &archive)))
         .await;
-    served.send_uploaded(&archive).await;
+    served.send_upload_chunks(&archive).await;
     served.half_close();
     let reply = served.upload_reply().await.unwrap();
     assert!(matches!(
@@ -180,7 +180,7 @@ async fn refusal(session: &mut Session, request: ClientRequest) -> SubscriptionR
 #[tokio::test]
 async fn subscription_refusal_reasons() {
     let node = Node::start(&NXEL_ARGS).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION s TO r;").await;
     let expecting = |schema| {
         ClientRequest::SubscribeRequest(SubscribeRequest {
@@ -240,7 +240,7 @@ async fn subscription_refusal_reasons() {
 #[tokio::test]
 async fn slow_request_reports_progress() {
     let node = Node::start(&NXEL_ARGS).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let asking = |request_id, interval| ClientMessage {
         request_id,
         request: ClientRequest::ListDomainsRequest,
@@ -282,8 +282,8 @@ async fn stop_drains_batches_in_flight() {
         .await;
     let rows = json!({"domain": "d", "relay": "r", "rows": [{"n": 1}]});
     node.post("publish", rows).await;
-    let mut watching = Session::begun(&node.address(0)).await;
-    let mut stopping = Session::begun(&node.address(0)).await;
+    let mut watching = Session::open_ready(&node.address(0)).await;
+    let mut stopping = Session::open_ready(&node.address(0)).await;
     let stop = ClientRequest::CommandRequest(command(Some("d"), "STOP;"));
     let stopped = stopping.send(stop).await;
     assert_eq!(status(&mut watching).await, DomainStatus::Stopping);
@@ -309,7 +309,7 @@ async fn stop_drains_batches_in_flight() {
 #[tokio::test]
 async fn domains_are_stopped_outside_of_transactions() {
     let node = Node::start(&NXEL_ARGS).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     session.command(command(Some("d"), "BEGIN;")).await;
     let mut stop = command(Some("d"), "STOP;");
     stop.expected_transaction_position = Some(0);
@@ -331,7 +331,7 @@ async fn show_create_uses_session_version() {
     .into_iter()
     .enumerate()
     {
-        let mut session = Session::begun(&node.address(index)).await;
+        let mut session = Session::open_ready(&node.address(index)).await;
         let (head, _) = shown.split_once(" SCHEMA").unwrap();
         let show = command(Some("d"), &format!("SHOW {head};"));
         assert_eq!(session.command(show).await.message, shown);
@@ -342,7 +342,7 @@ async fn show_create_uses_session_version() {
 #[tokio::test]
 async fn failed_rows_emit_notice() {
     let node = Node::start(&NXEL_ARGS).await.with_relay().await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let emitter = "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA s
         MODE ACK SEQUENTIAL ACK TIMEOUT 60s
         RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL WHERE 1 / n AS I64 > 0
@@ -384,7 +384,7 @@ async fn restart_changes_protocol() {
     let mut upgraded = node_1("running");
     upgraded["protocol"] = json!("nxel");
     node.post("node", upgraded).await;
-    let session = Session::begun(&node.address(0)).await;
+    let session = Session::open_ready(&node.address(0)).await;
     assert_eq!(session.dialect.protocol, ProtocolVersion::Nxel);
 }
 
@@ -392,7 +392,7 @@ async fn restart_changes_protocol() {
 #[tokio::test]
 async fn download_redirects_to_holder() {
     let node = Node::start(&["--nodes", "3", "--protocol", "nxel"]).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let backup = command(None, "BACKUP CLUSTER TO 'all';");
     let reference = backup.execution_reference.clone();
     assert!(completed(&session.command(backup).await.disposition));
@@ -441,7 +441,7 @@ async fn materialized_state_is_paged() {
         "START;",
     ];
     node.execute(Some("d"), &statements).await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let (_, empty) = shown(&mut session, "").await;
     assert_eq!(page(empty).counts.rows, 0);
     let row = |desk: &str, amount: i64| {
@@ -516,7 +516,7 @@ async fn nxsm_refuses_newer_types() {
         .await
         .with_relay()
         .await;
-    let mut session = Session::begun(&node.address(0)).await;
+    let mut session = Session::open_ready(&node.address(0)).await;
     let schema = "CREATE SCHEMA t (held VEC<DURATION>);";
     let refused = session.command(command(Some("d"), schema)).await;
     assert_eq!(refused.disposition, CommandDisposition::RequestFailed);

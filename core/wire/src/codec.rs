@@ -17,8 +17,13 @@ use crate::types::{
 use crate::violation::{EncodeError, Violation};
 
 macro_rules! roots {
-    ($($description:literal, $table:ident, $identifiers:expr, $decode:ident, $encode:ident, $encode_in:ident;)*) => {$(
-        #[doc = concat!("Decodes ", $description, ".\n\n# Errors\nA protocol violation: F-3 or F-4.")]
+    ($(
+        $description:literal, $table:ident, $identifiers:expr,
+        $decode:ident, $encode:ident, $encode_in:ident;
+    )*) => {$(
+        #[doc = concat!(
+            "Decodes ", $description, ".\n\n# Errors\nA protocol violation: F-3 or F-4."
+        )]
         pub fn $decode(frame: &Frame) -> Result<$table, Violation> {
             let dialect = frame.dialect();
             decode(frame, dialect.protocol.pick($identifiers), dialect.limits.frame)

@@ -412,8 +412,14 @@ impl Table for () {
 
 /// Expands a list of schema declarations.
 macro_rules! types {
-    ($($(#[$attribute:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* } $(+ { $($later:tt)* })? $([$($listed:tt)*])*)*) => {
-        $($kind! { $(#[$attribute])* $name $(where $check)? { $($body)* } $(+ { $($later)* })? $([$($listed)*])* })*
+    ($(
+        $(#[$attribute:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* }
+        $(+ { $($later:tt)* })? $([$($listed:tt)*])*
+    )*) => {
+        $($kind! {
+            $(#[$attribute])* $name $(where $check)? { $($body)* }
+            $(+ { $($later)* })? $([$($listed)*])*
+        })*
     };
 }
 
@@ -429,7 +435,11 @@ macro_rules! table {
         }
 
         impl Table for $name {
-            fn read<'x>(frame: &Frame, verifier: &mut Verifier<'x, 'x>, at: usize) -> Result<Self, Violation> {
+            fn read<'x>(
+                frame: &Frame,
+                verifier: &mut Verifier<'x, 'x>,
+                at: usize
+            ) -> Result<Self, Violation> {
                 let mut table = verifier.visit_table(at)?;
                 let value = Self {$(
                     $field: {
@@ -453,7 +463,8 @@ macro_rules! table {
                 encoder.table(|encoder| Ok([$(
                     match protocol.pick(per_version!($slot)) {
                         0 => (0, Value::Absent),
-                        slot if Field::is_default(&self.$field) $($(&& !is_present!($rule))*)? => (slot, Value::Absent),
+                        slot if Field::is_default(&self.$field) $($(&& !is_present!($rule))*)? =>
+                            (slot, Value::Absent),
                         slot => (slot, Field::write(&self.$field, encoder)?),
                     }
                 ),*]))
@@ -484,7 +495,10 @@ macro_rules! is_present {
 
 /// Declares an inline struct of two numbers.
 macro_rules! pair {
-    ($(#[$attribute:meta])* $name:ident where $check:ident { $first:ident, $second:ident: [$type:ident; 2] as $slot:ident }) => {
+    (
+        $(#[$attribute:meta])* $name:ident where $check:ident
+        { $first:ident, $second:ident: [$type:ident; 2] as $slot:ident }
+    ) => {
         $(#[$attribute])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name {
@@ -569,11 +583,19 @@ macro_rules! choice {
     ($(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? }) => {
         choice!($(#[$attribute])* $name { $($value),* } [$($value),*] [$($value),*]);
     };
-    ($(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? } + { $($later:ident),* $(,)? }) => {
-        choice!($(#[$attribute])* $name { $($value,)* $($later),* } [$($value),*] [$($value,)* $($later),*]);
+    (
+        $(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? } + { $($later:ident),* $(,)? }
+    ) => {
+        choice!(
+            $(#[$attribute])* $name { $($value,)* $($later),* }
+            [$($value),*] [$($value,)* $($later),*]
+        );
     };
     // The general case lists each protocol version's variants in wire order.
-    ($(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? } $([$($listed:ident),* $(,)?])+) => {
+    (
+        $(#[$attribute:meta])* $name:ident { $($value:ident),* $(,)? }
+        $([$($listed:ident),* $(,)?])+
+    ) => {
         $(#[$attribute])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum $name {

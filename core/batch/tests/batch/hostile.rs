@@ -19,8 +19,10 @@ fn decode_and_read(schema: &Arc<RowSchema>, stream: Vec<u8>) -> Option<Batch> {
     for (column, field) in schema.fields.iter().enumerate() {
         let innermost = nervix_batch::levels(&field.field_type).count() - 1;
         let last = nervix_batch::levels(&field.field_type).last().unwrap();
-        if !matches!(&last.shape, FieldTypeShape::ScalarFieldType(kind) if kind.scalar == ScalarType::String)
-        {
+        if !matches!(
+            &last.shape,
+            FieldTypeShape::ScalarFieldType(kind) if kind.scalar == ScalarType::String
+        ) {
             continue;
         }
         // String data must be UTF-8 even under nulls.
@@ -78,7 +80,10 @@ proptest! {
 
     // rule: EC-3
     #[test]
-    fn overwritten_words(seed: u64, writes in prop::collection::vec((any::<u64>(), any::<u64>()), 1..4)) {
+    fn overwritten_words(
+        seed: u64,
+        writes in prop::collection::vec((any::<u64>(), any::<u64>()), 1..4)
+    ) {
         let built = any_batch(seed);
         let mut stream = built.stream().unwrap().to_vec();
         for (location, value) in writes {
@@ -122,9 +127,10 @@ proptest! {
         let built = any_batch(seed);
         let other = super::random::any_schema(&mut Random::new(seed.wrapping_add(1)));
         let read = Batch::read(Arc::clone(&other), built.stream().unwrap().clone());
-        prop_assert_eq!(read.is_ok(), other.fields.iter().zip(&built.schema().fields).all(|(one, two)| {
+        let same_fields = other.fields.iter().zip(&built.schema().fields).all(|(one, two)| {
             (&one.name, &one.field_type, one.nullable) == (&two.name, &two.field_type, two.nullable)
-        }) && other.fields.len() == built.schema().fields.len());
+        }) && other.fields.len() == built.schema().fields.len();
+        prop_assert_eq!(read.is_ok(), same_fields);
     }
 }
 

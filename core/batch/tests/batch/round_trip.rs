@@ -52,7 +52,8 @@ proptest! {
         prop_assert_eq!(theirs.data_type(), ours.data_type());
         prop_assert_eq!(&theirs, &read.to_arrow().unwrap());
         // Written again from its columns, it is the same stream.
-        let columns: Vec<_> = read.to_arrow().unwrap().columns().iter().map(|one| one.to_data()).collect();
+        let columns: Vec<_> =
+            read.to_arrow().unwrap().columns().iter().map(|one| one.to_data()).collect();
         let again = Batch::copy_from(Arc::clone(built.schema()), built.rows(), &columns).unwrap();
         prop_assert_eq!(again.stream().unwrap(), &stream);
     }
@@ -84,7 +85,10 @@ proptest! {
 
     #[test]
     fn builder_is_reusable(seed: u64) {
-        let fields = vec![nullable(field("a", scalar(ScalarType::U16))), field("b", list(scalar(ScalarType::String)))];
+        let fields = vec![
+            nullable(field("a", scalar(ScalarType::U16))),
+            field("b", list(scalar(ScalarType::String)))
+        ];
         let schema = schema(fields);
         let mut builder = Builder::new(Arc::clone(&schema), 3).unwrap();
         prop_assert!(builder.finish().is_err());

@@ -44,7 +44,7 @@ impl Engine {
         let Some(open) = self.executions.get_mut(&id) else {
             return true;
         };
-        if open.flight.is_some() {
+        if open.in_flight.is_some() {
             return false;
         }
         // Running it again must open anew instead of replaying this outcome.

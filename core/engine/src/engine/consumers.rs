@@ -83,7 +83,7 @@ impl Engine {
             deadline: now.mono.saturating_add(self.config.retry_timeout),
             due: 0,
             backoff: Backoff::default(),
-            flight: false,
+            in_flight: false,
         };
         self.endpoints.settles.insert(call, settling);
     }
@@ -170,7 +170,7 @@ impl Engine {
                     settling.due = now
                         .mono
                         .saturating_add(settling.backoff.next(RETRY, &mut self.jitter));
-                    settling.flight = false;
+                    settling.in_flight = false;
                 }
                 return Ok(());
             }
@@ -247,7 +247,7 @@ impl Engine {
             .endpoints
             .settles
             .iter()
-            .filter(|(_, settling)| !settling.flight && settling.due <= now.mono)
+            .filter(|(_, settling)| !settling.in_flight && settling.due <= now.mono)
             .map(|(call, _)| *call)
             .collect();
         for call in ready {
@@ -281,7 +281,7 @@ impl Engine {
             match self.send(now, wire.conn, PendingRequest::Settle(call), request) {
                 Ok(()) => {
                     if let Some(settling) = self.endpoints.settles.get_mut(&call) {
-                        settling.flight = true;
+                        settling.in_flight = true;
                     }
                 }
                 Err(Unsent::Full) => return,
@@ -299,7 +299,7 @@ impl Engine {
     /// Stops waiting for a settlement. Returns whether `call` was one.
     pub(super) fn stop_settlement(&mut self, call: CallId, kind: ErrorKind, reason: &str) -> bool {
         if let Some(settling) = self.endpoints.settles.remove(&call) {
-            let effect = if settling.flight {
+            let effect = if settling.in_flight {
                 "the delivery may have been settled; settle it again to find out"
             } else {
                 "this settlement was not sent"
@@ -320,7 +320,7 @@ impl Engine {
             .collect();
         for call in expired {
             if let Some(settling) = self.endpoints.settles.remove(&call) {
-                let error = if settling.flight {
+                let error = if settling.in_flight {
                     Error::new(
                         ErrorKind::Uncertain,
                         "the settlement was not answered in time; it may have been applied",
@@ -339,7 +339,7 @@ impl Engine {
     /// Fails all pending settlements when the session closes.
     pub(super) fn fail_settlements(&mut self, error: &Error) {
         for (call, settling) in std::mem::take(&mut self.endpoints.settles) {
-            let (kind, effect) = if settling.flight {
+            let (kind, effect) = if settling.in_flight {
                 (ErrorKind::Uncertain, "the delivery may be settled")
             } else {
                 (ErrorKind::Rejected, "nothing was sent")

@@ -96,7 +96,7 @@ impl Engine {
                 continue;
             }
             let cause = entry.and_then(|entry| entry.cause.clone());
-            let (kind, text) = if entry.is_some_and(|entry| entry.flight.is_some()) {
+            let (kind, text) = if entry.is_some_and(|entry| entry.in_flight.is_some()) {
                 (
                     ErrorKind::Connect,
                     "no reply arrived within the retry timeout",
@@ -140,7 +140,7 @@ impl Engine {
                     call,
                     Err(Error::new(kind, format!("no reply arrived: {text}"))),
                 );
-                if let Some(conn) = lookup.flight {
+                if let Some(conn) = lookup.in_flight {
                     self.cancel_request(now, conn, PendingRequest::Lookup(call));
                 }
             }
@@ -254,7 +254,7 @@ impl Engine {
         let ready: Vec<CallId> = self
             .lookups
             .iter()
-            .filter(|(_, lookup)| lookup.flight.is_none() && lookup.due <= now.mono)
+            .filter(|(_, lookup)| lookup.in_flight.is_none() && lookup.due <= now.mono)
             .map(|(call, _)| *call)
             .collect();
         for call in ready {
@@ -265,7 +265,7 @@ impl Engine {
             match self.send(now, conn, PendingRequest::Lookup(call), request) {
                 Ok(()) => {
                     if let Some(lookup) = self.lookups.get_mut(&call) {
-                        lookup.flight = Some(conn);
+                        lookup.in_flight = Some(conn);
                     }
                 }
                 Err(Unsent::Full) => return,

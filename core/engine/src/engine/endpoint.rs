@@ -68,7 +68,7 @@ pub(super) struct Opening {
     pub(super) deadline: u64,
     pub(super) due: u64,
     pub(super) backoff: Backoff,
-    pub(super) flight: Option<ConnId>,
+    pub(super) in_flight: Option<ConnId>,
 }
 
 /// A session's endpoints and their pending calls.
@@ -116,13 +116,13 @@ impl Endpoints {
         due.extend(
             self.opens
                 .values()
-                .filter(|open| open.flight.is_none() && open.due > 0)
+                .filter(|open| open.in_flight.is_none() && open.due > 0)
                 .map(|open| open.due),
         );
         due.extend(
             self.settles
                 .values()
-                .filter(|entry| !entry.flight && entry.due > 0)
+                .filter(|entry| !entry.in_flight && entry.due > 0)
                 .map(|entry| entry.due),
         );
         due.extend(self.releases.iter().map(|(_, _, at)| *at));
@@ -444,7 +444,7 @@ pub(super) struct Settling {
     pub(super) deadline: u64,
     pub(super) due: u64,
     pub(super) backoff: Backoff,
-    pub(super) flight: bool,
+    pub(super) in_flight: bool,
 }
 
 impl Consumer {

@@ -51,7 +51,7 @@ impl Engine {
                 deadline,
                 due: 0,
                 backoff,
-                flight: None,
+                in_flight: None,
             },
         );
         self.expedite_reconnect(now);
@@ -102,7 +102,7 @@ impl Engine {
         reason: &str,
     ) -> bool {
         if let Some(open) = self.endpoints.opens.remove(&call) {
-            if let Some(conn) = open.flight {
+            if let Some(conn) = open.in_flight {
                 self.cancel_request(now, conn, PendingRequest::Open(call, open.role));
             }
             self.finish(
@@ -318,7 +318,7 @@ impl Engine {
                 open.due = now
                     .mono
                     .saturating_add(open.backoff.next(RETRY, &mut self.jitter));
-                open.flight = None;
+                open.in_flight = None;
                 self.endpoints.opens.insert(call, open);
             }
             OpenReply::Rejected(rejected) => {
@@ -639,7 +639,7 @@ impl Engine {
             .collect();
         for call in expired {
             if let Some(open) = self.endpoints.opens.remove(&call) {
-                if let Some(conn) = open.flight {
+                if let Some(conn) = open.in_flight {
                     self.cancel_request(now, conn, PendingRequest::Open(call, open.role));
                 }
                 let reason = self.with_connect_error("no reply arrived within the retry timeout");
@@ -699,7 +699,7 @@ impl Engine {
             .endpoints
             .opens
             .iter()
-            .filter(|(_, open)| open.flight.is_none() && open.due <= now.mono)
+            .filter(|(_, open)| open.in_flight.is_none() && open.due <= now.mono)
             .map(|(call, _)| *call)
             .collect();
         for call in ready {
@@ -711,7 +711,7 @@ impl Engine {
             match self.send(now, conn, PendingRequest::Open(call, role), request) {
                 Ok(()) => {
                     if let Some(open) = self.endpoints.opens.get_mut(&call) {
-                        open.flight = Some(conn);
+                        open.in_flight = Some(conn);
                     }
                 }
                 Err(Unsent::Full) => return false,

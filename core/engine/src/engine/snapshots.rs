@@ -18,7 +18,7 @@ impl Engine {
         let Some(pending) = self.lookups.get_mut(&call) else {
             return;
         };
-        pending.flight = None;
+        pending.in_flight = None;
         pending.due = now.mono.saturating_add(RESELECT_AFTER_NS);
         let hint = "the server sent no snapshot; it omits one that is larger than a frame";
         pending.cause = Some((ErrorKind::Deadline, hint.to_owned()));

@@ -104,7 +104,7 @@ impl ConnState {
     }
 
     /// Asserts that all restorations were sent first (D-5).
-    fn is_restored(&self, message: &ClientMessage) {
+    fn assert_restored(&self, message: &ClientMessage) {
         let late: Vec<_> = self
             .owed
             .difference(&self.asked)
@@ -177,7 +177,7 @@ impl Invariants {
         assert!(watched.used.insert(id), "{id} used twice (C-1, C-5)");
         match &message.request {
             ClientRequest::CommandRequest(command) => {
-                watched.is_restored(message);
+                watched.assert_restored(message);
                 watched.commands += 1;
                 let reference = &command.execution_reference;
                 assert_uuid_v7(reference);
@@ -248,10 +248,10 @@ impl Invariants {
             }
             ClientRequest::OpenIngestorRequest(_) | ClientRequest::OpenEmitterRequest(_) => {
                 watched.allows(message);
-                watched.is_restored(message);
+                watched.assert_restored(message);
             }
             ClientRequest::AttachTransactionRequest(attach) => {
-                watched.is_restored(message);
+                watched.assert_restored(message);
                 assert!(
                     !self.taken.contains(&attach.transaction_id),
                     "attached back although it was taken over (E-6)"

@@ -34,7 +34,7 @@ fn state_of(event: &ClockEvent) -> &DomainClockObservation {
     }
 }
 
-fn tick_read(harness: &Harness) -> Option<u64> {
+fn current_tick_id(harness: &Harness) -> Option<u64> {
     harness.engine.domain_clock("d").unwrap().tick.map(|t| t.id)
 }
 
@@ -57,7 +57,7 @@ fn read(harness: &mut Harness, reader: CallId) -> ClockEvent {
 }
 
 /// Asserts that the clock is not restored after a reconnect.
-fn is_forgotten(harness: &mut Harness, conn: ConnId) {
+fn assert_forgotten(harness: &mut Harness, conn: ConnId) {
     harness.lose(conn);
     assert!(harness
         .clock_events()
@@ -144,7 +144,7 @@ fn refused_attach_fails() {
         harness.frame(conn, clock_observed("d", clock(7, paced())));
         harness.frame(conn, clock_ticked("d", 7, 1));
         harness.no_clock_event();
-        is_forgotten(&mut harness, conn);
+        assert_forgotten(&mut harness, conn);
     }
 }
 
@@ -179,7 +179,7 @@ fn detach_discards_clock() {
         harness.frame(conn, clock_ticked("d", 7, 3));
         harness.frame(conn, clock_observed("d", clock(8, paced())));
         harness.no_clock_event();
-        is_forgotten(&mut harness, conn);
+        assert_forgotten(&mut harness, conn);
     }
 }
 
@@ -212,7 +212,7 @@ fn cancelled_attach_has_no_effect() {
         assert!(harness.engine.domain_clock("d").is_none());
         harness.frame(conn, clock_ticked("d", 7, 1));
         harness.no_clock_event();
-        is_forgotten(&mut harness, conn);
+        assert_forgotten(&mut harness, conn);
     }
 }
 
@@ -233,7 +233,7 @@ fn detach_cancelled_after_admission_succeeds() {
             harness.frame(conn, clock_ticked("d", 7, 1));
             assert_eq!(tick_of(&harness.clock_event()), (7, 1));
         } else {
-            is_forgotten(&mut harness, conn);
+            assert_forgotten(&mut harness, conn);
         }
     }
 }
@@ -266,7 +266,7 @@ fn no_reattach_during_detach() {
     assert!(!harness.is_waiting(call));
     harness.outcome(call);
     assert!(harness.engine.domain_clock("d").is_none());
-    is_forgotten(&mut harness, conn);
+    assert_forgotten(&mut harness, conn);
 }
 
 // rule: K-1, K-5
@@ -315,7 +315,7 @@ fn detach_follows_pending_attach() {
         .clock_events()
         .iter()
         .all(|event| !matches!(event.kind, ClockEventKind::Tick { .. })));
-    is_forgotten(&mut harness, conn);
+    assert_forgotten(&mut harness, conn);
 }
 
 // rule: K-2
@@ -349,16 +349,20 @@ fn tick_waits_for_its_generation() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 8, 4));
     harness.no_clock_event();
-    assert_eq!(tick_read(&harness), None);
+    assert_eq!(current_tick_id(&harness), None);
     harness.frame(conn, clock_observed("d", clock(8, paced())));
-    assert_eq!(tick_read(&harness), Some(4), "it waited for its clock");
+    assert_eq!(
+        current_tick_id(&harness),
+        Some(4),
+        "it waited for its clock"
+    );
     harness.frame(conn, clock_ticked("d", 8, 5));
     assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
     assert_eq!(tick_of(&harness.clock_event()), (8, 5));
     // And none of the generation before it.
     harness.frame(conn, clock_ticked("d", 7, 100));
     harness.no_clock_event();
-    assert_eq!(tick_read(&harness), Some(5));
+    assert_eq!(current_tick_id(&harness), Some(5));
 }
 
 // rule: K-2, B-9
@@ -388,7 +392,7 @@ fn ended_attachment_is_not_restored() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ended("d"));
     harness.clock_events();
-    is_forgotten(&mut harness, conn);
+    assert_forgotten(&mut harness, conn);
 }
 
 // rule: K-3, B-9
@@ -419,7 +423,7 @@ fn stale_tick_is_ignored() {
         harness.frame(conn, clock_ticked("d", 7, id));
     }
     harness.no_clock_event();
-    assert_eq!(tick_read(&harness), Some(10));
+    assert_eq!(current_tick_id(&harness), Some(10));
     harness.frame(conn, clock_ticked("d", 7, 13));
     harness.frame(conn, clock_ticked("d", 7, 12));
     assert_eq!(tick_of(&harness.clock_event()), (7, 13));
@@ -460,7 +464,7 @@ fn same_generation_state_keeps_tick() {
     for event in harness.clock_events() {
         state_of(&event);
     }
-    assert_eq!(tick_read(&harness), Some(10));
+    assert_eq!(current_tick_id(&harness), Some(10));
     harness.frame(conn, clock_ticked("d", 7, 10));
     harness.no_clock_event();
 }
@@ -581,7 +585,7 @@ fn reconnect_reports_gap_then_state() {
         clock(7, paced()),
         "reported even if unchanged"
     );
-    assert_eq!(tick_read(&harness), None);
+    assert_eq!(current_tick_id(&harness), None);
     // The frontier starts anew.
     harness.frame(conn, clock_ticked("d", 7, 3));
     assert_eq!(tick_of(&harness.clock_event()), (7, 3));
@@ -663,7 +667,7 @@ fn missing_domain_ends_attachment() {
     );
     assert!(harness.engine.domain_clock("d").is_none());
     harness.no_clock_event();
-    is_forgotten(&mut harness, conn);
+    assert_forgotten(&mut harness, conn);
 }
 
 // rule: K-5, B-9
@@ -713,7 +717,7 @@ impl Harness {
                     clock_attached("d", clock(9, paced())),
                 );
                 self.frame(conn, clock_ticked("d", 9, 1));
-                assert_eq!(tick_read(self), Some(1));
+                assert_eq!(current_tick_id(self), Some(1));
                 return;
             }
             self.pass(20 * MS);
@@ -769,7 +773,11 @@ fn redirect_moves_clock_without_gap() {
     harness.frame(conn, clock_ticked("d", 7, 11));
     assert_eq!(tick_of(&harness.clock_event()), (7, 11));
     harness.reply(next, id, clock_attached("d", clock(7, paced())));
-    assert_eq!(tick_read(&harness), Some(11), "the newest tick is kept");
+    assert_eq!(
+        current_tick_id(&harness),
+        Some(11),
+        "the newest tick is kept"
+    );
     harness.frame(next, clock_ticked("d", 7, 11));
     harness.frame(next, clock_ticked("d", 7, 5));
     for event in harness.clock_events() {
@@ -784,7 +792,7 @@ fn redirect_moves_clock_without_gap() {
     harness.frame(conn, clock_ended("d"));
     assert!(!harness.is_reset(conn));
     harness.no_clock_event();
-    assert_eq!(tick_read(&harness), Some(12));
+    assert_eq!(current_tick_id(&harness), Some(12));
     harness.frame(next, clock_ended("d"));
     assert_eq!(
         harness.clock_event().kind,
@@ -808,7 +816,7 @@ fn change_during_redirect_is_reported() {
         let events = harness.clock_events();
         assert_eq!(events.len(), 1, "{events:?}");
         assert_eq!(*state_of(&events[0]), state);
-        assert_eq!(tick_read(&harness), None);
+        assert_eq!(current_tick_id(&harness), None);
     }
 }
 
@@ -831,7 +839,7 @@ fn stale_reattach_reply_is_ignored() {
         harness.frame(next, clock_ticked("d", 7, 10));
         harness.no_clock_event();
         assert_eq!(harness.engine.domain_clock("d").unwrap().clock, state);
-        assert_eq!(tick_read(&harness), None);
+        assert_eq!(current_tick_id(&harness), None);
         harness.frame(next, clock_observed("d", state.clone()));
         for event in harness.clock_events() {
             assert_eq!(*state_of(&event), state);
@@ -1442,7 +1450,7 @@ fn refused_attach_after_redirect_is_gap() {
             ClockEventKind::RestorationFailed { .. }
         ]
     ));
-    assert_eq!(tick_read(&harness), None);
+    assert_eq!(current_tick_id(&harness), None);
     harness.frame(conn, clock_ticked("d", 7, 11));
     harness.no_clock_event();
 }
@@ -1533,7 +1541,7 @@ fn late_attach_reply_on_retired_exchange_is_ignored() {
         harness.frame(first, clock_ticked("d", 7, 11));
         assert_eq!(tick_of(&harness.clock_event()), (7, 11), "{late:?}");
         harness.reply(third, attach, clock_attached("d", clock(7, paced())));
-        assert_eq!(tick_read(&harness), Some(11), "{late:?}");
+        assert_eq!(current_tick_id(&harness), Some(11), "{late:?}");
         harness.no_clock_event();
         harness.frame(third, clock_ticked("d", 7, 12));
         assert_eq!(tick_of(&harness.clock_event()), (7, 12), "{late:?}");
@@ -1580,7 +1588,7 @@ fn detach_waits_for_attach_on_retired_exchange() {
             .clock_events()
             .iter()
             .all(|event| !matches!(event.kind, ClockEventKind::Tick { .. })));
-        is_forgotten(&mut harness, next);
+        assert_forgotten(&mut harness, next);
     }
 }
 

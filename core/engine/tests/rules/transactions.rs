@@ -27,7 +27,7 @@ fn is_held(harness: &mut Harness) -> bool {
 }
 
 /// Asserts that the transaction is lost: commands fail until the host acknowledges it.
-fn is_lost(harness: &mut Harness, conn: ConnId) {
+fn assert_lost(harness: &mut Harness, conn: ConnId) {
     for query in [CREATE, "COMMIT;", "USE e;", "CREATE SUBSCRIPTION s TO r;"] {
         let (call, ..) = harness.execute(query);
         let outcome = harness.outcome(call);
@@ -487,7 +487,7 @@ fn commands_recover_after_failed_attach() {
             (outcome.disposition, &*outcome.message),
             (Disposition::Failed, "never admitted")
         );
-        is_lost(&mut harness, conn);
+        assert_lost(&mut harness, conn);
     }
 }
 
@@ -506,7 +506,7 @@ fn finished_transaction_is_not_reattached() {
     assert_eq!(same, first);
     harness.reply(conn, id, command_failed(&reference, "never admitted"));
     harness.outcome(call);
-    is_lost(&mut harness, conn);
+    assert_lost(&mut harness, conn);
 }
 
 // rule: X-6, D-4
@@ -562,7 +562,7 @@ fn expired_transaction_is_lost() {
         outcome.transaction.as_ref().unwrap().state,
         TransactionState::TransactionExpired
     );
-    is_lost(&mut harness, conn);
+    assert_lost(&mut harness, conn);
     harness.lose(conn);
     harness.suggest("S");
     let conn = harness.reconnected();
@@ -595,7 +595,7 @@ fn queued_commands_fail_after_expiry() {
             assert_eq!(outcome.disposition, Disposition::Failed);
             assert_eq!(outcome.transaction.as_ref(), Some(&over));
         }
-        is_lost(&mut harness, conn);
+        assert_lost(&mut harness, conn);
     }
 }
 
@@ -698,7 +698,7 @@ fn taken_over_transaction_is_not_reattached() {
         "{sent:?}"
     );
     harness.reply(conn, sent[0].request_id, suggestions(&["x"]));
-    is_lost(&mut harness, conn);
+    assert_lost(&mut harness, conn);
     // A new one may be begun at once, too.
     harness.begin(conn, "u");
     assert_eq!(

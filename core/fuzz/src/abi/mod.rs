@@ -170,19 +170,35 @@ type Overrides<'a> = [(&'a str, Override<'a>)];
 
 const SCENE: &[(&str, &str)] = &[
     ("", "CREATE UNPACED DOMAIN d"),
-    ("d", "CREATE SCHEMA row (id U32, name STRING, flag BOOL, raw BYTES OPTIONAL, tags VEC<STRING>, \
-        grid ARRAY<I16, 2> OPTIONAL, secret STRING SENSITIVE)"),
-    ("d", "CREATE SCHEMA sent (id U32, name STRING, flag BOOL, raw BYTES OPTIONAL, tags VEC<STRING>, \
-        grid ARRAY<I16, 2> OPTIONAL)"),
+    (
+        "d",
+        "CREATE SCHEMA row (id U32, name STRING, flag BOOL, raw BYTES OPTIONAL, \
+        tags VEC<STRING>, grid ARRAY<I16, 2> OPTIONAL, secret STRING SENSITIVE)",
+    ),
+    (
+        "d",
+        "CREATE SCHEMA sent (id U32, name STRING, flag BOOL, raw BYTES OPTIONAL, \
+        tags VEC<STRING>, grid ARRAY<I16, 2> OPTIONAL)",
+    ),
     ("d", "CREATE SCHEMA key (name STRING)"),
     ("d", "CREATE PARAMETRIZER b SCHEMA key TTL 5m"),
     ("d", "CREATE RELAY r SCHEMA row BRANCHED BY b"),
-    ("d", "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA row MODE ACK PARALLEL MAX 8 ACK TIMEOUT 50ms RETRY POLICY BACKOFF 1ms MAX 10ms \
-        ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL BRANCHED BY b SET name = message.name FLUSH IMMEDIATE \
-        ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"),
-    ("d", "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA sent MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s \
-        RETRY POLICY BACKOFF 1ms MAX 10ms INHERIT ALL EXCEPT secret BATCH MAX MESSAGES 16 MAX SIZE 256KiB FLUSH IMMEDIATE \
-        ON MESSAGE ERROR LOG ON GENERAL ERROR LOG"),
+    (
+        "d",
+        "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA row \
+        MODE ACK PARALLEL MAX 8 ACK TIMEOUT 50ms RETRY POLICY BACKOFF 1ms MAX 10ms \
+        ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL BRANCHED BY b \
+        SET name = message.name FLUSH IMMEDIATE \
+        ON MESSAGE ERROR LOG ON GENERAL ERROR LOG",
+    ),
+    (
+        "d",
+        "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA sent \
+        MODE ACK PARALLEL MAX 8 ACK TIMEOUT 60s \
+        RETRY POLICY BACKOFF 1ms MAX 10ms INHERIT ALL EXCEPT secret \
+        BATCH MAX MESSAGES 16 MAX SIZE 256KiB FLUSH IMMEDIATE \
+        ON MESSAGE ERROR LOG ON GENERAL ERROR LOG",
+    ),
     ("d", "CREATE RELAY q SCHEMA key UNBRANCHED"),
     ("d", "START"),
     ("", "CREATE PACED DOMAIN p WITH PERIOD 1ms SKEW 1ms"),
@@ -572,7 +588,10 @@ impl<'n> Harness<'n> {
         } else {
             let of = |function: &&Function| {
                 let first = function.takes.first();
-                matches!((first, self.last), (Some((_, Param::Handle(object))), Some(last)) if *object == last)
+                matches!(
+                    (first, self.last),
+                    (Some((_, Param::Handle(object))), Some(last)) if *object == last
+                )
             };
             let fitting: Vec<&Function> = FUNCTIONS.iter().filter(of).collect();
             if !fitting.is_empty() {

@@ -91,9 +91,9 @@ pub fn finish_request(
     mut answer: Answer,
 ) {
     let dropped = cluster.faults.drops_reply(session.fault_site(), kind);
-    let flight = session.take_in_flight(request_id);
-    let cancelled = flight.is_none();
-    if let Some(forced) = flight.and_then(|flight| flight.forced) {
+    let pending_request = session.take_in_flight(request_id);
+    let cancelled = pending_request.is_none();
+    if let Some(forced) = pending_request.and_then(|pending_request| pending_request.forced) {
         answer.body = forced;
     }
     if !cancelled && !dropped {

@@ -63,15 +63,15 @@ pub struct PendingRequests {
 }
 
 impl PendingRequests {
-    pub fn insert(&mut self, request_id: u64, flight: PendingRequest) {
-        self.submissions += usize::from(flight.submission);
-        if let Some(progress) = flight.progress {
+    pub fn insert(&mut self, request_id: u64, pending_request: PendingRequest) {
+        self.submissions += usize::from(pending_request.submission);
+        if let Some(progress) = pending_request.progress {
             if self.next_report.is_none_or(|next| progress.due < next) {
                 self.next_report = Some(progress.due);
                 self.rescheduled.notify_one();
             }
         }
-        self.open.insert(request_id, flight);
+        self.open.insert(request_id, pending_request);
     }
 
     /// Returns the requests whose progress report is due.
@@ -79,8 +79,8 @@ impl PendingRequests {
         let now = Instant::now();
         let mut due = Vec::new();
         self.next_report = None;
-        for (request_id, flight) in &mut self.open {
-            let Some(progress) = &mut flight.progress else {
+        for (request_id, pending_request) in &mut self.open {
+            let Some(progress) = &mut pending_request.progress else {
                 continue;
             };
             if progress.due <= now {
@@ -94,9 +94,9 @@ impl PendingRequests {
     }
 
     pub fn remove(&mut self, request_id: u64) -> Option<PendingRequest> {
-        let flight = self.open.remove(&request_id)?;
-        self.submissions -= usize::from(flight.submission);
-        Some(flight)
+        let pending_request = self.open.remove(&request_id)?;
+        self.submissions -= usize::from(pending_request.submission);
+        Some(pending_request)
     }
 
     pub fn is_full(&self) -> bool {
@@ -116,7 +116,7 @@ pub struct Session {
     pub node: usize,
     pub user: String,
     pub outbox: Arc<Outbox>,
-    pub flights: Mutex<PendingRequests>,
+    pub pending_requests: Mutex<PendingRequests>,
     /// The domain whose snapshots the session receives.
     pub selected: watch::Sender<Option<String>>,
     names: Mutex<Names>,
@@ -129,7 +129,7 @@ impl Session {
             node,
             user,
             outbox: Arc::new(Outbox::new(dialect)),
-            flights: Mutex::default(),
+            pending_requests: Mutex::default(),
             selected: watch::Sender::new(None),
             names: Mutex::new(Names::default()),
         }
@@ -175,9 +175,9 @@ impl Session {
 
     /// Marks a request as executing. Returns false if it was already cancelled.
     pub fn admit(&self, request_id: u64) -> bool {
-        match self.flights.lock().open.get_mut(&request_id) {
-            Some(flight) => {
-                flight.admitted = true;
+        match self.pending_requests.lock().open.get_mut(&request_id) {
+            Some(pending_request) => {
+                pending_request.admitted = true;
                 true
             }
             None => false,
@@ -188,8 +188,11 @@ impl Session {
     pub async fn next_reports(&self) -> Vec<u64> {
         loop {
             let (next, rescheduled) = {
-                let flights = self.flights.lock();
-                (flights.next_report, flights.rescheduled.clone())
+                let pending_requests = self.pending_requests.lock();
+                (
+                    pending_requests.next_report,
+                    pending_requests.rescheduled.clone(),
+                )
             };
             let due = async {
                 match next {
@@ -198,44 +201,44 @@ impl Session {
                 }
             };
             tokio::select! {
-                () = due => return self.flights.lock().take_reports(),
+                () = due => return self.pending_requests.lock().take_reports(),
                 () = rescheduled.notified() => {}
             }
         }
     }
 
     pub fn take_in_flight(&self, request_id: u64) -> Option<PendingRequest> {
-        self.flights.lock().remove(request_id)
+        self.pending_requests.lock().remove(request_id)
     }
 
     pub fn cancellation(&self, request_id: u64) -> Option<Arc<Notify>> {
-        let flights = self.flights.lock();
-        flights
+        let pending_requests = self.pending_requests.lock();
+        pending_requests
             .open
             .get(&request_id)
-            .map(|flight| flight.cancelled.clone())
+            .map(|pending_request| pending_request.cancelled.clone())
     }
 
     /// Returns the injected reply for a request.
     pub fn forced(&self, request_id: u64) -> Option<ReplyBody> {
-        let flights = self.flights.lock();
-        flights.open.get(&request_id)?.forced.clone()
+        let pending_requests = self.pending_requests.lock();
+        pending_requests.open.get(&request_id)?.forced.clone()
     }
 
     pub fn force(&self, request_id: u64, body: ReplyBody) {
-        if let Some(flight) = self.flights.lock().open.get_mut(&request_id) {
-            flight.forced = Some(body);
+        if let Some(pending_request) = self.pending_requests.lock().open.get_mut(&request_id) {
+            pending_request.forced = Some(body);
         }
     }
 
     /// Returns the faults to apply after a request executes.
     pub fn post_execution_faults(&self, request_id: u64) -> (Option<LeaderMove>, Option<Finish>) {
-        let flights = self.flights.lock();
-        flights
+        let pending_requests = self.pending_requests.lock();
+        pending_requests
             .open
             .get(&request_id)
-            .map_or((None, None), |flight| {
-                (flight.leader_move, flight.cut.clone())
+            .map_or((None, None), |pending_request| {
+                (pending_request.leader_move, pending_request.cut.clone())
             })
     }
 }

@@ -7,7 +7,10 @@ use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, Moment, When}
 use crate::server::archive_calls;
 
 /// Looks up an enum variant by name.
-pub(super) fn member<Member: Copy + std::fmt::Debug>(all: &[Member], name: &str) -> Option<Member> {
+pub(super) fn parse_variant<Member: Copy + std::fmt::Debug>(
+    all: &[Member],
+    name: &str,
+) -> Option<Member> {
     all.iter()
         .copied()
         .find(|member| format!("{member:?}") == name)
@@ -46,7 +49,7 @@ impl Control {
                 archive_calls::DOWNLOAD => CallChange::OF_DOWNLOADS,
                 _ => CallChange::OF_REPLIES,
             };
-            let change = member(known, &name)
+            let change = parse_variant(known, &name)
                 .ok_or_else(|| format!("`change` must be one of {known:?}, not `{name}`"))?;
             CallEffect::Change(change)
         } else if let Some(step) = fields.optional::<u64>("failed_step")? {
@@ -71,7 +74,7 @@ impl Control {
         fields: &mut Fields,
     ) -> Result<CallAnswer, ControlError> {
         if kind == archive_calls::RESTORE {
-            return Ok(match member(RestoreUploadFailure::ALL, name) {
+            return Ok(match parse_variant(RestoreUploadFailure::ALL, name) {
                 Some(failure) => CallAnswer::Restore(failure),
                 None => CallAnswer::Command(self.command_disposition(name, fields)?),
             });
@@ -86,9 +89,10 @@ impl Control {
         }
         let answer = if kind == archive_calls::UPLOAD {
             let version = fields.optional::<u64>("version")?;
-            member(UploadFailure::ALL, name).map(|failure| CallAnswer::Upload(failure, version))
+            parse_variant(UploadFailure::ALL, name)
+                .map(|failure| CallAnswer::Upload(failure, version))
         } else {
-            member(BackupDownloadFailure::ALL, name).map(CallAnswer::Download)
+            parse_variant(BackupDownloadFailure::ALL, name).map(CallAnswer::Download)
         };
         answer.ok_or_else(|| ControlError::BadRequest(format!("`{name}` answers no {kind}")))
     }

@@ -607,7 +607,7 @@ impl Control {
 
     fn reject(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let name = fields.required::<String>("reason")?;
-        let rejection = calls::member(RequestRejection::ALL, &name)
+        let rejection = calls::parse_variant(RequestRejection::ALL, &name)
             .ok_or_else(|| format!("`{name}` is not a reason to reject a request"))?;
         let effect = Rejection {
             rejection,

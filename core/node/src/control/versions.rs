@@ -7,7 +7,7 @@ use nervix_wire::types::{
 use nervix_wire::{Limits, ProtocolVersion};
 use serde_json::json;
 
-use super::calls::member;
+use super::calls::parse_variant;
 use super::{deferred, infallible, names, Control, ControlError, Fields, ParsedAction};
 use crate::server::archive_calls;
 use crate::server::EXCHANGE;
@@ -67,7 +67,7 @@ impl Control {
     pub(super) fn refuse_subscribe(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let refusal = match fields.optional::<String>("refusal")? {
             None => SubscriptionRefusal::Unavailable,
-            Some(name) => member(SubscriptionRefusal::ALL, &name).ok_or_else(|| {
+            Some(name) => parse_variant(SubscriptionRefusal::ALL, &name).ok_or_else(|| {
                 let all = SubscriptionRefusal::ALL;
                 format!("`refusal` must be one of {all:?}, not `{name}`")
             })?,
@@ -82,23 +82,23 @@ impl Control {
     pub(super) fn notice(&self, fields: &mut Fields) -> ParsedAction<'_> {
         let level = match fields.optional::<String>("level")? {
             None => NoticeLevel::Info,
-            Some(name) => member(NoticeLevel::ALL, &name)
+            Some(name) => parse_variant(NoticeLevel::ALL, &name)
                 .ok_or_else(|| format!("`level` is Info, Warning or Error, not `{name}`"))?,
         };
         let kind = match fields.optional::<String>("kind")? {
             None => NoticeKind::ControlPlane,
-            Some(name) => member(NoticeKind::ALL, &name).ok_or_else(|| {
+            Some(name) => parse_variant(NoticeKind::ALL, &name).ok_or_else(|| {
                 format!("`kind` must be one of {:?}, not `{name}`", NoticeKind::ALL)
             })?,
         };
         let error = match fields.optional::<String>("class")? {
             None => None,
             Some(name) => {
-                let class = member(ErrorClass::ALL, &name).ok_or_else(|| {
+                let class = parse_variant(ErrorClass::ALL, &name).ok_or_else(|| {
                     format!("`class` must be one of {:?}, not `{name}`", ErrorClass::ALL)
                 })?;
                 let of = fields.required::<String>("model_kind")?;
-                let kind = member(ModelKind::ALL, &of)
+                let kind = parse_variant(ModelKind::ALL, &of)
                     .ok_or_else(|| format!("`{of}` is not a kind of model"))?;
                 let name = fields.required::<String>("model")?;
                 Some(NoticeError {

@@ -2,7 +2,7 @@
 
 use super::ids::Now;
 
-/// The newest centers that an admission window keeps.
+/// How many recent centers (tick times) an admission window keeps.
 const KEPT_CENTERS: i128 = 256;
 
 /// The clock of one generation of a paced domain.
@@ -43,7 +43,7 @@ impl AdmissionWindow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     /// The domain is unpaced.
-    Every,
+    All,
     Near(AdmissionWindow),
     /// The domain's time is out of range.
     Nothing,
@@ -52,7 +52,7 @@ pub enum Admission {
 impl Admission {
     pub fn admits(&self, timestamp: i64) -> bool {
         match self {
-            Admission::Every => true,
+            Admission::All => true,
             Admission::Near(window) => window.admits(timestamp),
             Admission::Nothing => false,
         }

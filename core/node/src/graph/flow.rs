@@ -500,7 +500,7 @@ impl Flow {
             },
         };
         let admission = match &self.clock {
-            None => Admission::Every,
+            None => Admission::All,
             Some(clock) => clock
                 .admission_window(now)
                 .map_or(Admission::Nothing, Admission::Near),

@@ -241,7 +241,7 @@ impl Reader {
                 () = outbox.finished() => break CallEnd::Lost(String::new()),
                 Some(_) = requests.join_next() => continue,
                 incoming = async {
-                    outbox.has_room().await;
+                    outbox.wait_for_room().await;
                     messages.next().await
                 } => incoming,
             };
@@ -366,9 +366,9 @@ impl Reader {
             move_leader(&self.cluster, site, moved, kind);
         }
         self.note(kind, RequestDetails::request(&request));
-        let mut flights = self.session.flights.lock();
-        if flights.open.contains_key(&request_id) {
-            drop(flights);
+        let mut pending_requests = self.session.pending_requests.lock();
+        if pending_requests.open.contains_key(&request_id) {
+            drop(pending_requests);
             let rejected = rejected(
                 RequestRejection::DuplicateRequestId,
                 Some("request_id"),
@@ -378,7 +378,7 @@ impl Reader {
             return None;
         }
         if progress_interval_ms.is_some_and(|interval| interval < MIN_PROGRESS_INTERVAL_MS) {
-            drop(flights);
+            drop(pending_requests);
             let rejected = rejected(
                 RequestRejection::InvalidRequest,
                 Some("progress_interval_ms"),
@@ -389,13 +389,16 @@ impl Reader {
         }
         if let ClientRequest::CancelRequest(cancel) = &request {
             let target = cancel.target_request_id;
-            let submission = flights.open.get(&target).is_some_and(|it| it.submission);
-            let flight = if submission {
+            let submission = pending_requests
+                .open
+                .get(&target)
+                .is_some_and(|it| it.submission);
+            let pending_request = if submission {
                 None
             } else {
-                flights.remove(target)
+                pending_requests.remove(target)
             };
-            drop(flights);
+            drop(pending_requests);
             if submission {
                 let rejected = rejected(
                     RequestRejection::InvalidRequest,
@@ -404,7 +407,7 @@ impl Reader {
                 );
                 self.reject(request_id, rejected);
             } else {
-                self.cancel(request_id, target, flight);
+                self.cancel(request_id, target, pending_request);
             }
             if let Some(moved) = leader_move.filter(|moved| moved.when == When::After) {
                 move_leader(&self.cluster, site, moved, kind);
@@ -422,8 +425,8 @@ impl Reader {
             return None;
         }
         let submission = matches!(request, ClientRequest::SubmitBatchRequest(_));
-        if !submission && flights.is_full() {
-            drop(flights);
+        if !submission && pending_requests.is_full() {
+            drop(pending_requests);
             let rejected = rejected(
                 RequestRejection::TooManyRequestsInFlight,
                 None,
@@ -433,7 +436,7 @@ impl Reader {
             return None;
         }
         if let Some(rejection) = self.cluster.faults.rejection(site, kind) {
-            drop(flights);
+            drop(pending_requests);
             let rejected = rejected(
                 rejection.rejection,
                 rejection.field.as_deref(),
@@ -442,7 +445,7 @@ impl Reader {
             self.answer(request_id, rejected.into());
             return None;
         }
-        flights.insert(
+        pending_requests.insert(
             request_id,
             PendingRequest {
                 admitted: false,
@@ -467,10 +470,10 @@ impl Reader {
             state,
         };
         self.answer(request_id, ReplyBody::CancelOutcome(outcome).into());
-        if let Some(flight) = target {
+        if let Some(pending_request) = target {
             // A read that has no delivery yet can be withdrawn.
             let withdrawn = self.cluster.withdraw_read(&self.session, target_request_id);
-            let stage = if flight.admitted && !withdrawn {
+            let stage = if pending_request.admitted && !withdrawn {
                 CancellationStage::AfterAdmission
             } else {
                 CancellationStage::BeforeAdmission
@@ -479,7 +482,7 @@ impl Reader {
                 target_request_id,
                 ReplyBody::RequestCancelled(RequestCancelled { stage }).into(),
             );
-            flight.cancelled.notify_one();
+            pending_request.cancelled.notify_one();
         }
     }
 

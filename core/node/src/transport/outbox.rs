@@ -576,7 +576,7 @@ impl Outbox {
     }
 
     /// Waits until the reply queue is short enough to resume reading.
-    pub async fn has_room(&self) {
+    pub async fn wait_for_room(&self) {
         loop {
             let room = self.room.notified();
             tokio::pin!(room);

@@ -35,10 +35,10 @@ pub fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
     let entries = files
         .iter()
         .map(|(name, content)| entry(name, b'0', content));
-    ended(entries.collect())
+    finish_tar(entries.collect())
 }
 
-pub fn ended(entries: Vec<Vec<u8>>) -> Vec<u8> {
+pub fn finish_tar(entries: Vec<Vec<u8>>) -> Vec<u8> {
     let mut tar = entries.concat();
     tar.resize(tar.len() + 2 * BLOCK, 0);
     tar
@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Sends an archive in frames of 1,000 bytes.
-    pub async fn send_uploaded(&mut self, archive: &[u8]) {
+    pub async fn send_upload_chunks(&mut self, archive: &[u8]) {
         for chunk in archive.chunks(1000) {
             let bytes = chunk.to_vec().into();
             self.send_upload(UploadPart::UploadChunk(UploadChunk { bytes }))
@@ -105,7 +105,7 @@ pub async fn upload(
     let mut call = begin(address, "UploadResource").await;
     call.send_upload(UploadPart::UploadStart(start.clone()))
         .await;
-    call.send_uploaded(archive).await;
+    call.send_upload_chunks(archive).await;
     call.half_close();
     call.upload_reply().await
 }

@@ -68,7 +68,7 @@ impl Node {
     }
 
     /// Waits for the node to exit.
-    pub async fn ended(&mut self) -> ExitStatus {
+    pub async fn wait_for_exit(&mut self) -> ExitStatus {
         let ended = async {
             loop {
                 if let Some(status) = self.child.try_wait().unwrap() {
@@ -319,7 +319,7 @@ impl Session {
     }
 
     /// Opens a session and reads the two frames every session begins with.
-    pub async fn begun(address: &str) -> Self {
+    pub async fn open_ready(address: &str) -> Self {
         let mut session = Self::open(address).await;
         assert!(matches!(
             session.frame().await,

@@ -590,7 +590,9 @@ proptest! {
     ) {
         let mut state = seed;
         let mut next = || {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             state ^ (state >> 29)
         };
         let rows: Vec<_> = (0..count).map(|_| cells_of(&fields, &mut next)).collect();

@@ -197,7 +197,10 @@ impl Sample for RowsFrame {
 }
 
 macro_rules! types {
-    ($($(#[$about:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* } $(+ { $($later:tt)* })? $([$($listed:tt)*])*)*) => {
+    ($(
+        $(#[$about:meta])* $kind:ident $name:ident $(where $check:ident)? { $($body:tt)* }
+        $(+ { $($later:tt)* })? $([$($listed:tt)*])*
+    )*) => {
         $($kind! { $name $(where $check)? { $($body)* } $(+ { $($later)* })? $([$($listed)*])* })*
     };
 }
@@ -215,7 +218,8 @@ macro_rules! table {
         impl Sample for $name {
             fn count() -> usize {
                 static COUNT: [OnceLock<usize>; 2] = [const { OnceLock::new() }; 2];
-                *COUNT[column()].get_or_init(|| [$(<$type>::count()),*].into_iter().max().unwrap_or(1))
+                *COUNT[column()]
+                    .get_or_init(|| [$(<$type>::count()),*].into_iter().max().unwrap_or(1))
             }
 
             fn sample(n: usize) -> Self {
@@ -237,7 +241,9 @@ macro_rules! table {
 }
 
 macro_rules! pair {
-    ($name:ident where $check:ident { $one:ident, $two:ident: [$type:ident; 2] as $slot:ident }) => {
+    (
+        $name:ident where $check:ident { $one:ident, $two:ident: [$type:ident; 2] as $slot:ident }
+    ) => {
         impl Sample for $name {
             fn count() -> usize {
                 $type::count()

@@ -79,14 +79,21 @@ fn large_reply_is_split() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     // rule: F-7
     #[test]
     fn any_split_reassembles(len in 0usize..2000, part_bytes in 1usize..700) {
         let message = large_reply(9, len);
-        let parts = encode_server_reply_parts(&message, &nervix_wire::Dialect::default(), part_bytes).unwrap();
-        let joined = push_all(&mut Reassembler::new(9, nervix_wire::Dialect::default()), &parts).unwrap();
+        let parts = encode_server_reply_parts(
+            &message, &nervix_wire::Dialect::default(), part_bytes
+        ).unwrap();
+        let joined =
+            push_all(&mut Reassembler::new(9, nervix_wire::Dialect::default()), &parts).unwrap();
         prop_assert_eq!(joined, Some(message));
     }
 }

@@ -1,0 +1,1 @@
+"""Programs that the command-line tests run in a separate process."""
