@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import threading
+import time
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -18,6 +20,7 @@ PRICES_CENTS = {"lamp": 4200, "bulb": 150, "shade": 1900, "cable": 600}
 #: Trimming starts at twice this backlog, which is the most that the node's emitters report.
 BACKLOG_BATCHES = 16
 TRIM_TIMEOUT_SECONDS = 5.0
+TRIM_INTERVAL_SECONDS = 0.25
 
 logger = logging.getLogger("nervix_ffi.testing")
 
@@ -27,7 +30,8 @@ class DemoShop(LoopbackNode):
 
     In the domain ``shop``, the ingestor ``till`` feeds the relay ``sales``, which the emitter
     ``ledger`` reads. While ``ledger`` has no consumer, its oldest deliveries are discarded, so
-    the shop can run indefinitely. A real emitter keeps them all and applies backpressure.
+    the shop can run indefinitely, and ``STOP`` discards the rest. A real emitter keeps them all,
+    applies backpressure, and makes ``STOP`` wait for a consumer.
 
     >>> from nervix_ffi.testing import DemoShop
     >>> with DemoShop() as shop, shop.connect() as session:
@@ -63,34 +67,45 @@ class DemoShop(LoopbackNode):
             self._seller.join()
 
     def _sell(self, interval: float, prices: Mapping[str, int]) -> None:
-        for item, cents in itertools.cycle(prices.items()):
+        sales = itertools.cycle({"item": item, "cents": cents} for item, cents in prices.items())
+        due = time.monotonic() if prices else math.inf
+        while not self._stopping.wait(min(due - time.monotonic(), TRIM_INTERVAL_SECONDS)):
             try:
                 self._trim_ledger()
             except (Error, LoopbackError) as error:
                 logger.debug("the demo shop could not trim its ledger: %s", error)
+            if time.monotonic() < due:
+                continue
             try:
-                self.publish("sales", [{"item": item, "cents": cents}], domain="shop")
+                if not self._domain_is_stopping():
+                    self.publish("sales", [next(sales)], domain="shop")
             except (Error, LoopbackError) as error:
                 # Users are welcome to stop or alter the graph. Sales resume once they fit again.
                 logger.debug("the demo shop skipped a sale: %s", error)
-            if self._stopping.wait(interval):
-                return
+            due = time.monotonic() + interval
 
     def _trim_ledger(self) -> None:
-        """Acknowledge the oldest deliveries of an unread ledger before it blocks the graph."""
-        if self._unread_batches(own_consumers=0) < 2 * BACKLOG_BATCHES:
+        """Acknowledge the oldest deliveries of an unread ledger before it blocks sales or STOP."""
+        keep = 0 if self._domain_is_stopping() else BACKLOG_BATCHES
+        if self._unread_batches(own_consumers=0) < max(1, 2 * keep):
             return
         timeout = TRIM_TIMEOUT_SECONDS
         with (
             self.connect(domain="shop", timeout=timeout) as session,
             session.open_consumer("ledger", credit_batches=1, timeout=timeout) as ledger,
         ):
-            while self._unread_batches(own_consumers=1) > BACKLOG_BATCHES:
+            while self._unread_batches(own_consumers=1) > keep:
                 ledger.next(timeout=timeout).ack(timeout=timeout)
+
+    def _domain_is_stopping(self) -> bool:
+        return self._describe("DOMAIN").get("status") == "stopping"
 
     def _unread_batches(self, own_consumers: int) -> int:
         """Return the ledger's backlog, or 0 while a user's consumer is reading it."""
-        reply = self.control("execute", domain="shop", statement="DESCRIBE EMITTER ledger;")
-        status = dict(line.partition(": ")[::2] for line in reply["message"].splitlines())
+        status = self._describe("EMITTER ledger")
         unread = status.get("consumers") == str(own_consumers)
         return int(status["retained batches"]) if unread else 0
+
+    def _describe(self, target: str) -> dict[str, str]:
+        reply = self.control("execute", domain="shop", statement=f"DESCRIBE {target};")
+        return dict(line.partition(": ")[::2] for line in reply["message"].splitlines())
