@@ -187,6 +187,10 @@ class LoadResult:
                 lines.append(f"{count} {status}, starting with {ranges[0]}")
         return "\n".join(lines)
 
+    def _count_failures(self) -> int:
+        """Count the finished ranges that were not processed."""
+        return sum(rows._status != "processed" for rows in self._ranges)
+
     def _select(self, status: str) -> list[RowRange]:
         return [rows for rows in self.ranges if rows._status == status]
 

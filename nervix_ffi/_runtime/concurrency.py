@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import threading
 from collections.abc import AsyncIterable, Callable, Iterable, Iterator
+from concurrent.futures import Future
 from time import sleep
 from typing import TYPE_CHECKING, Any
 
@@ -85,7 +86,16 @@ def call_back(callback: Callable[..., object], *arguments: object) -> None:
     check_finished(callback(*arguments))
 
 
-call_handler = call_back
+def check_handled(result: object) -> None:
+    """Like ``check_finished``, but also refuse work that was passed to another thread or loop."""
+    if isinstance(result, Future):
+        raise CallbackKindError("the handler returned a Future; wait for its result() instead")
+    check_finished(result)
+
+
+def call_handler(handler: Callable[..., object], *arguments: object) -> None:
+    """Run a callback whose return is taken as proof that its work is done."""
+    check_handled(handler(*arguments))
 
 
 def to_thread(function: Callable[..., Any], *arguments: object) -> Any:

@@ -152,11 +152,16 @@ class WriteBuffer:
             unknown=counts.total(),
         )
 
-    def raise_failures(self) -> None:
-        """Raise BatchFailed for the failures that were kept since the last call."""
+    def take_failures(self) -> tuple[list[FailedRows], int]:
+        """Return the failures that were kept since the last call, and how many there were."""
         with self.lock:
             failures, self._failures = self._failures, []
             count, self._failure_count = self._failure_count, 0
+        return failures, count
+
+    def raise_failures(self) -> None:
+        """Raise BatchFailed for the failures that were kept since the last call."""
+        failures, count = self.take_failures()
         if failures:
             error = to_exception(failures[0].outcome, count=count)
             error.failed_rows = tuple(failures)

@@ -238,6 +238,8 @@ class Delivery(Table, RowContainer):
     """
 
     _unsettled = False
+    #: How many blocks the delivery is in. ``run`` has one around its handler.
+    _depth = 0
 
     def __init__(self, consumer: Consumer, pointer: CData) -> None:
         self.consumer = consumer
@@ -273,9 +275,15 @@ class Delivery(Table, RowContainer):
         return f"<Delivery {self.identity.hex()} of {self.consumer.name}, {self._count} rows>"
 
     def __enter__(self) -> Delivery:
+        self._depth += 1
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
+        self._depth -= 1
+        if self._depth and kind is not None:  # Leave it to the error policy of ``run``.
+            if self._on_exit == "ack":
+                self._on_exit = "retry"
+            return
         try:
             if self._on_exit is None or not self._unsettled:
                 return

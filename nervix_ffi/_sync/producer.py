@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -29,6 +30,7 @@ from nervix_ffi._runtime.concurrency import (
 )
 from nervix_ffi._runtime.tracker import (
     EXIT_FLUSH_TIMEOUT_S,
+    LOG_INTERVAL_S,
     SubmissionTracker,
     Ticket,
     exit_flush_timeout,
@@ -268,16 +270,21 @@ class Producer(Endpoint):
         """
         deadline = Deadline(timeout, cancel)
         result, skipped = plan_load(skip, resume, resend)
-        total = _progress_total(progress, source, options)
         reader = self._open_source(source, skipped, cast, options)
+        log_at, logged = time.monotonic() + LOG_INTERVAL_S, result._count_failures()
 
         def report_progress() -> None:
+            nonlocal log_at, logged
             self._tracker.collect()
             if result._fold() and progress is not None:
                 done = result.skipped + sum(rows.count for rows in result._ranges)
                 call_back(progress, done, total)
+            if time.monotonic() >= log_at and (failures := result._count_failures()) > logged:
+                log_at, logged = time.monotonic() + LOG_INTERVAL_S, failures
+                logger.warning("%r: the load continues after failed batches: %s", self, result)
 
         try:
+            total = _progress_total(progress, source, options)
             while (item := reader.read(deadline)) is not None:
                 first, batch = item
                 ticket = Ticket(ignored=True)
@@ -527,11 +534,15 @@ class Producer(Endpoint):
         deadline = Deadline(seconds, None)
         try:
             for writer in self._writers.copy():
+                writer._refuse_writes()  # One slow writer must not use up the others' time.
+            for writer in self._writers.copy():
                 writer._abort(deadline)
             with suppress(Error):
                 self._drain(self._tracker.in_flight(), deadline)
         finally:
             try:
+                for writer in self._writers.copy():  # Left by a second interruption.
+                    writer._abandon()
                 with suppress(Error):
                     self._close(Deadline(0, None))
             finally:
@@ -539,13 +550,21 @@ class Producer(Endpoint):
                 self._tracker.stop_timer()
 
     def _raise_failures(self) -> None:
+        """Raise one error for the producer's own failed batches and those of all its writers."""
+        taken = [writer._buffer.take_failures() for writer in self._writers.copy()]
+        failed_rows = tuple(rows for failures, _ in taken for rows in failures)
+        count = sum(count for _, count in taken)
         if (report := self._tracker.take_failures()) is not None:
             tickets = sorted(report.tickets, key=lambda ticket: ticket.identity)
             first = tickets[0].outcome if tickets else None
             submissions = [Submission(self, ticket) for ticket in tickets]
-            raise to_exception(first or report.latest, submissions, report.counts.total())
-        for writer in self._writers.copy():
-            writer._buffer.raise_failures()
+            error = to_exception(first or report.latest, submissions, count + report.counts.total())
+        elif failed_rows:
+            error = to_exception(failed_rows[0].outcome, count=count)
+        else:
+            return
+        error.failed_rows = failed_rows
+        raise error
 
 
 def _progress_total(progress: object, source: object, options: ReadOptions) -> int | None:

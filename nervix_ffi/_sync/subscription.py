@@ -46,6 +46,9 @@ if TYPE_CHECKING:
 
     from nervix_ffi._ffi import CData
 
+#: How often a waiting reader looks for rows that another reader received but left unread.
+RECHECK_INTERVAL_S = 1.0
+
 
 class Subscription(Stream[Event]):
     """The rows that pass through a relay, from ``Session.subscribe`` (guide: "Subscriptions").
@@ -256,11 +259,20 @@ class Subscription(Stream[Event]):
         return self._read(event)
 
     def _next(self, deadline: Deadline) -> CData | None:
-        event = self._queue.pop_event(fetch=self._can_fetch() and not deadline.expired)
-        if event is None or self._session.closed:
+        while True:
+            event = self._queue.pop_event(fetch=self._can_fetch() and not deadline.expired)
+            if event is not None and not self._session.closed:
+                return event
             call = bind_wait(self._session, lib.nxx_subscription_next, self._pointer)
-            event = self._source.next(call, deadline)
-        return event
+            is_last = deadline.remaining() <= RECHECK_INTERVAL_S
+            try:
+                step = deadline if is_last else Deadline(RECHECK_INTERVAL_S, deadline.cancel)
+                received: CData | None = self._source.next(call, step)
+            except DeadlineError:
+                if is_last:
+                    raise
+            else:
+                return received
 
     def _can_fetch(self) -> bool:
         """Catch up on interrupted calls and on the log. Return False if the session is closed."""

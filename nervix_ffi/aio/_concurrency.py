@@ -59,7 +59,7 @@ async def call_handler(handler: Callable[..., object], *arguments: object) -> No
         raise blocking.CallbackKindError(
             "the handler is not async; use async def, and asyncio.to_thread for blocking work"
         )
-    blocking.check_finished(await result)
+    blocking.check_handled(await result)
 
 
 class Wakeup:
@@ -184,6 +184,8 @@ class BatchReader:
     async def _read(self) -> tuple[int, Batch] | None:
         run = asyncio.get_running_loop().run_in_executor
         while (item := await run(self._thread, self._context.run, self._next_batch)) is None:
+            if not self._items:
+                self._emptied.set()
             while self._pump is not None and not (self._items or self._pump.done()):
                 self._filled.clear()
                 await self._filled.wait()
@@ -192,8 +194,10 @@ class BatchReader:
                 if self._pump is not None:
                     self._pump.result()  # Raises the source's exception, after its last rows.
                 return None
+            # Tables are not copied, so the source must not run until they have been sent.
+            if not is_arrow(self._items[-1]):
+                self._emptied.set()
             self._batches, self._items = self._split_items(self._items), []
-            self._emptied.set()
         return item
 
     def _next_batch(self) -> tuple[int, Batch] | None:

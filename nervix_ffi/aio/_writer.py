@@ -9,6 +9,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.row_encoder import RowEncoder
@@ -41,6 +42,11 @@ TIMER_SLACK_S = 0.001
 IDLE_TIMEOUT_S = 1.0
 #: How often to check whether a batch has finished before an older one.
 OVERTAKE_INTERVAL_S = 0.01
+#: How long a loop of writes may keep an event loop to itself.
+TIME_SLICE_S = 0.001
+
+#: The batch whose ``on_failure`` call the current code belongs to, even through ``gather``.
+_REPORTING: ContextVar[Chunk | None] = ContextVar("reporting", default=None)
 
 
 class Writer:
@@ -88,6 +94,7 @@ class Writer:
         # Two workers, because a submit can wait for a long time while outcomes keep arriving.
         self._sender, self._reporter = Worker("nervix-writer-send"), Worker("nervix-writer-report")
         self._aborted = CancelToken()
+        self._yield_at = 0.0
         #: Shared by the rows of the open batch.
         self._receipt: Receipt
         self._finalizer = weakref.finalize(self, self._buffer.log_unfinished, "was discarded")
@@ -126,6 +133,9 @@ class Writer:
             ReopenRequiredError: The domain was stopped, or the ingestor changed.
         """
         values, size = self._encoder.encode(row)
+        if time.monotonic() > self._yield_at:
+            await asyncio.sleep(0)  # Otherwise nothing would be sent until the batch is full.
+            self._yield_at = time.monotonic() + TIME_SLICE_S
         buffer, deadline = self._buffer, None
         while True:
             with buffer.lock:
@@ -199,7 +209,9 @@ class Writer:
 
     def _has_room(self) -> bool:
         # on_failure may write, but cannot wait: no room is freed until it returns.
-        return len(self._buffer.unsent) < self._max_unsent or self._reporter.is_current()
+        chunk = _REPORTING.get()
+        in_callback = chunk is not None and chunk in self._buffer.sent.copy()
+        return len(self._buffer.unsent) < self._max_unsent or in_callback
 
     async def _start_batch(self, values: Any, size: int, deadline: Deadline) -> Receipt | None:
         """Start a batch with the row. Return None if another task got there first."""
@@ -236,8 +248,12 @@ class Writer:
         for chunk in chunks:
             await self._wait_for(chunk, deadline)
 
-    async def _close(self, deadline: Deadline) -> None:
+    def _refuse_writes(self) -> None:
+        """Accept no more rows, and start sending the buffered ones."""
         self._buffer.refuse_writes(ClosedError("the writer was closed"))
+
+    async def _close(self, deadline: Deadline) -> None:
+        self._refuse_writes()
         await self._drain(deadline)
 
     async def _abort(self, deadline: Deadline) -> None:
@@ -247,11 +263,19 @@ class Writer:
                 await self._close(deadline)
         finally:
             self._aborted.trigger()
-            with suppress(Error):  # Only a slow on_failure can delay this.
-                await self._drain(Deadline(EXIT_FLUSH_TIMEOUT_S, None))
-            self.producer._writers.discard(self)
-            if self._finalizer.detach():
-                self._buffer.log_unfinished("was closed")
+            try:
+                with suppress(Error):  # Only a slow on_failure can delay this.
+                    await self._drain(Deadline(EXIT_FLUSH_TIMEOUT_S, None))
+            finally:
+                self._abandon()
+
+    def _abandon(self) -> None:
+        """Stop sending and warn about what is left. Never waits, so it cannot be cancelled."""
+        self._aborted.trigger()
+        self._refuse_writes()
+        self.producer._writers.discard(self)
+        if self._finalizer.detach():
+            self._buffer.log_unfinished("was closed")
 
     async def _wait_for(self, chunk: Chunk, deadline: Deadline) -> None:
         consequence = "the rows are still buffered or in flight; do not write them again"
@@ -346,6 +370,7 @@ class Writer:
             failure = FailedRows([dict(zip(names, row)) for row in chunk.rows], outcome)
         try:
             if failure is not None and self._on_failure is not None:
+                _REPORTING.set(chunk)
                 await call_back(self._on_failure, failure)
                 failure = None
         except Exception:

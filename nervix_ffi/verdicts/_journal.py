@@ -17,7 +17,7 @@ from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import require
 from nervix_ffi._plexus.statements import bind_params, split
-from nervix_ffi._runtime.concurrency import call_back, check_callback
+from nervix_ffi._runtime.concurrency import call_handler, check_callback
 from nervix_ffi._sync.producer import Producer
 from nervix_ffi._sync.session import Session
 from nervix_ffi._text import printable_text
@@ -572,7 +572,7 @@ class WriteJournal:
 
     def _call(self, callback: Callable[[Write], object], batch_id: str) -> bool:
         try:
-            call_back(callback, Write(self, batch_id))
+            call_handler(callback, Write(self, batch_id))
         except BaseException:  # SystemExit would end this thread silently.
             logger.exception("the handler of the rejected write %s failed", batch_id)
             return False

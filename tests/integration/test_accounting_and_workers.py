@@ -284,3 +284,38 @@ async def test_reopen_waits_for_start_and_checks_fields(node, api):
         with pytest.raises(ReopenRequiredError) as consuming:
             [delivery async for delivery in consumer]
         assert producing.value.reason is consuming.value.reason is ReopenReason.SCHEMA_CHANGED
+
+
+@both_apis
+async def test_error_policy_applies_to_a_handler_with_its_own_block(node, api):
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("held") as producer,
+        session.open_consumer("out") as consumer,
+    ):
+
+        async def handle(delivery):
+            consumer.stop()
+            async with delivery:
+                raise ValueError
+
+        submission = await producer.submit(rows(1))
+        await consumer.run(handle, on_error="reject", max_attempts=1)
+        await submission.result(timeout=TIMEOUT_S, check=False)  # A retry would leave it pending.
+
+
+@both_apis
+async def test_long_load_logs_failures_before_it_ends(node, api, caplog, monkeypatch):
+    monkeypatch.setitem(api.Producer.load.__globals__, "LOG_INTERVAL_S", 0)
+
+    async def source():
+        for number in range(3):
+            yield producer.batch(rows(number))
+        assert [record.levelname for record in caplog.records] == ["WARNING"]
+
+    async with (
+        api.connect(node.uri, domain=DOMAIN) as session,
+        session.open_producer("quick") as producer,
+    ):
+        answer(node, "SubmitBatchRequest", "Draining")
+        assert (await producer.load(source(), ordered=True)).rows == 2

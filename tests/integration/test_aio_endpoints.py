@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import Future
 from functools import partial
 
 import pyarrow as pa
@@ -11,7 +12,7 @@ import pytest
 
 from nervix_ffi import aio
 from tests.support import DOMAIN, TIMEOUT_S, node_with
-from tests.support.endpoints import GRAPH, ids, rows
+from tests.support.endpoints import GRAPH, answer, ids, rows
 
 node = node_with(GRAPH)
 
@@ -138,3 +139,78 @@ def test_wrong_kind_of_handler_or_source_is_refused(node):
             with pytest.raises(TypeError):
                 producer.load(rows(1), progress=coroutine)
     assert node.batches() == []
+
+
+def test_async_source_can_reuse_the_memory_of_a_table(node):
+    async def scenario(session, producer, receive):
+        memory = bytearray(1)
+        column = pa.Array.from_buffers(pa.uint8(), 1, [None, pa.py_buffer(memory)])
+
+        async def source():
+            for number in range(20):
+                memory[0] = number
+                yield pa.table({"id": column})
+
+        await producer.load(source())
+        assert sorted(await receive(20)) == list(range(20))
+
+    run(node, scenario)
+
+
+def test_waiting_readers_share_the_rows_of_one_event(node):
+    async def scenario(session, producer, receive):
+        async with session.subscribe("quiet") as shared:
+            readers = asyncio.gather(anext(shared.rows()), anext(shared.rows()))
+            await producer.send(rows(1, 2))
+            assert {row["id"] for row in await asyncio.wait_for(readers, TIMEOUT_S)} == {1, 2}
+
+    run(node, scenario)
+
+
+def test_loop_of_writes_does_not_hold_back_its_batch(node):
+    async def scenario(session, producer, receive):
+        writer = producer.writer()
+        first = await writer.write({"id": 0})
+        while await writer.write({"id": 1}) is first:
+            threading.Event().wait(0.002)  # Work that never awaits.
+            assert writer.stats().pending < 100
+
+    run(node, scenario)
+
+
+def test_on_failure_can_write_from_other_tasks(node):
+    async def scenario(session, producer, receive):
+        async def write_again(failed):
+            await asyncio.gather(*map(writer.write, failed.rows * 3))
+
+        answer(node, "SubmitBatchRequest", "Draining")
+        writer = producer.writer(
+            batch_rows=1, buffer_batches=1, ordered=True, on_failure=write_again
+        )
+        await writer.write({"id": 1})
+        assert await receive(3) == [1, 1, 1]
+
+    run(node, scenario)
+
+
+def test_repeated_cancellation_reports_every_writer(node, caplog):
+    async def scenario(session, producer, receive):
+        held = await session.open_producer("held")
+        receipts = [await held.writer(linger=3600).write(row) for row in rows(1, 2, 3)]
+        closing = asyncio.create_task(held.close())
+        while not closing.done():  # As in a cancel scope of anyio.
+            await asyncio.sleep(0)
+            closing.cancel()
+        assert sum(hasattr(record, "pending") for record in caplog.records) == 3
+        for receipt in receipts:
+            assert not (await receipt.result(timeout=TIMEOUT_S, check=False)).completed
+
+    run(node, scenario)
+
+
+def test_handler_that_returns_a_future_is_not_acknowledged(session):
+    with session.open_producer("held") as producer, session.open_consumer("out") as consumer:
+        producer.submit(rows(1))
+        with pytest.raises(TypeError):
+            consumer.run(lambda _: consumer.stop() or Future())
+        consumer.next(timeout=TIMEOUT_S).ack()

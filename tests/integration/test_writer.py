@@ -283,3 +283,18 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
         for first in range(8):
             own = [number for number in arrived if number % 8 == first and number in completed]
             assert own == sorted(own)
+
+
+@both_apis
+async def test_producer_raises_the_failures_of_all_writers_together(node, api):
+    async with api.connect(node.uri, domain=DOMAIN) as session:
+        producer = await session.open_producer("quick")
+        for row in rows(1, 2):
+            answer(node, SUBMIT, "Draining")
+            await (await producer.writer().write(row)).result(check=False)
+        answer(node, SUBMIT, "Draining")
+        await producer.submit(rows(3))
+        with pytest.raises(errors.BatchFailed) as raised:
+            await producer.close()
+        assert dict(states(raised.value.failed_rows)).keys() == {1, 2}
+        assert len(raised.value.submissions) == 1

@@ -30,6 +30,7 @@ MODULES = (
 CHANGES = (
     (r"@opens\n *", ""),
     (r"import opens, wait\b", "import wait"),
+    (r" *if .*:\n( +)await asyncio\.sleep\(0\).*\n(\1.*\n)*", ""),
     (r" *await asyncio\.sleep\(0\).*\n", ""),
     (r"nervix_ffi\.aio\._(wait|concurrency)\b", r"nervix_ffi._runtime.\1"),
     (r"nervix_ffi\.aio\._", "nervix_ffi._sync."),
