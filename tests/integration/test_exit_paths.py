@@ -172,7 +172,7 @@ def test_plan(node, session, leave, way, nth, monkeypatch):
         return close(plan)
 
     monkeypatch.setattr(nervix_ffi.Plan, "close", release_and_close)
-    monkeypatch.setattr(sys.modules[nervix_ffi.Plan.__module__], "REVERT_TIMEOUT", TIMEOUT_S)
+    monkeypatch.setattr(sys.modules[nervix_ffi.Plan.__module__], "REVERT_TIMEOUT_S", TIMEOUT_S)
     node.control("delay", nth=nth)
     result = leave(partial(session.plan, CREATE))
     if way == "lost connection":
