@@ -55,7 +55,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start the slow Rust tests first, and disable timeouts in stress runs."""
-    items.sort(key=lambda item: item.path.name != "test_rust.py")
+    slow = ("tests/stress", "tests/faults", "tests/scale", "tests/packaging")
+    items.sort(
+        key=lambda item: (item.path.name != "test_rust.py", not item.nodeid.startswith(slow))
+    )
     for item in items if STRESS_SEED is not None else []:
         item.add_marker(pytest.mark.timeout(0), append=False)
 

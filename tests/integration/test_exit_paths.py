@@ -85,26 +85,27 @@ def leave(each_api, way, node, session, monkeypatch):
         finally:
             waiting.set()
 
-    def interrupt(ready):
+    def interrupt(ready, cut):
         ready()
         assert way == "lost connection" or waiting.wait(TIMEOUT_S)
         if way == "token":
             token.trigger()
         elif way == "lost connection":
-            node.control("cut")
+            if cut:
+                node.control("cut")
             node.control("clear")
         elif each_api is None:
             _thread.interrupt_main()
         else:
             each_api.loop.call_soon_threadsafe(interrupt_task)
 
-    def run(call, ready=None, **counts):
+    def run(call, ready=None, cut=True, **counts):
         ready = ready or partial(wait, node, **(counts or {"held": 1}))
         options = {"timeout": 0.05 if way == "timeout" else TIMEOUT_S, "cancel": token}
         monkeypatch.setattr(Call, "poll", notice_waiting)
         try:
             if way != "timeout":
-                interrupters.append(Running(partial(interrupt, ready)))
+                interrupters.append(Running(partial(interrupt, ready, cut)))
             results.append(call(**options))
             assert way == "lost connection"
         except ERRORS[way] as error:
@@ -152,7 +153,7 @@ def test_connect(node, leave, way):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         silent = f"127.0.0.1:{listener.getsockname()[1]}"
         servers = [silent, node.uri] if way == "lost connection" else [silent]
-        result = leave(partial(connect, node, servers), ready=accept)
+        result = leave(partial(connect, node, servers), ready=accept, cut=False)
     if way == "lost connection":
         result.close()
     for peer in peers:

@@ -682,6 +682,11 @@ class Opening(Waiter):
     def check_lost(self) -> None:
         self.used(self.call.result())  # The open is retried.
 
+    def check_no_retry(self) -> None:
+        with pytest.raises(nervix_ffi.TransportError):
+            self.call.result()
+        self.used(self.scenario.producer(self.session))
+
     def check_refused(self) -> None:
         with pytest.raises((nervix_ffi.ConnectError, nervix_ffi.ClosedError)):
             self.call.result()
