@@ -82,7 +82,10 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
                     .is_some_and(|next| any_of(next.text, &["WITH"]));
                 names_secret(last) && (is_value || any_of(second_last, &["WITH"]))
                     || names_secret(second_last) && last == "=" && is_value
-                    || any_of(last, &["LICENSE"]) && is_string && !key_follows
+                    || any_of(last, &["LICENSE"])
+                        && is_string
+                        && !key_follows
+                        && !swallows_opening_quote(&token)
             }
         };
         if swallows_opening_quote(&token) {

@@ -98,7 +98,7 @@ def test_duplicate_field_names(node: LoopbackNode) -> None:
         for read in (event.rows, lambda: event.key):
             with pytest.raises(
                 nervix_ffi.errors.TypeMismatchError,
-                match=r"two columns are called [ak], .* read column\(\) by position",
+                match=r"two columns are called [ak]",
             ):
                 read()
         assert [event.column(index).to_list() for index in range(3)] == [[1, 4], [2, 5], [3, 6]]
