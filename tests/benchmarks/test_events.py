@@ -17,7 +17,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi import Rows
-from nervix_ffi._results.events import join
+from nervix_ffi._results.events import events_to_table
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.columns import Columns
 from tests.benchmarks.conftest import timed
@@ -92,7 +92,7 @@ def source(request: pytest.FixtureRequest) -> Iterator[Source]:
 
 def to_arrow(events: list[Rows]) -> object:
     """Convert events the way ``Subscription.to_arrow`` does."""
-    return pa.Table.from_batches(join([event._event for event in events]))
+    return pa.Table.from_batches(events_to_table([event._event for event in events]))
 
 
 def test_rows_to_arrow(compare: Callable[..., None], source: Source) -> None:

@@ -41,7 +41,7 @@ def newer() -> Iterator[LoopbackNode]:
 
 @pytest.mark.rule("F-10")
 @pytest.mark.parametrize(
-    ("protocol", "limits", "reason"),
+    ("protocol", "limits", "message"),
     [
         ("nxsm", "all", "unsupported protocol version"),
         ("nxel", "none", "announces no limits"),
