@@ -92,7 +92,7 @@ def source(request: pytest.FixtureRequest) -> Iterator[Source]:
 
 def to_arrow(events: list[Rows]) -> object:
     """Convert events the way ``Subscription.to_arrow`` does."""
-    return pa.Table.from_batches(events_to_table([event._event for event in events]))
+    return events_to_table([event._event for event in events])
 
 
 def test_rows_to_arrow(compare: Callable[..., None], source: Source) -> None:

@@ -49,7 +49,7 @@ types! {
 
     choice BackupCutKind { Quiesced, Live, Stopped, ConfigurationOnly }
 
-    /// Both times are there, in order, exactly when quiesced; otherwise the four counters are zero.
+    /// A quiesced cut has both times, in order. Any other has neither, and zero counters.
     #[derive(Eq, Hash)]
     table BackupCut where backup_cut {
         kind: BackupCutKind = 4,
@@ -70,7 +70,7 @@ types! {
         section_bytes: u64 = 12,
     }
 
-    /// A domain backup has no users. Domains ascend by name, none twice.
+    /// A domain backup has no users. Domains are unique and sorted by name.
     #[derive(Eq, Hash)]
     table BackupArchiveSummary where backup_archive_summary {
         total_bytes: u64 = 4 [nonzero],
@@ -376,7 +376,7 @@ types! {
         ProtocolViolated(ProtocolViolated) = 3,
     }
 
-    /// Nothing follows it.
+    /// The last message of its stream.
     #[derive(Eq, Hash)]
     table SessionEnding {
         reason: SessionEndReason = 4,
@@ -477,7 +477,7 @@ types! {
         operations: Vec<u64> = 6 [nonempty, ascending],
     }
 
-    /// Every node stands here with one coverage only, every gate with one boundary.
+    /// Node coverages and gate boundaries are unique.
     #[derive(Eq, Hash)]
     table QuiesceSubgraph where quiesce_subgraph {
         domain: String = 4,
@@ -937,7 +937,7 @@ types! {
         diagnostics: Vec<Diagnostic> = 10,
     }
 
-    /// Of one statement `statements` is empty. `transaction` is what the session itself holds; an inspection may be of another. `wasm_state` is JSON.
+    /// `statements` is empty for a single statement. `transaction` is the session's own, even if another was inspected. `wasm_state` is JSON.
     #[derive(Eq, Hash)]
     table CommandOutcome {
         execution_reference: String = 4,
@@ -1089,7 +1089,7 @@ types! {
         disposition: InspectionDisposition = 4,
     }
 
-    /// A name may be used again: the generation tells its subscriptions apart.
+    /// Names can be reused; the generation distinguishes their subscriptions.
     #[derive(Eq, Hash)]
     table SubscriptionHandle {
         name: String = 4,
@@ -1162,7 +1162,7 @@ types! {
         message: String = 8,
     }
 
-    /// A piece of a Reply frame that is larger than a frame may be.
+    /// One part of a Reply that exceeds the frame size limit.
     #[derive(Eq, Hash)]
     table TransferPart {
         chunk: Bytes = 8 [nonempty],
@@ -1427,7 +1427,7 @@ types! {
         body: ReplyBody = 6,
     }
 
-    /// One or several statements. The two expectations belong to a held transaction: absent is none, 0 is a position.
+    /// One or several statements. The expectations apply to the open transaction; absent differs from position 0.
     #[derive(Eq, Hash)]
     table CommandRequest {
         query: String = 4,
@@ -1539,7 +1539,7 @@ types! {
 
     choice EmitterBatchDecision { Ack, Retry, Reject }
 
-    /// A reason comes with Reject only, in 1 to 1024 bytes.
+    /// Only Reject has a reason, of 1 to 1024 bytes.
     #[derive(Eq, Hash)]
     table SettleEmitterBatchRequest {
         consumer: u64 = 4 [nonzero],
@@ -1679,7 +1679,7 @@ types! {
         part: RestorePart = 4,
     }
 
-    /// Without a request_id when the stream carried none.
+    /// `request_id` is absent if the stream had none.
     #[derive(Eq, Hash)]
     table RestoreReply {
         request_id: Option<u64> = 4,
@@ -1721,7 +1721,7 @@ types! {
         planned_models: Option<TransactionImpactReport> = 16,
     }
 
-    /// A domain restore has no users. Domains as in the archive, steps as applied.
+    /// A domain restore has no users. Domains are in archive order, steps in execution order.
     #[derive(Eq, Hash)]
     table RestoreReport where restore_report {
         mode: RestoreMode = 4,
@@ -1892,7 +1892,7 @@ types! {
         cells: Vec<Cell> = 4,
     }
 
-    /// All rows are of one branch; the key is there exactly when the relay is branched.
+    /// All rows belong to one branch. The key is present if and only if the relay is branched.
     table RowBatch {
         branch_key: Option<BranchKey> = 4,
         rows: Vec<Row> = 6 [nonempty],
@@ -1924,7 +1924,7 @@ types! {
         web_console_uri: Option<String> = 8,
     }
 
-    /// Without a leader no leader is known: wait and try again.
+    /// If `leader` is absent, none is known yet: retry later.
     #[derive(Eq, Hash)]
     table LeaderRedirect {
         leader: Option<LeaderEndpoints> = 4,
@@ -1943,7 +1943,7 @@ types! {
         name: String = 6,
     }
 
-    /// Which preview of a transaction a client looked at before it decided.
+    /// Identifies the transaction preview that a client reviewed.
     #[derive(Eq, Hash)]
     table TransactionPreviewIdentity {
         transaction_id: String = 4,
@@ -2043,7 +2043,7 @@ types! {
         part: UploadPart = 4,
     }
 
-    /// Without a request_id when the stream carried none.
+    /// `request_id` is absent if the stream had none.
     #[derive(Eq, Hash)]
     table UploadReply {
         request_id: Option<u64> = 4,
