@@ -174,3 +174,10 @@ def test_fields_are_compared_with_a_server_reply(fields: str, differs: bool) -> 
     )
     script = Outline(f"CREATE IF NOT EXISTS SCHEMA sale ({fields});")
     assert bool(compare_fields(script, Outline(reply))) is differs
+
+
+def test_apply_refuses_a_plan_that_became_stale(node: LoopbackNode, session: Session) -> None:
+    with session.plan(SCHEMA) as plan:
+        node.control("execute", domain=session.domain, statement="CREATE SCHEMA other (id U32);")
+        with pytest.raises(nervix_ffi.TransactionError):
+            plan.apply()
