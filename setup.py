@@ -108,5 +108,6 @@ setup(
             **build_ffi.compile_arguments(),
         )
     ],
-    options={"bdist_wheel": wheel_options},
+    # Type checkers cannot follow the import hook of the default editable mode.
+    options={"bdist_wheel": wheel_options, "editable_wheel": {"mode": "compat"}},
 )
