@@ -24,3 +24,22 @@ def test_secret_is_redacted(statement: str) -> None:
 def test_parameter_cannot_merge_with_a_number(condition: str) -> None:
     with pytest.raises(InvalidArgumentError):
         bind_params(condition, [2])
+
+
+@pytest.mark.parametrize("delimiter", [";", "; ", ";a;", "}", "};", ",", "{", "="])
+@pytest.mark.parametrize(
+    "template",
+    [
+        "CREATE USER ada WITH PASSWORD '%s';",
+        "ACTIVATE LICENSE 'a' WITH KEY '%s';",
+        "CREATE X CLIENT c CONFIG { 'a' = '%s' };",
+        "CREATE X e HEADERS { 'a' = '%s' };",
+    ],
+)
+def test_secret_with_a_quote_before_a_delimiter(template: str, delimiter: str) -> None:
+    assert "xyzzy" not in redact(template % f"abc'{delimiter}xyzzy=")
+
+
+@pytest.mark.parametrize("rest", ["USE shown;", " X shown $a$\n$a$;", "\nUSE shown; 'open"])
+def test_statement_after_a_secret_stays_visible(rest: str) -> None:
+    assert "shown" in redact(f"CREATE USER ada WITH PASSWORD 'abc';{rest}")

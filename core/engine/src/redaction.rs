@@ -63,7 +63,10 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
             && any_of(second_last, &["PASSWORD"])
             && found.last().is_some_and(|secret| secret.text == last)
             && !any_of(token.text, &[";", "LABELS"]);
-        if touches_secret && !is_delimiter && !is_operator || continues_password {
+        let continues_secret = context != Context::Broken
+            && touches_secret
+            && (!is_delimiter && !is_operator || has_unclosed_quote(text, token.start));
+        if continues_secret || continues_password {
             context = Context::Broken;
         } else if context == Context::Plain && opens_map {
             context = Context::Map;
@@ -107,6 +110,15 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         (second_last, last) = (last, token.text);
     }
     found
+}
+
+/// Whether an unterminated string starts between `start` and the end of its line.
+fn has_unclosed_quote(text: &str, start: usize) -> bool {
+    let rest = text.get(start..).unwrap_or_default();
+    let line_end = rest.find('\n').unwrap_or(rest.len());
+    tokenize(rest)
+        .take_while(|token| token.start < line_end)
+        .any(|token| token.kind == TokenKind::Unterminated)
 }
 
 /// Whether a string lacks its closing quote, and so ends at the opening quote of a secret.
