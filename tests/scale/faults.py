@@ -153,7 +153,8 @@ def test_eighty_producers_on_one_node(shop: Shop) -> None:
         finally:
             release.set()
     assert [task.exception() for task in tasks] == [None] * 80
-    sink.on_write_complete(None)
+    sink.on_write_complete(SimpleNamespace(num_rows=len(ALL_IDS)))
+    assert sink.result == WriteResult(processed=len(ALL_IDS))
     assert shop.arrived() == ALL_IDS
 
 

@@ -1,4 +1,4 @@
-"""Check that a forked child cannot use inherited handles, but can connect again."""
+"""Check that a forked child cannot use inherited handles, but can open its own session."""
 
 import os
 import sys
