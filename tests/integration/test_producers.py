@@ -874,6 +874,8 @@ def test_server_ended_producer_is_restored(
         SubmissionUncertainty.INTERRUPTED,
         SubmissionUncertainty.OWNER_LOST,
     )
+    # ProducerEnded follows the outcome (P-6). A batch sent between the two is not admitted.
+    wait(node, frames={"in": {"OpenIngestorRequest": 2}})
     second = gated.submit(rows(2), timeout=TIMEOUT_S)
     with consumer(session) as receiver:
         for _ in range(2):
