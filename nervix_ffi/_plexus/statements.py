@@ -112,6 +112,24 @@ def split(script: str, file: str | None = None) -> list[Statement]:
     ]
 
 
+def split_script(script: str, file: str | None = None) -> list[Statement]:
+    """Split a script that is about to run, refusing it if a string has no closing quote.
+
+    A stray quote moves the statement boundaries: ``PASSWORD 'a';b';`` would set the password "a"
+    and then show the rest of the secret in an error.
+    """
+    statements = split(script, file)
+    for token in tokenize(script) if len(statements) > 1 else ():
+        if token.kind == "unterminated":
+            line = script.count("\n", 0, token.start) + 1
+            prefix = f"{file}, " if file else ""
+            raise InvalidArgumentError(
+                f"{prefix}line {line}: a string has no closing quote, so nothing was run; "
+                "write a value that contains quotes as $tag$...$tag$"
+            )
+    return statements
+
+
 def bind_params(query: str, params: Sequence[object] | None) -> str:
     """Replace the parameters $1, $2, ... with literals, except in strings and comments."""
     encode(query, "the command")

@@ -27,7 +27,7 @@ from nervix_ffi._plexus.statements import (
     bind_params,
     naming_file,
     read_script,
-    split,
+    split_script,
     state_statement,
     subscribe_statement,
 )
@@ -475,9 +475,12 @@ class Session:
         Raises:
             CommandFailed: A statement was refused. An open transaction is reverted, and
                 ``error.preceding`` lists the statements that stay in effect.
+            InvalidArgumentError: A string has no closing quote. Nothing was run.
         """
         with naming_file(script):
-            return run_statements(self, split(read_script(script)), domain, cancel, on_outcome)
+            return run_statements(
+                self, split_script(read_script(script)), domain, cancel, on_outcome
+            )
 
     def plan(
         self,
@@ -505,7 +508,7 @@ class Session:
                 a domain that exists, uploads a missing directory, or has an invalid START or STOP.
         """
         with naming_file(script):
-            return self._plan(split(read_script(script)), domain, Deadline(timeout, cancel))
+            return self._plan(split_script(read_script(script)), domain, Deadline(timeout, cancel))
 
     def _plan(self, statements: list[Statement], domain: str | None, limit: Deadline) -> Plan:
         require("nxx_execution_", "plan()")

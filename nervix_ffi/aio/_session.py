@@ -26,7 +26,7 @@ from nervix_ffi._plexus.statements import (
     bind_params,
     naming_file,
     read_script,
-    split,
+    split_script,
     state_statement,
     subscribe_statement,
 )
@@ -477,10 +477,11 @@ class Session:
         Raises:
             CommandFailed: A statement was refused. An open transaction is reverted, and
                 ``error.preceding`` lists the statements that stay in effect.
+            InvalidArgumentError: A string has no closing quote. Nothing was run.
         """
         with naming_file(script):
             return await run_statements(
-                self, split(read_script(script)), domain, cancel, on_outcome
+                self, split_script(read_script(script)), domain, cancel, on_outcome
             )
 
     @opens
@@ -510,7 +511,9 @@ class Session:
                 a domain that exists, uploads a missing directory, or has an invalid START or STOP.
         """
         with naming_file(script):
-            return await self._plan(split(read_script(script)), domain, Deadline(timeout, cancel))
+            return await self._plan(
+                split_script(read_script(script)), domain, Deadline(timeout, cancel)
+            )
 
     async def _plan(self, statements: list[Statement], domain: str | None, limit: Deadline) -> Plan:
         require("nxx_execution_", "plan()")

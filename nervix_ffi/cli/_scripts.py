@@ -12,7 +12,7 @@ import click
 from nervix_ffi import Outcome, Plan
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._plexus.lexer import redact
-from nervix_ffi._plexus.statements import Statement, split
+from nervix_ffi._plexus.statements import Statement, split_script
 from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._app import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import (
@@ -33,7 +33,7 @@ _STYLES = {"create": "green", "drop": "red", "alter": "yellow", "unchanged": "di
 
 
 def _read(files: tuple[Any, ...]) -> list[Statement]:
-    return [each for file in files for each in split(file.read(), file.name)]
+    return [each for file in files for each in split_script(file.read(), file.name)]
 
 
 def run_script(
@@ -41,13 +41,13 @@ def run_script(
 ) -> None:
     """Run statements, or resume one by its reference, printing each outcome as it arrives."""
     report = _print_outcome if json else show_outcome
-    if reference is not None and len(split(script)) != 1:
+    if reference is not None and len(split_script(script)) != 1:
         raise click.UsageError("--reference needs exactly the statement that was interrupted.")
     with open_session(connect_options, needs_domain=False) as session, resumable(session):
         if reference is None:
             session.run_script(script + "\n", on_outcome=report)
         else:
-            report(prepare(session, split(script)[0].text, reference).run())
+            report(prepare(session, split_script(script)[0].text, reference).run())
 
 
 def _print_outcome(outcome: Outcome) -> None:

@@ -9,7 +9,13 @@ from itertools import groupby, pairwise
 from pathlib import Path
 
 from nervix_ffi._plexus.outline import PROCESSORS, WIRE_SCHEMAS, Head, Outline, Stage, group_stages
-from nervix_ffi._plexus.statements import Statement, bind_params, is_script, read_script, split
+from nervix_ffi._plexus.statements import (
+    Statement,
+    bind_params,
+    is_script,
+    read_script,
+    split_script,
+)
 from nervix_ffi.errors import InvalidArgumentError
 
 #: The domain of a graph that names none.
@@ -73,14 +79,14 @@ class IsolatedGraph:
         self._replaced: set[tuple[str | None, str, str]] = set()
         self._codecs: dict[tuple[str | None, str], str] = {}
         self._started: set[str] = set()
-        for stage in group_stages(split(read_script(source)), None):
+        for stage in group_stages(split_script(read_script(source)), None):
             if stage.transactional:
                 self._add_models(stage)
             else:
                 self._add_command(stage.statements[0])
         for domain in self.domains:
             if start and domain not in self._started:
-                self.stages.append(Stage(domain, split("START;"), transactional=False))
+                self.stages.append(Stage(domain, split_script("START;"), transactional=False))
 
     def omit(self, head: Head, reason: str) -> None:
         """Record a part that does not run."""
@@ -107,7 +113,7 @@ class IsolatedGraph:
             self.domain = self.domains[-1] if self.domains else DEFAULT_DOMAIN + self._suffix
         if self.domain not in self.domains:
             self.domains.append(self.domain)
-            create = split(f"CREATE UNPACED DOMAIN {self.domain};")
+            create = split_script(f"CREATE UNPACED DOMAIN {self.domain};")
             self.stages.append(Stage(None, create, transactional=False))
         return self.domain
 

@@ -79,3 +79,12 @@ def test_refusal_reverts_open_transaction(session: nervix_ffi.Session) -> None:
     session.execute("CREATE SCHEMA other (id U32);", timeout=TIMEOUT_S)
     assert not exists(session, "SCHEMA visit")
     assert exists(session, "SCHEMA other"), "the transaction must have ended"
+
+
+@pytest.mark.parametrize("method", ["run_script", "plan"])
+@pytest.mark.parametrize("secret", ["'abc';xyzzy'", '"abc"; xyzzy"', "$$abc$$;xyzzy $$"])
+def test_stray_quote_runs_nothing(session: nervix_ffi.Session, method: str, secret: str) -> None:
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="line 2") as caught:
+        getattr(session, method)(f"{SCHEMA}CREATE USER ada WITH PASSWORD {secret};\n")
+    assert "xyzzy" not in str(caught.value)
+    assert not exists(session, "SCHEMA visit")
