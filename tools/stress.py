@@ -66,11 +66,13 @@ def run(name: str, seed: int) -> bool:
     # libFuzzer treats seed 0 as "random".
     command = STRESS_TESTS[name].command.format(seed=seed, fuzz_seed=seed + 1)
     own = {
-        "NERVIX_SEARCH": str(seed),
+        "NERVIX_STRESS_SEED": str(seed),
         "NERVIX_SIM_FROM": str(20_000 * seed),
         "NERVIX_SIM_SEEDS": "20000",
     }
-    print(f"\n== {name}: {STRESS_TESTS[name].about}\nNERVIX_SEARCH={seed} {command}", flush=True)
+    print(
+        f"\n== {name}: {STRESS_TESTS[name].about}\nNERVIX_STRESS_SEED={seed} {command}", flush=True
+    )
     started = time.monotonic()
     words = [sys.executable if word == "python" else word for word in shlex.split(command)]
     code = subprocess.run(words, cwd=ROOT, env={**os.environ, **own}, check=False).returncode

@@ -21,7 +21,7 @@ from nervix_ffi.cli._draft import draft_graph
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.conftest import Sample, timed
 from tests.support import connect
-from tests.support.endpoints import BOTH
+from tests.support.endpoints import COMBINED_GRAPH
 
 ROWS = 1_000_000
 PEERS = {
@@ -121,7 +121,7 @@ def test_recording(compare: Compare, tmp_path: Path) -> None:
     rows = pa.table({"id": pa.array(range(5000), pa.uint64()), "note": ["a note"] * 5000})
 
     def record() -> float:
-        with LoopbackNode(load=BOTH) as node, connect(node) as session:
+        with LoopbackNode(load=COMBINED_GRAPH) as node, connect(node) as session:
             command = [sys.executable, "-m", "nervix_ffi.cli", "watch", "quiet", "-o", str(path)]
             watcher = subprocess.Popen([*command, "-s", node.uri, "-n", str(rate * seconds)])
             try:

@@ -14,7 +14,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.conftest import timed
 from tests.stress.memory import SLACK, measure_endpoints
 from tests.support import connect
-from tests.support.endpoints import BOTH
+from tests.support.endpoints import COMBINED_GRAPH
 
 ROWS = 1_000_000
 TABLE = pa.table({"id": pa.array(range(ROWS), pa.uint64()), "note": ["a note"] * ROWS})
@@ -24,7 +24,7 @@ TABLE = pa.table({"id": pa.array(range(ROWS), pa.uint64()), "note": ["a note"] *
 def quick() -> Iterator[nervix_ffi.Producer]:
     """A producer whose batches complete at once."""
     with (
-        LoopbackNode(load=BOTH) as node,
+        LoopbackNode(load=COMBINED_GRAPH) as node,
         connect(node) as session,
         session.open_producer("quick") as producer,
     ):

@@ -39,7 +39,7 @@ def full(tmp_path: Path) -> Path:
             "INSERT INTO writes (batch_id, destination, kind, note, data, idempotent,"
             " written_at, state, attempts, attempted_at,"
             " reported)"
-            " VALUES (?, 'ingestor lab.held', 'hold', '', x'00', 0, 0, ?, 1, ?, 1)",
+            " VALUES (?, 'ingestor lab.gated', 'hold', '', x'00', 0, 0, ?, 1, ?, 1)",
             values,
         )
     db.close()

@@ -21,7 +21,7 @@ node = node_with(f"""
     CREATE RELAY quiet SCHEMA row UNBRANCHED;
     CREATE RELAY watched SCHEMA row UNBRANCHED;
     {ingestor("quick", "quiet")}
-    {ingestor("held", "watched")}
+    {ingestor("gated", "watched")}
     {emitter("out", "watched", tail=BATCHING)}
     START;
 """)
@@ -75,7 +75,7 @@ def test_write_consume_and_acknowledge(compare, session, events, tmp_path):
         writing.result()
 
     with (
-        session.open_producer("held") as producer,
+        session.open_producer("gated") as producer,
         session.open_consumer("out") as consumer,
         producer.writer() as writer,
         ThreadPoolExecutor(1) as pool,

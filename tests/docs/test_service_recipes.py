@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-from tests.support import TIMEOUT_S, node_with, sent, wait
-from tests.support.endpoints import answer, execute
+from tests.support import TIMEOUT_S, count_requests, node_with, wait
+from tests.support.endpoints import execute, override_reply
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 SUBMIT = "SubmitBatchRequest"
@@ -47,7 +47,7 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
 
     with run_python(node, "worker.py") as worker:
         sell_and_wait(1)
-        opens = sent(node, "OpenEmitterRequest")
+        opens = count_requests(node, "OpenEmitterRequest")
         node.control("cut", how="abort")
         wait(node, frames={"in": {"OpenEmitterRequest": opens + 1}})
         sell_and_wait(2)
@@ -83,7 +83,7 @@ def test_web_handler_survives_faults(node: LoopbackNode) -> None:
         assert (post(1), post(2**70)) == (204, 422)
         node.control("cut", direction="in", kind=SUBMIT, when="after", how="abort")
         assert (post(2), post(3)) == (502, 204)
-        answer(node, SUBMIT, "Draining")
+        override_reply(node, SUBMIT, "Draining")
         assert post(4) == 503
         execute(node, "STOP;", "START;", domain="shop")
         # A request that races with the STOP notification is refused, and is safe to retry.

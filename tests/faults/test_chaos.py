@@ -11,7 +11,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi import Rows
 from nervix_ffi.testing import LoopbackNode
-from tests.support import GRAPH, TIMEOUT_S, Running, connect, counts, publish, seeds, wait
+from tests.support import GRAPH, TIMEOUT_S, BackgroundCall, connect, counts, publish, seeds, wait
 
 STEPS = 60
 
@@ -96,7 +96,7 @@ def follow(subscription: nervix_ffi.Subscription, last: int, stopped: threading.
 
 @pytest.mark.rule("E-2", "E-3", "S-5", "S-7", "D-6", "F-8", "SM-2", "SM-4", "N-1")
 @pytest.mark.parametrize("nodes", [1, 3])
-@pytest.mark.parametrize("seed", seeds(sample=3, search=100))
+@pytest.mark.parametrize("seed", seeds(sample=3, stress=100))
 def test_random_faults(seed: int, nodes: int) -> None:
     rng = random.Random(seed)
     with LoopbackNode(nodes, load=GRAPH) as node:
@@ -104,7 +104,7 @@ def test_random_faults(seed: int, nodes: int) -> None:
         with connect(node, node.uris) as session:
             subscription = session.subscribe("readings", name="kept", delivery="BLOCKING")
             stopped = threading.Event()
-            reader = Running(lambda: follow(subscription, STEPS, stopped))
+            reader = BackgroundCall(lambda: follow(subscription, STEPS, stopped))
             references = []
             for step in range(STEPS):
                 inject_fault(node, rng, names)

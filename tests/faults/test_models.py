@@ -35,7 +35,16 @@ from nervix_ffi.enums import (
 )
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S, connect, counts, wait
-from tests.support.endpoints import GRAPH, answer, consumer, describe, ids, ingestor, producer, rows
+from tests.support.endpoints import (
+    GRAPH,
+    consumer,
+    describe,
+    ids,
+    ingestor,
+    override_reply,
+    producer,
+    rows,
+)
 
 #: Timeout for calls that are expected to block.
 SHORT_TIMEOUT_S = 0.03
@@ -94,11 +103,11 @@ class ProducerMachine(Machine):
     def __init__(self) -> None:
         super().__init__(
             GRAPH.replace(
-                ingestor("held", "watched"), ingestor("held", "watched", window="PARALLEL MAX 2")
+                ingestor("gated", "watched"), ingestor("gated", "watched", window="PARALLEL MAX 2")
             )
         )
         self.consumer = consumer(self.stable)
-        self.producer = producer(self.faulty, "held", credit_batches=CREDIT)
+        self.producer = producer(self.faulty, "gated", credit_batches=CREDIT)
         self.all: list[Submitted] = []
         #: The delivery identity of each row ID that the consumer saw.
         self.seen: dict[int, bytes] = {}
@@ -192,17 +201,19 @@ class ProducerMachine(Machine):
 
     @rule(count=st.integers(1, 3))
     def be_busy(self, count: int) -> None:
-        answer(self.node, "SubmitBatchRequest", "Busy", count=count, domain=DOMAIN, ingestor="held")
+        override_reply(
+            self.node, "SubmitBatchRequest", "Busy", count=count, domain=DOMAIN, ingestor="gated"
+        )
 
-    @rule(with_=st.sampled_from(FORCED))
-    def force_outcome(self, with_: str) -> None:
-        self.forced.add(with_)
-        answer(self.node, "SubmitBatchRequest", with_, domain=DOMAIN, ingestor="held")
+    @rule(reply=st.sampled_from(FORCED))
+    def force_outcome(self, reply: str) -> None:
+        self.forced.add(reply)
+        override_reply(self.node, "SubmitBatchRequest", reply, domain=DOMAIN, ingestor="gated")
 
     @rule(suspend=st.booleans())
     def admit(self, suspend: bool) -> None:
         self.suspended = suspend
-        self.node.control("suspend" if suspend else "resume", domain=DOMAIN, ingestor="held")
+        self.node.control("suspend" if suspend else "resume", domain=DOMAIN, ingestor="gated")
 
     @rule()
     def delay_outcomes(self) -> None:
@@ -273,7 +284,7 @@ class ProducerMachine(Machine):
     @precondition(lambda self: self.closed)
     @rule()
     def open_another(self) -> None:
-        self.producer = producer(self.faulty, "held", credit_batches=CREDIT)
+        self.producer = producer(self.faulty, "gated", credit_batches=CREDIT)
         self.closed = False
 
     @invariant()
@@ -292,7 +303,7 @@ class ProducerMachine(Machine):
     def teardown(self) -> None:
         try:
             self.node.control("clear")
-            self.node.control("resume", domain=DOMAIN, ingestor="held")
+            self.node.control("resume", domain=DOMAIN, ingestor="gated")
             self.await_reconnect()
             while not all(entry.handle.done() for entry in self.all):
                 self.process(True, 8)
@@ -356,7 +367,7 @@ class ConsumerMachine(Machine):
 
     def __init__(self) -> None:
         super().__init__(GRAPH.replace("MAX MESSAGES 16", "MAX MESSAGES 1"))
-        self.feed = producer(self.stable, "held", credit_batches=1024)
+        self.feed = producer(self.stable, "gated", credit_batches=1024)
         self.consumer = consumer(self.faulty, credit_batches=CREDIT)
         self.batches: dict[int, BatchModel] = {}
         #: No read has reported the detachment yet. ``undetected``: the client is unaware too.

@@ -15,9 +15,9 @@ import nervix_ffi
 from nervix_ffi._runtime import tracker as _tracker
 from nervix_ffi.enums import EndpointState, ReopenReason, Settlement
 from nervix_ffi.errors import ReopenRequiredError
-from tests.support import DOMAIN, TIMEOUT_S, node_with, sent, wait
+from tests.support import DOMAIN, TIMEOUT_S, count_requests, node_with, wait
 from tests.support.both_apis import both_apis
-from tests.support.endpoints import GRAPH, answer, execute, ids, rows
+from tests.support.endpoints import GRAPH, execute, ids, override_reply, rows
 
 SUBMIT, SETTLE = "SubmitBatchRequest", "SettleEmitterBatchRequest"
 TABLES = [pa.Table.from_pylist(rows(first, first + 1)) for first in range(0, 10, 2)]
@@ -53,7 +53,7 @@ def spans(ranges):
 
 @both_apis
 async def test_block_that_raises_flushes(node, api, monkeypatch):
-    answer(node, SUBMIT, "Busy", count=5)
+    override_reply(node, SUBMIT, "Busy", count=5)
     async with api.connect(node.uri, domain=DOMAIN) as session:
         with suppress(KeyError):
             async with session.open_producer("quick") as producer:
@@ -68,9 +68,9 @@ async def test_block_that_raises_flushes(node, api, monkeypatch):
 @both_apis
 async def test_unfinished_batches_are_reported(node, api, caplog, monkeypatch, ending):
     async with api.connect(node.uri, domain=DOMAIN) as session:
-        producer = await session.open_producer("held")
+        producer = await session.open_producer("gated")
         set_exit_flush(monkeypatch, producer, 0)
-        answer(node, SUBMIT, "AckTimedOut")
+        override_reply(node, SUBMIT, "AckTimedOut")
         eventually((await producer.submit(rows(1))).done)
         await producer.submit(rows(2))
         wait(node, outstanding_batches=1)
@@ -90,7 +90,7 @@ async def test_unfinished_batches_are_reported(node, api, caplog, monkeypatch, e
 async def test_idle_producer_logs_failures_rate_limited(node, api, caplog, monkeypatch):
     monkeypatch.setattr(_tracker, "WATCH_INTERVAL_S", 0.01)
     monkeypatch.setattr(_tracker, "LOG_INTERVAL_S", 1e6)
-    answer(node, SUBMIT, "AckTimedOut", count=30)
+    override_reply(node, SUBMIT, "AckTimedOut", count=30)
     async with api.connect(node.uri, domain=DOMAIN) as session:
         producer = await session.open_producer("quick")
         await producer.submit(rows(0))
@@ -126,7 +126,7 @@ async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, err
         raise error_class
 
     for outcome in ("Draining", "AckTimedOut", "Interrupted"):
-        answer(node, SUBMIT, outcome)
+        override_reply(node, SUBMIT, outcome)
     async with (
         api.connect(node.uri, domain=DOMAIN) as session,
         session.open_producer("quick") as producer,
@@ -141,7 +141,7 @@ async def test_resume_sends_only_rows_never_admitted(node, api, monkeypatch, err
             second = await producer.load(rows(*range(10)), resume=first, ordered=True)
             assert (second.rows, second.failed, second.unknown) == (6, first.failed, first.unknown)
             resend = ["failed", "unknown"]
-            answer(node, SUBMIT, "Draining")
+            override_reply(node, SUBMIT, "Draining")
             refused = await producer.load(rows(*range(10)), resume=second, resend=resend)
             assert refused == second
             third = await producer.load(TABLES, resume=second, resend=resend, ordered=True)
@@ -176,7 +176,7 @@ async def test_load_result_reflects_late_outcomes(node, api, monkeypatch):
 @pytest.mark.rule("P-5")
 @both_apis
 async def test_ordered_load_keeps_order_when_busy(node, api):
-    answer(node, SUBMIT, "Busy", count=2)
+    override_reply(node, SUBMIT, "Busy", count=2)
     async with api.connect(node.uri, domain=DOMAIN) as session, session.subscribe("quiet") as quiet:
         async with session.open_producer("quick") as producer:
             await producer.load(TABLES, ordered=True)
@@ -189,7 +189,7 @@ async def test_ordered_load_keeps_order_when_busy(node, api):
 @both_apis
 async def test_loop_awaits_acks_and_prefetches_on_request(node, api, caplog, prefetch):
     options = {"prefetch": True} if prefetch else {}
-    answer(node, SETTLE, "StaleReference")
+    override_reply(node, SETTLE, "StaleReference")
     async with (
         api.connect(node.uri, domain=DOMAIN) as session,
         session.open_consumer("out", **options) as consumer,
@@ -200,7 +200,7 @@ async def test_loop_awaits_acks_and_prefetches_on_request(node, api, caplog, pre
                 consumer.stop()
             assert delivery.settlement is Settlement.STALE_REFERENCE
             assert delivery.identity.hex() in caplog.text
-        assert sent(node, "ReadEmitterBatchRequest") == 1 + prefetch
+        assert count_requests(node, "ReadEmitterBatchRequest") == 1 + prefetch
 
 
 @pytest.mark.rule("B-15")
@@ -262,7 +262,7 @@ async def test_error_policy(node, api, policy, expected):
 @both_apis
 async def test_reopen_waits_for_start_and_checks_fields(node, api):
     async with api.connect(node.uri, domain=DOMAIN) as session:
-        producer = await session.open_producer("held", reopen=True)
+        producer = await session.open_producer("gated", reopen=True)
         consumer = await session.open_consumer("out", reopen=True)
     async with producer, consumer:  # They outlive their session.
         generation = producer.generation
@@ -290,7 +290,7 @@ async def test_reopen_waits_for_start_and_checks_fields(node, api):
 async def test_error_policy_applies_to_a_handler_with_its_own_block(node, api):
     async with (
         api.connect(node.uri, domain=DOMAIN) as session,
-        session.open_producer("held") as producer,
+        session.open_producer("gated") as producer,
         session.open_consumer("out") as consumer,
     ):
 
@@ -317,5 +317,5 @@ async def test_long_load_logs_failures_before_it_ends(node, api, caplog, monkeyp
         api.connect(node.uri, domain=DOMAIN) as session,
         session.open_producer("quick") as producer,
     ):
-        answer(node, "SubmitBatchRequest", "Draining")
+        override_reply(node, "SubmitBatchRequest", "Draining")
         assert (await producer.load(source(), ordered=True)).rows == 2

@@ -15,9 +15,9 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S, node_with, publish
-from tests.support.endpoints import BOTH, rows
+from tests.support.endpoints import COMBINED_GRAPH, rows
 
-node = node_with(BOTH)
+node = node_with(COMBINED_GRAPH)
 
 
 def with_async_session(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
@@ -49,14 +49,14 @@ async def test_cancelled_read_loses_no_item(node: LoopbackNode, session: aio.Ses
     async with (
         session.subscribe("readings") as readings,
         session.open_consumer("out") as out,
-        session.open_producer("held") as held,
+        session.open_producer("gated") as gated,
     ):
         for number in range(20):
             for stream in (readings, out):
                 await start_and_cancel(stream.next())
             # Cancel while the item is in flight.
             tasks = [asyncio.ensure_future(readings.next()), asyncio.ensure_future(out.next())]
-            submission = await held.submit(rows(number))
+            submission = await gated.submit(rows(number))
             publish(node, number)
             for task in tasks:
                 task.cancel()
@@ -88,7 +88,7 @@ async def test_cancelled_command_can_be_rerun(node: LoopbackNode, session: aio.S
 
 @with_async_session
 async def test_cancelled_submit_is_atomic(node: LoopbackNode, session: aio.Session) -> None:
-    producer = await session.open_producer("held", credit_batches=1)
+    producer = await session.open_producer("gated", credit_batches=1)
     first = await producer.submit(rows(1))
     await start_and_cancel(producer.submit(rows(2)))
     assert producer.pending() == [first]
@@ -144,9 +144,9 @@ async def test_consumer_runs_async_handler(node: LoopbackNode, session: aio.Sess
         await asyncio.sleep(0)
         seen.extend(row["id"] for row in delivery.rows())
 
-    async with session.open_consumer("out") as out, session.open_producer("held") as held:
+    async with session.open_consumer("out") as out, session.open_producer("gated") as gated:
         running = asyncio.ensure_future(out.run(handle))
-        assert (await held.load(rows(*range(100)))).rows == 100
+        assert (await gated.load(rows(*range(100)))).rows == 100
         await out.close()
         await running
     assert sorted(seen) == list(range(100))

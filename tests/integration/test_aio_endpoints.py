@@ -12,7 +12,7 @@ import pytest
 
 from nervix_ffi import aio
 from tests.support import DOMAIN, TIMEOUT_S, node_with
-from tests.support.endpoints import GRAPH, answer, ids, rows
+from tests.support.endpoints import GRAPH, ids, override_reply, rows
 
 node = node_with(GRAPH)
 
@@ -183,7 +183,7 @@ def test_on_failure_can_write_from_other_tasks(node):
         async def write_again(failed):
             await asyncio.gather(*map(writer.write, failed.rows * 3))
 
-        answer(node, "SubmitBatchRequest", "Draining")
+        override_reply(node, "SubmitBatchRequest", "Draining")
         writer = producer.writer(
             batch_rows=1, buffer_batches=1, ordered=True, on_failure=write_again
         )
@@ -195,9 +195,9 @@ def test_on_failure_can_write_from_other_tasks(node):
 
 def test_repeated_cancellation_reports_every_writer(node, caplog):
     async def scenario(session, producer, receive):
-        held = await session.open_producer("held")
-        receipts = [await held.writer(linger=3600).write(row) for row in rows(1, 2, 3)]
-        closing = asyncio.create_task(held.close())
+        gated = await session.open_producer("gated")
+        receipts = [await gated.writer(linger=3600).write(row) for row in rows(1, 2, 3)]
+        closing = asyncio.create_task(gated.close())
         while not closing.done():  # As in a cancel scope of anyio.
             await asyncio.sleep(0)
             closing.cancel()
@@ -209,7 +209,7 @@ def test_repeated_cancellation_reports_every_writer(node, caplog):
 
 
 def test_handler_that_returns_a_future_is_not_acknowledged(session):
-    with session.open_producer("held") as producer, session.open_consumer("out") as consumer:
+    with session.open_producer("gated") as producer, session.open_consumer("out") as consumer:
         producer.submit(rows(1))
         with pytest.raises(TypeError):
             consumer.run(lambda _: consumer.stop() or Future())

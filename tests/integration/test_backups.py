@@ -19,10 +19,10 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_executions,
     counts,
-    executed,
     full_disk,
     wait,
 )
@@ -114,7 +114,7 @@ def test_corrupt_download_is_retried(
     assert outcome.backup is not None
     assert target.stat().st_size == outcome.backup.total_bytes
     assert calls(node, "DownloadBackup") == 2
-    assert executed(node, outcome.reference) == 1
+    assert count_executions(node, outcome.reference) == 1
 
 
 @pytest.mark.rule("A-5", "B-8")
@@ -160,7 +160,7 @@ def test_backup_with_lost_outcome_runs_once(
     node.control("cut", how="abort", direction="out", when="before", kind="CommandOutcome")
     outcome = backup(session, target)
     assert outcome.backup is not None
-    assert executed(node, outcome.reference) == 1
+    assert count_executions(node, outcome.reference) == 1
 
 
 @pytest.mark.rule("A-8")
@@ -177,7 +177,7 @@ def test_backup_recovered_by_another_session(
         )
         assert again.run(timeout=TIMEOUT_S).backup is not None
     assert elsewhere.exists()
-    assert executed(node, caught.value.reference) == 1
+    assert count_executions(node, caught.value.reference) == 1
 
 
 @pytest.mark.unix
@@ -207,7 +207,7 @@ def test_backup_is_recoverable_after_disk_full(
     assert target.read_text() == "an earlier backup"
     assert caught.value.execution is not None
     assert caught.value.execution.run(timeout=TIMEOUT_S).backup is not None
-    assert executed(node, caught.value.execution.reference) == 1
+    assert count_executions(node, caught.value.execution.reference) == 1
     assert no_temp_files(target.parent, target)
 
 
@@ -227,7 +227,7 @@ def test_large_archive_survives_cuts_and_leader_change(
         for how in ("reset", "abort", "close"):
             cluster.control("call", kind=kind, how=how, bytes=chance.randrange(size))
         cluster.control("call", kind=kind, hold=True, bytes=chance.randrange(size))
-        call = Running(run)
+        call = BackgroundCall(run)
         wait(cluster, held=1)
         cluster.control("leader", leader=leaders.pop())
         cluster.control("release")
@@ -258,7 +258,7 @@ def test_download_is_recoverable_after_ctrl_c(
         wait(node, held=1)
         os.kill(os.getpid(), signal.SIGINT)
 
-    sending = Running(interrupt)
+    sending = BackgroundCall(interrupt)
     with pytest.raises(KeyboardInterrupt) as caught:
         backup(session, target)
     sending.result()
@@ -354,7 +354,7 @@ def test_restore_follows_leader_change(cluster: LoopbackNode, tmp_path: Path) ->
     with connect(cluster) as session:
         backup(session, path)
         cluster.control("call", kind="RestoreBackup", hold=True, frames=2)
-        call = Running(lambda: restore(session, path))
+        call = BackgroundCall(lambda: restore(session, path))
         wait(cluster, held=1)
         cluster.control("leader", leader=list(cluster.nodes)[1])
         cluster.control("release")
@@ -372,7 +372,7 @@ def test_archive_modified_during_restore(
     archive = tmp_path / "large.backup"
     backup(session, archive)
     node.control("call", kind="RestoreBackup", hold=True, frames=1)
-    call = Running(lambda: restore(session, archive))
+    call = BackgroundCall(lambda: restore(session, archive))
     wait(node, held=1)
     with archive.open("r+b") as file:
         file.seek(-10, os.SEEK_END)

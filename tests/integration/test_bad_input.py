@@ -91,7 +91,7 @@ def test_unresolvable_host() -> None:
 
 def test_peer_with_wrong_protocol() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        from tests.support import Running
+        from tests.support import BackgroundCall
 
         def answer() -> None:
             peer, _ = listener.accept()
@@ -99,7 +99,7 @@ def test_peer_with_wrong_protocol() -> None:
                 peer.recv(64)
                 peer.sendall(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
 
-        served = Running(answer)
+        served = BackgroundCall(answer)
         with pytest.raises(nervix_ffi.ConnectError):
             nervix_ffi.connect(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=TIMEOUT_S)
         served.result()
@@ -171,11 +171,11 @@ def test_invalid_statement(usable: nervix_ffi.Session, text: str) -> None:
 
 @pytest.mark.rule("F-6")
 def test_oversized_command_is_not_sent(node: LoopbackNode, usable: nervix_ffi.Session) -> None:
-    from tests.support import counts, sent
+    from tests.support import count_requests, counts
 
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         usable.execute(f"CREATE SCHEMA s (id U32); // {'x' * (5 << 20)}", timeout=TIMEOUT_S)
-    assert sent(node, "CommandRequest") == 0
+    assert count_requests(node, "CommandRequest") == 0
     assert counts(node)["sessions"]["opened"] == 1
 
 

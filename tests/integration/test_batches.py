@@ -17,7 +17,7 @@ import nervix_ffi
 from nervix_ffi import Schema
 from nervix_ffi.enums import CellState
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, connect, counts, node_with, sent
+from tests.support import DOMAIN, TIMEOUT_S, connect, count_requests, counts, node_with
 from tests.support.endpoints import GRAPH, consumer, execute, ids, producer, rows
 from tests.support.plexus import for_protocol
 from tests.support.values import Case, Field, cases, from_arrow, from_python, without_payload
@@ -218,7 +218,7 @@ def test_round_trip(lab: tuple[LoopbackNode, nervix_ffi.Session], case: Case, na
 
 @pytest.mark.rule("P-3", "EC-3")
 def test_empty_and_maximum_size_batches(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    feed, receiver = producer(session, "held"), consumer(session)
+    feed, receiver = producer(session, "gated"), consumer(session)
     assert feed.send([], timeout=TIMEOUT_S).completed
     submission = feed.submit(rows(*range(100)), timeout=TIMEOUT_S)
     actual: list[Any] = []
@@ -275,7 +275,7 @@ def test_delivery_to_arrow_is_zero_copy(
 
 @pytest.mark.rule("B-15")
 def test_delivery_batch_is_cached(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    feed, receiver = producer(session, "held"), consumer(session)
+    feed, receiver = producer(session, "gated"), consumer(session)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = receiver.next(timeout=TIMEOUT_S)
     assert delivery.batch() is delivery.batch()
@@ -416,12 +416,15 @@ def test_field_nesting_limit(node: LoopbackNode, session: nervix_ffi.Session) ->
     with pytest.raises(nervix_ffi.RejectedError) as caught:
         session.open_producer("deep", f"nested {deep(28)}", timeout=TIMEOUT_S)
     assert caught.value.refusal is nervix_ffi.enums.OpenRefusal.SCHEMA_MISMATCH
-    opens = sent(node, "OpenIngestorRequest"), sent(node, "OpenEmitterRequest")
+    opens = count_requests(node, "OpenIngestorRequest"), count_requests(node, "OpenEmitterRequest")
     for levels in (29, 32, 33):
         for call in (session.open_producer, session.open_consumer):
             with pytest.raises(nervix_ffi.InvalidArgumentError):
                 call("deep", f"nested {deep(levels)}", timeout=TIMEOUT_S)
-    assert (sent(node, "OpenIngestorRequest"), sent(node, "OpenEmitterRequest")) == opens
+    assert (
+        count_requests(node, "OpenIngestorRequest"),
+        count_requests(node, "OpenEmitterRequest"),
+    ) == opens
     assert opened.send([{"nested": value}], timeout=TIMEOUT_S).completed
 
 
@@ -444,7 +447,11 @@ def test_invalid_fields(node: LoopbackNode, session: nervix_ffi.Session, fields:
     for call in (session.open_producer, session.open_consumer):
         with pytest.raises(nervix_ffi.InvalidArgumentError):
             call("quick", fields, timeout=TIMEOUT_S)
-    assert sent(node, "OpenIngestorRequest") == sent(node, "OpenEmitterRequest") == 0
+    assert (
+        count_requests(node, "OpenIngestorRequest")
+        == count_requests(node, "OpenEmitterRequest")
+        == 0
+    )
 
 
 # ---- processes
@@ -457,7 +464,7 @@ def test_invalid_fields(node: LoopbackNode, session: nervix_ffi.Session, fields:
 def test_fork_with_open_endpoints(node: LoopbackNode) -> None:
     """Inherited handles are closed in the child only, and the child can open its own."""
     session = connect(node)
-    feed, receiver, followed = producer(session, "held"), consumer(session), producer(session)
+    feed, receiver, followed = producer(session, "gated"), consumer(session), producer(session)
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = receiver.next(timeout=TIMEOUT_S)
     batch = delivery.batch()

@@ -23,17 +23,17 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_requests,
     counts,
     is_gap,
     next_event,
     publish,
     read_ids,
-    sent,
     wait,
 )
-from tests.support.endpoints import answer, execute
+from tests.support.endpoints import execute, override_reply
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -110,7 +110,7 @@ def test_clock_is_readable_before_first_event(
     assert now.logical_time_at(anchor + SECOND) == ORIGIN + 2 * SECOND
     # The first event of a running clock is its newest tick.
     assert expect_event(clock, ClockTick).id == 1
-    assert (sent(node, "AttachDomainClockRequest"), counts(node)["clocks"]) == (1, 1)
+    assert (count_requests(node, "AttachDomainClockRequest"), counts(node)["clocks"]) == (1, 1)
 
 
 @pytest.mark.rule("K-1")
@@ -153,7 +153,7 @@ def test_attach_and_detach_once(node: LoopbackNode, session: nervix_ffi.Session)
 @pytest.mark.rule("K-1")
 @pytest.mark.parametrize("with_", ["RequestFailed", "DomainNotFound"])
 def test_refused_attach(node: LoopbackNode, session: nervix_ffi.Session, with_: str) -> None:
-    answer(
+    override_reply(
         node,
         "AttachDomainClockRequest",
         with_,
@@ -181,7 +181,7 @@ def test_attach_to_missing_domain(node: LoopbackNode, session: nervix_ffi.Sessio
 def test_not_attached_reply_detaches_clock(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock, with_: str
 ) -> None:
-    answer(node, "DetachDomainClockRequest", with_, domain=DOMAIN)
+    override_reply(node, "DetachDomainClockRequest", with_, domain=DOMAIN)
     session.execute("DETACH DOMAIN CLOCK;", timeout=TIMEOUT_S, check=False)
     assert session.domain_clock() is None
     with pytest.raises(nervix_ffi.ClosedError):
@@ -195,7 +195,7 @@ def test_not_attached_reply_detaches_clock(
 def test_failed_detach_keeps_clock_attached(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
 ) -> None:
-    answer(node, "DetachDomainClockRequest", "RequestFailed")
+    override_reply(node, "DetachDomainClockRequest", "RequestFailed")
     with pytest.raises(nervix_ffi.CommandFailed):
         clock.close(timeout=TIMEOUT_S)
     assert clock.read().generation == 1
@@ -237,7 +237,7 @@ def test_domain_removal_ends_clock(
     with pytest.raises(nervix_ffi.ClosedError):
         clock.read()
     clock.close(timeout=TIMEOUT_S)
-    assert sent(node, "DetachDomainClockRequest") == 0
+    assert count_requests(node, "DetachDomainClockRequest") == 0
 
 
 # ---- changes and ticks
@@ -377,7 +377,7 @@ def test_refused_restoration_is_reported_and_retried(
     node: LoopbackNode, clock: nervix_ffi.Clock
 ) -> None:
     expect_event(clock, ClockTick)
-    answer(node, "AttachDomainClockRequest", "RequestFailed", count=2)
+    override_reply(node, "AttachDomainClockRequest", "RequestFailed", count=2)
     node.control("cut")
     expect_event(clock, ClockGap)
     failed = expect_event(clock, ClockGap)
@@ -387,7 +387,7 @@ def test_refused_restoration_is_reported_and_retried(
     while is_gap(event, ClockEventKind.RESTORATION_FAILED):
         event = clock.next(timeout=TIMEOUT_S)
     assert isinstance(event, ClockChanged)
-    assert sent(node, "AttachDomainClockRequest") == 4
+    assert count_requests(node, "AttachDomainClockRequest") == 4
 
 
 @pytest.mark.rule("K-5")
@@ -409,7 +409,7 @@ def test_already_attached_reply_keeps_clock(
 ) -> None:
     """The last state is kept, without a tick, until the server sends an update."""
     expect_event(clock, ClockTick)
-    answer(node, "AttachDomainClockRequest", "DomainClockAlreadyAttached", domain=DOMAIN)
+    override_reply(node, "AttachDomainClockRequest", "DomainClockAlreadyAttached", domain=DOMAIN)
     node.control("cut")
     expect_event(clock, ClockGap)
     wait(node, frames={"out": {"DomainClockAttachOutcome": 2}})
@@ -419,7 +419,7 @@ def test_already_attached_reply_keeps_clock(
     assert expect_event(clock, ClockTick).id == 3
     node.control("clock_frame", what="state", domain=DOMAIN, generation=1, state="stopped")
     assert until_changed(clock).state is ClockState.STOPPED
-    assert sent(node, "AttachDomainClockRequest") == 2
+    assert count_requests(node, "AttachDomainClockRequest") == 2
 
 
 @pytest.mark.rule("K-5")
@@ -772,7 +772,9 @@ def test_sleep_ends_with_its_clock(
 ) -> None:
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + FAR
-    asleep = [Running(lambda: now.sleep_until(target, timeout=TIMEOUT_S)) for _ in range(sleepers)]
+    asleep = [
+        BackgroundCall(lambda: now.sleep_until(target, timeout=TIMEOUT_S)) for _ in range(sleepers)
+    ]
     ENDS[how](node, session)
     assert [running.result() for running in asleep] == [False] * sleepers
     assert not now.sleep_until(target, timeout=TIMEOUT_S) or how == "a lost session"
@@ -782,7 +784,7 @@ def test_sleep_ends_with_its_clock(
 @pytest.mark.rule("B-9", "B-11")
 def test_sleep_does_not_consume_events(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     clock, now = running_clock(session, node)
-    asleep = Running(lambda: now.sleep_until(now.logical_time_at() + FAR, timeout=TIMEOUT_S))
+    asleep = BackgroundCall(lambda: now.sleep_until(now.logical_time_at() + FAR, timeout=TIMEOUT_S))
     node.control("clock_frame", what="tick", domain=DOMAIN, generation=7, tick_id=4)
     node.control("clock_frame", what="state", domain=DOMAIN, generation=9, state="stopped")
     assert not asleep.result()
@@ -796,10 +798,10 @@ def test_session_close_ends_sleeps_and_reads(node: LoopbackNode) -> None:
     session = connect(node)
     clock, now = running_clock(session, node)
     target = now.logical_time_at() + FAR
-    waiting: list[Running[Any]] = [
-        Running(lambda: now.sleep_until(target, timeout=TIMEOUT_S)),
-        Running(lambda: clock.next(timeout=TIMEOUT_S)),
-        Running(lambda: session.next_clock_event(timeout=TIMEOUT_S)),
+    waiting: list[BackgroundCall[Any]] = [
+        BackgroundCall(lambda: now.sleep_until(target, timeout=TIMEOUT_S)),
+        BackgroundCall(lambda: clock.next(timeout=TIMEOUT_S)),
+        BackgroundCall(lambda: session.next_clock_event(timeout=TIMEOUT_S)),
     ]
     session.close()
     for running in waiting:
@@ -880,7 +882,7 @@ def test_attach_does_not_change_domain_of_concurrent_commands(
         for _ in range(30):
             session.attach_clock("idle", timeout=TIMEOUT_S).close(timeout=TIMEOUT_S)
 
-    attaching = Running(attach)
+    attaching = BackgroundCall(attach)
     for number in range(60):
         assert session.execute(f"CREATE SCHEMA here{number} (id U32);", timeout=TIMEOUT_S).completed
         execute(node, f"SHOW CREATE SCHEMA here{number};")

@@ -15,11 +15,11 @@ from tests.support import (
     REQUEST_TIMEOUT_S,
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_executions,
+    count_requests,
     counts,
-    executed,
-    sent,
     wait,
 )
 
@@ -32,7 +32,7 @@ def recover(node: LoopbackNode, session: nervix_ffi.Session) -> nervix_ffi.Outco
     """Run CREATE under the armed faults and check that it completes exactly once."""
     outcome = session.execute(CREATE, timeout=TIMEOUT_S)
     assert outcome.completed
-    assert executed(node, outcome.reference) == 1
+    assert count_executions(node, outcome.reference) == 1
     return outcome
 
 
@@ -110,7 +110,7 @@ def test_uncertain_command_can_be_rerun(node: LoopbackNode) -> None:
         reference = caught.value.reference
         assert reference is not None
         assert reference in str(caught.value)
-        assert executed(node, reference) == 1
+        assert count_executions(node, reference) == 1
 
         node.control("accept", mode="accept")
         execution = caught.value.execution
@@ -121,7 +121,7 @@ def test_uncertain_command_can_be_rerun(node: LoopbackNode) -> None:
             reference,
             Origin.RECOVERED,
         )
-        assert executed(node, reference) == 1
+        assert count_executions(node, reference) == 1
 
 
 @pytest.mark.rule("D-4", "C-10", "B-1", "N-2", "N-3")
@@ -136,7 +136,7 @@ def test_abandoned_command_takes_effect_once(
             execution.run(timeout=0.5)
     else:
         cancel = nervix_ffi.CancelToken()
-        call = Running(lambda: execution.run(cancel=cancel))
+        call = BackgroundCall(lambda: execution.run(cancel=cancel))
         wait(node, held=1)
         cancel.trigger()
         with pytest.raises(nervix_ffi.CancelledError) as caught:  # type: ignore[assignment]
@@ -148,7 +148,7 @@ def test_abandoned_command_takes_effect_once(
         assert "made" in other.execute("SHOW CREATE SCHEMA made;", timeout=TIMEOUT_S).message
     node.control("release")
     assert execution.run(timeout=TIMEOUT_S).completed
-    assert executed(node, execution.reference) == 1
+    assert count_executions(node, execution.reference) == 1
 
 
 @pytest.mark.rule("C-3", "C-10")
@@ -174,7 +174,7 @@ def test_rerun_returns_same_outcome(node: LoopbackNode, session: nervix_ffi.Sess
     second = execution.run(timeout=TIMEOUT_S)
     for name in ("disposition", "message", "reference", "diagnostics", "already_existed"):
         assert getattr(first, name) == getattr(second, name)
-    assert executed(node, first.reference) == 1
+    assert count_executions(node, first.reference) == 1
     execution = session.prepare("CREATE RELAY;")
     failed = [execution.run(timeout=TIMEOUT_S, check=False) for _ in range(2)]
     assert failed[0].disposition == failed[1].disposition == Disposition.FAILED
@@ -198,8 +198,8 @@ def test_malformed_command_is_not_retried(
     with pytest.raises(nervix_ffi.UncertainError) as caught:
         session.execute(CREATE, timeout=TIMEOUT_S)
     # The node ended the call without counting the frame, and received no retry.
-    assert sent(node, "CommandRequest") == 0
-    assert executed(node, caught.value.reference) == 0
+    assert count_requests(node, "CommandRequest") == 0
+    assert count_executions(node, caught.value.reference) == 0
     # The session reconnects.
     assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
 
@@ -243,7 +243,7 @@ def test_unknown_outcome_is_retried_with_same_reference(
         message="effects were applied",
     )
     outcome = recover(node, session)
-    assert sent(node, "CommandRequest") == 3
+    assert count_requests(node, "CommandRequest") == 3
     assert outcome.message != "effects were applied"
 
 
@@ -287,7 +287,7 @@ def test_final_disposition_is_not_retried(
         session.execute(CREATE, timeout=TIMEOUT_S)
     assert caught.value.outcome.disposition == disposition
     assert caught.value.outcome.message == "injected message"
-    assert sent(node, "CommandRequest") == 1
+    assert count_requests(node, "CommandRequest") == 1
     outcome = session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S)
     assert outcome.completed
 
@@ -307,7 +307,7 @@ def test_expired_reference_is_uncertain(node: LoopbackNode) -> None:
         assert caught.value.outcome is not None
         assert caught.value.outcome.disposition == Disposition.EXECUTION_REFERENCE_EXPIRED
         assert caught.value.reference == execution.reference
-        assert executed(node, execution.reference) == 1
+        assert count_executions(node, execution.reference) == 1
 
 
 @pytest.mark.rule("E-6")
@@ -330,7 +330,7 @@ def test_permanent_rejection_is_not_retried(
     node.control("reject", reason=reason, message="no such thing")
     with pytest.raises(nervix_ffi.RejectedError, match="no such thing"):
         session.execute(CREATE, timeout=TIMEOUT_S)
-    assert sent(node, "CommandRequest") == 1
+    assert count_requests(node, "CommandRequest") == 1
     assert session.execute(CREATE, timeout=TIMEOUT_S).completed
     assert counts(node)["sessions"]["opened"] == 1
 
@@ -342,7 +342,7 @@ def test_temporary_rejection_is_retried(
 ) -> None:
     node.control("reject", reason=reason, count=2)
     recover(node, session)
-    assert sent(node, "CommandRequest") == 3
+    assert count_requests(node, "CommandRequest") == 3
 
 
 @pytest.mark.rule("C-8", "N-4")
@@ -384,7 +384,7 @@ def test_concurrent_commands_get_their_own_replies(
         session.execute(f"CREATE SCHEMA s{number} (id U32);", timeout=TIMEOUT_S)
         return session.execute(f"SHOW CREATE SCHEMA s{number};", timeout=TIMEOUT_S).message
 
-    calls = [Running(lambda number=number: create(number)) for number in range(16)]
+    calls = [BackgroundCall(lambda number=number: create(number)) for number in range(16)]
     for number, call in enumerate(calls):
         assert f"s{number} " in call.result()
     assert counts(node)["sessions"]["opened"] == 1

@@ -13,16 +13,25 @@ import nervix_ffi
 from nervix_ffi import SettlementFailed
 from nervix_ffi.enums import EndpointState, OpenRefusal, ProcessingFailure, ReopenReason, Settlement
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, Running, connect, counts, node_with, sent, wait
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    BackgroundCall,
+    connect,
+    count_requests,
+    counts,
+    node_with,
+    wait,
+)
 from tests.support.endpoints import (
     FIELDS,
     GRAPH,
-    answer,
     consumer,
     describe,
     emitter,
     execute,
     ids,
+    override_reply,
     producer,
     rows,
 )
@@ -39,7 +48,7 @@ node = node_with(GRAPH)
 @pytest.fixture
 def feed(session: nervix_ffi.Session) -> nervix_ffi.Producer:
     """A producer for the emitter."""
-    return producer(session, "held")
+    return producer(session, "gated")
 
 
 @pytest.fixture
@@ -67,7 +76,7 @@ def ack_ids(delivery: nervix_ffi.Delivery) -> list[Any]:
 
 
 def settlements(node: LoopbackNode) -> int:
-    return sent(node, "SettleEmitterBatchRequest")
+    return count_requests(node, "SettleEmitterBatchRequest")
 
 
 # ---- opening
@@ -102,7 +111,7 @@ def test_open_refusals(node: LoopbackNode, session: nervix_ffi.Session) -> None:
 
     assert refused(domain="nowhere") is OpenRefusal.DOMAIN_NOT_FOUND
     assert refused("nothing") is OpenRefusal.ENDPOINT_NOT_FOUND
-    assert refused("held") is OpenRefusal.ENDPOINT_NOT_FOUND, "an ingestor is not an emitter"
+    assert refused("gated") is OpenRefusal.ENDPOINT_NOT_FOUND, "an ingestor is not an emitter"
     for fields in (
         "id U64",
         "id U64, note STRING",
@@ -152,7 +161,7 @@ def test_session_and_node_credit_limits(node: LoopbackNode, session: nervix_ffi.
 def test_injected_open_refusals(
     node: LoopbackNode, session: nervix_ffi.Session, name: str, refusal: OpenRefusal
 ) -> None:
-    answer(node, "OpenEmitterRequest", name)
+    override_reply(node, "OpenEmitterRequest", name)
     with pytest.raises(nervix_ffi.RejectedError) as caught:
         consumer(session)
     assert caught.value.refusal is refusal
@@ -166,14 +175,14 @@ def test_invalid_credit_is_rejected_locally(
 ) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         consumer(session, credit_batches=credit[0], credit_bytes=credit[1])
-    assert sent(node, "OpenEmitterRequest") == 0
+    assert count_requests(node, "OpenEmitterRequest") == 0
 
 
 @pytest.mark.rule("EC-6")
 def test_abandoned_open_is_released(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="OpenEmitterRequest", when="after")
     cancel = nervix_ffi.CancelToken()
-    opening = Running(lambda: session.open_consumer("out", FIELDS, cancel=cancel))
+    opening = BackgroundCall(lambda: session.open_consumer("out", FIELDS, cancel=cancel))
     wait(node, held=1)
     cancel.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
@@ -249,7 +258,10 @@ def test_parked_read_does_not_block_session(
     receiver: nervix_ffi.Consumer,
 ) -> None:
     other = consumer(session)
-    parked = [Running(lambda: next_delivery(receiver)), Running(lambda: next_delivery(other))]
+    parked = [
+        BackgroundCall(lambda: next_delivery(receiver)),
+        BackgroundCall(lambda: next_delivery(other)),
+    ]
     wait(node, parked_reads=2)
     assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     assert producer(session).send(rows(9), timeout=TIMEOUT_S).completed
@@ -271,7 +283,10 @@ def test_abandoned_read_is_reused(
     feed.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, frames={"out": {"ReadEmitterBatchOutcome": 1}})
     assert ack_ids(next_delivery(receiver)) == [1]
-    assert (sent(node, "ReadEmitterBatchRequest"), sent(node, "CancelRequest")) == (1, 0)
+    assert (
+        count_requests(node, "ReadEmitterBatchRequest"),
+        count_requests(node, "CancelRequest"),
+    ) == (1, 0)
 
 
 def test_consumers_compete(
@@ -370,7 +385,7 @@ def test_settlement_failures(
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = next_delivery(receiver)
-    answer(node, "SettleEmitterBatchRequest", name, count=2)
+    override_reply(node, "SettleEmitterBatchRequest", name, count=2)
     with pytest.raises(SettlementFailed, match=settlement.name) as caught:
         delivery.reject("no", timeout=TIMEOUT_S)
     assert caught.value.settlement is settlement is delivery.settlement
@@ -385,7 +400,7 @@ def test_redelivery_after_ack_timeout(
     node.control("clock", frozen=True)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     first = next_delivery(receiver)
-    reading = Running(lambda: next_delivery(receiver))
+    reading = BackgroundCall(lambda: next_delivery(receiver))
     wait(node, parked_reads=1)
     node.control("clock", advance="19s")
     assert counts(node)["parked_reads"] == 1
@@ -409,14 +424,14 @@ def test_lost_settlement_reply_is_uncertain(
     delivery = next_delivery(receiver)
     if how == "drop":
         node.control("drop_reply", kind="SettleEmitterBatchRequest")
-        settling = Running(lambda: delivery.ack(timeout=TIMEOUT_S))
+        settling = BackgroundCall(lambda: delivery.ack(timeout=TIMEOUT_S))
         wait(node, frames={"in": {"SettleEmitterBatchRequest": 1}})
         node.control("cut", how="abort")
     else:
         node.control(
             "cut", direction="in", kind="SettleEmitterBatchRequest", when="after", how="abort"
         )
-        settling = Running(lambda: delivery.ack(timeout=TIMEOUT_S))
+        settling = BackgroundCall(lambda: delivery.ack(timeout=TIMEOUT_S))
     with pytest.raises(nervix_ffi.UncertainError):
         settling.result()
     # The settlement took effect, so there is no redelivery. It is not resent either.
@@ -457,7 +472,7 @@ def test_server_ended_attachment_is_restored(
 ) -> None:
     feed.submit(rows(1), timeout=TIMEOUT_S)
     first = next_delivery(receiver)
-    reading = Running(lambda: next_delivery(receiver))
+    reading = BackgroundCall(lambda: next_delivery(receiver))
     wait(node, parked_reads=1)
     node.control("end_consumer")
     with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -530,7 +545,7 @@ def test_close_is_retried_when_node_is_busy(
     receiver.close(timeout=TIMEOUT_S)
     # Its deliveries are released immediately, without waiting for the ack timeout.
     wait(node, consumers=0)
-    assert sent(node, "CloseEmitterRequest") == 3
+    assert count_requests(node, "CloseEmitterRequest") == 3
     again = next_delivery(consumer(session))
     assert again.identity == first.identity
     first.close()
@@ -539,8 +554,8 @@ def test_close_is_retried_when_node_is_busy(
 
 @pytest.mark.rule("EC-6")
 def test_close_ends_pending_read(node: LoopbackNode, receiver: nervix_ffi.Consumer) -> None:
-    reading = Running(lambda: next_delivery(receiver))
-    looping = Running(lambda: list(receiver))
+    reading = BackgroundCall(lambda: next_delivery(receiver))
+    looping = BackgroundCall(lambda: list(receiver))
     wait(node, parked_reads=1)
     receiver.close(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.ClosedError):
@@ -556,7 +571,7 @@ def test_close_during_restoration(node: LoopbackNode, receiver: nervix_ffi.Consu
     wait(node, sessions_ended=1)
     with pytest.raises(nervix_ffi.InterruptedReadError):
         next_delivery(receiver)
-    reading = Running(lambda: next_delivery(receiver))
+    reading = BackgroundCall(lambda: next_delivery(receiver))
     wait(node, held=1)
     receiver.close(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.ClosedError):
@@ -600,7 +615,7 @@ def test_changed_contract_requires_reopen(
         next_delivery(receiver)
     assert (caught.value.reason, caught.value.refusal) == (reason, None)
     wait(node, consumers=0)
-    assert sent(node, "ReadEmitterBatchRequest") == 0
+    assert count_requests(node, "ReadEmitterBatchRequest") == 0
     receiver.close(timeout=TIMEOUT_S)
 
 
@@ -621,7 +636,7 @@ def test_permanent_restoration_refusal_requires_reopen(
     reason: ReopenReason,
     refusal: OpenRefusal | None,
 ) -> None:
-    answer(node, "OpenEmitterRequest", name)
+    override_reply(node, "OpenEmitterRequest", name)
     node.control("cut")
     wait(node, sessions_ended=1)
     with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -638,13 +653,13 @@ def test_permanent_restoration_refusal_requires_reopen(
 def test_temporary_restoration_refusal_is_retried(
     node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer, name: str
 ) -> None:
-    answer(node, "OpenEmitterRequest", name, count=3)
+    override_reply(node, "OpenEmitterRequest", name, count=3)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
     node.control("cut")
     wait(node, sessions_ended=1)
     assert ack_ids(next_after_interruption(receiver)) == [1]
-    assert sent(node, "OpenEmitterRequest") == 5
+    assert count_requests(node, "OpenEmitterRequest") == 5
 
 
 @pytest.mark.rule("EC-5", "B-16")
@@ -659,7 +674,7 @@ def test_temporary_restoration_refusal_is_retried(
 def test_graph_change_ends_consumer(
     node: LoopbackNode, receiver: nervix_ffi.Consumer, statements: list[str], reason: ReopenReason
 ) -> None:
-    reading = Running(lambda: next_delivery(receiver))
+    reading = BackgroundCall(lambda: next_delivery(receiver))
     wait(node, parked_reads=1)
     execute(node, *statements)
     with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -687,7 +702,7 @@ def test_consumer_outlives_session_object(node: LoopbackNode, feed: nervix_ffi.P
 @pytest.mark.rule("EC-6")
 def test_redirect_does_not_move_consumers() -> None:
     with LoopbackNode(3, load=GRAPH) as cluster, connect(cluster, cluster.followers[0]) as session:
-        reading, feeding = consumer(session), producer(session, "held")
+        reading, feeding = consumer(session), producer(session, "gated")
         submission = feeding.submit(rows(1), timeout=TIMEOUT_S)
         delivery = next_delivery(reading)
         session.execute(
@@ -698,7 +713,7 @@ def test_redirect_does_not_move_consumers() -> None:
         again = feeding.submit(rows(2), timeout=TIMEOUT_S)
         next_delivery(reading).ack(timeout=TIMEOUT_S)
         assert again.result(timeout=TIMEOUT_S).completed
-        assert sent(cluster, "OpenEmitterRequest") == 1
+        assert count_requests(cluster, "OpenEmitterRequest") == 1
 
 
 # ---- automatic settlement
@@ -735,7 +750,7 @@ def test_auto_retry_continues_in_background(
         with pytest.raises(end), first:
             raise end
         assert 0.9 <= time.monotonic() - begun < 1.9
-        assert (settlements(node), sent(node, "CancelRequest")) == (1, 0)
+        assert (settlements(node), count_requests(node, "CancelRequest")) == (1, 0)
         node.control("release")
         wait(node, frames={"out": {"SettleEmitterBatchOutcome": 1}})
         node.control("clock", advance="1s")  # Well below the 20 s ack timeout.
@@ -747,7 +762,7 @@ def test_auto_retry_continues_in_background(
 def test_interruption_is_reported_to_one_reader(
     node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
 ) -> None:
-    readers = [Running(lambda: next_delivery(receiver)) for _ in range(3)]
+    readers = [BackgroundCall(lambda: next_delivery(receiver)) for _ in range(3)]
     wait(node, parked_reads=1)
     node.control("end_consumer")
     interruptions: list[BaseException] = []

@@ -125,12 +125,14 @@ def test_redirect(cluster: LoopbackNode) -> None:
 
 
 def test_session_freed_during_call(node: LoopbackNode) -> None:
-    from tests.support import Running
+    from tests.support import BackgroundCall
 
     session = connect(node)
-    waiting = Running(lambda: session.next_event(timeout=TIMEOUT_S))
+    waiting = BackgroundCall(lambda: session.next_event(timeout=TIMEOUT_S))
     node.control("delay", when="after")
-    command = Running(lambda: session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S))
+    command = BackgroundCall(
+        lambda: session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
+    )
     wait(node, held=1)
     session.close()
     with pytest.raises(nervix_ffi.ClosedError):

@@ -20,8 +20,24 @@ import pytest
 import nervix_ffi
 from nervix_ffi._native.handle import Call
 from nervix_ffi.errors import InterruptedReadError
-from tests.support import DOMAIN, TIMEOUT_S, Running, connect, executed, node_with, wait
-from tests.support.endpoints import FIELDS, GRAPH, consumer, ids, producer, resends, rows
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    BackgroundCall,
+    connect,
+    count_executions,
+    node_with,
+    wait,
+)
+from tests.support.endpoints import (
+    FIELDS,
+    GRAPH,
+    consumer,
+    count_forbidden_resends,
+    ids,
+    producer,
+    rows,
+)
 
 CREATE = "CREATE SCHEMA extra (id U64);"
 SUBMIT = "SubmitBatchRequest"
@@ -59,7 +75,7 @@ def session(each_api, node):
         counts = wait(node, sessions={"exactly": 1}, outstanding_batches=0, **NOTHING_OPEN)
         assert counts["violations"] == {}
         assert [entry for entry in node.transactions() if entry["state"].lower() == "open"] == []
-        assert resends(node) == 0
+        assert count_forbidden_resends(node) == 0
 
 
 @pytest.fixture
@@ -105,7 +121,7 @@ def leave(each_api, way, node, session, monkeypatch):
         monkeypatch.setattr(Call, "poll", notice_waiting)
         try:
             if way != "timeout":
-                interrupters.append(Running(partial(interrupt, ready, cut)))
+                interrupters.append(BackgroundCall(partial(interrupt, ready, cut)))
             results.append(call(**options))
             assert way == "lost connection"
         except ERRORS[way] as error:
@@ -197,7 +213,7 @@ def test_execute(node, session, leave, way):
     result = leave(partial(session.execute, CREATE))
     outcome = result if way == "lost connection" else result.execution.run(timeout=TIMEOUT_S)
     assert outcome.completed
-    assert executed(node, outcome.reference) == 1
+    assert count_executions(node, outcome.reference) == 1
 
 
 def test_submit_without_credit(node, session, leave, way):

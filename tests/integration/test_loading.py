@@ -16,14 +16,20 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.support import TIMEOUT_S, connect, counts, node_with
-from tests.support.endpoints import BOTH, answer, producer, resends, rows
+from tests.support.endpoints import (
+    COMBINED_GRAPH,
+    count_forbidden_resends,
+    override_reply,
+    producer,
+    rows,
+)
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
 ROWS = rows(*range(40_000))
 TABLE = pa.Table.from_pylist(ROWS)
 
-node = node_with(BOTH)
+node = node_with(COMBINED_GRAPH)
 
 
 def files(folder: Path) -> dict[str, Path]:
@@ -76,16 +82,16 @@ def test_load_round_trip(node: LoopbackNode, tmp_path: Path) -> None:
 @pytest.mark.rule("P-5", "B-14")
 def test_failed_and_unknown_rows_are_reported_not_resent(node: LoopbackNode) -> None:
     with connect(node) as session, producer(session) as quick:
-        answer(node, "SubmitBatchRequest", "AckTimedOut")
+        override_reply(node, "SubmitBatchRequest", "AckTimedOut")
         assert quick.load(ROWS[:10]).failed[0].count == 10
         done: list[int] = []
-        answer(node, "SubmitBatchRequest", "Interrupted")
+        override_reply(node, "SubmitBatchRequest", "Interrupted")
         loaded = quick.load(ROWS, ordered=True, progress=lambda rows, _: done.append(rows))
     ((part,), failed) = loaded.unknown, loaded.failed
     assert (part.first, part.count, failed, loaded.rows) == (0, 16_384, [], 40_000 - 16_384)
     assert done == [16_384, 32_768, 40_000]
     assert "rows 0 to 16383: the batch ended OUTCOME_UNKNOWN INTERRUPTED" in str(loaded)
-    assert resends(node) == 0
+    assert count_forbidden_resends(node) == 0
 
 
 def test_source_error_keeps_earlier_rows(node: LoopbackNode) -> None:

@@ -8,8 +8,8 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import TIMEOUT_S, connect, publish, reopened
-from tests.support.endpoints import BOTH, consumer, producer, rows
+from tests.support import TIMEOUT_S, connect, publish, wait_for_restore
+from tests.support.endpoints import COMBINED_GRAPH, consumer, producer, rows
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -21,7 +21,7 @@ def test_disconnect_and_reconnect_are_logged(
     with connect(node) as session, session.subscribe("readings") as readings:
         node.control("cut")
         assert isinstance(readings.next(timeout=TIMEOUT_S), nervix_ffi.Gap)
-        reopened(node)
+        wait_for_restore(node)
         publish(node, 1)
         assert readings.next(timeout=TIMEOUT_S).rows()
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
@@ -78,9 +78,9 @@ def test_session_repr() -> None:
 
 
 def test_stats() -> None:
-    with LoopbackNode(load=BOTH) as node, connect(node) as session:
-        with consumer(session) as out, producer(session, "held") as held:
-            submission = held.submit(rows(1, 2), timeout=TIMEOUT_S)
+    with LoopbackNode(load=COMBINED_GRAPH) as node, connect(node) as session:
+        with consumer(session) as out, producer(session, "gated") as gated:
+            submission = gated.submit(rows(1, 2), timeout=TIMEOUT_S)
             out.next(timeout=TIMEOUT_S).ack()
             submission.result(timeout=TIMEOUT_S)
         with session.subscribe("readings") as readings:

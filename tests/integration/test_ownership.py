@@ -13,7 +13,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, node_with, sent
+from tests.support import DOMAIN, TIMEOUT_S, count_requests, node_with
 from tests.support.both_apis import both_apis
 from tests.support.endpoints import FIELDS, GRAPH, consumer, producer, rows
 
@@ -83,7 +83,7 @@ def test_blocking_api_refuses_asyncio_arguments(node, session):
 
     create = "CREATE SCHEMA extra (id U64);"
     with producer(session) as sender, consumer(session) as receiver, session.plan(create) as plan:
-        commands = sent(node, "CommandRequest")
+        commands = count_requests(node, "CommandRequest")
         for call in (
             partial(session.execute, create, progress=callback),
             partial(session.execute, create, cancel=asyncio.Event()),
@@ -100,5 +100,5 @@ def test_blocking_api_refuses_asyncio_arguments(node, session):
         ):
             with pytest.raises(TypeError):
                 call()
-        assert sent(node, "CommandRequest") == commands
+        assert count_requests(node, "CommandRequest") == commands
     assert node.batches() == []

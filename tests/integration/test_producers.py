@@ -24,19 +24,28 @@ from nervix_ffi.enums import (
 )
 from nervix_ffi.errors import NotAdmitted, OutcomeUnknown, ProcessingFailed
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, Running, connect, counts, node_with, sent, wait
+from tests.support import (
+    DOMAIN,
+    TIMEOUT_S,
+    BackgroundCall,
+    connect,
+    count_requests,
+    counts,
+    node_with,
+    wait,
+)
 from tests.support.endpoints import (
     FIELDS,
     GRAPH,
-    answer,
     consumer,
+    count_forbidden_resends,
     describe,
     emitter,
     execute,
     ids,
     ingestor,
+    override_reply,
     producer,
-    resends,
     rows,
 )
 
@@ -56,7 +65,7 @@ def quick(session: nervix_ffi.Session) -> nervix_ffi.Producer:
 @pytest.fixture
 def gated(session: nervix_ffi.Session) -> nervix_ffi.Producer:
     """A producer whose batches complete only when a consumer settles them."""
-    return producer(session, "held")
+    return producer(session, "gated")
 
 
 def suspend(node: LoopbackNode, name: str = "quick") -> None:
@@ -79,7 +88,7 @@ def until(condition: Callable[[], bool], session: nervix_ffi.Session) -> None:
 def disconnect(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     """Cut the connection and wait for the client to notice, so later calls use a new one."""
     with consumer(session) as watching:
-        interruption = Running(lambda: watching.next(timeout=TIMEOUT_S))
+        interruption = BackgroundCall(lambda: watching.next(timeout=TIMEOUT_S))
         wait(node, parked_reads=1)
         node.control("cut")
         with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -181,7 +190,7 @@ OTHER_REFUSALS = {
 def test_injected_open_refusals(
     node: LoopbackNode, session: nervix_ffi.Session, name: str, refusal: OpenRefusal
 ) -> None:
-    answer(node, "OpenIngestorRequest", name)
+    override_reply(node, "OpenIngestorRequest", name)
     with pytest.raises(nervix_ffi.RejectedError) as caught:
         producer(session)
     assert caught.value.refusal is refusal
@@ -197,14 +206,14 @@ def test_invalid_credit_is_rejected_locally(
 ) -> None:
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         producer(session, credit_batches=credit[0], credit_bytes=credit[1])
-    assert sent(node, "OpenIngestorRequest") == 0
+    assert count_requests(node, "OpenIngestorRequest") == 0
 
 
 @pytest.mark.rule("P-2")
 def test_abandoned_open_is_released(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
     cancel = nervix_ffi.CancelToken()
-    opening = Running(lambda: session.open_producer("quick", FIELDS, cancel=cancel))
+    opening = BackgroundCall(lambda: session.open_producer("quick", FIELDS, cancel=cancel))
     wait(node, held=1)
     cancel.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
@@ -219,7 +228,7 @@ def test_event_immediately_after_open_is_applied(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="OpenIngestorRequest", when="after")
-    opening = Running(lambda: producer(session))
+    opening = BackgroundCall(lambda: producer(session))
     wait(node, held=1)
     suspend(node)
     node.control("release")
@@ -287,7 +296,7 @@ OUTCOMES = {
 def test_failed_outcome_is_reported_not_retried(
     node: LoopbackNode, quick: nervix_ffi.Producer, name: str
 ) -> None:
-    answer(node, "SubmitBatchRequest", name, message="injected failure")
+    override_reply(node, "SubmitBatchRequest", name, message="injected failure")
     expected = OUTCOMES[name]
     submission = quick.submit(rows(1), timeout=TIMEOUT_S)
     kind, field = {
@@ -439,7 +448,7 @@ def test_unacknowledged_batch_times_out(node: LoopbackNode, gated: nervix_ffi.Pr
 
 @pytest.mark.rule("P-5")
 def test_busy_is_retried_transparently(node: LoopbackNode, quick: nervix_ffi.Producer) -> None:
-    answer(node, "SubmitBatchRequest", "Busy", count=4, domain=DOMAIN, ingestor="quick")
+    override_reply(node, "SubmitBatchRequest", "Busy", count=4, domain=DOMAIN, ingestor="quick")
     assert quick.send(rows(1), timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
         "received": 5,
@@ -452,10 +461,10 @@ def test_busy_is_retried_transparently(node: LoopbackNode, quick: nervix_ffi.Pro
 @pytest.mark.rule("P-5")
 def test_single_credit_preserves_order(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     """A retry cannot be overtaken, because no other batch is in flight."""
-    feeding, receiver = producer(session, "held", credit_batches=1), consumer(session)
-    answer(node, "SubmitBatchRequest", "Busy", count=3, domain=DOMAIN, ingestor="held")
+    feeding, receiver = producer(session, "gated", credit_batches=1), consumer(session)
+    override_reply(node, "SubmitBatchRequest", "Busy", count=3, domain=DOMAIN, ingestor="gated")
     first = feeding.submit(rows(1), timeout=TIMEOUT_S)
-    second = Running(lambda: feeding.submit(rows(2), timeout=TIMEOUT_S))
+    second = BackgroundCall(lambda: feeding.submit(rows(2), timeout=TIMEOUT_S))
     delivery = receiver.next(timeout=TIMEOUT_S)
     assert ids(delivery) == [1]
     delivery.ack(timeout=TIMEOUT_S)
@@ -464,7 +473,7 @@ def test_single_credit_preserves_order(node: LoopbackNode, session: nervix_ffi.S
     assert ids(delivery) == [2]
     delivery.ack(timeout=TIMEOUT_S)
     assert second.result().result(timeout=TIMEOUT_S).completed
-    assert resends(node) == 0
+    assert count_forbidden_resends(node) == 0
 
 
 @pytest.mark.rule("P-5")
@@ -476,7 +485,7 @@ def test_full_window_delays_admission(node: LoopbackNode, session: nervix_ffi.Se
         for _ in submissions:
             receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     assert [item.result(timeout=TIMEOUT_S).completed for item in submissions] == [True] * 3
-    assert resends(node) == 0
+    assert count_forbidden_resends(node) == 0
 
 
 @pytest.mark.rule("C-8", "P-5")
@@ -487,7 +496,7 @@ def test_rejected_submission_is_not_admitted(
     with pytest.raises(NotAdmitted):
         quick.send(rows(1), timeout=TIMEOUT_S)
     assert quick.send(rows(2), timeout=TIMEOUT_S).completed
-    assert sent(node, "SubmitBatchRequest") == 2
+    assert count_requests(node, "SubmitBatchRequest") == 2
 
 
 @pytest.mark.rule("P-7", "B-14")
@@ -525,7 +534,7 @@ def test_credit_limits_batches_in_flight(node: LoopbackNode, session: nervix_ffi
         narrow.submit(rows(3), timeout=0.05)
     assert caught.value.submission is None
     wait(node, batches={"exactly": 2})
-    waiting = Running(lambda: narrow.submit(rows(3), timeout=TIMEOUT_S))
+    waiting = BackgroundCall(lambda: narrow.submit(rows(3), timeout=TIMEOUT_S))
     node.control("release")
     assert waiting.result().result(timeout=TIMEOUT_S).completed
     assert first.result().completed
@@ -542,11 +551,11 @@ def test_unobserved_failures_are_reported_at_end(
         for number in range(50):
             narrow.submit(rows(number), timeout=TIMEOUT_S)
     assert (narrow.pending(), counts(node)["batches"]["received"]) == ([], 50)
-    answer(node, "SubmitBatchRequest", "AckTimedOut")
+    override_reply(node, "SubmitBatchRequest", "AckTimedOut")
     with pytest.raises(ProcessingFailed), producer(session) as other:
         submission = other.submit(rows(50), timeout=TIMEOUT_S)
     assert submission.result(check=False).failure is ProcessingFailure.ACK_TIMED_OUT
-    answer(node, "SubmitBatchRequest", "AckTimedOut", count=200)
+    override_reply(node, "SubmitBatchRequest", "AckTimedOut", count=200)
     other = producer(session, credit_batches=2)
     sent = [other.submit(rows(number), timeout=TIMEOUT_S) for number in range(51, 251)]
     assert not any(submission.result(check=False).completed for submission in (sent[1], sent[-1]))
@@ -562,7 +571,9 @@ def test_outcome_reaches_all_waiting_threads(session: nervix_ffi.Session) -> Non
     with producer(session) as sender:
         for number in range(30):
             submission = sender.submit(rows(number), timeout=TIMEOUT_S)
-            waiting = [Running(partial(submission.result, timeout=TIMEOUT_S)) for _ in range(4)]
+            waiting = [
+                BackgroundCall(partial(submission.result, timeout=TIMEOUT_S)) for _ in range(4)
+            ]
             assert {thread.result().completed for thread in waiting} == {True}
 
 
@@ -575,7 +586,7 @@ def test_concurrent_submits_share_credit(node: LoopbackNode, session: nervix_ffi
             for _ in range(20):
                 narrow.submit(batch, timeout=TIMEOUT_S)
 
-        for thread in [Running(submit) for _ in range(4)]:
+        for thread in [BackgroundCall(submit) for _ in range(4)]:
             thread.result()
 
 
@@ -619,7 +630,7 @@ def test_oversized_batch_is_not_sent(node: LoopbackNode, session: nervix_ffi.Ses
     roomy = producer(session)
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"65,?536"):
         roomy.submit(to_batch(65_537))
-    assert sent(node, "SubmitBatchRequest") == 0
+    assert count_requests(node, "SubmitBatchRequest") == 0
     assert roomy.submit(to_batch(65_536)).result(timeout=TIMEOUT_S).completed
 
 
@@ -657,7 +668,7 @@ def test_suspension_queues_new_batches(
     until(lambda: quick.admission is Admission.SUSPENDED, session)
     queued = [quick.submit(rows(number), timeout=TIMEOUT_S) for number in range(3)]
     session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    assert sent(node, "SubmitBatchRequest") == 0
+    assert count_requests(node, "SubmitBatchRequest") == 0
     assert [item.done() for item in queued] == [False] * 3
     resume(node)
     assert [item.result(timeout=TIMEOUT_S).completed for item in queued] == [True] * 3
@@ -668,7 +679,7 @@ def test_suspension_queues_new_batches(
 def test_suspended_batch_is_resent_on_resume(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
-    answer(node, "SubmitBatchRequest", "Suspended", domain=DOMAIN, ingestor="quick")
+    override_reply(node, "SubmitBatchRequest", "Suspended", domain=DOMAIN, ingestor="quick")
     submission = quick.submit(rows(1), timeout=TIMEOUT_S)
     assert submission.result(timeout=TIMEOUT_S).completed
     assert counts(node)["batches"] == {
@@ -685,7 +696,7 @@ def test_outcomes_arrive_during_a_suspension(
 ) -> None:
     submission = gated.submit(rows(1), timeout=TIMEOUT_S)
     wait(node, outstanding_batches=1)
-    suspend(node, "held")
+    suspend(node, "gated")
     with consumer(session) as receiver:
         receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     assert submission.result(timeout=TIMEOUT_S).completed
@@ -715,7 +726,7 @@ def test_disconnect_makes_sent_batches_unknown(
             assert ids(delivery) == expected
             delivery.ack(timeout=TIMEOUT_S)
     assert again.result(timeout=TIMEOUT_S).completed
-    assert (resends(node), counts(node)["batches"]["received"]) == (0, 2)
+    assert (count_forbidden_resends(node), counts(node)["batches"]["received"]) == (0, 2)
 
 
 @pytest.mark.rule("P-8")
@@ -766,7 +777,7 @@ def test_interrupted_batch_is_not_resent(
         "forbidden_resends": 0,
         "contents": len(taken),
     }
-    assert sent(node, "OpenIngestorRequest") == 2
+    assert count_requests(node, "OpenIngestorRequest") == 2
 
 
 @pytest.mark.rule("P-8")
@@ -802,7 +813,7 @@ def test_changed_contract_requires_reopen(
     assert (quick.state, caught.value.refusal) == (EndpointState.REOPEN_REQUIRED, None)
     # The mismatched attachment is released.
     wait(node, producers=0)
-    assert sent(node, "SubmitBatchRequest") == 0
+    assert count_requests(node, "SubmitBatchRequest") == 0
     assert quick.pending() == []
     quick.close(timeout=TIMEOUT_S)
     assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
@@ -828,7 +839,7 @@ def test_permanent_restoration_refusal_requires_reopen(
     reason: ReopenReason,
     refusal: OpenRefusal | None,
 ) -> None:
-    answer(node, "OpenIngestorRequest", name)
+    override_reply(node, "OpenIngestorRequest", name)
     node.control("cut")
     wait(node, sessions_ended=1)
     until(lambda: quick.state is EndpointState.REOPEN_REQUIRED, session)
@@ -850,14 +861,14 @@ def test_permanent_restoration_refusal_requires_reopen(
 def test_temporary_restoration_refusal_is_retried(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, name: str
 ) -> None:
-    answer(node, "OpenIngestorRequest", name, count=3)
+    override_reply(node, "OpenIngestorRequest", name, count=3)
     node.control("cut")
     # Restoration does not wait for a submit.
     wait(node, frames={"in": {"OpenIngestorRequest": 5}})
     until(lambda: quick.state is EndpointState.ACTIVE, session)
     assert quick.admission is Admission.OPEN
     assert quick.send(rows(1), timeout=TIMEOUT_S).completed
-    assert sent(node, "OpenIngestorRequest") == 5
+    assert count_requests(node, "OpenIngestorRequest") == 5
 
 
 @pytest.mark.rule("P-6", "P-8")
@@ -881,7 +892,7 @@ def test_server_ended_producer_is_restored(
         for _ in range(2):
             receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     assert second.result(timeout=TIMEOUT_S).completed
-    assert (sent(node, "OpenIngestorRequest"), resends(node)) == (2, 0)
+    assert (count_requests(node, "OpenIngestorRequest"), count_forbidden_resends(node)) == (2, 0)
     assert counts(node)["sessions"]["opened"] == 1
 
 
@@ -891,7 +902,7 @@ def test_server_ended_producer_is_restored(
     [
         (["STOP;"], ReopenReason.DOMAIN_STOPPED),
         (["STOP;", "START;"], ReopenReason.DOMAIN_STOPPED),
-        (["DROP INGESTOR held;"], ReopenReason.ENDPOINT_REMOVED),
+        (["DROP INGESTOR gated;"], ReopenReason.ENDPOINT_REMOVED),
         (
             [f"CREATE SCHEMA later ({FIELDS});", "ALTER RELAY watched SET SCHEMA later;"],
             ReopenReason.CONTRACT_CHANGED,
@@ -915,7 +926,7 @@ def test_graph_change_ends_producer(
         gated.submit(rows(2), timeout=TIMEOUT_S)
     assert caught.value.reason is reason
     gated.close(timeout=TIMEOUT_S)
-    assert sent(node, "SubmitBatchRequest") == 1
+    assert count_requests(node, "SubmitBatchRequest") == 1
 
 
 @pytest.mark.rule("P-8")
@@ -942,7 +953,7 @@ def test_submit_timeout_applies_during_restoration(
     assert quick.state is EndpointState.INTERRUPTED
     with pytest.raises(nervix_ffi.DeadlineError):
         quick.submit(rows(1), timeout=0.1)
-    waiting = Running(lambda: quick.send(rows(2), timeout=TIMEOUT_S))
+    waiting = BackgroundCall(lambda: quick.send(rows(2), timeout=TIMEOUT_S))
     node.control("accept", mode="accept")
     assert waiting.result().completed
     assert counts(node)["batches"] == {
@@ -963,12 +974,16 @@ def test_close_waits_for_outcomes(
         gated.close(timeout=0.05)
     with pytest.raises(nervix_ffi.ClosedError):
         gated.submit(rows(2), timeout=TIMEOUT_S)
-    closing = Running(lambda: gated.close(timeout=TIMEOUT_S))
+    closing = BackgroundCall(lambda: gated.close(timeout=TIMEOUT_S))
     with consumer(session) as receiver:
         receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
     closing.result()
     assert submission.result(timeout=TIMEOUT_S).completed
-    assert (gated.state, sent(node, "CloseIngestorRequest"), counts(node)["producers"]) == (
+    assert (
+        gated.state,
+        count_requests(node, "CloseIngestorRequest"),
+        counts(node)["producers"],
+    ) == (
         EndpointState.CLOSED,
         1,
         0,
@@ -985,7 +1000,7 @@ def test_close_is_retried_when_node_is_busy(
     node.control("reject", kind="CloseIngestorRequest", reason="TooManyRequestsInFlight", count=2)
     with pytest.raises(nervix_ffi.DeadlineError):
         gated.close(timeout=0)
-    closing = Running(lambda: gated.close(timeout=TIMEOUT_S))
+    closing = BackgroundCall(lambda: gated.close(timeout=TIMEOUT_S))
     wait(node, frames={"in": {"CloseIngestorRequest": 3}})
     assert not submission.done()
     with consumer(session) as receiver:
@@ -1024,13 +1039,13 @@ def test_close_during_restoration(
     disconnect(node, session)
     wait(node, held=1)
     assert quick.state is EndpointState.RESTORING
-    waiting = Running(lambda: quick.submit(rows(1), timeout=TIMEOUT_S))
+    waiting = BackgroundCall(lambda: quick.submit(rows(1), timeout=TIMEOUT_S))
     quick.close(timeout=TIMEOUT_S)
     with pytest.raises(nervix_ffi.ClosedError):
         waiting.result()
     node.control("release")
     wait(node, producers=0, frames={"in": {"CloseIngestorRequest": 1}})
-    assert sent(node, "SubmitBatchRequest") == 0
+    assert count_requests(node, "SubmitBatchRequest") == 0
 
 
 @pytest.mark.rule("P-8")
@@ -1039,7 +1054,7 @@ def test_disconnect_completes_close(node: LoopbackNode, gated: nervix_ffi.Produc
     wait(node, outstanding_batches=1)
     with pytest.raises(nervix_ffi.DeadlineError):
         gated.close(timeout=0)
-    closing = Running(lambda: gated.close(timeout=TIMEOUT_S))
+    closing = BackgroundCall(lambda: gated.close(timeout=TIMEOUT_S))
     wait(node, frames={"in": {"CloseIngestorRequest": 1}})
     node.control("cut", how="abort")
     with pytest.raises(OutcomeUnknown):
@@ -1065,7 +1080,7 @@ def test_producer_outlives_session_object(node: LoopbackNode) -> None:
 @pytest.mark.rule("P-8")
 def test_redirect_does_not_move_producers() -> None:
     with LoopbackNode(3, load=GRAPH) as cluster, connect(cluster, cluster.followers[0]) as session:
-        opened = producer(session, "held")
+        opened = producer(session, "gated")
         submission = opened.submit(rows(1), timeout=TIMEOUT_S)
         wait(cluster, outstanding_batches=1)
         session.execute(
@@ -1078,18 +1093,18 @@ def test_redirect_does_not_move_producers() -> None:
                 receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed
         assert second.result(timeout=TIMEOUT_S).completed
-        assert sent(cluster, "OpenIngestorRequest") == 1
-        assert resends(cluster) == 0
+        assert count_requests(cluster, "OpenIngestorRequest") == 1
+        assert count_forbidden_resends(cluster) == 0
 
 
 @pytest.mark.rule("P-4", "P-8", "EC-6")
 def test_endpoints_retain_nothing_after_settlement(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
-    feeding, receiver = producer(session, "held"), consumer(session)
+    feeding, receiver = producer(session, "gated"), consumer(session)
     submissions = [feeding.submit(rows(number), timeout=TIMEOUT_S) for number in range(8)]
     wait(node, outstanding_batches=8)
-    assert describe(node, "INGESTOR held")["outstanding batches"] == "8"
+    assert describe(node, "INGESTOR gated")["outstanding batches"] == "8"
     assert describe(node, "EMITTER out")["consumers"] == "1"
     for _ in submissions:
         receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
@@ -1097,7 +1112,7 @@ def test_endpoints_retain_nothing_after_settlement(
         item.result(timeout=TIMEOUT_S)
     feeding.close(timeout=TIMEOUT_S)
     receiver.close(timeout=TIMEOUT_S)
-    description = describe(node, "INGESTOR held")
+    description = describe(node, "INGESTOR gated")
     assert (
         description["producers"],
         description["outstanding batches"],

@@ -18,13 +18,13 @@ from tests.support import (
     DOMAIN,
     REQUEST_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
     counts,
     publish,
     wait,
 )
-from tests.support.endpoints import BOTH, rows
+from tests.support.endpoints import COMBINED_GRAPH, rows
 from tests.support.plexus import for_protocol
 
 T = TypeVar("T")
@@ -35,7 +35,7 @@ PROTOCOLS = ("nxsm", "nxel")
 @pytest.fixture
 def newer() -> Iterator[LoopbackNode]:
     """An nxel node with relays and endpoints."""
-    with LoopbackNode(load=BOTH, protocol="nxel") as node:
+    with LoopbackNode(load=COMBINED_GRAPH, protocol="nxel") as node:
         yield node
 
 
@@ -54,12 +54,12 @@ def newer() -> Iterator[LoopbackNode]:
 def test_invalid_handshake_is_reported_and_retried(
     protocol: str, limits: str, message: str
 ) -> None:
-    with LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node:
+    with LoopbackNode(load=for_protocol(COMBINED_GRAPH, protocol), protocol=protocol) as node:
         node.control("opening", limits=limits, count=1000)
         with pytest.raises(nervix_ffi.ConnectError, match=message):
             connect(node, timeout=1)
     with (
-        LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node,
+        LoopbackNode(load=for_protocol(COMBINED_GRAPH, protocol), protocol=protocol) as node,
         connect(node) as session,
     ):
         node.control("opening", limits=limits, count=1)
@@ -73,7 +73,9 @@ def test_progress_reports_extend_timeout(
 ) -> None:
     with connect(newer, request_timeout=REQUEST_TIMEOUT_S) as session:
         newer.control("delay", when="before")
-        call = Running(lambda: session.execute("CREATE SCHEMA late (id U8);", timeout=TIMEOUT_S))
+        call = BackgroundCall(
+            lambda: session.execute("CREATE SCHEMA late (id U8);", timeout=TIMEOUT_S)
+        )
         wait(newer, held=1)
         wait(
             newer, frames={"out": {"RequestProgress": 8}}
@@ -121,7 +123,7 @@ def test_relay_change_during_outage_ends_subscription() -> None:
 @pytest.mark.rule("B-17")
 def test_notice_details(newer: LoopbackNode) -> None:
     with connect(newer) as session:
-        about = {"kind": "Runtime", "class": "Codec", "model_kind": "Ingestor", "model": "held"}
+        about = {"kind": "Runtime", "class": "Codec", "model_kind": "Ingestor", "model": "gated"}
         newer.control("notice", level="Error", message="no such column", **about)
         session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
         (notice,) = session.notices()
@@ -129,7 +131,7 @@ def test_notice_details(newer: LoopbackNode) -> None:
             "runtime",
             "codec",
             "ingestor",
-            "held",
+            "gated",
         )
 
 
@@ -179,7 +181,7 @@ def test_recovery_across_versions(
 ) -> None:
     first, then = forms
     with (
-        LoopbackNode(nodes=3, load=BOTH, protocol=[first, then, then]) as cluster,
+        LoopbackNode(nodes=3, load=COMBINED_GRAPH, protocol=[first, then, then]) as cluster,
         connect(cluster, cluster.uris) as session,
     ):
         old, new, _ = cluster.nodes
@@ -211,13 +213,13 @@ def test_archive_recovery_across_versions(
         "RestoreBackup": f"RESTORE DOMAIN lab AS copy FROM '{backup}';",
     }
     with (
-        LoopbackNode(nodes=3, load=BOTH, protocol=[first, then, then]) as cluster,
+        LoopbackNode(nodes=3, load=COMBINED_GRAPH, protocol=[first, then, then]) as cluster,
         connect(cluster, cluster.uris) as session,
     ):
         session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         session.execute(f"BACKUP DOMAIN lab TO '{backup}';", timeout=TIMEOUT_S)
         cluster.control("call", kind=kind, hold=True, execute=True)
-        call = Running(lambda: session.execute(statements[kind], timeout=TIMEOUT_S))
+        call = BackgroundCall(lambda: session.execute(statements[kind], timeout=TIMEOUT_S))
         wait(cluster, held=1)
         cluster.control("leader", leader="node-2")
         cluster.control("node", node="node-1", state="stopped")
@@ -250,16 +252,16 @@ class Traffic:
         self.submissions: list[nervix_ffi.Submission] = []
         self.deliveries = self.ticks = self.gaps = 0
 
-    def start(self) -> list[Running[None]]:
+    def start(self) -> list[BackgroundCall[None]]:
         loops: list[Callable[[], None]] = [
             lambda: self.command("a"),
             lambda: self.command("b"),
             lambda: self.produce("quick"),
-            lambda: self.produce("held"),
+            lambda: self.produce("gated"),
             self.watch,
             self.follow,
         ]
-        return [Running(loop) for loop in loops]
+        return [BackgroundCall(loop) for loop in loops]
 
     def command(self, thread: str) -> None:
         number = 0
@@ -323,13 +325,15 @@ class Traffic:
 @pytest.mark.rule("B-1", "F-10", "N-1")
 def test_rolling_upgrade_under_load() -> None:
     with (
-        LoopbackNode(nodes=3, load=for_protocol(BOTH, "nxsm"), protocol="nxsm") as cluster,
+        LoopbackNode(
+            nodes=3, load=for_protocol(COMBINED_GRAPH, "nxsm"), protocol="nxsm"
+        ) as cluster,
         connect(cluster, cluster.uris) as session,
     ):
         traffic = Traffic(session)
         threads = traffic.start()
-        # Consumers stop last, because a batch of `held` has no outcome until it is acknowledged.
-        consumers = [Running(traffic.consume) for _ in range(2)]
+        # Consumers stop last, because a batch of `gated` has no outcome until it is acknowledged.
+        consumers = [BackgroundCall(traffic.consume) for _ in range(2)]
         names = list(cluster.nodes)
         for name in names:
             before = traffic.commands

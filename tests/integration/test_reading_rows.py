@@ -13,7 +13,7 @@ import pytest
 from nervix_ffi import DeadlineError, SubscriptionEndedError, aio
 from nervix_ffi.enums import EndReason
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, publish, reopened, wait
+from tests.support import DOMAIN, TIMEOUT_S, publish, wait, wait_for_restore
 from tests.support.both_apis import both_apis
 
 
@@ -94,7 +94,7 @@ def test_tables_split_at_schema_change() -> None:
         wait(node, sessions=0)
         node.control("execute", domain="d", statement="ALTER SCHEMA s ADD FIELD y I64 OPTIONAL;")
         node.control("accept", mode="accept")
-        reopened(node)
+        wait_for_restore(node)
         node.publish("r", [{"x": 2, "y": 2}])
         assert subscription.to_arrow(2).to_pylist() == [{"x": 1}]
         assert subscription.to_arrow(1).to_pylist() == [{"x": 2, "y": 2}]
@@ -122,7 +122,7 @@ async def test_late_records_carry_event_time(
     async with api.connect(node.uri, domain=DOMAIN) as session:
         readings = await session.subscribe("readings")
         node.control("cut")
-        reopened(node)
+        wait_for_restore(node)
         after_outage = time.time()
     assert caplog.records[0].levelno == logging.WARNING
     assert caplog.records[0].created <= after_outage

@@ -21,19 +21,27 @@ from tests.support import (
     DOMAIN,
     REQUEST_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_executions,
+    count_requests,
     counts,
-    executed,
     is_gap,
     next_event,
     node_with,
     publish,
     row_ids,
-    sent,
     wait,
 )
-from tests.support.endpoints import BOTH, answer, consumer, ids, producer, resends, rows
+from tests.support.endpoints import (
+    COMBINED_GRAPH,
+    consumer,
+    count_forbidden_resends,
+    ids,
+    override_reply,
+    producer,
+    rows,
+)
 from tests.support.plexus import for_protocol
 from tests.support.tap import Tap, grpc_messages, http2_frames
 
@@ -41,7 +49,7 @@ pytestmark = [pytest.mark.usefixtures("generated"), pytest.mark.usefixtures("eac
 
 CREATE = "CREATE SCHEMA made (id U32);"
 
-node = node_with(BOTH)
+node = node_with(COMBINED_GRAPH)
 
 
 def take(receiver: nervix_ffi.Consumer) -> list[Any]:
@@ -98,7 +106,7 @@ def test_backoff_while_node_is_down(node: LoopbackNode, waits: str) -> None:
     with Tap(node.uri) as door, connect(node, door.uri) as session:
         subscription = session.subscribe("readings")
         receiver = consumer(session)
-        opened = sent(node, "SubscribeRequest")
+        opened = count_requests(node, "SubscribeRequest")
         since = time.monotonic()
         door.shut()
         assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
@@ -109,7 +117,7 @@ def test_backoff_while_node_is_down(node: LoopbackNode, waits: str) -> None:
             "command": lambda: session.execute(CREATE, timeout=TIMEOUT_S).completed,
             "delivery": lambda: take(receiver),
         }
-        call = Running(calls[waits])
+        call = BackgroundCall(calls[waits])
         door.wait_for(attempts, TIMEOUT_S)
         elapsed = door.refused_at[attempts - 1] - since
         door.open()
@@ -121,14 +129,14 @@ def test_backoff_while_node_is_down(node: LoopbackNode, waits: str) -> None:
         )
         publish(node, 1)
         if waits == "delivery":
-            with producer(session, "held") as sender:
+            with producer(session, "gated") as sender:
                 sender.submit(rows(7), timeout=TIMEOUT_S)
                 assert call.result() == [7]
         else:
             assert call.result() == ([1] if waits == "events" else True)
         print(f"\n{attempts} attempts in {elapsed:.2f} s (minimum {min_backoff_s(attempts):.2f} s)")
         assert elapsed >= min_backoff_s(attempts)
-        assert sent(node, "SubscribeRequest") == opened + 1
+        assert count_requests(node, "SubscribeRequest") == opened + 1
 
 
 @pytest.mark.rule("D-2", "D-6", "S-7")
@@ -138,7 +146,7 @@ def test_backoff_when_node_drops_every_session(
 ) -> None:
     attempts = 8
     with connect(node) as session, session.subscribe("readings") as subscription:
-        reading = Running(lambda: [next_event(subscription), next_event(subscription)])
+        reading = BackgroundCall(lambda: [next_event(subscription), next_event(subscription)])
         node.control(
             "cut",
             direction="out",
@@ -171,18 +179,18 @@ def test_refused_restoration_is_reported_and_retried(
         subscription = session.subscribe("readings")
         receiver, sender = consumer(session), producer(session)
         node.control("refuse_subscribe", count=refusals, message="not now")
-        answer(node, "AttachDomainClockRequest", "RequestFailed", count=refusals)
+        override_reply(node, "AttachDomainClockRequest", "RequestFailed", count=refusals)
         for kind in ("OpenIngestorRequest", "OpenEmitterRequest"):
-            answer(node, kind, "EndpointUnavailable", count=refusals)
+            override_reply(node, kind, "EndpointUnavailable", count=refusals)
         # Read concurrently, because unread failures are coalesced.
-        events = Running(lambda: [next_event(subscription) for _ in range(1 + refusals)])
-        clock_events = Running(
+        events = BackgroundCall(lambda: [next_event(subscription) for _ in range(1 + refusals)])
+        clock_events = BackgroundCall(
             lambda: [clock.next(timeout=TIMEOUT_S) for _ in range(1 + refusals + 1)]
         )
         node.control("cut", how="abort")
         with pytest.raises(InterruptedReadError):
             receiver.next(timeout=TIMEOUT_S)
-        delivery = Running(lambda: take(receiver))
+        delivery = BackgroundCall(lambda: take(receiver))
         submission = sender.submit(rows(1), timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed
         gap, *failures = events.result()
@@ -198,8 +206,8 @@ def test_refused_restoration_is_reported_and_retried(
         wait(node, subscriptions={"exactly": 1}, consumers={"exactly": 1}, parked_reads=1)
         publish(node, 2)
         assert row_ids(next_event(subscription)) == [2]
-        with producer(session, "held") as held_producer:
-            held_producer.submit(rows(3), timeout=TIMEOUT_S)
+        with producer(session, "gated") as gated_producer:
+            gated_producer.submit(rows(3), timeout=TIMEOUT_S)
             assert delivery.result() == [3]
         counters = counts(node)
         assert counters["sessions"]["opened"] == 2
@@ -228,15 +236,15 @@ def test_idle_session_outlives_request_timeout(
     protocol: str, alive: dict[str, dict[str, int]]
 ) -> None:
     with (
-        LoopbackNode(load=for_protocol(BOTH, protocol), protocol=protocol) as node,
+        LoopbackNode(load=for_protocol(COMBINED_GRAPH, protocol), protocol=protocol) as node,
         connect(node, request_timeout=REQUEST_TIMEOUT_S) as session,
     ):
         clock = session.attach_clock(timeout=TIMEOUT_S)
         subscription = session.subscribe("readings")
-        held_producer = producer(session, "held")
+        gated_producer = producer(session, "gated")
         receiver, idle = consumer(session), consumer(session)
-        reading = Running(lambda: next_event(subscription))
-        delivery = Running(lambda: receiver.next(timeout=TIMEOUT_S))
+        reading = BackgroundCall(lambda: next_event(subscription))
+        delivery = BackgroundCall(lambda: receiver.next(timeout=TIMEOUT_S))
         wait(node, parked_reads=1)
         wait(node, frames=alive)
         counters = counts(node)
@@ -249,7 +257,7 @@ def test_idle_session_outlives_request_timeout(
         ) == (1, 1, 1, 2)
         publish(node, 1)
         assert row_ids(reading.result()) == [1]
-        submission = held_producer.submit(rows(2), timeout=TIMEOUT_S)
+        submission = gated_producer.submit(rows(2), timeout=TIMEOUT_S)
         taken = delivery.result()
         assert ids(taken) == [2]
         taken.ack(timeout=TIMEOUT_S)
@@ -326,7 +334,7 @@ def test_dead_idle_connection_is_replaced(
         assert current.client_closed.wait(TIMEOUT_S), "the client kept the dead connection"
         expect_recovery()
         wait(node, sessions_opened=opened + 1)
-        assert resends(node) == 0
+        assert count_forbidden_resends(node) == 0
 
 
 @pytest.mark.rule("T-8")
@@ -343,21 +351,21 @@ def test_answered_pings_keep_the_connection(node: LoopbackNode) -> None:
 @pytest.mark.rule("T-8", "D-6", "E-3", "P-8", "EC-6", "X-6", "N-7")
 def test_in_flight_work_on_dead_connection(node: LoopbackNode) -> None:
     with Tap(node.uri) as tap, connect(node, tap.uri, request_timeout=REQUEST_TIMEOUT_S) as session:
-        held_producer = producer(session, "held")
+        gated_producer = producer(session, "gated")
         receiver = consumer(session)
-        submission = held_producer.submit(rows(1), timeout=TIMEOUT_S)
+        submission = gated_producer.submit(rows(1), timeout=TIMEOUT_S)
         delivery = receiver.next(timeout=TIMEOUT_S)
         with session.transaction(DOMAIN) as transaction:
             transaction.execute(CREATE, timeout=TIMEOUT_S)
             tap.black_hole()
-            settling = Running(lambda: delivery.ack(timeout=TIMEOUT_S))
+            settling = BackgroundCall(lambda: delivery.ack(timeout=TIMEOUT_S))
             outcome = transaction.execute("CREATE SCHEMA more (id U32);", timeout=TIMEOUT_S)
-            assert (outcome.completed, executed(node, outcome.reference)) == (True, 1)
+            assert (outcome.completed, count_executions(node, outcome.reference)) == (True, 1)
             with pytest.raises((nervix_ffi.UncertainError, nervix_ffi.RejectedError)):
                 settling.result()
             batch_outcome = submission.result(timeout=TIMEOUT_S, check=False)
             assert batch_outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
-        assert (resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})
+        assert (count_forbidden_resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})
 
 
 @pytest.mark.blocking_only
@@ -372,7 +380,7 @@ def test_unanswered_batch_stays_pending(node: LoopbackNode) -> None:
         # The batch keeps its credit. It is not resent, and the connection stays open.
         assert [handle.done() for handle in sender.pending()] == [False]
         assert sender.send(rows(2), timeout=TIMEOUT_S).completed
-        assert (counts(node)["sessions"]["opened"], resends(node)) == (1, 0)
+        assert (counts(node)["sessions"]["opened"], count_forbidden_resends(node)) == (1, 0)
         node.control("cut", how="abort")
         outcome = submission.result(timeout=TIMEOUT_S, check=False)
         assert outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
@@ -414,19 +422,19 @@ def test_restoration_order(node: LoopbackNode, when: str) -> None:
             session.subscribe("readings", name="first"),
             session.subscribe("sites", name="second"),
         )
-        held_producer, receiver = producer(session, "held"), consumer(session)
+        gated_producer, receiver = producer(session, "gated"), consumer(session)
         with session.transaction(DOMAIN) as transaction:
             transaction.execute("CREATE SCHEMA zero (id U32);", timeout=TIMEOUT_S)
             node.control("cut", direction="in", when=when, kind="CommandRequest")
             node.control("accept", mode="refuse")
-            appending = Running(lambda: transaction.execute(CREATE, timeout=TIMEOUT_S))
+            appending = BackgroundCall(lambda: transaction.execute(CREATE, timeout=TIMEOUT_S))
             assert is_gap(clock.next(timeout=TIMEOUT_S), ClockEventKind.INTERRUPTED)
             for handle in (first, second):
                 assert is_gap(next_event(handle), EventKind.INTERRUPTED)
             with pytest.raises(InterruptedReadError):
                 receiver.next(timeout=TIMEOUT_S)
-            delivery = Running(lambda: take(receiver))
-            submitting = Running(lambda: held_producer.submit(rows(1), timeout=TIMEOUT_S))
+            delivery = BackgroundCall(lambda: take(receiver))
+            submitting = BackgroundCall(lambda: gated_producer.submit(rows(1), timeout=TIMEOUT_S))
             refused = counts(node)["connections"]["refused"]
             # Give both calls time to block on their attachments.
             wait(node, connections_refused=refused + 3)
@@ -457,5 +465,5 @@ def test_restoration_order(node: LoopbackNode, when: str) -> None:
     # Unsent commands take their position from the latest outcome.
     assert [body.ExpectedTransactionPosition() for body in again] == [1, 2, 3]
     reference = lost.ExecutionReference().decode()
-    assert executed(node, reference) == 1
-    assert (resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})
+    assert count_executions(node, reference) == 1
+    assert (count_forbidden_resends(node), counts(node)["forbidden_in_transaction"]) == (0, {})

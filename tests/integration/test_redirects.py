@@ -12,17 +12,17 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_executions,
+    count_requests,
     counts,
-    executed,
     is_gap,
     next_event,
     publish,
     read_ids,
-    reopened,
-    sent,
     wait,
+    wait_for_restore,
 )
 
 CREATE = "CREATE SCHEMA made (id U32);"
@@ -44,11 +44,11 @@ def follower(cluster: LoopbackNode) -> Iterator[nervix_ffi.Session]:
 def test_follower_redirects_command(cluster: LoopbackNode, follower: nervix_ffi.Session) -> None:
     outcome = follower.execute(CREATE, timeout=TIMEOUT_S)
     assert outcome.completed
-    assert executed(cluster, outcome.reference) == 1
-    assert sent(cluster, "CommandRequest") == 2
+    assert count_executions(cluster, outcome.reference) == 1
+    assert count_requests(cluster, "CommandRequest") == 2
     # The session stays with the leader: the next command needs no redirect.
     follower.execute("CREATE SCHEMA more (id U32);", timeout=TIMEOUT_S)
-    assert sent(cluster, "CommandRequest") == 3
+    assert count_requests(cluster, "CommandRequest") == 3
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
 
 
@@ -72,7 +72,7 @@ def test_reads_are_not_cached(cluster: LoopbackNode, follower: nervix_ffi.Sessio
     after = follower.execute("SHOW CREATE SCHEMA reading;", timeout=TIMEOUT_S)
     assert "extra" not in before.message
     assert "extra" in after.message
-    assert sent(cluster, "CommandRequest") >= 2
+    assert count_requests(cluster, "CommandRequest") >= 2
 
 
 @pytest.mark.rule("D-1", "E-2")
@@ -83,7 +83,7 @@ def test_follows_leader_change(cluster: LoopbackNode) -> None:
             cluster.control("leader", leader=leader)
             outcome = session.execute(f"CREATE SCHEMA turn{turn} (id U32);", timeout=TIMEOUT_S)
             assert outcome.completed
-            assert executed(cluster, outcome.reference) == 1
+            assert count_executions(cluster, outcome.reference) == 1
 
 
 @pytest.mark.rule("D-1", "E-2", "E-3")
@@ -92,26 +92,26 @@ def test_leader_change_mid_command_applies_once(
 ) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control("delay", when="after")
-        call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
+        call = BackgroundCall(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
         wait(cluster, held=1)
         cluster.control("leader", leader=names(cluster)[1])
         cluster.control("cut", how="abort")
         cluster.control("release")
         outcome = call.result()
         assert outcome.completed
-        assert executed(cluster, outcome.reference) == 1
+        assert count_executions(cluster, outcome.reference) == 1
 
 
 @pytest.mark.rule("D-2", "E-6")
 def test_waits_for_election(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.leader) as session:
         cluster.control("leader", leader=None)
-        call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
+        call = BackgroundCall(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
         wait(cluster, frames={"in": {"CommandRequest": 3}})
         cluster.control("leader", leader=names(cluster)[2])
         outcome = call.result()
         assert outcome.completed
-        assert executed(cluster, outcome.reference) == 1
+        assert count_executions(cluster, outcome.reference) == 1
 
 
 @pytest.mark.rule("D-2", "D-4")
@@ -126,7 +126,7 @@ def test_retry_after_election_timeout(
         assert caught.value.reference == execution.reference
         cluster.control("leader", leader=names(cluster)[0])
         assert execution.run(timeout=TIMEOUT_S).completed
-        assert executed(cluster, execution.reference) == 1
+        assert count_executions(cluster, execution.reference) == 1
 
 
 @pytest.mark.rule("D-2")
@@ -136,7 +136,7 @@ def test_redirect_without_endpoint(cluster: LoopbackNode) -> None:
             "disposition", disposition="LeaderRedirect", leader="elsewhere", grpc_uri="", count=2
         )
         assert session.execute(CREATE, timeout=TIMEOUT_S).completed
-        assert sent(cluster, "CommandRequest") == 3
+        assert count_requests(cluster, "CommandRequest") == 3
         assert counts(cluster)["connections"]["refused"] == 0
 
 
@@ -164,7 +164,7 @@ def test_reconnect_tries_discovered_endpoints(
         cluster.control("leader", leader=names(cluster)[2])
         outcome = session.execute("CREATE SCHEMA more (id U32);", timeout=TIMEOUT_S)
         assert outcome.completed
-        assert executed(cluster, outcome.reference) == 1
+        assert count_executions(cluster, outcome.reference) == 1
 
 
 @pytest.mark.rule("D-3")
@@ -195,7 +195,7 @@ def test_redirect_restores_subscriptions_with_gap(cluster: LoopbackNode) -> None
         session.execute(CREATE, timeout=TIMEOUT_S)
         gap = next_event(subscription)
         assert is_gap(gap, EventKind.INTERRUPTED)
-        reopened(cluster)
+        wait_for_restore(cluster)
         publish(cluster, 2)
         event = next_event(subscription)
         assert isinstance(event, nervix_ffi.Rows)
@@ -210,7 +210,7 @@ def test_subscriptions_restore_before_pending_command(cluster: LoopbackNode) -> 
         cluster.control("cut", direction="in", when="before", kind="CommandRequest", how="abort")
         # Delay only the retried command. The subscriptions must be open by then.
         cluster.control("delay", when="before", nth=1)
-        call = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
+        call = BackgroundCall(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
         wait(cluster, held=1, subscriptions={"exactly": 3}, frames={"in": {"SubscribeRequest": 6}})
         cluster.control("release")
         assert call.result().completed

@@ -10,15 +10,22 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
-    executed,
+    count_executions,
+    count_requests,
     publish,
     read_ids,
-    sent,
     wait,
 )
-from tests.support.transactions import LATER, SCHEMA, applied, exists, forbidden, transactions
+from tests.support.transactions import (
+    LATER,
+    SCHEMA,
+    count_applied,
+    count_forbidden,
+    exists,
+    transactions,
+)
 
 Session = nervix_ffi.Session
 
@@ -36,7 +43,7 @@ def test_error_carries_recovery_arguments(node: LoopbackNode, operation: str, wh
     tx.execute(SCHEMA, timeout=TIMEOUT_S)
     preview = tx.preview
     node.control("delay", when=when)
-    call = Running(
+    call = BackgroundCall(
         lambda: (
             tx.execute(LATER, timeout=TIMEOUT_S)
             if operation == "append"
@@ -117,8 +124,8 @@ def test_plain_command_is_not_retried_in_transaction(
     assert outcome.preview is None
     assert outcome.origin == (Origin.RECOVERED if arrived else Origin.EXECUTED)
     assert exists(node, "SCHEMA later")
-    assert executed(node, lost.reference) == 1
-    assert forbidden(node) == {}
+    assert count_executions(node, lost.reference) == 1
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.rule("T-6", "E-3", "X-5")
@@ -139,12 +146,12 @@ def test_malformed_commit_is_not_retried_automatically(
                 tx.commit(timeout=TIMEOUT_S)
     commit = raised.value.execution
     assert commit is not None
-    requests = sent(node, "CommandRequest")
+    requests = count_requests(node, "CommandRequest")
     # Later commands run outside the transaction, which expires unless it was committed.
     assert session.execute(LATER, timeout=TIMEOUT_S).preview is None
-    assert sent(node, "CommandRequest") == requests + 1
+    assert count_requests(node, "CommandRequest") == requests + 1
     assert commit.run(timeout=TIMEOUT_S, check=False).completed == arrived
-    assert applied(node) == ({append.reference: 1} if arrived else {})
+    assert count_applied(node) == ({append.reference: 1} if arrived else {})
     assert [entry["state"] for entry in transactions(node)] == ["COMMITTED" if arrived else "OPEN"]
 
 
@@ -193,11 +200,11 @@ def test_foreign_retry_does_not_affect_open_transaction(
             again.run(timeout=TIMEOUT_S)
         assert not tx.finished
     assert tx.finished
-    assert applied(node)[appended.reference] == 1
+    assert count_applied(node)[appended.reference] == 1
     assert exists(node, "SCHEMA mine")
     outcome = again.run(timeout=TIMEOUT_S, check=False)
     assert outcome.completed == arrived
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 def orphaned_execution(node: LoopbackNode, operation: str, arrived: bool) -> nervix_ffi.Execution:
@@ -227,8 +234,8 @@ def test_previously_prepared_commit_is_recovered(node: LoopbackNode, session: Se
             early.run(timeout=0.5)
         node.control("accept", mode="accept")
     assert tx.finished
-    assert applied(node) == {append.reference: 1}
-    assert executed(node, early.reference) == 1
+    assert count_applied(node) == {append.reference: 1}
+    assert count_executions(node, early.reference) == 1
     assert early.run(timeout=TIMEOUT_S).completed
 
 
@@ -239,4 +246,4 @@ def test_revert_after_refused_statement_is_skipped(node: LoopbackNode, session: 
         with pytest.raises(nervix_ffi.CommandFailed):
             tx.execute(f"{SCHEMA} REVERT;", timeout=TIMEOUT_S)
         assert not tx.finished
-    assert applied(node) == {append.reference: 1}
+    assert count_applied(node) == {append.reference: 1}

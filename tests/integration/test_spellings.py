@@ -7,14 +7,14 @@ import pytest
 import nervix_ffi
 from nervix_ffi.enums import Disposition
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, Running, sent
+from tests.support import DOMAIN, TIMEOUT_S, BackgroundCall, count_requests
 from tests.support.transactions import (
     LATER,
     SCHEMA,
     annex,
-    applied,
-    domain_of,
+    count_applied,
     exists,
+    find_domains,
     transactions,
 )
 
@@ -52,7 +52,7 @@ def test_use(node: LoopbackNode, session: Session, annex: str, template: str, in
     assert session.execute(spelled(template, f"USE {annex}", inner), timeout=TIMEOUT_S).completed
     assert session.domain == annex
     assert session.execute(LATER, timeout=TIMEOUT_S).completed
-    assert domain_of(node, "SCHEMA later") == [annex]
+    assert find_domains(node, "SCHEMA later") == [annex]
     session.use(DOMAIN.upper())
     assert session.domain == DOMAIN
 
@@ -62,7 +62,7 @@ def test_use(node: LoopbackNode, session: Session, annex: str, template: str, in
 @between
 def test_delete_subscription_ends_readers(session: Session, template: str, inner: str) -> None:
     subscription = session.subscribe("readings", name="s")
-    reading = Running(lambda: list(subscription))
+    reading = BackgroundCall(lambda: list(subscription))
     assert session.execute(
         spelled(template, "DELETE SUBSCRIPTION s", inner), timeout=TIMEOUT_S
     ).completed
@@ -75,7 +75,7 @@ def test_delete_subscription_ends_readers(session: Session, template: str, inner
 @between
 def test_detach_clock_ends_readers(session: Session, template: str, inner: str) -> None:
     clock = session.attach_clock()
-    reading = Running(lambda: list(clock))
+    reading = BackgroundCall(lambda: list(clock))
     assert session.execute(
         spelled(template, "DETACH DOMAIN CLOCK", inner), timeout=TIMEOUT_S
     ).completed
@@ -117,7 +117,7 @@ def test_commit_applies_once(
             reference = failure.reference
         node.control("accept", mode="accept")
     assert tx.finished
-    assert applied(node) == {append.reference: 1}
+    assert count_applied(node) == {append.reference: 1}
     assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
     if lost:
         again = session.prepare(commit, reference=reference, position=1, preview=tx.preview)
@@ -155,9 +155,9 @@ def test_statements_combined_with_transaction_end(
 
 @pytest.mark.rule("L-2")
 def test_standalone_statements_cannot_be_combined(node: LoopbackNode, session: Session) -> None:
-    before = sent(node, "CommandRequest")
+    before = count_requests(node, "CommandRequest")
     outcome = session.execute(
         "DELETE SUBSCRIPTION s; DROP RELAY readings;", timeout=TIMEOUT_S, check=False
     )
     assert outcome.disposition == Disposition.FAILED
-    assert sent(node, "CommandRequest") == before
+    assert count_requests(node, "CommandRequest") == before

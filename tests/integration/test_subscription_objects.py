@@ -13,7 +13,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
     next_event,
     publish,
@@ -92,7 +92,7 @@ def test_zero_timeout_returns_queued_events(
             except nervix_ffi.DeadlineError:
                 continue
 
-    Running(poll).result()
+    BackgroundCall(poll).result()
     assert received == [0, 1, 2]
     over = nervix_ffi.CancelToken(0)
     with pytest.raises(nervix_ffi.DeadlineError):
@@ -112,8 +112,8 @@ def test_delete_statement_ends_readers(session: nervix_ffi.Session, statement: s
         session.subscribe("readings", name="s"),
         session.subscribe("readings", name="unread"),
     )
-    reading = Running(lambda: list(subscription))
-    waiting = Running(lambda: subscription.next(timeout=TIMEOUT_S))
+    reading = BackgroundCall(lambda: list(subscription))
+    waiting = BackgroundCall(lambda: subscription.next(timeout=TIMEOUT_S))
     assert session.execute(statement, timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
         reading.result()
@@ -128,7 +128,7 @@ def test_concurrent_readers(node: LoopbackNode, session: nervix_ffi.Session) -> 
     wheres = [f"id AS I64 BETWEEN {start} AND {start + 39}" for start in range(0, 200, 40)]
     subscriptions = [session.subscribe("readings", where=where) for where in wheres]
     readers = [
-        Running(lambda subscription=subscription: read_ids(subscription, 40))
+        BackgroundCall(lambda subscription=subscription: read_ids(subscription, 40))
         for subscription in subscriptions
     ]
     for start in range(10):
@@ -154,7 +154,10 @@ def test_object_owns_events_and_lifetime(node: LoopbackNode, session: nervix_ffi
 @pytest.mark.rule("S-6")
 def test_close_takes_effect_locally_first(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     old = session.subscribe("readings", name="s")
-    waiting = [Running(lambda: list(old)), Running(lambda: old.next(timeout=TIMEOUT_S))]
+    waiting = [
+        BackgroundCall(lambda: list(old)),
+        BackgroundCall(lambda: old.next(timeout=TIMEOUT_S)),
+    ]
     old.close()
     assert waiting[0].result() == []
     with pytest.raises(nervix_ffi.ClosedError, match="subscribe again"):

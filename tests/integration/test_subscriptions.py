@@ -15,7 +15,8 @@ from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
+    count_requests,
     counts,
     expect_line,
     finish,
@@ -25,10 +26,9 @@ from tests.support import (
     python,
     read_ids,
     reading,
-    reopened,
     row_ids,
-    sent,
     wait,
+    wait_for_restore,
 )
 
 PROGRAMS = Path(__file__).parent / "programs"
@@ -135,7 +135,7 @@ def test_reconnect_reports_gap_with_same_generation(
         gap = next_event(subscription)
         assert is_gap(gap, EventKind.INTERRUPTED)
         assert (gap.subscription, gap.generation) == ("kept", first.generation)
-        reopened(node)
+        wait_for_restore(node)
         publish(node, 2)
         again = next_event(subscription)
         assert row_ids(again) == [2]
@@ -150,7 +150,7 @@ def test_restored_after_server_ends_session(
     with session.subscribe("readings") as subscription:
         node.control("end", reason=reason)
         assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
-        reopened(node)
+        wait_for_restore(node)
         publish(node, 3)
         assert read_ids(subscription, 1) == [3]
 
@@ -165,10 +165,10 @@ def test_refused_restoration_is_retried(node: LoopbackNode, session: nervix_ffi.
             refused = next_event(subscription)
             assert is_gap(refused, EventKind.RESTORATION_FAILED)
             assert "not now" in (refused.message or "")
-        reopened(node, answers=5)
+        wait_for_restore(node, replies=5)
         publish(node, 4)
         assert read_ids(subscription, 1) == [4]
-    assert sent(node, "SubscribeRequest") == 5
+    assert count_requests(node, "SubscribeRequest") == 5
 
 
 @pytest.mark.rule("S-7")
@@ -183,7 +183,7 @@ def test_delete_after_refused_restoration_sends_nothing(
     assert session.execute("DELETE SUBSCRIPTION kept;", timeout=TIMEOUT_S).completed
     with pytest.raises(nervix_ffi.SubscriptionEndedError):
         next(iter(subscription))
-    assert sent(node, "UnsubscribeRequest") == 0
+    assert count_requests(node, "UnsubscribeRequest") == 0
     node.control("clear")
     # The name is reusable, and the deleted subscription is not restored.
     with session.subscribe("sites", name="kept") as other:
@@ -225,7 +225,7 @@ def test_delete_during_restoration(node: LoopbackNode, session: nervix_ffi.Sessi
 def test_lost_reply_opens_once(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     node.control("cut", direction="out", when="before", kind="SubscribeOutcome", how="abort")
     with session.subscribe("readings", name="kept") as subscription:
-        reopened(node, answers=1)
+        wait_for_restore(node, replies=1)
         publish(node, 6)
         events = [next_event(subscription)]
         while not isinstance(events[-1], Rows):
@@ -242,7 +242,7 @@ def test_no_replay_after_reconnect(node: LoopbackNode, session: nervix_ffi.Sessi
         assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
         publish(node, 1, 2, 3)
         node.control("accept", mode="accept")
-        reopened(node)
+        wait_for_restore(node)
         publish(node, 4)
         assert read_ids(subscription, 1) == [4]
     # The API must not suggest that a subscription is resumable.
@@ -284,11 +284,11 @@ def test_ended_subscription_is_not_restored(
     with pytest.raises(nervix_ffi.ClosedError):
         ended.next(timeout=TIMEOUT_S)
     # A reconnect restores only the other subscription.
-    subscribed = sent(node, "SubscribeRequest")
+    subscribed = count_requests(node, "SubscribeRequest")
     node.control("cut", how="reset")
     assert is_gap(next_event(other), EventKind.INTERRUPTED)
-    reopened(node, answers=3)
-    assert sent(node, "SubscribeRequest") == subscribed + 1
+    wait_for_restore(node, replies=3)
+    assert count_requests(node, "SubscribeRequest") == subscribed + 1
 
 
 @pytest.mark.rule("S-4", "R-1")
@@ -320,7 +320,7 @@ def test_deleting_an_ended_subscription_sends_nothing(
     session.execute("DROP RELAY readings;", timeout=TIMEOUT_S)
     assert isinstance(session.next_event(timeout=TIMEOUT_S), nervix_ffi.SubscriptionEnded)
     assert session.execute("DELETE SUBSCRIPTION kept;", timeout=TIMEOUT_S).completed
-    assert sent(node, "UnsubscribeRequest") == 0
+    assert count_requests(node, "UnsubscribeRequest") == 0
 
 
 # ---- overflow and backpressure
@@ -331,7 +331,7 @@ def test_dropped_rows_are_counted(node: LoopbackNode, session: nervix_ffi.Sessio
     """When a batch overflows the node's queue, every row is delivered or reported lost."""
     total = 40_000
     subscription = session.subscribe("readings", delivery="DROPPING")
-    reader = Running(lambda: account(subscription, total))
+    reader = BackgroundCall(lambda: account(subscription, total))
     node.control(
         "publish",
         domain=DOMAIN,
@@ -396,7 +396,7 @@ def test_continues_after_overflow(node: LoopbackNode, session: nervix_ffi.Sessio
     assert is_gap(overflow, EventKind.CONSUMER_OVERFLOW)
     assert overflow.count is not None
     assert 0 < overflow.count <= 5000
-    later = Running(lambda: next_event(subscription))
+    later = BackgroundCall(lambda: next_event(subscription))
     wait(node, subscriptions=1)
     publish(node, 8)
     event = later.result()
@@ -457,7 +457,7 @@ def test_blocking_subscription_applies_backpressure(
                 rows: list[Any] = [reading(batch * size + row, "x" * 4000) for row in range(size)]
                 node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
 
-        publisher = Running(fill)
+        publisher = BackgroundCall(fill)
         wait(node, blocked_publications=1)
         client.send_signal(signal.SIGCONT)
         publisher.result()

@@ -21,8 +21,9 @@ from tests.support import (
     REQUEST_TIMEOUT_S,
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_requests,
     counts,
     is_gap,
     next_event,
@@ -30,10 +31,16 @@ from tests.support import (
     read_ids,
     row_ids,
     seeds,
-    sent,
     wait,
 )
-from tests.support.transactions import RELAY, SCHEMA, applied, exists, forbidden, transactions
+from tests.support.transactions import (
+    RELAY,
+    SCHEMA,
+    count_applied,
+    count_forbidden,
+    exists,
+    transactions,
+)
 
 PROGRAMS = Path(__file__).parent / "programs"
 
@@ -66,9 +73,9 @@ def check_script(node: LoopbackNode, outcomes: list[nervix_ffi.Outcome]) -> None
         2,
         4,
     ]
-    assert [applied(node)[outcome.reference or ""] for outcome in outcomes] == [1, 1, 2]
-    assert sum(applied(node).values()) == 4
-    assert forbidden(node) == {}
+    assert [count_applied(node)[outcome.reference or ""] for outcome in outcomes] == [1, 1, 2]
+    assert sum(count_applied(node).values()) == 4
+    assert count_forbidden(node) == {}
     assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
     assert exists(node, "RELAY made_rows")
     assert exists(node, "RELAY more_rows")
@@ -101,7 +108,7 @@ def test_block_commits(node: LoopbackNode, session: nervix_ffi.Session) -> None:
         2,
     )
     assert exists(node, "RELAY made_rows")
-    assert applied(node) == {first.reference: 1, second.reference: 1}
+    assert count_applied(node) == {first.reference: 1, second.reference: 1}
     assert session.execute("CREATE SCHEMA after (id U32);", timeout=TIMEOUT_S).transaction is None
 
 
@@ -184,22 +191,22 @@ def test_nested_transaction_is_refused(node: LoopbackNode, session: nervix_ffi.S
     early = session.prepare(RELAY)
     with session.transaction("annex") as tx:
         first = tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        reached = sent(node, "CommandRequest")
+        reached = count_requests(node, "CommandRequest")
         # The server refuses this one.
         with pytest.raises(nervix_ffi.CommandFailed, match="already"), session.transaction("annex"):
             pytest.fail("it began")
-        assert sent(node, "CommandRequest") == reached + 1
+        assert count_requests(node, "CommandRequest") == reached + 1
         # The client refuses commands for another domain without sending them.
         with pytest.raises(nervix_ffi.CommandFailed, match="annex"), session.transaction(DOMAIN):
             pytest.fail("it began")
         with pytest.raises(nervix_ffi.CommandFailed, match="annex"):
             early.run(timeout=TIMEOUT_S)
-        assert sent(node, "CommandRequest") == reached + 1
+        assert count_requests(node, "CommandRequest") == reached + 1
         second = tx.execute(RELAY, timeout=TIMEOUT_S)
     for outcome in (first, second):
-        assert applied(node)[outcome.reference] == 1
+        assert count_applied(node)[outcome.reference] == 1
     assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.rule("X-2", "X-3", "E-7")
@@ -225,7 +232,7 @@ def test_refused_statement_keeps_transaction_open(
         assert tx.status.accepted == 2
         tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
     assert exists(node, "RELAY third")
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.rule("X-4")
@@ -282,11 +289,11 @@ def test_no_statement_runs_after_expiry(session: nervix_ffi.Session, node: Loopb
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("clock", frozen=True, advance="15m")
         assert not session.execute(RELAY, timeout=TIMEOUT_S, check=False).completed
-        commands = sent(node, "CommandRequest")
+        commands = count_requests(node, "CommandRequest")
         for query in (SCHEMA, RELAY, "COMMIT;"):
             refused = session.execute(query, timeout=TIMEOUT_S, check=False)
             assert refused.disposition == Disposition.FAILED
-        assert sent(node, "CommandRequest") == commands
+        assert count_requests(node, "CommandRequest") == commands
     assert not exists(node, "SCHEMA made")
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
 
@@ -301,10 +308,10 @@ def test_expiry_while_disconnected(session: nervix_ffi.Session, node: LoopbackNo
             tx.execute(RELAY, timeout=TIMEOUT_S)
         # Swallowing the error must not make the block appear committed.
     assert not exists(node, "SCHEMA made")
-    assert applied(node) == {}
+    assert count_applied(node) == {}
     assert append.completed
     assert session.execute(SCHEMA, timeout=TIMEOUT_S).completed
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.rule("X-6", "E-6", "SM-3")
@@ -312,12 +319,12 @@ def test_takeover_is_final(session: nervix_ffi.Session, node: LoopbackNode) -> N
     with pytest.raises(nervix_ffi.TransactionError), session.transaction() as tx:  # noqa: PT012
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control("transaction", action="take_over")
-        attaches = sent(node, "AttachTransactionRequest")
+        attaches = count_requests(node, "AttachTransactionRequest")
         for _ in range(2):
             with pytest.raises(nervix_ffi.TransactionError) as caught:
                 tx.execute(RELAY, timeout=TIMEOUT_S)
             assert caught.value.outcome.disposition == Disposition.TRANSACTION_TAKEN_OVER
-    assert sent(node, "AttachTransactionRequest") == attaches
+    assert count_requests(node, "AttachTransactionRequest") == attaches
     entry = transactions(node)[0]
     assert (entry["state"], entry["session"], entry["accepted"]) == ("OPEN", 0, 1)
     # The session remains usable.
@@ -342,9 +349,9 @@ def test_detached_transaction_is_reattached(
         assert outcome.origin == Origin.EXECUTED
         assert tx.preview is not None
         assert tx.preview.position == 2
-    assert sent(node, "AttachTransactionRequest") == 1
+    assert count_requests(node, "AttachTransactionRequest") == 1
     assert exists(node, "RELAY made_rows")
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.blocking_only
@@ -404,7 +411,7 @@ def test_forbidden_requests_are_not_sent(node: LoopbackNode, session: nervix_ffi
         for kind in after
         if after[kind] != before.get(kind, 0)
     } == {"CommandRequest": 4}
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
     readings.close()
 
 
@@ -421,7 +428,7 @@ def test_clocks_and_subscriptions_restore_first(
     assert is_gap(next_event(readings), EventKind.INTERRUPTED)
     publish(node, 7)
     assert row_ids(next_event(readings)) == [7]
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
     assert clock.domain == DOMAIN
     assert exists(node, "RELAY made_rows")
 
@@ -438,11 +445,11 @@ def test_refused_restoration_waits_for_transaction(
         assert is_gap(next_event(readings), EventKind.INTERRUPTED)
         assert is_gap(next_event(readings), EventKind.RESTORATION_FAILED)
         tx.execute(RELAY, timeout=TIMEOUT_S)
-        assert sent(node, "SubscribeRequest") == 2
+        assert count_requests(node, "SubscribeRequest") == 2
     wait(node, subscriptions={"exactly": 1})
     publish(node, 7)
     assert row_ids(next_event(readings)) == [7]
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.blocking_only
@@ -467,7 +474,7 @@ def test_uncertain_commit_is_recovered(node: LoopbackNode) -> None:
         assert outcome.transaction is not None
         assert outcome.transaction.state == TransactionState.COMMITTED
     assert exists(node, "SCHEMA made")
-    assert list(applied(node).values()) == [1]
+    assert list(count_applied(node).values()) == [1]
 
 
 @pytest.mark.blocking_only
@@ -493,7 +500,7 @@ def test_caught_uncertain_commit_is_not_repeated(node: LoopbackNode, again: str)
             assert tx.finished == (again != "block")
         assert tx.finished
         assert counts(node)["executed"][caught.value.reference] == 1
-    assert applied(node) == {append.reference: 1}
+    assert count_applied(node) == {append.reference: 1}
 
 
 @pytest.mark.rule("X-2", "X-3", "C-10")
@@ -527,7 +534,7 @@ def test_reviewed_commit_excludes_uncertain_append(
             tx.commit(expected=tx.preview, timeout=TIMEOUT_S)
         assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
         assert not exists(node, "SCHEMA made")
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.rule("X-3", "X-6")
@@ -571,7 +578,7 @@ def test_waits_for_commit_in_progress(
         outcome = tx.commit(timeout=TIMEOUT_S)
     assert outcome.completed
     assert outcome.origin == (Origin.RECOVERED if execute else Origin.EXECUTED)
-    assert applied(node) == {append.reference: 1}
+    assert count_applied(node) == {append.reference: 1}
 
 
 @pytest.mark.blocking_only
@@ -593,8 +600,8 @@ def test_uncertain_append_keeps_position(node: LoopbackNode) -> None:
             assert outcome.preview is not None
             assert outcome.preview.position == 2
             tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
-        assert sum(applied(node).values()) == 3
-    assert forbidden(node) == {}
+        assert sum(count_applied(node).values()) == 3
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.rule("E-3", "X-6")
@@ -621,7 +628,7 @@ def test_recovery_by_reference_in_new_session(
             other.prepare(SCHEMA, preview=preview)
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="32 bytes"):
             other.prepare("COMMIT;", preview=nervix_ffi.PreviewId("t", 1, b"short"))
-    assert applied(node) == {append.reference: 1}
+    assert count_applied(node) == {append.reference: 1}
 
 
 @pytest.mark.rule("X-6", "D-1", "D-5", "E-2")
@@ -634,8 +641,8 @@ def test_leader_change_between_commands(cluster: LoopbackNode) -> None:
             assert outcome.preview is not None
             assert outcome.preview.position == turn + 1
         cluster.control("leader", leader=order[0])
-    assert sorted(applied(cluster).values()) == [1] * 5
-    assert forbidden(cluster) == {}
+    assert sorted(count_applied(cluster).values()) == [1] * 5
+    assert count_forbidden(cluster) == {}
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
 
 
@@ -676,7 +683,7 @@ def test_leader_change_during_command(
 ) -> None:
     cluster.control("delay", nth=nth, when=when)
     with connect(cluster, cluster.leader) as session:
-        call = Running(lambda: run_script(session))
+        call = BackgroundCall(lambda: run_script(session))
         wait(cluster, held=1)
         cluster.control("leader", leader=list(cluster.nodes)[1])
         if cut:
@@ -744,7 +751,7 @@ def inject_random_fault(node: LoopbackNode, rng: random.Random) -> None:
 
 
 @pytest.mark.rule("X-2", "X-3", "X-5", "X-6", "D-1", "D-5", "L-3", "E-2", "E-3")
-@pytest.mark.parametrize("seed", seeds(sample=6, search=200))
+@pytest.mark.parametrize("seed", seeds(sample=6, stress=200))
 @pytest.mark.blocking_only
 def test_atomic_under_random_faults(cluster: LoopbackNode, seed: int) -> None:
     rng = random.Random(seed)
@@ -774,8 +781,8 @@ def test_atomic_under_random_faults(cluster: LoopbackNode, seed: int) -> None:
             assert tx.status.state == (
                 TransactionState.COMMITTED if should_commit else TransactionState.REVERTED
             )
-    assert applied(cluster) == expected
-    assert forbidden(cluster) == {}
+    assert count_applied(cluster) == expected
+    assert count_forbidden(cluster) == {}
     assert not any(entry["state"] == "OPEN" for entry in transactions(cluster))
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
 

@@ -10,15 +10,15 @@ import pytest
 import nervix_ffi
 from nervix_ffi.enums import Disposition
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, TIMEOUT_S, Running, connect, executed, wait
+from tests.support import DOMAIN, TIMEOUT_S, BackgroundCall, connect, count_executions, wait
 from tests.support.transactions import (
     LATER,
     SCHEMA,
     annex,
-    applied,
-    domain_of,
+    count_applied,
+    count_forbidden,
     exists,
-    forbidden,
+    find_domains,
     leave_unreverted,
     transactions,
 )
@@ -77,7 +77,7 @@ def test_bound_command_never_runs_outside_transaction(
     node: LoopbackNode, session: Session, how: str
 ) -> None:
     cancel = nervix_ffi.CancelToken()
-    other: Running[nervix_ffi.Outcome] | None = None
+    other: BackgroundCall[nervix_ffi.Outcome] | None = None
     with (  # noqa: PT012
         pytest.raises((nervix_ffi.DeadlineError, nervix_ffi.CancelledError)) as caught,
         session.transaction(timeout=TIMEOUT_S) as tx,
@@ -89,7 +89,9 @@ def test_bound_command_never_runs_outside_transaction(
             cancel.trigger()
         elif how == "behind another":
             node.control("delay", kind="CommandRequest", when="before", count=1)
-            other = Running(lambda: session.execute("DESCRIBE TRANSACTION;", timeout=TIMEOUT_S))
+            other = BackgroundCall(
+                lambda: session.execute("DESCRIBE TRANSACTION;", timeout=TIMEOUT_S)
+            )
             wait(node, held=1)
         try:
             tx.execute(SCHEMA, timeout=0 if how == "timeout" else 0.2, cancel=cancel)
@@ -106,7 +108,7 @@ def test_bound_command_never_runs_outside_transaction(
         if how != "outage":
             # If it was written to the lost connection, the server refuses it instead.
             assert "nothing was sent" in refused.value.outcome.message
-            assert executed(node, execution.reference) == 0
+            assert count_executions(node, execution.reference) == 0
     # It must not join a later transaction either.
     with session.transaction(timeout=TIMEOUT_S):
         assert execution.run(timeout=TIMEOUT_S, check=False).disposition == Disposition.FAILED
@@ -126,9 +128,9 @@ def test_lost_begin_reply_is_recovered(node: LoopbackNode, session: Session) -> 
     assert tx.status.id == transactions(node)[0]["id"]
     append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
     tx.commit(timeout=TIMEOUT_S)
-    assert applied(node) == {append.reference: 1}
+    assert count_applied(node) == {append.reference: 1}
     assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
-    assert executed(node, caught.value.reference) == 1
+    assert count_executions(node, caught.value.reference) == 1
 
 
 # ---- the domain
@@ -144,7 +146,7 @@ def test_prepare_after_failed_revert_uses_previous_domain(
     execution = session.prepare(LATER)
     node.control("accept", mode="accept")
     assert execution.run(timeout=TIMEOUT_S).preview is None
-    assert domain_of(node, "SCHEMA later") == [DOMAIN]
+    assert find_domains(node, "SCHEMA later") == [DOMAIN]
 
 
 @pytest.mark.rule("X-1", "X-3")
@@ -236,7 +238,7 @@ def test_threads_get_their_own_transaction_status(node: LoopbackNode, session: S
                 break
         return committed, failed
 
-    threads = [Running(lambda thread=thread: work(thread)) for thread in range(3)]  # type: ignore[misc]
+    threads = [BackgroundCall(lambda thread=thread: work(thread)) for thread in range(3)]  # type: ignore[misc]
     failing = len(range(0, rounds, 3))
     assert [thread.result() for thread in threads] == [(rounds - failing, failing)] * 3
     assert refused <= {"BEGIN;"}
@@ -247,7 +249,7 @@ def test_threads_get_their_own_transaction_status(node: LoopbackNode, session: S
         3 * failing,
     )
     assert session.execute(LATER, timeout=TIMEOUT_S).transaction is None
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 # ---- signals

@@ -14,14 +14,14 @@ from tests.support import (
     GRAPH,
     REQUEST_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_requests,
     counts,
     is_gap,
     next_event,
     publish,
     read_ids,
-    sent,
     wait,
 )
 
@@ -184,7 +184,7 @@ def test_multipart_replies_interleave_with_rows(
             while not stop.is_set():
                 session.suggest("SHOW ", timeout=TIMEOUT_S)
 
-        calls = [Running(suggest) for _ in range(3)]
+        calls = [BackgroundCall(suggest) for _ in range(3)]
         for number in range(50):
             publish(node, number)
             assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
@@ -212,9 +212,11 @@ def test_no_more_than_64_requests_are_in_flight(node: LoopbackNode) -> None:
     """The client queues requests beyond the 64 that the node accepts."""
     with connect(node) as session:
         node.control("delay", kind="SuggestRequest", when="before", count=64)
-        calls = [Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S)) for _ in range(100)]
+        calls = [
+            BackgroundCall(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S)) for _ in range(100)
+        ]
         wait(node, held=64)
-        assert sent(node, "SuggestRequest") <= 64
+        assert count_requests(node, "SuggestRequest") <= 64
         node.control("release")
         for call in calls:
             assert call.result() is not None

@@ -24,16 +24,24 @@ from tests.support import (
     REQUEST_TIMEOUT_S,
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
-    executed,
+    count_executions,
+    count_requests,
     is_gap,
     next_event,
     node_with,
-    sent,
     wait,
 )
-from tests.support.endpoints import BOTH, answer, consumer, ids, producer, resends, rows
+from tests.support.endpoints import (
+    COMBINED_GRAPH,
+    consumer,
+    count_forbidden_resends,
+    ids,
+    override_reply,
+    producer,
+    rows,
+)
 
 pytestmark = [pytest.mark.usefixtures("generated"), pytest.mark.usefixtures("each_api")]
 
@@ -47,7 +55,7 @@ CLAIMS_CERTAINTY = re.compile(
 
 BEFORE, AFTER = 0, 1
 
-node = node_with(BOTH)
+node = node_with(COMBINED_GRAPH)
 
 # ---- commands: each scenario interrupts a call and returns its error
 
@@ -77,7 +85,7 @@ def deadline_before(node: LoopbackNode, execution: nervix_ffi.Execution) -> nerv
 def cancel(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     node.control("delay", when="after")
     token = nervix_ffi.CancelToken()
-    call = Running(lambda: execution.run(cancel=token))
+    call = BackgroundCall(lambda: execution.run(cancel=token))
     wait(node, held=1)
     token.trigger()
     return capture_error(call.result)
@@ -100,7 +108,7 @@ def never_answered(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervi
 
 def silent(node: LoopbackNode, execution: nervix_ffi.Execution) -> nervix_ffi.Error:
     node.control("delay", when="after")
-    call = Running(lambda: execution.run(timeout=TIMEOUT_S))
+    call = BackgroundCall(lambda: execution.run(timeout=TIMEOUT_S))
     wait(node, held=1)
     node.control("silence")
     node.control("accept", mode="stall")
@@ -151,7 +159,7 @@ def cancelled_by_the_server(
     node: LoopbackNode, execution: nervix_ffi.Execution, stage: int
 ) -> nervix_ffi.Error:
     node.control("delay", when="after" if stage == AFTER else "before")
-    call = Running(lambda: execution.run(timeout=TIMEOUT_S))
+    call = BackgroundCall(lambda: execution.run(timeout=TIMEOUT_S))
     wait(node, held=1)
     reply = ("Reply", {"request_id": 1, "body": ("RequestCancelled", {"stage": stage})})
     node.control("inject", frame=encoded(server_frame(reply)))
@@ -213,11 +221,11 @@ def test_uncertain_command_is_reported_and_recovered(
         assert fragment in message
         assert execution.reference in message
         assert not CLAIMS_CERTAINTY.search(message), message
-        assert executed(node, execution.reference) == times
+        assert count_executions(node, execution.reference) == times
         clear_faults(node)
         outcome = execution.run(timeout=TIMEOUT_S)
         assert (outcome.completed, outcome.reference) == (True, execution.reference)
-        assert executed(node, execution.reference) == 1
+        assert count_executions(node, execution.reference) == 1
 
 
 @pytest.mark.blocking_only
@@ -232,16 +240,16 @@ def test_ctrl_c_leaves_outcome_unknown(node: LoopbackNode) -> None:
             wait(node, held=1)
             os.kill(os.getpid(), signal.SIGINT)
 
-        interrupting = Running(interrupt)
+        interrupting = BackgroundCall(interrupt)
         with pytest.raises(KeyboardInterrupt) as caught:
             execution.run()
         interrupting.result()
         carried = vars(caught.value)
         assert (carried["execution"], carried["reference"]) == (execution, execution.reference)
-        assert executed(node, execution.reference) == 1
+        assert count_executions(node, execution.reference) == 1
         node.control("release")
         assert execution.run(timeout=TIMEOUT_S).completed
-        assert executed(node, execution.reference) == 1
+        assert count_executions(node, execution.reference) == 1
 
 
 @pytest.mark.rule("B-1", "E-2", "E-3", "N-2", "N-4")
@@ -250,7 +258,7 @@ def test_close_during_command_reports_reference(node: LoopbackNode, when: str) -
     session = connect(node)
     execution = session.prepare(CREATE)
     node.control("delay", when=when)
-    call = Running(lambda: execution.run(timeout=TIMEOUT_S))
+    call = BackgroundCall(lambda: execution.run(timeout=TIMEOUT_S))
     wait(node, held=1)
     session.close()
     error = capture_error(call.result)
@@ -261,12 +269,12 @@ def test_close_during_command_reports_reference(node: LoopbackNode, when: str) -
     assert "another session" in str(error)
     assert not CLAIMS_CERTAINTY.search(str(error))
     wait(node, sessions={"exactly": 0})
-    assert executed(node, execution.reference) == (0 if when == "before" else 1)
+    assert count_executions(node, execution.reference) == (0 if when == "before" else 1)
     node.control("clear")
     with connect(node) as other:
         again = other.prepare(CREATE, reference=error.reference)
         assert again.run(timeout=TIMEOUT_S).completed
-    assert executed(node, execution.reference) == 1
+    assert count_executions(node, execution.reference) == 1
 
 
 @pytest.mark.rule("E-3", "E-8", "N-4")
@@ -275,7 +283,7 @@ def test_lost_reply_is_recovered_transparently(node: LoopbackNode) -> None:
     with connect(node) as session:
         outcome = session.execute(CREATE, timeout=TIMEOUT_S)
     assert (outcome.completed, outcome.origin) == (True, Origin.RECOVERED)
-    assert executed(node, outcome.reference) == 1
+    assert count_executions(node, outcome.reference) == 1
 
 
 @pytest.mark.blocking_only
@@ -295,7 +303,7 @@ def test_unsent_command_is_reported_as_unsent(node: LoopbackNode) -> None:
         assert not isinstance(error, nervix_ffi.UncertainError)
         assert "was not sent" in str(error)
         assert error.reference == execution.reference
-        assert executed(node, execution.reference) == 0
+        assert count_executions(node, execution.reference) == 0
         node.control("accept", mode="accept")
         assert execution.run(timeout=TIMEOUT_S).completed
 
@@ -307,7 +315,7 @@ def delivered(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> tuple[nervix_ffi.Consumer, nervix_ffi.Delivery]:
     """A consumer and its first delivery, of row 1."""
-    producer(session, "held").submit(rows(1), timeout=TIMEOUT_S)
+    producer(session, "gated").submit(rows(1), timeout=TIMEOUT_S)
     receiver = consumer(session)
     return receiver, receiver.next(timeout=TIMEOUT_S)
 
@@ -330,7 +338,7 @@ def test_interrupted_settlement_is_uncertain(node: LoopbackNode, scenario: str, 
             assert isinstance(error, nervix_ffi.DeadlineError)
         else:
             token = nervix_ffi.CancelToken()
-            call = Running(lambda: delivery.ack(cancel=token))
+            call = BackgroundCall(lambda: delivery.ack(cancel=token))
             wait(node, held=1)
             token.trigger()
             error = capture_error(call.result)
@@ -339,7 +347,7 @@ def test_interrupted_settlement_is_uncertain(node: LoopbackNode, scenario: str, 
         node.control("release")
         # A retry returns the actual result.
         assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
-        producer(session, "held").submit(rows(2), timeout=TIMEOUT_S)
+        producer(session, "gated").submit(rows(2), timeout=TIMEOUT_S)
         assert read(receiver)[1] == [2]
 
 
@@ -356,8 +364,8 @@ def test_interrupted_settlement_after_reconnect(node: LoopbackNode, when: str) -
         assert isinstance(error, nervix_ffi.RejectedError)
         # The retry was not sent, and the result of the first attempt is unknown.
         assert "unless it was settled before" in str(error)
-        assert sent(node, "SettleEmitterBatchRequest") == 1
-        producer(session, "held").submit(rows(2), timeout=TIMEOUT_S)
+        assert count_requests(node, "SettleEmitterBatchRequest") == 1
+        producer(session, "gated").submit(rows(2), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.InterruptedReadError):
             receiver.next(timeout=TIMEOUT_S)
         seen = [read(receiver)[1]]
@@ -413,9 +421,9 @@ def test_unknown_batch_is_not_resent(node: LoopbackNode, cause: str, done: bool)
             when = "after" if done else "before"
             node.control("cut", how="abort", direction="in", kind="SubmitBatchRequest", when=when)
         else:
-            answer(node, "SubmitBatchRequest", cause, execute=done)
+            override_reply(node, "SubmitBatchRequest", cause, execute=done)
         receiver = consumer(other)
-        sender = producer(session, "held")
+        sender = producer(session, "gated")
         submission = sender.submit(rows(1), timeout=TIMEOUT_S)
         if done:
             # The injected reply replaces the completion, so complete the batch.
@@ -433,13 +441,13 @@ def test_unknown_batch_is_not_resent(node: LoopbackNode, cause: str, done: bool)
         }
         assert outcome.uncertainty is SubmissionUncertainty[names[cause]]
         assert "may have been processed" in str(caught.value)
-        assert resends(node) == 0
+        assert count_forbidden_resends(node) == 0
 
 
 @pytest.mark.rule("B-14", "P-7", "N-3")
 def test_submission_stays_in_flight_after_interrupted_wait(node: LoopbackNode) -> None:
     with connect(node) as session:
-        receiver, sender = consumer(session), producer(session, "held")
+        receiver, sender = consumer(session), producer(session, "gated")
         error = capture_error(lambda: sender.send(rows(1), timeout=0.5))
         assert isinstance(error, nervix_ffi.DeadlineError)
         assert not CLAIMS_CERTAINTY.search(str(error))
@@ -450,4 +458,4 @@ def test_submission_stays_in_flight_after_interrupted_wait(node: LoopbackNode) -
             assert ids(delivery) == [1]
             delivery.ack(timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed
-        assert resends(node) == 0
+        assert count_forbidden_resends(node) == 0

@@ -10,14 +10,14 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, RETRY_TIMEOUT_S, TIMEOUT_S, connect, counts, sent
+from tests.support import DOMAIN, RETRY_TIMEOUT_S, TIMEOUT_S, connect, count_requests, counts
 from tests.support.transactions import (
     LATER,
     RELAY,
     SCHEMA,
-    applied,
+    count_applied,
+    count_forbidden,
     exists,
-    forbidden,
     leave_unreverted,
     transactions,
 )
@@ -47,7 +47,7 @@ def test_command_after_failed_revert(node: LoopbackNode, session: nervix_ffi.Ses
     assert tx.finished
     assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert not exists(node, "SCHEMA made")
-    assert forbidden(node) == {}
+    assert count_forbidden(node) == {}
 
 
 @pytest.mark.rule("X-1", "L-1")
@@ -93,7 +93,7 @@ def test_command_after_uncertain_commit(node: LoopbackNode, arrived: bool, again
     # The commit was recovered, not reverted or repeated.
     assert [entry["state"] for entry in transactions(node)] == ["COMMITTED"]
     assert counts(node)["executed"][caught.value.reference] == 1
-    assert applied(node) == {append.reference: 1}
+    assert count_applied(node) == {append.reference: 1}
     assert exists(node, "SCHEMA later")
 
 
@@ -119,7 +119,7 @@ def test_concurrent_commands_wait_for_revert(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     leave_unreverted(node, session)
-    reverts = sent(node, "CommandRequest")
+    reverts = count_requests(node, "CommandRequest")
     with ThreadPoolExecutor(8) as threads:
         calls = [
             threads.submit(session.execute, f"CREATE SCHEMA later{i} (id U32);", timeout=TIMEOUT_S)
@@ -129,7 +129,7 @@ def test_concurrent_commands_wait_for_revert(
         assert [call.result().transaction for call in calls] == [None] * 8
     assert [entry["state"] for entry in transactions(node)] == ["REVERTED"]
     assert all(exists(node, f"SCHEMA later{i}") for i in range(8))
-    assert sent(node, "CommandRequest") == reverts + 9
+    assert count_requests(node, "CommandRequest") == reverts + 9
 
 
 @pytest.mark.rule("X-5", "N-2")
@@ -165,8 +165,8 @@ def test_expired_commit_is_not_repeated(node: LoopbackNode) -> None:
         with pytest.raises(nervix_ffi.errors.ReferenceExpired) as again:
             tx.commit(timeout=TIMEOUT_S)
         assert again.value.reference == caught.value.reference
-        commands = sent(node, "CommandRequest")
+        commands = count_requests(node, "CommandRequest")
         with pytest.raises(nervix_ffi.TransactionError):
             tx.commit(timeout=TIMEOUT_S)
-        assert sent(node, "CommandRequest") == commands
-    assert applied(node) == {append.reference: 1}
+        assert count_requests(node, "CommandRequest") == commands
+    assert count_applied(node) == {append.reference: 1}

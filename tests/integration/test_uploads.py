@@ -12,7 +12,15 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import RETRY_TIMEOUT_S, TIMEOUT_S, Running, connect, counts, full_disk, wait
+from tests.support import (
+    RETRY_TIMEOUT_S,
+    TIMEOUT_S,
+    BackgroundCall,
+    connect,
+    counts,
+    full_disk,
+    wait,
+)
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -108,7 +116,7 @@ def test_follows_leader_change(cluster: LoopbackNode, tree: Path) -> None:
     with connect(cluster, cluster.followers[0]) as session:
         session.execute("CREATE RESOURCE prices;", timeout=TIMEOUT_S)
         cluster.control("call", kind="UploadResource", hold=True, frames=2)
-        call = Running(lambda: upload(session, tree))
+        call = BackgroundCall(lambda: upload(session, tree))
         wait(cluster, held=1)
         cluster.control("leader", leader=list(cluster.nodes)[1])
         cluster.control("release")
@@ -140,7 +148,7 @@ def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, 
         wait(node, held=1)
         os.kill(os.getpid(), signal.SIGINT)
 
-    sending = Running(interrupt)
+    sending = BackgroundCall(interrupt)
     with pytest.raises(KeyboardInterrupt):
         upload(session, tree)
     sending.result()

@@ -16,7 +16,14 @@ from nervix_ffi import WriterStats, aio, errors
 from nervix_ffi.enums import SubmissionResult
 from tests.support import DOMAIN, TIMEOUT_S, node_with
 from tests.support.both_apis import both_apis
-from tests.support.endpoints import GRAPH, answer, execute, ids, resends, rows
+from tests.support.endpoints import (
+    GRAPH,
+    count_forbidden_resends,
+    execute,
+    ids,
+    override_reply,
+    rows,
+)
 
 node = node_with(GRAPH)
 
@@ -73,7 +80,7 @@ async def test_bad_or_changed_row_affects_no_other(node, api):
 async def test_backpressure_and_close_that_times_out(node, api):
     async with (
         api.connect(node.uri, domain=DOMAIN) as session,
-        session.open_producer("held") as producer,
+        session.open_producer("gated") as producer,
         session.open_consumer("out") as consumer,
     ):
         failures = []
@@ -122,7 +129,7 @@ async def test_unhandled_failures_raise_once(node, api):
 
         for number, callback in enumerate([None, lambda _: 1 / 0, wait_for_itself]):
             writer = producer.writer(on_failure=callback)
-            answer(node, SUBMIT, "OwnerLost")
+            override_reply(node, SUBMIT, "OwnerLost")
             receipt = await writer.write(*rows(number))
             with pytest.raises(errors.OutcomeUnknown):
                 await receipt.result(timeout=TIMEOUT_S)
@@ -130,7 +137,7 @@ async def test_unhandled_failures_raise_once(node, api):
                 await (producer if callback else writer).flush(timeout=TIMEOUT_S)
             assert [batch.rows for batch in caught.value.failed_rows] == [rows(number)]
             await writer.close()
-    assert resends(node) == 0
+    assert count_forbidden_resends(node) == 0
 
 
 @both_apis
@@ -143,7 +150,7 @@ async def test_callback_can_write_to_a_full_buffer(node, api):
         session.open_producer("quick") as producer,
     ):
         writer = producer.writer(batch_rows=1, buffer_batches=1, ordered=True, on_failure=retry)
-        answer(node, SUBMIT, "Draining")
+        override_reply(node, SUBMIT, "Draining")
         for row in rows(0, 1, 2):
             await writer.write(row, timeout=TIMEOUT_S)
     assert writer.stats() == WriterStats(completed=3, not_admitted=1)
@@ -153,7 +160,7 @@ async def test_callback_can_write_to_a_full_buffer(node, api):
 async def test_block_that_raises_flushes_and_warns(node, api, caplog, monkeypatch):
     monkeypatch.setattr(f"{api.Producer.__module__}.EXIT_FLUSH_TIMEOUT_S", TIMEOUT_S)
     async with api.connect(node.uri, domain=DOMAIN) as session:
-        answer(node, SUBMIT, "Draining")
+        override_reply(node, SUBMIT, "Draining")
         with pytest.raises(KeyError):  # noqa: PT012
             async with session.open_producer("quick") as producer:
                 writer = producer.writer(linger=NEVER, batch_rows=2)
@@ -278,7 +285,7 @@ def test_eight_writers_while_connections_are_cut(node, session, sharers, ordered
     )
     assert completed <= set(arrived) <= completed | unknown
     assert len(arrived) == len(set(arrived))
-    assert resends(node) == 0
+    assert count_forbidden_resends(node) == 0
     if ordered:
         for first in range(8):
             own = [number for number in arrived if number % 8 == first and number in completed]
@@ -290,9 +297,9 @@ async def test_producer_raises_the_failures_of_all_writers_together(node, api):
     async with api.connect(node.uri, domain=DOMAIN) as session:
         producer = await session.open_producer("quick")
         for row in rows(1, 2):
-            answer(node, SUBMIT, "Draining")
+            override_reply(node, SUBMIT, "Draining")
             await (await producer.writer().write(row)).result(check=False)
-        answer(node, SUBMIT, "Draining")
+        override_reply(node, SUBMIT, "Draining")
         await producer.submit(rows(3))
         with pytest.raises(errors.BatchFailed) as raised:
             await producer.close()

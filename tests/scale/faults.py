@@ -20,7 +20,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 import nervix_ffi
 from nervix_ffi.ray import NervixDatasink, WriteIncomplete, WriteResult
 from tests.scale.support import Shop, is_first, make_dataset, make_sales, read_saved
-from tests.support import Running, wait
+from tests.support import BackgroundCall, wait
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # Ray's own.
 ALL_IDS = list(range(4000))
@@ -170,7 +170,7 @@ def test_ray_node_is_removed(
 
     sink = make_sink_class(hang_on_second_node)("till", server=shop.url, unprocessed_path=tmp_path)
     placement = {"scheduling_strategy": NodeAffinitySchedulingStrategy(node_id, soft=True)}
-    write = Running(lambda: make_dataset().write_datasink(sink, ray_remote_args=placement))
+    write = BackgroundCall(lambda: make_dataset().write_datasink(sink, ray_remote_args=placement))
     while not (tmp_path / "sent").exists():
         time.sleep(0.1)
     ray_cluster.remove_node(second_node, allow_graceful=False)

@@ -11,7 +11,16 @@ from pathlib import Path
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-from tests.support import DOMAIN, Running, endpoints, expect_line, finish, node_with, reading, wait
+from tests.support import (
+    DOMAIN,
+    BackgroundCall,
+    endpoints,
+    expect_line,
+    finish,
+    node_with,
+    reading,
+    wait,
+)
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -66,7 +75,7 @@ def test_concurrent_use(node: LoopbackNode, seed: int) -> None:
         while not stop.is_set():
             node.control("publish", domain=DOMAIN, relay="readings", rows=rows)
 
-    publishing = Running(publish)
+    publishing = BackgroundCall(publish)
     output, errors = finish(process)
     stop.set()
     publishing.result()

@@ -25,7 +25,7 @@ TIMEOUT_S = 30.0
 REQUEST_TIMEOUT_S, RETRY_TIMEOUT_S = 1.5, 4.0
 
 #: The seed that tools/stress.py sets, or None in an ordinary run.
-STRESS_SEED = int(os.environ["NERVIX_SEARCH"]) if "NERVIX_SEARCH" in os.environ else None
+STRESS_SEED = int(os.environ["NERVIX_STRESS_SEED"]) if "NERVIX_STRESS_SEED" in os.environ else None
 
 DOMAIN = "lab"
 
@@ -68,12 +68,12 @@ def node_with(graph: str) -> Any:
     return node_fixture
 
 
-def seeds(sample: int, search: int) -> range:
-    """Return `sample` seeds in an ordinary run, or `search` different ones in a stress run."""
+def seeds(sample: int, stress: int) -> range:
+    """Return `sample` seeds in an ordinary run, or `stress` different ones in a stress run."""
     return (
         range(sample)
         if STRESS_SEED is None
-        else range(sample + STRESS_SEED * search, sample + (STRESS_SEED + 1) * search)
+        else range(sample + STRESS_SEED * stress, sample + (STRESS_SEED + 1) * stress)
     )
 
 
@@ -92,14 +92,16 @@ def wait(node: LoopbackNode, **conditions: Any) -> dict[str, Any]:
     return node.control("wait", timeout_ms=int(TIMEOUT_S * 1000), **conditions)
 
 
-def reopened(node: LoopbackNode, subscriptions: int = 1, answers: int | None = None) -> None:
-    """Wait until subscriptions are restored. `answers` is the total of subscribe replies."""
+def wait_for_restore(
+    node: LoopbackNode, subscriptions: int = 1, replies: int | None = None
+) -> None:
+    """Wait until subscriptions are restored. `replies` is the total of subscribe replies."""
     wait(
         node,
         sessions={"exactly": 1},
         sessions_opened=2,
         subscriptions={"exactly": subscriptions},
-        frames={"out": {"SubscribeOutcome": answers or 2 * subscriptions}},
+        frames={"out": {"SubscribeOutcome": replies or 2 * subscriptions}},
     )
 
 
@@ -108,13 +110,13 @@ def counts(node: LoopbackNode) -> dict[str, Any]:
     return counters
 
 
-def sent(node: LoopbackNode, kind: str) -> int:
+def count_requests(node: LoopbackNode, kind: str) -> int:
     """Count the requests of a kind that reached the node."""
     number: int = counts(node)["frames"]["in"].get(kind, 0)
     return number
 
 
-def executed(node: LoopbackNode, reference: str | None) -> int:
+def count_executions(node: LoopbackNode, reference: str | None) -> int:
     """Count how often the node executed the command with this reference."""
     number: int = counts(node)["executed"].get(reference, 0)
     return number
@@ -142,7 +144,7 @@ def read_ids(source: nervix_ffi.Subscription, count: int) -> list[Any]:
     return ids
 
 
-class Running(Generic[T]):
+class BackgroundCall(Generic[T]):
     """Runs a call in a thread. `result` returns its value or raises its exception."""
 
     def __init__(self, call: Callable[[], T]) -> None:
@@ -185,7 +187,7 @@ def expect_line(process: subprocess.Popen[str], line: str) -> None:
     actual = process.stdout.readline().rstrip("\n")
     if actual != line:
         _, errors = process.communicate(timeout=TIMEOUT_S)
-        raise AssertionError(f"instead of {line!r} came {actual!r}\n{errors}")
+        raise AssertionError(f"expected {line!r}, got {actual!r}\n{errors}")
 
 
 def finish(process: subprocess.Popen[str]) -> tuple[str, str]:
@@ -195,7 +197,7 @@ def finish(process: subprocess.Popen[str]) -> tuple[str, str]:
     assert process.stderr is not None
     process.stdin.close()
     # communicate() would lose the data that readline() has buffered.
-    pipes = [Running(process.stdout.read), Running(process.stderr.read)]
+    pipes = [BackgroundCall(process.stdout.read), BackgroundCall(process.stderr.read)]
     output, errors = (pipe.result() for pipe in pipes)
     process.wait(TIMEOUT_S)
     process.stdout.close()

@@ -41,7 +41,7 @@ def emitter(
     )
 
 
-#: Batches sent to ``quick`` complete immediately. Those sent to ``held`` stay in flight until a
+#: Batches sent to ``quick`` complete immediately. Those sent to ``gated`` stay in flight until a
 #: consumer of ``out`` settles them.
 GRAPH = "\n".join(
     [
@@ -51,7 +51,7 @@ GRAPH = "\n".join(
         "CREATE RELAY quiet SCHEMA row UNBRANCHED;",
         "CREATE RELAY watched SCHEMA row UNBRANCHED;",
         ingestor("quick", "quiet"),
-        ingestor("held", "watched"),
+        ingestor("gated", "watched"),
         emitter("out", "watched"),
         "START;",
         "",
@@ -59,7 +59,7 @@ GRAPH = "\n".join(
 )
 
 #: This graph combined with the subscription tests' relays.
-BOTH = RELAYS.replace("START;\n", "") + GRAPH.replace("CREATE UNPACED DOMAIN lab;\n", "")
+COMBINED_GRAPH = RELAYS.replace("START;\n", "") + GRAPH.replace("CREATE UNPACED DOMAIN lab;\n", "")
 
 
 def rows(*ids: int) -> list[dict[str, Any]]:
@@ -80,9 +80,9 @@ def consumer(session: nervix_ffi.Session, name: str = "out", **options: Any) -> 
     return session.open_consumer(name, FIELDS, domain=DOMAIN, timeout=TIMEOUT_S, **options)
 
 
-def answer(node: LoopbackNode, kind: str, with_: str, **scope: object) -> None:
+def override_reply(node: LoopbackNode, kind: str, reply: str, **scope: object) -> None:
     """Override the node's reply to the next request of a kind."""
-    node.control("answer", **{"kind": kind, "with": with_, **scope})
+    node.control("answer", **{"kind": kind, "with": reply, **scope})
 
 
 def execute(node: LoopbackNode, *statements: str, domain: str = DOMAIN) -> str:
@@ -99,7 +99,7 @@ def describe(node: LoopbackNode, target: str) -> dict[str, str]:
     return dict(line.split(": ", 1) for line in lines if ": " in line)
 
 
-def resends(node: LoopbackNode) -> int:
+def count_forbidden_resends(node: LoopbackNode) -> int:
     """Count the batches that were resent in violation of the protocol."""
     number: int = node.counts()["batches"]["forbidden_resends"]
     return number

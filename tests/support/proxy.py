@@ -58,10 +58,10 @@ def headers(**fields: str) -> bytes:
 
 
 @dataclass(frozen=True)
-class Plan:
+class FaultPlan:
     """The fault to inject into one connection. Without `act`, traffic is only forwarded."""
 
-    act: Callable[[Line], None] | None = None
+    act: Callable[[ProxyConnection], None] | None = None
     #: Run `act` after this (direction, byte count), and forward nothing further. By default it runs
     #: in place of the server's first HEADERS frame.
     after: tuple[str, int] | None = None
@@ -71,10 +71,10 @@ class Plan:
     most: int = 65536
 
 
-class Line:
+class ProxyConnection:
     """A proxied connection. Call its methods only on the proxy's thread."""
 
-    def __init__(self, plan: Plan, address: tuple[str, int], *, framed: bool) -> None:
+    def __init__(self, plan: FaultPlan, address: tuple[str, int], *, framed: bool) -> None:
         self._act, self._after, self._most = plan.act, plan.after, plan.most
         self._address = address
         #: Forward only whole frames to the client, so that others can be injected between them.
@@ -116,14 +116,14 @@ class Line:
         """Silently drop all further traffic."""
         self._muted = True
 
-    def put(self, data: bytes) -> None:
+    def inject(self, data: bytes) -> None:
         """Inject bytes towards the client."""
         assert self._client is not None
         self._client.write(data)
 
-    def last(self, data: bytes) -> None:
+    def inject_and_mute(self, data: bytes) -> None:
         """Inject bytes towards the client, then drop all further traffic."""
-        self.put(data)
+        self.inject(data)
         self.mute()
 
     # Transport callbacks
@@ -216,7 +216,7 @@ class _End(asyncio.Protocol):
 
     direction: str
 
-    def __init__(self, line: Line) -> None:
+    def __init__(self, line: ProxyConnection) -> None:
         self.line = line
 
     def data_received(self, data: bytes) -> None:
@@ -248,10 +248,10 @@ class Proxy:
 
     def __init__(self, upstream: str) -> None:
         self._upstream = upstream
-        self._plans: deque[Plan] = deque()
-        #: The connections since the last `fresh`.
-        self.lines: list[Line] = []
-        self._all: list[Line] = []
+        self._plans: deque[FaultPlan] = deque()
+        #: The connections since the last `reset`.
+        self.lines: list[ProxyConnection] = []
+        self._all: list[ProxyConnection] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
         scheme, port = urlsplit(upstream).scheme, self._listener.getsockname()[1]
         self.uri = f"{scheme}://127.0.0.1:{port}"
@@ -273,16 +273,18 @@ class Proxy:
         self._thread.join(TIMEOUT_S)
         assert not self._thread.is_alive()
 
-    def plan(self, *plans: Plan) -> None:
+    def plan(self, *plans: FaultPlan) -> None:
         """Set the plans for the next connections, replacing any unused ones."""
         self._plans = deque(plans)
 
-    def fresh(self, *plans: Plan) -> None:
+    def reset(self, *plans: FaultPlan) -> None:
         """Clear `lines` and set new plans."""
         self.lines = []
         self.plan(*plans)
 
-    def do(self, act: Callable[[Line], None], line: Line | None = None) -> None:
+    def apply(
+        self, act: Callable[[ProxyConnection], None], line: ProxyConnection | None = None
+    ) -> None:
         """Apply `act` to a connection, by default the newest, and wait for it to finish."""
         line, done = line or self.lines[-1], threading.Event()
 
@@ -293,8 +295,8 @@ class Proxy:
         self._loop.call_soon_threadsafe(make)
         assert done.wait(TIMEOUT_S)
 
-    def settled(self) -> None:
-        """Wait until every connection since the last `fresh` is closed."""
+    def wait_closed(self) -> None:
+        """Wait until every connection since the last `reset` is closed."""
         for line in self.lines:
             assert line.over.wait(TIMEOUT_S), "a connection is still open"
 
@@ -314,11 +316,11 @@ class Proxy:
         await asyncio.sleep(0)
 
     def _accepted(self) -> _Client:
-        plan = self._plans.popleft() if self._plans else Plan()
+        plan = self._plans.popleft() if self._plans else FaultPlan()
         origin = urlsplit(plan.upstream or self._upstream)
         assert origin.hostname is not None
         assert origin.port is not None
-        line = Line(
+        line = ProxyConnection(
             plan,
             (origin.hostname, origin.port),
             framed=origin.scheme == "http" and self.uri.startswith("http:"),
@@ -329,6 +331,6 @@ class Proxy:
         return _Client(line)
 
 
-def cut(direction: str, count: int, how: str) -> Plan:
+def cut(direction: str, count: int, how: str) -> FaultPlan:
     """Plan a disconnect after `count` bytes in one direction."""
-    return Plan(act=lambda line: line.end(how), after=(direction, count))
+    return FaultPlan(act=lambda line: line.end(how), after=(direction, count))

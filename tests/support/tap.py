@@ -25,7 +25,7 @@ class Http2Frame(NamedTuple):
     payload: bytes
 
 
-class Recorded:
+class Recording:
     """The bytes that one connection carried in each direction."""
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class Tap:
         assert split.port is not None
         self._upstream = (split.hostname, split.port)
         self._listener = socket.create_server(("127.0.0.1", 0))
-        self.connections: list[Recorded] = []
+        self.connections: list[Recording] = []
         #: The time of each refused connection.
         self.refused_at: list[float] = []
         self._shut = False
@@ -116,7 +116,7 @@ class Tap:
                         continue
                     server = socket.create_connection(self._upstream)
                     self._sockets += [client, server]
-                    recorded = Recorded()
+                    recorded = Recording()
                     self.connections.append(recorded)
             except OSError:
                 return
@@ -134,7 +134,7 @@ class Tap:
     def _relay(
         source: socket.socket,
         sink: socket.socket,
-        of: Recorded,
+        of: Recording,
         recording: bytearray,
         closed: threading.Event | None,
     ) -> None:

@@ -29,13 +29,13 @@ def transactions(node: LoopbackNode) -> list[dict[str, Any]]:
     return node.transactions()
 
 
-def forbidden(node: LoopbackNode) -> dict[str, int]:
+def count_forbidden(node: LoopbackNode) -> dict[str, int]:
     """Count the requests that were not allowed in their session's transaction."""
     counters: dict[str, int] = counts(node)["forbidden_in_transaction"]
     return counters
 
 
-def applied(node: LoopbackNode) -> dict[str, int]:
+def count_applied(node: LoopbackNode) -> dict[str, int]:
     """Count the committed statements by execution reference."""
     counters: dict[str, int] = counts(node)["applied"]
     return counters
@@ -54,7 +54,7 @@ def leave_unreverted(
     return tx
 
 
-def domain_of(node: LoopbackNode, model: str) -> list[str]:
+def find_domains(node: LoopbackNode, model: str) -> list[str]:
     """Return the domains that contain a model."""
 
     def has(domain: str) -> bool:

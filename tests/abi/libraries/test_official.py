@@ -11,7 +11,7 @@ import pytest
 
 from nervix_ffi.testing import LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS
-from tests.support import Running, wait
+from tests.support import BackgroundCall, wait
 
 pytestmark = pytest.mark.parametrize("nervix", GENERATIONS, indirect=True)
 
@@ -58,7 +58,7 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
 def test_deadline_beyond_the_limit(nervix: Any, session: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr(nervix._adapter, "MAX_DEADLINE_S", -1)
     with pytest.raises(nervix.DeadlineError):
-        Running(lambda: session.next_event(timeout=0.01)).result()
+        BackgroundCall(lambda: session.next_event(timeout=0.01)).result()
 
 
 def test_reads_outlast_an_outage(
@@ -82,7 +82,7 @@ def test_reads_outlast_an_outage(
 def test_interrupted_subscribe_is_uncertain(nervix: Any, node: LoopbackNode, session: Any) -> None:
     node.control("delay", kind="SubscribeRequest", when="after")
     execution, cancel = session.prepare("CREATE SUBSCRIPTION watch TO sales;"), nervix.CancelToken()
-    run = Running(lambda: execution.run(cancel=cancel))
+    run = BackgroundCall(lambda: execution.run(cancel=cancel))
     wait(node, subscriptions=1)
     cancel.trigger()
     with pytest.raises(nervix.CancelledError):

@@ -16,7 +16,7 @@ import pytest
 import trustme
 
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
-from tests.support import TIMEOUT_S, Running, wait
+from tests.support import TIMEOUT_S, BackgroundCall, wait
 
 ROWS = [{"item": "lamp", "cents": 4200}, {"item": "h\u00e9\0", "cents": -(2**63)}]
 HOUR_NS = 3600 * 10**9
@@ -206,7 +206,7 @@ def test_sleep_until(nervix: Any, node: LoopbackNode, session: Any) -> None:
         first(clock, nervix.ClockGap)
         first(clock, nervix.ClockChanged)
         assert reading.sleep_until(target)
-        sleep = Running(lambda: reading.sleep_until(target + HOUR_NS))
+        sleep = BackgroundCall(lambda: reading.sleep_until(target + HOUR_NS))
         node.control("execute", domain="simulation", statement="STOP;")
         assert sleep.result() is False
 
@@ -289,7 +289,7 @@ def test_backup_and_restore(session: Any, tmp_path: Path) -> None:
 def test_timeout_then_recovery(nervix: Any, node: LoopbackNode, session: Any) -> None:
     node.control("delay", kind="CommandRequest", when="after")
     execution, cancel = session.prepare("CREATE SCHEMA late (n I64);"), nervix.CancelToken()
-    run = Running(lambda: execution.run(cancel=cancel))
+    run = BackgroundCall(lambda: execution.run(cancel=cancel))
     wait(node, held=1)
     cancel.trigger()
     with pytest.raises(nervix.CancelledError):
@@ -316,7 +316,7 @@ def test_ctrl_c(node: LoopbackNode, session: Any) -> None:
 
 def test_close_ends_waits_and_connections(nervix: Any, node: LoopbackNode, session: Any) -> None:
     clocks = session.attach_clock(), session.attach_clock("simulation")
-    reads = [Running(session.next_event), Running(clocks[0].next)]
+    reads = [BackgroundCall(session.next_event), BackgroundCall(clocks[0].next)]
     session.close()
     for read in reads:
         with pytest.raises(nervix.ClosedError):

@@ -15,16 +15,16 @@ from tests.conformance.wire.writer import cell, encoded, rows_frame, server_fram
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
     counts,
     is_gap,
     next_event,
     publish,
     read_ids,
-    reopened,
     row_ids,
     wait,
+    wait_for_restore,
 )
 
 Cells = list[tuple[str, dict[str, Any]]]
@@ -78,7 +78,7 @@ def fake_subscription(
         "diagnostics": [],
     }
     node.control("drop_reply", kind="SubscribeRequest")
-    opening = Running(lambda: session.subscribe("readings", name="s", timeout=TIMEOUT_S))
+    opening = BackgroundCall(lambda: session.subscribe("readings", name="s", timeout=TIMEOUT_S))
     wait(node, frames={"in": {"SubscribeRequest": 1}})
     inject(node, server_frame(("Reply", {"request_id": 1, "body": ("SubscribeOutcome", outcome)})))
     return opening.result()
@@ -300,7 +300,7 @@ def test_unsolicited_choice_reply_is_dropped(node: LoopbackNode, status: str) ->
     )
     with connect(node) as session:
         node.control("delay", kind="SuggestRequest", when="before")
-        suggesting = Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S))
+        suggesting = BackgroundCall(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S))
         wait(node, held=1)
         inject(node, server_frame(("Reply", {"request_id": 77, "body": choice})))
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
@@ -354,10 +354,10 @@ MISMATCHES: dict[str, tuple[list[Cells], Cells | None]] = {
 def test_schema_mismatch_ends_session(node: LoopbackNode, what: str) -> None:
     rows, key = MISMATCHES[what]
     with connect(node) as session, session.subscribe("readings", name="s") as subscription:
-        waiting = Running(lambda: next_event(subscription))
+        waiting = BackgroundCall(lambda: next_event(subscription))
         inject(node, rows_frame("s", subscription.generation, rows, key))
         assert is_gap(waiting.result(), EventKind.INTERRUPTED)
-        reopened(node)
+        wait_for_restore(node)
         publish(node, 5)
         assert read_ids(subscription, 1) == [5]
 
@@ -386,7 +386,7 @@ BRANCHED_MISMATCHES: dict[str, tuple[list[Cells], Cells | None]] = {
 def test_branched_schema_mismatch_ends_session(node: LoopbackNode, what: str) -> None:
     rows, key = BRANCHED_MISMATCHES[what]
     with connect(node) as session, session.subscribe("sites", name="s") as subscription:
-        waiting = Running(lambda: next_event(subscription))
+        waiting = BackgroundCall(lambda: next_event(subscription))
         inject(node, rows_frame("s", subscription.generation, rows, key))
         gap = waiting.result()
         assert is_gap(gap, EventKind.INTERRUPTED)

@@ -15,7 +15,7 @@ from nervix_ffi.testing import LoopbackNode
 from tests.conformance.wire import reader
 from tests.conformance.wire.writer import FIELDS as UNIONS
 from tests.conformance.wire.writer import build, encoded
-from tests.support import TIMEOUT_S, Running, counts, node_with, wait
+from tests.support import TIMEOUT_S, BackgroundCall, counts, node_with, wait
 from tests.support.endpoints import GRAPH, consumer, producer, rows
 
 node = node_with(GRAPH)
@@ -103,7 +103,7 @@ def test_invalid_batch_is_not_decoded(
     """The delivery can still be settled."""
     make, members = INVALID_BATCHES[name]
     receiver = consumer(session)  # The session's first request; the read is its second.
-    reading = Running(lambda: receiver.next(timeout=TIMEOUT_S))
+    reading = BackgroundCall(lambda: receiver.next(timeout=TIMEOUT_S))
     wait(node, parked_reads=1)
     data = make()
     node.control("inject", frame=reply(2, received(data, members)))
@@ -140,7 +140,7 @@ def test_malformed_delivery_is_protocol_error(
     node: LoopbackNode, session: nervix_ffi.Session, body: tuple[str, dict[str, Any]]
 ) -> None:
     receiver = consumer(session)
-    reading = Running(lambda: receiver.next(timeout=TIMEOUT_S))
+    reading = BackgroundCall(lambda: receiver.next(timeout=TIMEOUT_S))
     wait(node, parked_reads=1)
     node.control("inject", frame=reply(2, body))
     with pytest.raises(nervix_ffi.InterruptedReadError):

@@ -17,7 +17,7 @@ from tests.support import (
     DOMAIN,
     REQUEST_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
     endpoints,
     next_event,
@@ -248,7 +248,7 @@ def send_all_request_types(node: LoopbackNode, session: nervix_ffi.Session) -> N
     session.execute("LIST DOMAINS;", timeout=TIMEOUT_S)
     node.control("delay", kind="SuggestRequest", when="before")
     given_up = nervix_ffi.CancelToken()
-    suggesting = Running(lambda: session.suggest("SHOW ", cancel=given_up))
+    suggesting = BackgroundCall(lambda: session.suggest("SHOW ", cancel=given_up))
     wait(node, held=1)
     given_up.trigger()
     with pytest.raises(nervix_ffi.CancelledError):
@@ -259,7 +259,7 @@ def send_all_request_types(node: LoopbackNode, session: nervix_ffi.Session) -> N
         node.control("transaction", action="detach")
         tx.execute("CREATE RELAY made_rows SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
         session.execute("DESCRIBE TRANSACTION;", timeout=TIMEOUT_S)
-    with endpoints.producer(session, "held") as feed, endpoints.consumer(session) as consumer:
+    with endpoints.producer(session, "gated") as feed, endpoints.consumer(session) as consumer:
         submission = feed.submit(endpoints.rows(1), timeout=TIMEOUT_S)
         consumer.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
         assert submission.result(timeout=TIMEOUT_S).completed

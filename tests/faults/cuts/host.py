@@ -45,7 +45,7 @@ def graph(domain: str) -> list[str]:
         f"CREATE SCHEMA row ({FIELDS});",
         "CREATE RELAY news SCHEMA row UNBRANCHED;",
         "CREATE RELAY watched SCHEMA row UNBRANCHED;",
-        ingestor("held", "watched"),
+        ingestor("gated", "watched"),
         emitter("out", "watched"),
         "START;",
     ]
@@ -490,10 +490,10 @@ class Host:
 
     def open_producer(self) -> None:
         self.producer = self.retry(
-            lambda: self.session.open_producer("held", FIELDS, timeout=self.timeout)
+            lambda: self.session.open_producer("gated", FIELDS, timeout=self.timeout)
         )
         self.cleanups.append(self.producer._handle.close)
-        self.track("producer", "held")
+        self.track("producer", "gated")
 
     def open_consumer(self) -> None:
         self.consumer = self.retry(
@@ -605,7 +605,7 @@ class Host:
         )
 
     def close_producer(self) -> None:
-        self.mark_closing("held")
+        self.mark_closing("gated")
         self.retry(lambda: self.producer.close(timeout=self.timeout))
 
     def close_consumer(self) -> None:

@@ -16,12 +16,12 @@ from tests.support import (
     DOMAIN,
     TIMEOUT_S,
     connect,
+    count_requests,
     counts,
     expect_line,
     finish,
     is_gap,
     node_with,
-    sent,
     wait,
 )
 from tests.support.endpoints import GRAPH, consumer, ids, producer, rows
@@ -58,7 +58,7 @@ def test_corrupt_delivery_is_redelivered(
     node: LoopbackNode, session: nervix_ffi.Session, what: str
 ) -> None:
     with connect(node) as other:
-        feed, reader = producer(other, "held"), consumer(session)
+        feed, reader = producer(other, "gated"), consumer(session)
         node.control("corrupt", what=what, kind="ReadEmitterBatchOutcome")
         submission = feed.submit(rows(1), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -71,7 +71,7 @@ def test_corrupt_delivery_is_redelivered(
 
 @pytest.mark.rule("F-8", "EC-6", "B-15")
 def test_corrupt_settlement_is_uncertain(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    feed, reader = producer(session, "held"), consumer(session)
+    feed, reader = producer(session, "gated"), consumer(session)
     feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = reader.next(timeout=TIMEOUT_S)
     node.control("corrupt", what="enum", kind="SettleEmitterBatchOutcome")
@@ -128,7 +128,7 @@ def test_interrupt_in_every_wait(node: LoopbackNode, name: str) -> None:
 def test_handled_signal_loses_no_delivery(node: LoopbackNode) -> None:
     process = start_program("consume_with_signals", node.uri)
     with connect(node) as session:
-        feed = producer(session, "held", credit_batches=32)
+        feed = producer(session, "gated", credit_batches=32)
         expect_line(process, "WAITING")
         submissions = []
         for number in range(20):
@@ -163,12 +163,12 @@ def test_exit_with_open_endpoints(node: LoopbackNode, how: str) -> None:
         delivery = reader.next(timeout=TIMEOUT_S)
         assert ids(delivery) == [1]
         delivery.ack(timeout=TIMEOUT_S)
-    assert sent(node, "SubmitBatchRequest") == 1
+    assert count_requests(node, "SubmitBatchRequest") == 1
 
 
 @pytest.mark.rule("P-8", "EC-5")
 def test_no_call_hangs_after_node_stops(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    feed, reader = producer(session, "held"), consumer(session)
+    feed, reader = producer(session, "gated"), consumer(session)
     submission = feed.submit(rows(1), timeout=TIMEOUT_S)
     delivery = reader.next(timeout=TIMEOUT_S)
     node.stop()

@@ -25,7 +25,16 @@ from tests.faults.cuts.host import Host
 from tests.faults.cuts.invariants import wait_until_idle
 from tests.stress.soak.residue import ResourceUsage, find_leaks
 from tests.support import GRAPH, STRESS_SEED, TIMEOUT_S, connect
-from tests.support.proxy import FIN, RST, TO_CLIENT, TO_SERVER, Line, Plan, Proxy, cut
+from tests.support.proxy import (
+    FIN,
+    RST,
+    TO_CLIENT,
+    TO_SERVER,
+    FaultPlan,
+    Proxy,
+    ProxyConnection,
+    cut,
+)
 
 #: Distance between offsets in a stress run.
 STEP = 50
@@ -57,7 +66,7 @@ class ByteCut:
     def arm(self, node: LoopbackNode) -> None:
         """Do nothing: the proxy injects this fault."""
 
-    def plan(self) -> Plan:
+    def plan(self) -> FaultPlan:
         return cut(self.way, self.count, self.how)
 
 
@@ -109,7 +118,7 @@ def run_shards(work: Callable[[int], Counter[str]]) -> None:
     assert total["cuts"] > SHARDS
 
 
-def check_cut(after: ByteCut, line: Line, total: int) -> Counter[str]:
+def check_cut(after: ByteCut, line: ProxyConnection, total: int) -> Counter[str]:
     """Check that the cut was exact. An offset near the end may never be reached."""
     if not line.acted.is_set():
         assert after.count > total - SLACK, f"only {line.passed} passed"
@@ -142,7 +151,7 @@ def connect_and_execute(node: LoopbackNode, proxy: Proxy, **options: Any) -> boo
     assert not message or proxy.uri in message
     with session:
         assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
-    proxy.settled()
+    proxy.wait_closed()
     assert len(proxy.lines) <= 2
     return not message
 
@@ -157,7 +166,7 @@ def test_cut_at_any_byte_of_setup(
             assert connect_and_execute(node, proxy, **server.trust)
             totals = dict(proxy.lines[0].passed)
             for after in sample_cuts(totals, OPENINGS)[shard::SHARDS]:
-                proxy.fresh(after.plan())
+                proxy.reset(after.plan())
                 try:
                     done["refused"] += not connect_and_execute(node, proxy, **server.trust)
                     done += check_cut(after, proxy.lines[0], totals[after.way])
@@ -199,7 +208,7 @@ class ProxiedCluster(Cluster):
         super().__init__(1, **server.options)
         self._trust = server.trust
         #: Plans for the connections after the faulty ones.
-        self.plans: list[Plan] = []
+        self.plans: list[FaultPlan] = []
         self.proxy = Proxy(self.uris[0])
         self.uris = [self.proxy.uri]
 
@@ -208,7 +217,7 @@ class ProxiedCluster(Cluster):
         super().__exit__()
 
     def host(self, number: int, faults: Sequence[Any]) -> Host:
-        self.proxy.fresh(*(fault.plan() for fault in faults), *self.plans)
+        self.proxy.reset(*(fault.plan() for fault in faults), *self.plans)
         return ProxiedHost(self.proxy, self.node, number, self.uris, faults, **self._trust)
 
 
@@ -255,7 +264,7 @@ def test_cut_at_any_byte_of_session(server: Server) -> None:
             for after in sample_cuts(totals, SESSIONS, OUTAGE_EVERY)[shard::SHARDS]:
                 try:
                     history = cluster.run(after).history  # type: ignore[arg-type]
-                    cluster.proxy.settled()
+                    cluster.proxy.wait_closed()
                     done += check_cut(after, cluster.proxy.lines[0], totals[after.way])
                     # Each cut is reported at most once.
                     assert all(
@@ -278,7 +287,7 @@ def test_cut_at_any_byte_of_session(server: Server) -> None:
 def test_single_byte_reads(server: Server) -> None:
     with ProxiedCluster(server) as cluster:
         cluster.run()
-        cluster.plans = [Plan(most=1)]
+        cluster.plans = [FaultPlan(most=1)]
         assert cluster.run().history.injected == []
         assert len(cluster.proxy.lines) == 1
         print(f"\n{cluster.proxy.lines[0].passed}")

@@ -13,16 +13,16 @@ from tests.support import (
     REQUEST_TIMEOUT_S,
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_executions,
     counts,
-    executed,
     is_gap,
     next_event,
     publish,
     read_ids,
-    reopened,
     wait,
+    wait_for_restore,
 )
 
 CREATE = "CREATE SCHEMA made (id U32);"
@@ -86,7 +86,7 @@ def check_violation(node: LoopbackNode, outcome: nervix_ffi.Outcome) -> None:
     """Check that the client reset one session and recovered the command on the next."""
     assert outcome.completed
     assert outcome.origin == Origin.RECOVERED
-    assert executed(node, outcome.reference) == 1
+    assert count_executions(node, outcome.reference) == 1
     stats = counts(node)["sessions"]
     assert stats["opened"] == 2
     assert stats["ended"]["end_stream"] == stats["ended"]["server"] == 0
@@ -124,13 +124,13 @@ def test_corrupt_notice_interrupts_subscription(
     node: LoopbackNode, session: nervix_ffi.Session, what: str
 ) -> None:
     with session.subscribe("readings", name="kept") as subscription:
-        waiting = Running(lambda: next_event(subscription))
+        waiting = BackgroundCall(lambda: next_event(subscription))
         node.control("corrupt", what=what, kind="ServerNotice")
         node.control("notice", message="corrupt")
         gap = waiting.result()
         assert is_gap(gap, EventKind.INTERRUPTED)
         assert gap.generation == subscription.generation
-        reopened(node)
+        wait_for_restore(node)
         publish(node, 1)
         assert read_ids(subscription, 1) == [1]
         stats = counts(node)["sessions"]["ended"]
@@ -150,7 +150,7 @@ def test_corrupt_rows_are_not_delivered(
         publish(node, 2)
         assert read_ids(subscription, 1) == [1]
         assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
-        reopened(node)
+        wait_for_restore(node)
         publish(node, 3)
         assert read_ids(subscription, 1) == [3]
 
@@ -160,9 +160,11 @@ def test_violation_ends_all_requests_in_flight(
     node: LoopbackNode, session: nervix_ffi.Session
 ) -> None:
     node.control("delay", kind="SuggestRequest", when="after", count=5)
-    suggestions = [Running(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S)) for _ in range(5)]
+    suggestions = [
+        BackgroundCall(lambda: session.suggest("SHOW ", timeout=TIMEOUT_S)) for _ in range(5)
+    ]
     node.control("delay", kind="CommandRequest", when="after")
-    command = Running(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
+    command = BackgroundCall(lambda: session.execute(CREATE, timeout=TIMEOUT_S))
     wait(node, held=6)
     node.control("inject", frame=base64.b64encode(b"\0\0\0\0NOPE").decode())
     for call in suggestions:
@@ -170,7 +172,7 @@ def test_violation_ends_all_requests_in_flight(
             call.result()
     outcome = command.result()
     assert outcome.completed
-    assert executed(node, outcome.reference) == 1
+    assert count_executions(node, outcome.reference) == 1
     assert session.suggest("SHOW ", timeout=TIMEOUT_S) is not None
 
 
@@ -198,4 +200,4 @@ def test_persistent_corruption_exhausts_retries(
         execution = caught.value.execution
         assert execution is not None
         assert execution.run(timeout=TIMEOUT_S).origin == Origin.RECOVERED
-        assert executed(node, execution.reference) == 1
+        assert count_executions(node, execution.reference) == 1

@@ -21,7 +21,7 @@ EVIL = "that is why\x1b[31m\x07\r\nTraceback\u202e" + "x" * 300_000
 
 CREATE = "CREATE SCHEMA made (id U32);"
 
-node = node_with(endpoints.BOTH)
+node = node_with(endpoints.COMBINED_GRAPH)
 
 
 def execute(session: nervix_ffi.Session) -> object:

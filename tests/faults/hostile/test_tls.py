@@ -18,10 +18,10 @@ from tests.support import (
     DOMAIN,
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
+    count_executions,
     counts,
-    executed,
     is_gap,
     next_event,
     publish,
@@ -70,7 +70,7 @@ def test_tls_session_survives_redirects_and_cuts(ca: CertificateAuthority) -> No
         with connect(cluster, follower, ca_file=ca.file, **CREDENTIALS) as session:
             # The follower redirects to the leader, whose address is https too.
             created = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
-            assert executed(cluster, created.reference) == 1
+            assert count_executions(cluster, created.reference) == 1
             subscription = session.subscribe("readings")
             publish(cluster, 1, 2, 3)
             assert read_ids(subscription, 3) == [1, 2, 3]
@@ -91,12 +91,12 @@ def test_tls_session_survives_redirects_and_cuts(ca: CertificateAuthority) -> No
                     **({"code": 0} if how == "goaway" else {}),
                 )
                 outcome = session.execute(f"CREATE SCHEMA after_{how} (id U32);", timeout=TIMEOUT_S)
-                assert executed(cluster, outcome.reference) == 1
+                assert count_executions(cluster, outcome.reference) == 1
                 assert is_gap(next_event(subscription), EventKind.INTERRUPTED)
                 wait(cluster, subscriptions={"exactly": 1}, sessions_opened=before + 1)
             cluster.control("leader", leader="node-3")
             moved = session.execute("CREATE SCHEMA moved (id U32);", timeout=TIMEOUT_S)
-            assert executed(cluster, moved.reference) == 1
+            assert count_executions(cluster, moved.reference) == 1
         stats = wait(cluster, sessions={"exactly": 0}, connections={"exactly": 0})
         assert {entry["user"] for entry in stats["sessions"]["list"]} == {CREDENTIALS["username"]}
         assert stats["sessions"]["ended"]["end_stream"] == 0
@@ -227,7 +227,7 @@ def test_reconnect_verifies_certificate(
         # The session recovers once the trusted server returns.
         with ca.node(options=["--listen", f"127.0.0.1:{port}"]) as restarted:
             assert execution.run(timeout=TIMEOUT_S).completed
-            assert executed(restarted, execution.reference) == 1
+            assert count_executions(restarted, execution.reference) == 1
 
 
 # ---- files
@@ -314,7 +314,7 @@ def test_port_with_other_protocol(scheme: str, ca: CertificateAuthority) -> None
                         received += more
                 return received
 
-            greeted = Running(greet)
+            greeted = BackgroundCall(greet)
             uri = f"{scheme}://127.0.0.1:{listener.getsockname()[1]}"
             with pytest.raises(nervix_ffi.ConnectError, match=patterns[scheme]):
                 nervix_ffi.connect(
@@ -370,7 +370,7 @@ def test_redirect_never_downgrades(
         secure.control("node", node="node-1", state="running")
         third = session.execute("CREATE SCHEMA fourth (id U32);", timeout=TIMEOUT_S)
         for outcome in (first, second, third):
-            assert executed(secure, outcome.reference) == 1
+            assert count_executions(secure, outcome.reference) == 1
     assert counts(node)["connections"]["opened"] == 0
 
 
@@ -387,8 +387,8 @@ def test_redirect_to_tls_uses_ca_file(
     with connect(node, **CREDENTIALS) as session:
         node.control("disposition", **redirect)
         outcome = session.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
-        assert executed(secure, outcome.reference) == 1
-        assert executed(node, outcome.reference) == 0
+        assert count_executions(secure, outcome.reference) == 1
+        assert count_executions(node, outcome.reference) == 0
     before = counts(secure)["sessions"]["opened"]
     monkeypatch.setenv("NERVIX_CA_FILE", str(other_ca.file))
     with connect(node, retry_timeout=RETRY_TIMEOUT_S, **CREDENTIALS) as session:

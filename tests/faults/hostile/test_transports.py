@@ -26,9 +26,9 @@ from tests.faults.processes import start_program
 from tests.stress.soak.residue import ResourceUsage, find_leaks
 from tests.support import (
     TIMEOUT_S,
-    Running,
+    BackgroundCall,
     connect,
-    executed,
+    count_executions,
     expect_line,
     finish,
     is_gap,
@@ -43,9 +43,9 @@ from tests.support.proxy import (
     RST,
     STREAM,
     TO_CLIENT,
-    Line,
-    Plan,
+    FaultPlan,
     Proxy,
+    ProxyConnection,
     go_away,
     headers,
     reset_stream,
@@ -70,28 +70,28 @@ class Effect(Enum):
 
 T = TypeVar("T")
 
-Action = Callable[[Line], None]
+Action = Callable[[ProxyConnection], None]
 
 
 def inject(data: bytes, *, last: bool = False) -> Action:
     """Inject bytes towards the client. With ``last``, forward nothing afterwards."""
-    return lambda line: line.last(data) if last else line.put(data)
+    return lambda line: line.inject_and_mute(data) if last else line.inject(data)
 
 
 def inject_and_close(data: bytes, how: str) -> Action:
 
-    def act(line: Line) -> None:
-        line.put(data)
+    def act(line: ProxyConnection) -> None:
+        line.inject(data)
         line.end(how)
 
     return act
 
 
-def close(line: Line) -> None:
+def close(line: ProxyConnection) -> None:
     line.end(FIN)
 
 
-def abort(line: Line) -> None:
+def abort(line: ProxyConnection) -> None:
     line.end(RST)
 
 
@@ -126,7 +126,7 @@ class TransportFault:
 FAULTS = {
     "close": TransportFault(close),
     "abort": TransportFault(abort),
-    "silence": TransportFault(Line.mute, silent=True),
+    "silence": TransportFault(ProxyConnection.mute, silent=True),
     "half a frame and close": TransportFault(inject_and_close(b"\0\0\x40\0\0\0\0\0\x01half", FIN)),
     "garbage": TransportFault(inject(GARBAGE, last=True)),
     "GOAWAY excluding stream": TransportFault(inject(go_away(NO_STREAM, 0), last=True)),
@@ -171,7 +171,7 @@ FAULTS = {
     "GOAWAY on reconnect": TransportFault(abort, then=(inject(go_away(NO_STREAM, 0), last=True),)),
     "TLS: close": TransportFault(close, secure=True),
     "TLS: abort": TransportFault(abort, secure=True),
-    "TLS: silence": TransportFault(Line.mute, silent=True, secure=True),
+    "TLS: silence": TransportFault(ProxyConnection.mute, silent=True, secure=True),
     "TLS: garbage": TransportFault(inject(GARBAGE, last=True), secure=True),
     "TLS: forged record": TransportFault(
         inject(b"\x17\x03\x03\0\x40" + bytes(64), last=True), secure=True
@@ -261,7 +261,7 @@ class Scenario:
         #: Handles that keep a session alive until released.
         self._opened: list[Any] = []
         self._others: list[nervix_ffi.Session] = []
-        self.proxy.fresh()
+        self.proxy.reset()
         self.before = self.node.counts()
         self.session = connect(
             self.node, self.proxy.uri, domain=self.domain, **self._trust, **options
@@ -276,7 +276,7 @@ class Scenario:
             (opened if isinstance(opened, nervix_ffi.Delivery) else opened._handle).close()
         for session in (self.session, *self._others):
             session.close()
-        self.proxy.settled()
+        self.proxy.wait_closed()
         execute(self.node, "STOP;", domain=self.domain)
         self.node.control("remove_domain", domain=self.domain)
 
@@ -299,7 +299,7 @@ class Scenario:
         return [self.base + number for number in numbers]
 
     def producer(self, session: nervix_ffi.Session) -> nervix_ffi.Producer:
-        return self.keep(session.open_producer("held", FIELDS, timeout=TIMEOUT_S))
+        return self.keep(session.open_producer("gated", FIELDS, timeout=TIMEOUT_S))
 
     def consumer(self, session: nervix_ffi.Session) -> nervix_ffi.Consumer:
         return self.keep(session.open_consumer("out", FIELDS, timeout=TIMEOUT_S))
@@ -347,7 +347,7 @@ class Scenario:
         self.node.control("publish", domain=self.domain, relay="news", rows=self.rows(number))
 
     def executed(self, execution: nervix_ffi.Execution) -> int:
-        return executed(self.node, execution.reference)
+        return count_executions(self.node, execution.reference)
 
 
 # ---- blocked calls
@@ -388,7 +388,7 @@ class Command(Waiter):
     def begin(self) -> None:
         self.execution = self.session.prepare(self.query)
         self.scenario.hold()
-        self.call = Running(lambda: self.execution.run(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.execution.run(timeout=TIMEOUT_S))
         self.scenario.await_held()
 
     def check_executed_once(self, outcome: nervix_ffi.Outcome, origin: Origin) -> None:
@@ -436,7 +436,7 @@ class Commit(Waiter):
         self.transaction.begin(timeout=TIMEOUT_S)
         self.transaction.execute("CREATE SCHEMA made (id U32);", timeout=TIMEOUT_S)
         self.scenario.hold()
-        self.call = Running(lambda: self.transaction.commit(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.transaction.commit(timeout=TIMEOUT_S))
         self.scenario.await_held()
 
     def check_executed_once(self, outcome: nervix_ffi.Outcome) -> None:
@@ -469,7 +469,7 @@ class Rows(Waiter):
 
     def begin(self) -> None:
         self.subscription = self.session.subscribe("news", name="news", timeout=TIMEOUT_S)
-        self.call = Running(lambda: self.subscription.next(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.subscription.next(timeout=TIMEOUT_S))
 
     def check_unaffected(self) -> None:
         self.scenario.publish(1)
@@ -498,7 +498,9 @@ class Subscribing(Waiter):
 
     def begin(self) -> None:
         self.scenario.hold("SubscribeRequest")
-        self.call = Running(lambda: self.session.subscribe("news", name="news", timeout=TIMEOUT_S))
+        self.call = BackgroundCall(
+            lambda: self.session.subscribe("news", name="news", timeout=TIMEOUT_S)
+        )
         self.scenario.await_held()
 
     def read(self, subscription: nervix_ffi.Subscription) -> None:
@@ -540,7 +542,7 @@ class Ticks(Waiter):
         self.clock = self.session.attach_clock(timeout=TIMEOUT_S)
         self.first = self.clock.next(timeout=TIMEOUT_S)
         assert isinstance(self.first, ClockTick)
-        self.call = Running(lambda: self.clock.next(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.clock.next(timeout=TIMEOUT_S))
 
     def ticked(self, event: object) -> None:
         assert isinstance(event, ClockTick)
@@ -572,7 +574,7 @@ class Attach(Waiter):
 
     def begin(self) -> None:
         self.scenario.hold("AttachDomainClockRequest")
-        self.call = Running(lambda: self.session.attach_clock(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.session.attach_clock(timeout=TIMEOUT_S))
         self.scenario.await_held()
 
     def attached(self, clock: nervix_ffi.Clock) -> None:
@@ -604,7 +606,7 @@ class Outcome(Waiter):
         self.producer = self.scenario.producer(self.session)
         self.submission = self.producer.submit(self.scenario.rows(1), timeout=TIMEOUT_S)
         wait(self.node, outstanding_batches={"exactly": 1})
-        self.call = Running(lambda: self.submission.result(timeout=TIMEOUT_S, check=False))
+        self.call = BackgroundCall(lambda: self.submission.result(timeout=TIMEOUT_S, check=False))
 
     def check_unaffected(self) -> None:
         self.scenario.acknowledge(1)
@@ -637,7 +639,7 @@ class Closing(Waiter):
         self.submission = self.producer.submit(self.scenario.rows(1), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.DeadlineError):
             self.producer.close(timeout=0)
-        self.call = Running(lambda: self.producer.close(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.producer.close(timeout=TIMEOUT_S))
         wait(
             self.node,
             frames={"in": {"CloseIngestorRequest": self.scenario.seen("CloseIngestorRequest") + 1}},
@@ -666,7 +668,7 @@ class Opening(Waiter):
 
     def begin(self) -> None:
         self.scenario.hold("OpenIngestorRequest")
-        self.call = Running(lambda: self.scenario.producer(self.session))
+        self.call = BackgroundCall(lambda: self.scenario.producer(self.session))
         self.scenario.await_held()
 
     def check_unaffected(self) -> None:
@@ -699,7 +701,7 @@ class Read(Waiter):
 
     def begin(self) -> None:
         self.consumer = self.scenario.consumer(self.session)
-        self.call = Running(lambda: self.consumer.next(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.consumer.next(timeout=TIMEOUT_S))
         wait(self.node, parked_reads={"exactly": 1})
 
     def taken(self, submission: nervix_ffi.Submission, delivery: nervix_ffi.Delivery) -> None:
@@ -732,7 +734,7 @@ class Settling(Waiter):
         self.delivery = self.scenario.keep(self.consumer.next(timeout=TIMEOUT_S))
         assert ids(self.delivery) == self.scenario.ids(1)
         self.scenario.hold("SettleEmitterBatchRequest")
-        self.call = Running(lambda: self.delivery.ack(timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.delivery.ack(timeout=TIMEOUT_S))
         self.scenario.await_held()
 
     def check_unaffected(self) -> None:
@@ -771,7 +773,7 @@ class Completion(Waiter):
 
     def begin(self) -> None:
         self.scenario.hold("SuggestRequest")
-        self.call = Running(lambda: self.session.suggest("SHOW ", timeout=TIMEOUT_S))
+        self.call = BackgroundCall(lambda: self.session.suggest("SHOW ", timeout=TIMEOUT_S))
         self.scenario.await_held()
 
     def check_unaffected(self) -> None:
@@ -855,19 +857,21 @@ def run_scenario(servers: Servers, fault: TransportFault, waiter: type[Waiter]) 
         waiting = waiter(scenario)
         waiting.begin()
         # The proxy cannot parse TLS traffic, so it acts after the first byte.
-        then = [Plan(act, after=(TO_CLIENT, 1) if fault.secure else None) for act in fault.then]
+        then = [
+            FaultPlan(act, after=(TO_CLIENT, 1) if fault.secure else None) for act in fault.then
+        ]
         if fault.tls_mismatch:
-            then.append(Plan(upstream=other.node.uri))
+            then.append(FaultPlan(upstream=other.node.uri))
         # Over TLS, the later connections fail before opening a session.
         scenario.expected_losses = 1 + (0 if fault.secure else len(fault.then))
         scenario.proxy.plan(*then)
-        scenario.proxy.do(fault.act)
+        scenario.proxy.apply(fault.act)
         lines = scenario.proxy.lines
         if fault.end is Effect.NOTHING:
             waiting.check_unaffected()
             assert len(lines) == 1
             # The client reconnects once the draining connection closes.
-            scenario.proxy.do(close)
+            scenario.proxy.apply(close)
         elif fault.end is Effect.NO_RETRY:
             waiting.check_no_retry()
         elif fault.end is Effect.LOST:
@@ -906,7 +910,7 @@ def test_close_is_prompt_after_fault(servers: Servers, name: str) -> None:
         # Refuse reconnects, so that the command cannot recover first.
         scenario.node.control("accept", mode="refuse")
         try:
-            scenario.proxy.do(FAULTS[name].act)
+            scenario.proxy.apply(FAULTS[name].act)
             started = time.monotonic()
             scenario.session.close()
             elapsed = time.monotonic() - started
@@ -936,7 +940,7 @@ def test_exit_with_broken_sessions(servers: Servers) -> None:
         expect_line(child, "OPEN")
         wait(server.node, parked_reads={"exactly": len(SIMPLE_FAULTS)})
         for number, fault in enumerate(SIMPLE_FAULTS.values()):
-            server.proxy.do(fault.act, server.proxy.lines[first + number])
+            server.proxy.apply(fault.act, server.proxy.lines[first + number])
         started = time.monotonic()
         assert finish(child) == ("", "")
         assert child.returncode == 0
@@ -965,7 +969,7 @@ class ConnectCase:
 CONNECT_CASES = {
     "close": ConnectCase(close, nervix_ffi.ConnectError),
     "abort": ConnectCase(abort, nervix_ffi.ConnectError),
-    "silence": ConnectCase(Line.mute, nervix_ffi.DeadlineError),
+    "silence": ConnectCase(ProxyConnection.mute, nervix_ffi.DeadlineError),
     "garbage": ConnectCase(inject(GARBAGE, last=True), nervix_ffi.ConnectError),
     "GOAWAY excluding stream": ConnectCase(
         inject(go_away(NO_STREAM, 0), last=True), nervix_ffi.ConnectError
@@ -1006,7 +1010,7 @@ def test_fault_during_connect(servers: Servers, name: str) -> None:
     if start.error is nervix_ffi.DeadlineError:
         options["timeout"] = SHORT_TIMEOUT_S
     proxy = server.proxy
-    proxy.fresh(Plan(start.act, upstream=other.node.uri if start.act is None else None))
+    proxy.reset(FaultPlan(start.act, upstream=other.node.uri if start.act is None else None))
     if start.error is None:
         session = connect(server.node, proxy.uri, **options)
     else:
@@ -1021,5 +1025,5 @@ def test_fault_during_connect(servers: Servers, name: str) -> None:
     with session:
         assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
     assert len(proxy.lines) == start.connections + (start.error is not None)
-    proxy.settled()
+    proxy.wait_closed()
     assert wait_until_idle(server.node)["sessions"]["ended"]["end_stream"] == 0

@@ -8,7 +8,7 @@ from tests.faults.programs import FIELDS
 
 session = nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30)
 
-producer, consumer = session.open_producer("held", FIELDS), session.open_consumer("out", FIELDS)
+producer, consumer = session.open_producer("gated", FIELDS), session.open_consumer("out", FIELDS)
 clock = session.attach_clock()
 submission = producer.submit([{"id": 1}])
 delivery = consumer.next(timeout=30)

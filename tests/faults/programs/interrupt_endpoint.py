@@ -9,17 +9,17 @@ from tests.faults.programs import FIELDS, expect_interrupt
 session = nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30)
 match sys.argv[2]:
     case "submit":
-        producer = session.open_producer("held", FIELDS, credit_batches=1)
+        producer = session.open_producer("gated", FIELDS, credit_batches=1)
         first = producer.submit([{"id": 1}])
         expect_interrupt(lambda: producer.submit([{"id": 2}]))
         print([item.identity for item in producer.pending()] == [first.identity], flush=True)
     case "result":
-        producer = session.open_producer("held", FIELDS)
+        producer = session.open_producer("gated", FIELDS)
         first = producer.submit([{"id": 1}])
         expect_interrupt(lambda: first.result())
         print(producer.pending() == [first] and not first.done(), flush=True)
     case "close":
-        producer = session.open_producer("held", FIELDS)
+        producer = session.open_producer("gated", FIELDS)
         first = producer.submit([{"id": 1}])
         expect_interrupt(lambda: producer.close())
         print(producer.state == 5 and not first.done(), flush=True)
@@ -27,7 +27,7 @@ match sys.argv[2]:
         consumer = session.open_consumer("out", FIELDS)
         expect_interrupt(lambda: consumer.next())
         print(
-            session.open_producer("held", FIELDS).submit([{"id": 1}])
+            session.open_producer("gated", FIELDS).submit([{"id": 1}])
             and consumer.next(timeout=30).ack() == 1,
             flush=True,
         )
@@ -35,7 +35,7 @@ match sys.argv[2]:
         consumer = session.open_consumer("out", FIELDS)
         expect_interrupt(lambda: list(consumer))
         print(
-            session.open_producer("held", FIELDS).submit([{"id": 1}])
+            session.open_producer("gated", FIELDS).submit([{"id": 1}])
             and consumer.next(timeout=30).ack() == 1,
             flush=True,
         )

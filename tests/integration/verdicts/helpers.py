@@ -18,7 +18,7 @@ from tests.support.endpoints import FIELDS, execute
 OTHER_FIELDS = f"{FIELDS}, more BOOL OPTIONAL"
 
 
-def until(condition: Callable[[], object]) -> None:
+def wait_until(condition: Callable[[], object]) -> None:
     """Poll until the condition is true."""
     deadline = time.monotonic() + TIMEOUT_S
     while not condition():
@@ -29,7 +29,7 @@ def until(condition: Callable[[], object]) -> None:
 def suspend(node: LoopbackNode, producer: nervix_ffi.Producer) -> None:
     """Suspend the ingestor, and wait until the producer notices."""
     node.control("suspend", domain=DOMAIN, ingestor=producer.name)
-    until(lambda: producer.admission is Admission.SUSPENDED)
+    wait_until(lambda: producer.admission is Admission.SUSPENDED)
 
 
 def resume(node: LoopbackNode, producer: nervix_ffi.Producer) -> None:

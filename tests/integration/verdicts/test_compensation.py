@@ -10,9 +10,9 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import Write, WriteJournal, WriteUndetermined
-from tests.integration.verdicts.helpers import rejection, until
+from tests.integration.verdicts.helpers import rejection, wait_until
 from tests.support import TIMEOUT_S
-from tests.support.endpoints import answer, rows
+from tests.support.endpoints import override_reply, rows
 
 
 def test_compensates_once(node: LoopbackNode, quick: nervix_ffi.Producer, path: Path) -> None:
@@ -20,7 +20,7 @@ def test_compensates_once(node: LoopbackNode, quick: nervix_ffi.Producer, path: 
     for _ in range(2):  # The second pass simulates a restart.
         with WriteJournal(path) as journal:
             journal.add_compensation("hold", lambda write: undone.put(write.record.note))
-            answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
+            override_reply(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
             writes = [
                 journal.submit(quick, rows(1), kind=kind, note=kind) for kind in ("hold", "other")
             ]
@@ -34,7 +34,7 @@ def test_listener_is_called_once_across_restarts(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
 ) -> None:
     rejected: Queue[Write] = Queue()
-    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
     with WriteJournal(path) as journal:
         write = journal.submit(quick, rows(1))
     for _ in range(2):
@@ -50,7 +50,7 @@ def test_nothing_is_compensated_without_a_verdict(
 ) -> None:
     undone: Queue[Write] = Queue()
     journal.add_compensation("hold", undone.put)
-    answer(node, "SubmitBatchRequest", name)
+    override_reply(node, "SubmitBatchRequest", name)
     write = journal.submit(quick, rows(1), kind="hold")
     if name == "Busy":
         write.wait(timeout=TIMEOUT_S)
@@ -75,9 +75,9 @@ def test_failed_handler_is_not_retried(
         raise OSError("the bank is closed")
 
     journal.add_compensation("hold", fail)
-    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
     write = journal.submit(quick, rows(1), kind="hold")
-    until(journal.unfinished)
+    wait_until(journal.unfinished)
     assert "the bank is closed" in caplog.text
     assert [entry.batch_id for entry in journal.unfinished()] == calls == [write.batch_id]
     journal.mark_compensated(write)
@@ -96,7 +96,7 @@ def test_handler_can_write_and_wait(
 
     with WriteJournal(path) as journal:
         journal.add_compensation("hold", release)
-        answer(node, "SubmitBatchRequest", "SchemaMismatch")
+        override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
         write = journal.submit(quick, rows(1), kind="hold")
     with WriteJournal(path) as journal:
         assert journal.find(released[0].batch_id).record.state == "accepted"

@@ -13,9 +13,9 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
-from tests.integration.verdicts.helpers import resume, suspend, until
+from tests.integration.verdicts.helpers import resume, suspend, wait_until
 from tests.support import TIMEOUT_S, connect, expect_line, finish, python
-from tests.support.endpoints import answer, producer, resends, rows
+from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
 
 PROGRAMS = Path(__file__).parents[1] / "programs"
 
@@ -48,7 +48,7 @@ def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> 
     for number in range(1, 100):
         path = tmp_path / f"{number}.journal"
         node.control("clear")
-        answer(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
+        override_reply(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
         first = 10 * number + 1000 * (place == "after")
         printed, errors = finish(
             python(PROGRAM, str(path), node.uri, place, str(number), str(first))
@@ -62,7 +62,9 @@ def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> 
             )  # type: ignore[misc]
             journal.resume(producer(session))
             journal.resume(session)
-            until(lambda journal=journal: not journal._file.records("state IN ('waiting', 'sent')"))  # type: ignore[misc]
+            wait_until(
+                lambda journal=journal: not journal._file.records("state IN ('waiting', 'sent')")
+            )  # type: ignore[misc]
         settled = read_records(path)
         where = f"killed {place} step {number}: {settled}"
         assert set(noted(path, "written")) <= set(settled), where
@@ -80,7 +82,7 @@ def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> 
         assert set(Counter(undone).values()) <= {1}, where
         assert set(undone) <= rejected <= set(undone) | unfinished, where
         assert all(settled[batch_id][2] for batch_id in rejected), where
-        assert resends(node) == 0, where
+        assert count_forbidden_resends(node) == 0, where
         if printed:
             assert number > 15
             return

@@ -13,9 +13,9 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined
-from tests.integration.verdicts.helpers import rejection, resume, suspend, until
+from tests.integration.verdicts.helpers import rejection, resume, suspend, wait_until
 from tests.support import TIMEOUT_S, full_disk, wait
-from tests.support.endpoints import answer, rows
+from tests.support.endpoints import override_reply, rows
 
 
 @pytest.mark.unix
@@ -43,7 +43,7 @@ def test_outcome_is_saved_after_disk_recovers(
     wait(node, held=1)
     with full_disk(after=1), caplog.at_level(logging.ERROR):
         node.control("release")
-        until(lambda: "cannot be used" in caplog.text)
+        wait_until(lambda: "cannot be used" in caplog.text)
     write.wait(timeout=TIMEOUT_S)
 
 
@@ -93,13 +93,15 @@ def test_no_full_table_scans(
     assert journal._file._db is not None
     journal._file._db.set_trace_callback(seen.add)
     journal._housekeeping()
-    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
     rejection(journal.submit(quick, rows(1), kind="hold"))
     suspend(node, quick)
     waiting = journal.submit(quick, rows(2))
     resume(node, quick)
     waiting.wait(timeout=TIMEOUT_S)
-    until(lambda: not journal.pending() and not journal.undetermined() and not journal.unfinished())
+    wait_until(
+        lambda: not journal.pending() and not journal.undetermined() and not journal.unfinished()
+    )
     journal._file._db.set_trace_callback(None)
     plans = {
         statement: str(journal._file._db.execute(f"EXPLAIN QUERY PLAN {statement}").fetchall())
@@ -113,7 +115,7 @@ def test_no_full_table_scans(
 def test_cli_lists_unresolved_writes(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, path: Path
 ) -> None:
-    answer(node, "SubmitBatchRequest", "OwnerLost")
+    override_reply(node, "SubmitBatchRequest", "OwnerLost")
     lost = journal.submit(quick, rows(1), kind="hold", note="seat A1\n\x1b[31m")
     with pytest.raises(WriteUndetermined):
         lost.wait(timeout=TIMEOUT_S)

@@ -18,9 +18,9 @@ from nervix_ffi import aio
 from nervix_ffi.enums import EndpointState
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
-from tests.integration.verdicts.helpers import rejection, resume, suspend, until
+from tests.integration.verdicts.helpers import rejection, resume, suspend, wait_until
 from tests.support import DOMAIN, TIMEOUT_S, connect, wait
-from tests.support.endpoints import answer, rows
+from tests.support.endpoints import override_reply, rows
 
 
 def test_new_batches_do_not_overtake_queued_ones(
@@ -52,7 +52,7 @@ def test_reopening_producer_survives_a_restart(
 ) -> None:
     producer = session.open_producer("quick", reopen=True)
     session.execute("STOP;")
-    until(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
+    wait_until(lambda: producer.state is EndpointState.REOPEN_REQUIRED)
     write = journal.submit(producer, rows(1))
     session.execute("START;")
     write.wait(timeout=TIMEOUT_S)
@@ -82,7 +82,7 @@ def test_interrupt_at_any_call_leaves_no_write_behind(
         finally:
             sys.setprofile(None)
     assert point > 20
-    until(lambda: not journal.pending())
+    wait_until(lambda: not journal.pending())
     states = [record.state for record in journal._file.records("TRUE")]
     assert states == ["accepted"] * node.counts()["batches"]["received"]
 
@@ -132,13 +132,13 @@ def test_handler_returning_a_coroutine_is_unfinished(
 ) -> None:
     journal.add_compensation("", lambda _: asyncio.sleep(0))
     journal.execute(session, "DROP RELAY missing;")
-    until(journal.unfinished)
+    wait_until(journal.unfinished)
 
 
 def test_undetermined_write_is_logged_once(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    answer(node, "SubmitBatchRequest", "OwnerLost")
+    override_reply(node, "SubmitBatchRequest", "OwnerLost")
     with WriteJournal(path) as journal:
         write = journal.submit(quick, rows(1))
     assert caplog.text.count(write.batch_id) == 1
@@ -176,7 +176,7 @@ def test_forked_child_does_not_keep_its_parent_alive(journal: WriteJournal, path
     try:
         assert journal._file._is_alive(parent._file.process)
         parent._file._detach()  # What the kernel does when the process is killed.
-        until(lambda: not journal._file._is_alive(parent._file.process))
+        wait_until(lambda: not journal._file._is_alive(parent._file.process))
     finally:
         os.close(writer)
         os.close(reader)

@@ -27,10 +27,10 @@ from tests.integration.verdicts.helpers import (
     rejection,
     resume,
     suspend,
-    until,
+    wait_until,
 )
-from tests.support import DOMAIN, TIMEOUT_S, connect, executed, finish, python, wait
-from tests.support.endpoints import answer, producer, resends, rows
+from tests.support import DOMAIN, TIMEOUT_S, connect, count_executions, finish, python, wait
+from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
 
 PROGRAMS = Path(__file__).parents[1] / "programs"
 
@@ -63,7 +63,7 @@ def test_outcome_classification(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
 ) -> None:
     code, state = OUTCOMES[name]
-    answer(node, "SubmitBatchRequest", name, message="injected reason")
+    override_reply(node, "SubmitBatchRequest", name, message="injected reason")
     write = journal.submit(quick, rows(1))
     with pytest.raises(
         WriteRejected if state == "rejected" else WriteUndetermined, match="injected reason"
@@ -78,7 +78,7 @@ def test_outcome_classification(
         [write.batch_id] if state == "undetermined" else []
     )
     journal.submit(quick, rows(2)).wait(timeout=TIMEOUT_S)
-    assert resends(node) == 0
+    assert count_forbidden_resends(node) == 0
 
 
 @pytest.mark.rule("P-5")
@@ -86,7 +86,7 @@ def test_outcome_classification(
 def test_unadmitted_batch_is_resent(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal, name: str
 ) -> None:
-    answer(node, "SubmitBatchRequest", name)
+    override_reply(node, "SubmitBatchRequest", name)
     write = journal.submit(quick, rows(1))
     write.wait(timeout=TIMEOUT_S)
     assert write.record.attempts == 2
@@ -100,7 +100,7 @@ def test_error_and_listener_identify_write(
 ) -> None:
     rejected: Queue[Write] = Queue()
     journal.on_rejected(rejected.put)
-    answer(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch", count=2)
     unawaited = journal.submit(quick, rows(1), kind="hold", note="seat A1")
     record = rejected.get(timeout=TIMEOUT_S).record
     assert (record.batch_id, record.code, record.kind, record.note) == (
@@ -126,11 +126,11 @@ def test_disconnect_defers_rejection(
     journal.on_rejected(rejected.put)
     node.control("accept", mode="refuse")
     node.control("cut")
-    until(lambda: quick.state is not EndpointState.ACTIVE)
+    wait_until(lambda: quick.state is not EndpointState.ACTIVE)
     write = journal.submit(quick, rows(1))
     with pytest.raises(nervix_ffi.DeadlineError, match="takes no batches"):
         write.wait(timeout=0)
-    answer(node, "SubmitBatchRequest", "SchemaMismatch", domain=DOMAIN, ingestor="quick")
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch", domain=DOMAIN, ingestor="quick")
     node.control("accept", mode="accept")
     assert rejected.get(timeout=TIMEOUT_S).batch_id == write.batch_id
     first = rejection(write)
@@ -182,7 +182,7 @@ def test_invalid_write_is_not_recorded(
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="plain commands"):
             journal.execute(session, special)
     change_schema(node)
-    until(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
+    wait_until(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
     with pytest.raises(nervix_ffi.ReopenRequiredError):
         journal.submit(quick, rows(1))
     quick.close()
@@ -196,7 +196,7 @@ def test_producer_exit_ignores_journal_failures(
     node: LoopbackNode, session: nervix_ffi.Session, journal: WriteJournal
 ) -> None:
     node.control("delay", kind="SubmitBatchRequest", when="after", millis=20, count=2)
-    answer(node, "SubmitBatchRequest", "SchemaMismatch")
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch")
     with producer(session) as quick:
         writes = [journal.submit(quick, rows(number)) for number in range(2)]
     assert rejection(writes[0]).code == "invalid_batch"
@@ -228,8 +228,8 @@ def test_lost_outcome_resends_only_if_idempotent(
 def test_refusal_after_lost_outcome_is_undetermined(
     node: LoopbackNode, quick: nervix_ffi.Producer, journal: WriteJournal
 ) -> None:
-    answer(node, "SubmitBatchRequest", "Interrupted")
-    answer(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
+    override_reply(node, "SubmitBatchRequest", "Interrupted")
+    override_reply(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
     write = journal.submit(quick, rows(1), idempotent=True)
     with pytest.raises(WriteUndetermined) as caught:
         write.wait(timeout=TIMEOUT_S)
@@ -256,7 +256,7 @@ def test_command_is_recovered_after_restart(node: LoopbackNode, path: Path) -> N
     with connect(node) as session, WriteJournal(path) as journal:
         journal.resume(session)
         journal.find(write.batch_id).wait(timeout=TIMEOUT_S)
-    assert executed(node, write.batch_id) == 1
+    assert count_executions(node, write.batch_id) == 1
 
 
 @pytest.mark.rule("E-4")
@@ -269,7 +269,7 @@ def test_expired_reference_is_undetermined(
     node.control("accept", mode="refuse")
     node.control("cut")
     write = journal.execute(session, "CREATE SCHEMA mine (i I64);", timeout=0)
-    until(lambda: write.record.attempts)
+    wait_until(lambda: write.record.attempts)
     later = time.time() + 901
     monkeypatch.setattr(time, "time", lambda: later)
     with pytest.raises(WriteUndetermined, match="15 minutes"):
@@ -336,7 +336,7 @@ def test_connection_state_and_pending_reason(
     assert write.pending_reason is None
     node.control("accept", mode="refuse")
     node.control("cut")
-    until(lambda: journal.connection == "unreachable")
+    wait_until(lambda: journal.connection == "unreachable")
     assert "the session is unreachable" in str(journal.submit(quick, rows(2)).pending_reason)
     # The server is healthy but refuses this connection.
     journal.health_url = f"{node._control.geturl()}/health"

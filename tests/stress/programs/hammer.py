@@ -73,7 +73,7 @@ class Objects:
     def __init__(self, uri: str) -> None:
         self.session = nervix_ffi.connect(uri, domain=DOMAIN, timeout=30)
         self.subscription = self.session.subscribe("readings", delivery="DROPPING", timeout=30)
-        self.producer = self.session.open_producer("held", FIELDS, timeout=30)
+        self.producer = self.session.open_producer("gated", FIELDS, timeout=30)
         self.consumer = self.session.open_consumer("out", FIELDS, timeout=30)
         self.clock = self.session.attach_clock("beat", timeout=30)
         self.execution = self.session.prepare("SHOW CLUSTER STATUS;")

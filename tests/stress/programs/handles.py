@@ -11,7 +11,7 @@ ROWS = [{"id": 1, "note": "kept"}]
 session = nervix_ffi.connect(sys.argv[1], domain="lab", timeout=30)
 subscription = session.subscribe("readings", timeout=30)
 execution = session.prepare("SHOW CLUSTER STATUS;")
-producer = session.open_producer("held", FIELDS, timeout=30)
+producer = session.open_producer("gated", FIELDS, timeout=30)
 other = session.open_producer("quick", FIELDS, timeout=30)
 consumer = session.open_consumer("out", FIELDS, timeout=30)
 clock = session.attach_clock("beat", timeout=30)

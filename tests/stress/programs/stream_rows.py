@@ -25,7 +25,7 @@ def measure(rows: int) -> tuple[int, int]:
     )
     with LoopbackNode(load=graph) as node, connect(node) as session:
         feed, reader = (
-            producer(session, "held", credit_batches=8),
+            producer(session, "gated", credit_batches=8),
             consumer(session, credit_batches=8),
         )
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 DOMAIN = "lab"
 #: A paced domain, whose clock is followed.
 BEAT = "beat"
-INGESTOR = "held"
+INGESTOR = "gated"
 EMITTER = "out"
 RELAY = "readings"
 FIELDS = "id U64, note STRING OPTIONAL"
 
-#: ``held`` feeds ``out``. Unsettled batches are redelivered after 3 s.
+#: ``gated`` feeds ``out``. Unsettled batches are redelivered after 3 s.
 GRAPH = f"""
 CREATE UNPACED DOMAIN {DOMAIN};
 USE {DOMAIN};

@@ -225,7 +225,7 @@ class TransactionWorker(Worker):
             outcome = self._session.execute(statement, timeout=TIMEOUT_S, check=False)
             if outcome.disposition != Disposition.FAILED:
                 self.ledger.fail(
-                    f"{statement} went through while a transaction was held: {outcome}"
+                    f"{statement} went through while a transaction was gated: {outcome}"
                 )
 
     def check(self, names: list[str], appended: list[str], committed: bool) -> None:
