@@ -168,30 +168,7 @@ _ENUMS_HEAD = '''\
 A newer library may use numbers that this version has no names for. They stay numbers.
 """
 
-from __future__ import annotations
-
-from enum import IntEnum
-from typing import TypeVar
-
-E = TypeVar("E", bound=IntEnum)
-
-
-def enum_or_int(kind: type[E], value: int) -> E | int:
-    """The member with this value, or the number itself when there is none."""
-    try:
-        return kind(value)
-    except ValueError:
-        return value
-
-
-class NamedEnum(IntEnum):
-    """A number that prints as its name."""
-
-    def __str__(self) -> str:
-        return self.name
-
-    def __format__(self, spec: str) -> str:
-        return format(self.name, spec)
+from nervix_ffi._enum import NamedEnum
 '''
 
 

@@ -14,9 +14,11 @@ import typing
 from nervix_ffi._runtime import adapter as _adapter  # noqa: F401
 
 # isort: split
+from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.column import Column
-from nervix_ffi._data.schema import Field, Level, Schema
+from nervix_ffi._data.fields import Field, Level
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._data.values import REDACTED, Redacted, from_datetime, to_datetime
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._include import get_include
@@ -230,6 +232,7 @@ __all__ = [
     "SubscriptionEndedError",
     "Suggestion",
     "Suggestions",
+    "Table",
     "Transaction",
     "TransactionError",
     "TransactionState",

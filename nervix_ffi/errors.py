@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from nervix_ffi._text import describe_partial, printable_text
-from nervix_ffi.enums import EndReason, ErrorKind, OpenRefusal, ReopenReason, Settlement
+from nervix_ffi.enums import EndReason, OpenRefusal, ReopenReason, Settlement
 
 if TYPE_CHECKING:
     from nervix_ffi import Execution, Submission, aio
@@ -207,24 +207,6 @@ class UnsupportedError(Error, NotImplementedError):
     """The loaded library lacks this feature. Use the bundled one (guide: "Other libraries")."""
 
 
-#: The exception class for each native error kind.
-ERROR_CLASSES: dict[int, type[Error]] = {
-    ErrorKind.INVALID_ARGUMENT: InvalidArgumentError,
-    ErrorKind.CONNECT: ConnectError,
-    ErrorKind.TRANSPORT: TransportError,
-    ErrorKind.UNCERTAIN: UncertainError,
-    ErrorKind.REJECTED: RejectedError,
-    ErrorKind.DEADLINE: DeadlineError,
-    ErrorKind.CANCELLED: CancelledError,
-    ErrorKind.OVERFLOW: EventOverflowError,
-    ErrorKind.PROTOCOL: ProtocolError,
-    ErrorKind.TYPE: TypeMismatchError,
-    ErrorKind.CLOSED: ClosedError,
-    ErrorKind.INTERRUPTED: InterruptedReadError,
-    ErrorKind.REOPEN_REQUIRED: ReopenRequiredError,
-}
-
-
 class CommandFailed(Error):
     """The server did not complete a command.
 
@@ -279,10 +261,14 @@ class BatchFailed(Error):
         failed_rows: Their rows and outcomes, which a writer sets instead of ``submissions``.
     """
 
+    submissions: tuple[Submission | aio.Submission, ...]
     failed_rows: tuple[FailedRows, ...] = ()
 
     def __init__(
-        self, outcome: SubmissionOutcome, submissions: Sequence[Any] = (), count: int = 1
+        self,
+        outcome: SubmissionOutcome,
+        submissions: Sequence[Submission | aio.Submission] = (),
+        count: int = 1,
     ) -> None:
         super().__init__(outcome)
         self.outcome = outcome

@@ -43,6 +43,7 @@ jobs:
           python-version: "3.11"
       - run: rustup default 1.95 && rustup component add clippy rustfmt
       - run: pip install -e '.[test]'
+      - run: pip install -r tools/requirements.txt
       - run: tools/lint
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:

@@ -69,7 +69,15 @@ def import_pyarrow() -> Any:
 
 
 class Table:
-    """Rows that Arrow libraries accept directly, as in ``polars.DataFrame(rows)``."""
+    """Rows that Arrow libraries accept directly, as in ``polars.DataFrame(rows)``.
+
+    This is the type of ``StatePage.batches``, and the base class of Batch and Delivery.
+
+    >>> with session.open_producer("till") as till:
+    ...     table = till.batch([{"item": "lamp", "cents": 4200}])
+    >>> table.to_arrow().num_rows
+    1
+    """
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
         """Export the schema and the array as PyCapsules."""

@@ -10,12 +10,13 @@ from nervix_ffi._data import arrow
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, Table
 from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
 from nervix_ffi._data.convert import convert_arrow
+from nervix_ffi._data.fields import Field
 from nervix_ffi._data.html import show_rows
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.models import RowLike
 from nervix_ffi._data.pandas import unwrap_frame
 from nervix_ffi._data.rows import NANOSECONDS, collect_rows, convert_rows
-from nervix_ffi._data.schema import Field, Schema, batch_schema
+from nervix_ffi._data.schema import Schema, batch_schema
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import borrowed, check, require
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from nervix_ffi._data.cells import split_cells, zip_cells
-from nervix_ffi._data.schema import Field
+from nervix_ffi._data.fields import Field
 from nervix_ffi._data.values import REDACTED, to_datetime
 from nervix_ffi._native.library import ffi
 from nervix_ffi._native.marshal import NULL, check

@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data.arrow import ArrowArrayExporter, ArrowStreamExporter, export_stream
-from nervix_ffi._data.schema import Schema
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, read_text
 from nervix_ffi.errors import DataError
 
 if TYPE_CHECKING:
+    from nervix_ffi._data.schema import Schema
     from nervix_ffi._ffi import CData
 
 CoreOptions: TypeAlias = Mapping[str, Any]
@@ -57,6 +57,12 @@ def infer_columns(block: bytes | memoryview, options: CoreOptions) -> Report:
     with ffi.from_buffer("uint8_t[]", block) as data:
         check(lib.nxx_infer_columns(data, len(block), *_encode(options), report.address))
     return _read_report(report)
+
+
+def field_name(name: str) -> str:
+    """Return the field name that a column of this name loads into."""
+    name = name.encode(errors="replace").decode()
+    return str(infer_columns(b"", {"header": [name]})["columns"][0]["field_name"])
 
 
 def format_rows(data: ArrowArrayExporter | ArrowStreamExporter, options: CoreOptions) -> bytes:

@@ -9,8 +9,8 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any, TypeAlias, overload
 
+from nervix_ffi._data.fields import Field, Level
 from nervix_ffi._data.models import Hint, Model, is_pydantic, model_hints
-from nervix_ffi._data.schema import Field, Level
 from nervix_ffi._data.values import to_datetime
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import DataError, TypeMismatchError

@@ -10,9 +10,10 @@ from typing import Any
 
 from nervix_ffi._data.batch import Batch, to_batch
 from nervix_ffi._data.column import FORMATS
+from nervix_ffi._data.fields import Level
 from nervix_ffi._data.models import as_dict, unwrap
 from nervix_ffi._data.rows import NANOSECONDS, pack_rows
-from nervix_ffi._data.schema import Level, Schema
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._data.values import from_datetime
 from nervix_ffi.enums import Type
 from nervix_ffi.errors import DataError

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from nervix_ffi._data.cells import PackedCells, pack_cells
 from nervix_ffi._data.column import FORMATS
 from nervix_ffi._data.convert import CoreOptions, convert_text, relocate
+from nervix_ffi._data.fields import Field, Level
 from nervix_ffi._data.models import as_dict, unwrap
-from nervix_ffi._data.schema import Field, Level, Schema
+from nervix_ffi._data.schema import Schema
 from nervix_ffi._data.values import REDACTED
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import Out, check

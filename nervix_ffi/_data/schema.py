@@ -1,90 +1,31 @@
-"""Schemas and fields, and their conversion from strings, Arrow and native handles."""
+"""Schemas, and their conversion from tables and to and from native handles."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator
-from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from nervix_ffi._data.arrow import (
     ArrowArrayExporter,
     ArrowSchemaExporter,
     ArrowStreamExporter,
+    import_pyarrow,
+    is_arrow,
     schema_pointer,
 )
+from nervix_ffi._data.convert import field_name
+from nervix_ffi._data.fields import Field, FieldParser, Level, arrow_fields, model_fields
 from nervix_ffi._data.html import show_schema
+from nervix_ffi._data.pandas import frame_schema, is_frame
+from nervix_ffi._enum import enum_or_int
+from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import bundled, ffi, lib
 from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, encode, read_bytes
-from nervix_ffi._plexus.lexer import fold_name, identifier, tokenize
 from nervix_ffi._text import one_line
-from nervix_ffi.enums import Part, Type, enum_or_int
+from nervix_ffi.enums import Part, Type
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData, Lib
-
-
-class Level(NamedTuple):
-    """One nesting level of a field's type.
-
-    Attributes:
-        type: The type at this level, or its number if this version does not know it.
-        length: The number of elements of a FIXED_LIST, and 0 for other types.
-    """
-
-    type: Type | int
-    length: int = 0
-
-
-class Field(NamedTuple):
-    """A named, typed field of a schema.
-
-    Attributes:
-        name: The field name.
-        levels: The type, outermost level first. ``VEC<STRING>`` is a LIST, then a STRING.
-        nullable: Whether the field is ``OPTIONAL``, so that its values can be null.
-        sensitive: Whether the field is ``SENSITIVE``, so that subscriptions redact its values.
-    """
-
-    name: str
-    levels: tuple[Level, ...]
-    nullable: bool = False
-    sensitive: bool = False
-
-    @property
-    def type(self) -> Type | int:
-        """The outermost type."""
-        return self.levels[0].type
-
-    @property
-    def is_list(self) -> bool:
-        """Whether its values are lists."""
-        return len(self.levels) > 1
-
-    @property
-    def type_name(self) -> str:
-        """The type in Plexus syntax, such as ``VEC<ARRAY<DATETIME, 2>>``."""
-        return _format_type(self.levels)
-
-    def __str__(self) -> str:
-        optional = " OPTIONAL" if self.nullable else ""
-        sensitive = " SENSITIVE" if self.sensitive else ""
-        return f"{self.name} {self.type_name}{optional}{sensitive}"
-
-
-def _format_type(levels: tuple[Level, ...]) -> str:
-    outer = levels[0].type
-    if outer == Type.LIST:
-        return f"VEC<{_format_type(levels[1:])}>"
-    if outer == Type.FIXED_LIST:
-        # Nested fixed lists are written as one multidimensional array.
-        lengths = [
-            str(level.length)
-            for level in takewhile(lambda level: level.type == Type.FIXED_LIST, levels)
-        ]
-        return f"ARRAY<{_format_type(levels[len(lengths) :])}, {', '.join(lengths)}>"
-    return outer.name if isinstance(outer, Type) else f"TYPE {outer}"
 
 
 class Schema:
@@ -118,16 +59,14 @@ class Schema:
         branch: str | None = None,
     ) -> None:
         if isinstance(source, str):
-            self.fields = tuple(_FieldParser(source).parse())
+            self.fields = tuple(FieldParser(source).parse())
         elif isinstance(source, Schema) or type(source) is tuple:
             self.fields = source.fields if isinstance(source, Schema) else source
         elif isinstance(source, ArrowSchemaExporter) and not isinstance(source, type):
             capsule = source.__arrow_c_schema__()
-            self.fields = tuple(_arrow_fields(schema_pointer(capsule)))
+            self.fields = tuple(arrow_fields(schema_pointer(capsule)))
         else:
-            from nervix_ffi._files.schema_sources import derive_fields  # It imports this module.
-
-            self.fields = derive_fields(source)
+            self.fields = _derive_fields(source)
         self.key_fields = key_fields
         self.branch = branch
         #: The native handle for building batches. Set by ``own_schema``.
@@ -211,98 +150,33 @@ class Schema:
 SchemaLike: TypeAlias = str | Schema | ArrowSchemaExporter | type
 
 
-_SCALARS = {kind.name: kind for kind in Type if kind not in (Type.LIST, Type.FIXED_LIST)}
+def _derive_fields(source: Any) -> tuple[Field, ...]:
+    """Return the fields for a model class or a table, named as ``load`` matches them."""
+    source_fields = (
+        model_fields(source) if isinstance(source, type) else _table_schema(source).fields
+    )
+    fields: dict[str, Field] = {}
+    for field in source_fields:
+        name = field_name(field.name)
+        if name in fields:
+            raise InvalidArgumentError(f"several columns would become field {name}; rename them")
+        fields[name] = field._replace(name=name)
+    return tuple(fields.values())
 
 
-class _FieldParser:
-    """Parses the field list of CREATE SCHEMA from the core's tokens."""
-
-    def __init__(self, text: str) -> None:
-        self._tokens = deque(tokenize(text, comments=False))
-
-    def parse(self) -> Iterator[Field]:
-        while True:
-            name = fold_name(self._take("word", "a field such as `id U32`").strip("`"), "field")
-            levels = self._parse_type()
-            sensitive, nullable = self._accept("SENSITIVE"), self._accept("OPTIONAL")
-            yield Field(name, levels, nullable, sensitive or self._accept("SENSITIVE"))
-            if self._tokens:
-                self._expect(",")
-            if not self._tokens:
-                return
-
-    def _parse_type(self) -> tuple[Level, ...]:
-        for name, scalar in _SCALARS.items():
-            if self._accept(name):
-                return (Level(scalar),)
-        is_array = self._accept("ARRAY")
-        if not is_array and not self._accept("VEC"):
-            raise self._error(f"a type ({', '.join(_SCALARS)}, VEC<type> or ARRAY<type, length>)")
-        self._expect("<")
-        element = self._parse_type()
-        outer = []
-        while is_array and self._accept(","):
-            length = self._take("number", "an array length")
-            if not length.isdecimal() or len(length) > 9:
-                raise InvalidArgumentError(f"{length!r} is not a valid array length")
-            outer.append(Level(Type.FIXED_LIST, int(length)))
-        if is_array and not outer:
-            raise self._error("a comma and an array length")
-        self._expect(">")
-        return (*(outer or [Level(Type.LIST)]), *element)
-
-    def _accept(self, text: str) -> bool:
-        matches = bool(self._tokens) and self._tokens[0].text.upper() == text
-        if matches:
-            self._tokens.popleft()
-        return matches
-
-    def _expect(self, text: str) -> None:
-        if not self._accept(text):
-            raise self._error(repr(text))
-
-    def _take(self, kind: str, expected: str) -> str:
-        if not self._tokens or self._tokens[0].kind != kind:
-            raise self._error(expected)
-        return self._tokens.popleft().text
-
-    def _error(self, expected: str) -> InvalidArgumentError:
-        found = repr(self._tokens[0].text) if self._tokens else "the end"
-        return InvalidArgumentError(f"invalid field list: expected {expected}, found {found}")
-
-
-#: Field types by Arrow format string. The first line relies on the order of ``Type``.
-_ARROW = dict(zip("CcSsIiLlfgbuz", _SCALARS.values()))
-_ARROW |= {"U": Type.STRING, "vu": Type.STRING, "Z": Type.BYTES, "vz": Type.BYTES}
-#: Matched by two-character prefix. Sending these needs ``cast``, except for nanosecond times.
-_ARROW |= {"ts": Type.DATETIME, "td": Type.DATETIME, "tD": Type.DURATION, "tt": Type.STRING}
-_ARROW |= {"d:": Type.STRING, "w:": Type.BYTES, "e": Type.F32}
-
-_NULLABLE = 2
-
-
-def _arrow_fields(schema: CData) -> Iterator[Field]:
-    for index in range(schema.n_children):
-        child = schema.children[index]
-        name = fold_name(ffi.string(child.name).decode("utf-8"), "field")
-        yield Field(name, tuple(_arrow_type(child, name)), bool(child.flags & _NULLABLE))
-
-
-def _arrow_type(schema: CData, name: str) -> Iterator[Level]:
-    if schema.dictionary != NULL:
-        schema = schema.dictionary
-    code = ffi.string(schema.format).decode("utf-8")
-    if code[:2] in _ARROW:
-        yield Level(_ARROW[code[:2]])
-    elif code in ("+l", "+L", "+vl", "+vL"):
-        yield Level(Type.LIST)
-        yield from _arrow_type(schema.children[0], name)
-    elif code.startswith("+w:"):
-        yield Level(Type.FIXED_LIST, int(code[3:]))
-        yield from _arrow_type(schema.children[0], name)
-    else:
-        problem = "is nested" if code.startswith("+") else "has no matching field type"
-        raise InvalidArgumentError(f"field {name} {problem}; convert it, or write the fields out")
+def _table_schema(source: Any) -> Schema:
+    if is_frame(source):
+        return Schema(frame_schema(source))
+    if hasattr(type(source), "collect_schema"):  # polars, eager or lazy.
+        source = source.lazy().clear().collect()
+    if isinstance(getattr(source, "schema", None), (Schema, ArrowSchemaExporter)):
+        return Schema(source.schema)
+    if is_arrow(source):
+        return Schema(import_pyarrow().table(source).schema)
+    raise TypeError(
+        "expected a model class, a table, a string such as 'item STRING, cents I64' or an Arrow "
+        f"schema, not {type(source).__name__}"
+    )
 
 
 def native_fields(source: SchemaLike, lib: Lib = lib) -> CData:

@@ -16,12 +16,6 @@ from nervix_ffi._files.text import TextReader
 from nervix_ffi.errors import DataError
 
 
-def field_name(name: str) -> str:
-    """Return the field name that a column of this name loads into."""
-    name = name.encode(errors="replace").decode()
-    return str(infer_columns(b"", {"header": [name]})["columns"][0]["field_name"])
-
-
 def draft_schema(sources: Iterable[object], options: ReadOptions) -> Schema:
     """Scan all rows, and give each column the first type that loses nothing, or else STRING."""
     core_options = to_core_options(options)

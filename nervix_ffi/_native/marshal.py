@@ -6,14 +6,25 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import VARIABLE, ffi, has_extension, lib, library
 from nervix_ffi._text import one_line
-from nervix_ffi.enums import OpenRefusal, RestorationCause, enum_or_int
+from nervix_ffi.enums import ErrorKind, OpenRefusal, RestorationCause
 from nervix_ffi.errors import (
-    ERROR_CLASSES,
+    CancelledError,
+    ClosedError,
     ConnectError,
+    DeadlineError,
     Error,
+    EventOverflowError,
+    InterruptedReadError,
     InvalidArgumentError,
+    ProtocolError,
+    RejectedError,
+    ReopenRequiredError,
+    TransportError,
+    TypeMismatchError,
+    UncertainError,
     UnsupportedError,
 )
 
@@ -26,6 +37,23 @@ _NO_CREDIT = (OpenRefusal.SESSION_CAPACITY_EXHAUSTED, OpenRefusal.NODE_CAPACITY_
 
 #: A native destructor.
 Release = Callable[["CData"], object]
+
+#: The exception class for each native error kind.
+ERROR_CLASSES: dict[int, type[Error]] = {
+    ErrorKind.INVALID_ARGUMENT: InvalidArgumentError,
+    ErrorKind.CONNECT: ConnectError,
+    ErrorKind.TRANSPORT: TransportError,
+    ErrorKind.UNCERTAIN: UncertainError,
+    ErrorKind.REJECTED: RejectedError,
+    ErrorKind.DEADLINE: DeadlineError,
+    ErrorKind.CANCELLED: CancelledError,
+    ErrorKind.OVERFLOW: EventOverflowError,
+    ErrorKind.PROTOCOL: ProtocolError,
+    ErrorKind.TYPE: TypeMismatchError,
+    ErrorKind.CLOSED: ClosedError,
+    ErrorKind.INTERRUPTED: InterruptedReadError,
+    ErrorKind.REOPEN_REQUIRED: ReopenRequiredError,
+}
 
 
 def unsupported_error(feature: str) -> UnsupportedError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from nervix_ffi._plexus.lexer import Token, tokenize
+from nervix_ffi._native.lexer import Token, tokenize
 from nervix_ffi._plexus.statements import BOUNDARIES, Statement
 from nervix_ffi.errors import InvalidArgumentError
 

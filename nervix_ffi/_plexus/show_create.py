@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nervix_ffi._plexus.lexer import tokenize
+from nervix_ffi._native.lexer import tokenize
 
 
 def find_client_schema(statement: str) -> str | None:

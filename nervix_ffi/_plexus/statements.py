@@ -12,9 +12,9 @@ from decimal import Decimal
 from itertools import takewhile
 from pathlib import Path
 
+from nervix_ffi._native.lexer import MAX_NAME_BYTES, identifier, redact, tokenize
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import Out, check, encode, read_text
-from nervix_ffi._plexus.lexer import MAX_NAME_BYTES, identifier, redact, tokenize
 from nervix_ffi._plexus.literals import format_literal
 from nervix_ffi._text import truncate
 from nervix_ffi.errors import CommandFailed, InvalidArgumentError

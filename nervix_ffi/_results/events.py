@@ -14,6 +14,7 @@ from nervix_ffi._data.column import Cells, Column, read_column, to_dicts
 from nervix_ffi._data.html import show_rows
 from nervix_ffi._data.model_reader import RowContainer, model_reader
 from nervix_ffi._data.schema import Schema, read_schema
+from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.library import ffi, has_extension, lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import (
@@ -26,7 +27,7 @@ from nervix_ffi._native.marshal import (
 )
 from nervix_ffi._pickling import COPY_ROWS, refuse_pickling
 from nervix_ffi._text import MAX_TEXT_CHARS, printable_name, printable_text, truncate
-from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause, enum_or_int
+from nervix_ffi.enums import EndReason, EventKind, Part, RestorationCause, SkipCause
 from nervix_ffi.errors import SubscriptionEndedError, TypeMismatchError
 
 if TYPE_CHECKING:

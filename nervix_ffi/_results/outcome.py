@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, TypeAlias
 from nervix_ffi._data.arrow import Exported, Table
 from nervix_ffi._data.html import show_outcome
 from nervix_ffi._data.schema import Schema, read_schema
+from nervix_ffi._enum import enum_or_int
+from nervix_ffi._native.lexer import redact
 from nervix_ffi._native.library import has_extension, lib
 from nervix_ffi._native.marshal import Out, call_with_outputs, check, read_text
 from nervix_ffi._partial import partial_result, reported
-from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._results.archives import (
     Backup,
     Restore,
@@ -26,7 +27,7 @@ from nervix_ffi._results.archives import (
 )
 from nervix_ffi._results.domain import Domain
 from nervix_ffi._text import ELLIPSIS, one_line, printable, printable_text, truncate
-from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure, enum_or_int
+from nervix_ffi.enums import Disposition, Origin, TransactionState, UploadFailure
 from nervix_ffi.errors import (
     CommandFailed,
     Error,

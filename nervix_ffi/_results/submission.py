@@ -6,17 +6,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from nervix_ffi._enum import E, enum_or_int
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import call_with_outputs
 from nervix_ffi._text import printable_text
 from nervix_ffi.enums import (
     BatchDefect,
-    E,
     ProcessingFailure,
     SubmissionRefusal,
     SubmissionResult,
     SubmissionUncertainty,
-    enum_or_int,
 )
 from nervix_ffi.errors import BatchFailed, NotAdmitted, OutcomeUnknown, ProcessingFailed
 

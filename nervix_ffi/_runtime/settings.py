@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
+from nervix_ffi._native.lexer import fold_name
 from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import check, encode, optional
-from nervix_ffi._plexus.lexer import fold_name
 from nervix_ffi.errors import InvalidArgumentError
 
 if TYPE_CHECKING:

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.values import from_datetime, to_datetime
+from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib, library
@@ -24,7 +25,7 @@ from nervix_ffi._results.clock_events import (
 from nervix_ffi._runtime.wait import wait
 from nervix_ffi._sync.stream import Source, Stream, bind_wait
 from nervix_ffi._text import printable_name
-from nervix_ffi.enums import ClockState, enum_or_int
+from nervix_ffi.enums import ClockState
 from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgumentError
 
 if TYPE_CHECKING:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from nervix_ffi._data.batch import Batch, BatchData, to_batch
+from nervix_ffi._enum import enum_or_int
 from nervix_ffi._files.batches import count_rows, iter_batches
 from nervix_ffi._files.options import ReadOptions
 from nervix_ffi._native.deadline import MIN_WAIT_S, POLL_INTERVAL_S, CancelToken, Deadline
@@ -40,7 +41,7 @@ from nervix_ffi._runtime.write_buffer import FailedRows
 from nervix_ffi._sync.endpoint import Endpoint
 from nervix_ffi._sync.writer import Writer
 from nervix_ffi._text import printable_name
-from nervix_ffi.enums import Admission, EndpointState, enum_or_int
+from nervix_ffi.enums import Admission, EndpointState
 from nervix_ffi.errors import (
     CancelledError,
     ClosedError,

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 from nervix_ffi._data.arrow import Table
 from nervix_ffi._data.batch import Batch
 from nervix_ffi._data.model_reader import RowContainer
+from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import ffi, lib
@@ -24,7 +25,7 @@ from nervix_ffi.aio._concurrency import call_handler, check_callback
 from nervix_ffi.aio._endpoint import Endpoint
 from nervix_ffi.aio._stream import Source, Stream
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.enums import Settlement, enum_or_int
+from nervix_ffi.enums import Settlement
 from nervix_ffi.errors import (
     CancelledError,
     ClosedError,

@@ -6,6 +6,7 @@ import threading
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from nervix_ffi._data.schema import Schema, SchemaLike, native_fields, own_schema
+from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
 from nervix_ffi._native.library import lib
@@ -15,7 +16,7 @@ from nervix_ffi._results.contract import AckPolicy, Grant
 from nervix_ffi._text import printable_name
 from nervix_ffi.aio._concurrency import sleep
 from nervix_ffi.aio._wait import wait
-from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason, enum_or_int
+from nervix_ffi.enums import AckWindow, EndpointState, OpenRefusal, ReopenReason
 from nervix_ffi.errors import (
     ClosedError,
     ConnectError,

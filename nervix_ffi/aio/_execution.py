@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.lexer import redact
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._native.marshal import Out, call_with_outputs, require
-from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._results.outcome import Outcome, PreviewId, Progress, read_outcome, to_exception
 from nervix_ffi._runtime.concurrency import call_back, check_callback
 from nervix_ffi.aio._wait import wait

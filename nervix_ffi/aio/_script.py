@@ -11,10 +11,10 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native.deadline import CancelToken, Deadline
+from nervix_ffi._native.lexer import identifier
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.log import logger
 from nervix_ffi._partial import reported
-from nervix_ffi._plexus.lexer import identifier
 from nervix_ffi._plexus.outline import Outline, Stage, group_stages
 from nervix_ffi._plexus.statements import BOUNDARIES, Statement, naming_file
 from nervix_ffi._results.outcome import Outcome

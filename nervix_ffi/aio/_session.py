@@ -16,10 +16,10 @@ from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._data.schema import SchemaLike
 from nervix_ffi._native.deadline import MIN_WAIT_S, CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
+from nervix_ffi._native.lexer import fold_name, identifier
 from nervix_ffi._native.library import ffi, has_extension, lib, library
 from nervix_ffi._native.log import Notice, open_log
 from nervix_ffi._native.marshal import NULL, Out, check, encode, optional, read_text, require
-from nervix_ffi._plexus.lexer import fold_name, identifier
 from nervix_ffi._plexus.show_create import find_client_schema, find_fields
 from nervix_ffi._plexus.statements import (
     Statement,

@@ -14,12 +14,12 @@ from typing import Any
 import click
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeElapsedColumn
 
+from nervix_ffi._native.lexer import identifier
 from nervix_ffi._native.library import library
 from nervix_ffi._partial import reported
-from nervix_ffi._plexus.lexer import identifier
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi._results.outcome import Outcome
-from nervix_ffi.cli._app import as_json, open_session, with_connection, with_reference
+from nervix_ffi.cli._common import as_json, open_session, with_connection, with_reference
 from nervix_ffi.cli._output import err, make_table, out, print_json, print_status, show_outcome
 from nervix_ffi.cli._resume import prepare, resumable
 

@@ -11,7 +11,7 @@ from rich.live import Live
 from rich.text import Text
 
 from nervix_ffi import Clock
-from nervix_ffi.cli._app import as_json, open_session, with_connection
+from nervix_ffi.cli._common import as_json, open_session, with_connection
 from nervix_ffi.cli._output import format_timestamp, out, print_json
 from nervix_ffi.errors import TypeMismatchError
 

@@ -14,7 +14,7 @@ from nervix_ffi import Delivery
 from nervix_ffi._files.options import FORMATS, TEXT_FORMATS
 from nervix_ffi._files.writers import Writer
 from nervix_ffi._platform import sync_directory
-from nervix_ffi.cli._app import as_json, open_session, with_connection
+from nervix_ffi.cli._common import as_json, open_session, with_connection
 from nervix_ffi.cli._output import err, out, print_json, print_status
 
 

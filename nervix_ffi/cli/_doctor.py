@@ -12,7 +12,7 @@ from rich.text import Text
 
 import nervix_ffi
 from nervix_ffi import ConnectError, Error, Session
-from nervix_ffi.cli._app import FAILED, UNREACHABLE, as_json, open_session, with_connection
+from nervix_ffi.cli._common import FAILED, UNREACHABLE, as_json, open_session, with_connection
 from nervix_ffi.cli._output import out, print_json
 from nervix_ffi.errors import CommandFailed, ReferenceExpired, RejectedError
 

@@ -12,7 +12,7 @@ from rich.tree import Tree
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._results.snapshot import Edge, Node, Snapshot
 from nervix_ffi._text import printable
-from nervix_ffi.cli._app import as_json, open_session, with_connection
+from nervix_ffi.cli._common import as_json, open_session, with_connection
 from nervix_ffi.cli._output import out, print_json, print_status
 
 _COLOURS = {"relay": "cyan", "ingestor": "green", "emitter": "magenta"}

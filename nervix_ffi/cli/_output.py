@@ -15,7 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from nervix_ffi import Gap, to_datetime
-from nervix_ffi._plexus.lexer import redact
+from nervix_ffi._native.lexer import redact
 from nervix_ffi._results.outcome import Outcome
 from nervix_ffi._text import printable
 

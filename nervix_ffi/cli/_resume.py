@@ -12,13 +12,13 @@ from contextlib import contextmanager
 
 import click
 
+from nervix_ffi._native.lexer import redact
 from nervix_ffi._native.library import library
-from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._plexus.statements import split
 from nervix_ffi._results.outcome import PreviewId
 from nervix_ffi._sync.execution import Execution
 from nervix_ffi._sync.session import Session
-from nervix_ffi.cli._app import is_uncertain
+from nervix_ffi.cli._common import is_uncertain
 from nervix_ffi.cli._output import print_status
 from nervix_ffi.errors import ReferenceExpired
 

@@ -21,9 +21,9 @@ from rich.text import Text
 
 from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
 from nervix_ffi._native.deadline import Deadline
-from nervix_ffi._plexus.lexer import identifier, redact, tokenize
+from nervix_ffi._native.lexer import identifier, redact, tokenize
 from nervix_ffi._results.snapshot import keywords_for
-from nervix_ffi.cli._app import UNKNOWN, exit_status, open_session
+from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
 from nervix_ffi.cli._output import make_table, out, print_status, show_outcome
 from nervix_ffi.cli._watch import Screen, follow

@@ -20,7 +20,7 @@ from nervix_ffi._data.convert import format_rows
 from nervix_ffi._files.options import FORMATS
 from nervix_ffi._files.paths import detect_format
 from nervix_ffi._text import printable
-from nervix_ffi.cli._app import FAILED, as_json, fail, open_session, with_connection
+from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import err, make_table, out, pluralize
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from typing import Any
 
 from nervix_ffi._data.batch import BatchData, to_batch
 from nervix_ffi._data.schema import batch_schema
+from nervix_ffi._native.lexer import redact
 from nervix_ffi._platform import NODE_FILE, OWN_PROCESS_GROUP
-from nervix_ffi._plexus.lexer import redact
 from nervix_ffi._plexus.outline import Outline
 from nervix_ffi._plexus.statements import Statement
 from nervix_ffi._sync.session import Session, connect

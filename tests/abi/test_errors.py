@@ -7,8 +7,9 @@ import pickle
 import pytest
 
 from nervix_ffi import Outcome
+from nervix_ffi._native.marshal import ERROR_CLASSES
 from nervix_ffi.enums import Disposition, ErrorKind
-from nervix_ffi.errors import ERROR_CLASSES, CommandFailed, Error, UncertainError
+from nervix_ffi.errors import CommandFailed, Error, UncertainError
 
 
 def test_each_kind_has_distinct_class() -> None:

@@ -9,7 +9,7 @@ import pyarrow as pa
 
 import nervix_ffi
 from nervix_ffi import Rows
-from nervix_ffi._data.schema import Field
+from nervix_ffi._data.fields import Field
 from nervix_ffi._native.library import ffi
 from nervix_ffi.enums import Part, Type
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from nervix_ffi.cli._app import INTERRUPTED, UNKNOWN, nervix
+from nervix_ffi.cli._app import nervix
+from nervix_ffi.cli._common import INTERRUPTED, UNKNOWN
 from nervix_ffi.testing import LoopbackNode
 
 

@@ -9,10 +9,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import griffe
 import pytest
 
-import nervix_ffi
-import nervix_ffi.testing
 from nervix_ffi import enums, errors
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -20,18 +19,13 @@ ROOT = Path(__file__).resolve().parents[2]
 
 def public_names() -> Iterator[str]:
     """The names that users import."""
-    yield from nervix_ffi.testing.__all__
-    for name, value in vars(nervix_ffi).items():
-        if not name.startswith("_") and not inspect.ismodule(value):
+    package = griffe.load("nervix_ffi", search_paths=[ROOT], allow_inspection=False)
+    yield from package.exports
+    for name in ("aio", "ray", "testing", "verdicts"):
+        yield from package[name].exports
+    for name, value in inspect.getmembers(enums, inspect.isclass):
+        if value.__module__ == enums.__name__:
             yield name
-    for module in (enums, errors):
-        for name, value in vars(module).items():
-            if (
-                inspect.isclass(value)
-                and value.__module__ == module.__name__
-                and value is not enums.NamedEnum
-            ):
-                yield name
 
 
 def test_site_builds_and_covers_public_api() -> None:

@@ -13,7 +13,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from nervix_ffi import CommandFailed, InvalidArgumentError, RejectedError, Session
-from nervix_ffi._plexus.lexer import tokenize
+from nervix_ffi._native.lexer import tokenize
 from nervix_ffi._plexus.statements import bind_params
 from nervix_ffi.enums import OpenRefusal
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode

@@ -10,6 +10,7 @@ from collections.abc import Callable
 import pytest
 
 import nervix_ffi
+from nervix_ffi._native.marshal import ERROR_CLASSES
 from nervix_ffi.enums import (
     ErrorKind,
     EventKind,
@@ -214,7 +215,7 @@ def test_uncertain_command_is_reported_and_recovered(
     with connect(node, request_timeout=REQUEST_TIMEOUT_S, retry_timeout=RETRY_TIMEOUT_S) as session:
         execution = session.prepare(CREATE)
         error = scenario(node, execution)
-        assert type(error) is nervix_ffi.errors.ERROR_CLASSES[kind]
+        assert type(error) is ERROR_CLASSES[kind]
         assert (error.reference, error.execution) == (execution.reference, execution)
         assert not isinstance(error, nervix_ffi.CommandFailed)
         message = str(error)

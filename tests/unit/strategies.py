@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import strategies as st
 
 from nervix_ffi import Schema
-from nervix_ffi._data.schema import Field, Level
+from nervix_ffi._data.fields import Field, Level
 from nervix_ffi.enums import Type
 
 SCALARS = [kind for kind in Type if kind not in (Type.LIST, Type.FIXED_LIST)]

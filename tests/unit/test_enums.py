@@ -6,6 +6,7 @@ from pathlib import Path
 
 import build_ffi
 from nervix_ffi import enums
+from nervix_ffi._enum import enum_or_int
 
 
 def test_enums_are_current() -> None:
@@ -15,5 +16,5 @@ def test_enums_are_current() -> None:
 
 
 def test_unknown_value_stays_int() -> None:
-    assert enums.enum_or_int(enums.Type, 1) is enums.Type.U8
-    assert enums.enum_or_int(enums.Type, 200) == 200
+    assert enum_or_int(enums.Type, 1) is enums.Type.U8
+    assert enum_or_int(enums.Type, 200) == 200

@@ -3,7 +3,7 @@
 import pytest
 
 from nervix_ffi import InvalidArgumentError
-from nervix_ffi._plexus.lexer import redact
+from nervix_ffi._native.lexer import redact
 from nervix_ffi._plexus.statements import bind_params
 
 

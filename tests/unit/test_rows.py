@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nervix_ffi import REDACTED, Batch, DataError, InvalidArgumentError, Schema
-from nervix_ffi._data.schema import Level
+from nervix_ffi._data.fields import Level
 from nervix_ffi.enums import Type
 from tests.unit.strategies import schemas
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 
 from nervix_ffi import InvalidArgumentError, Schema
-from nervix_ffi._data.schema import Level
+from nervix_ffi._data.fields import Level
 from nervix_ffi.enums import Type
 from tests.unit.strategies import SCALARS, schemas
 

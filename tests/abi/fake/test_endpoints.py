@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from nervix_ffi import CancelToken, Consumer, Delivery, Producer, Session, errors
+from nervix_ffi._native.marshal import ERROR_CLASSES
 from nervix_ffi._sync.endpoint import AckPolicy, Grant
 from nervix_ffi.enums import (
     AckWindow,
@@ -298,7 +299,7 @@ def test_settlement_errors(session: Session, consumer: Consumer) -> None:
     assert delivery.settlement is None
     for kind in (ErrorKind.UNCERTAIN, ErrorKind.REJECTED):
         session.execute(f"settle {100 + kind}")
-        with pytest.raises(errors.ERROR_CLASSES[kind]):
+        with pytest.raises(ERROR_CLASSES[kind]):
             delivery.ack()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nervix_ffi import Session, connect, errors
+from nervix_ffi._native.marshal import ERROR_CLASSES
 from nervix_ffi.enums import Disposition, ErrorKind, OpenRefusal
 from tests.abi.fake.support import REFERENCE, URI, fake, receive_rows
 
@@ -14,7 +15,7 @@ def test_error_class_and_attributes(session: Session, kind: ErrorKind) -> None:
     query = f"error {kind.value}"
     with pytest.raises(errors.Error) as caught:
         session.execute(query)
-    assert caught.type is errors.ERROR_CLASSES[kind]
+    assert caught.type is ERROR_CLASSES[kind]
     assert (caught.value.reference, caught.value.execution.query) == (REFERENCE, query)
     assert (caught.value.refusal is OpenRefusal.DOMAIN_STOPPED) == (kind is ErrorKind.REJECTED)
 

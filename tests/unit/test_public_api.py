@@ -1,0 +1,73 @@
+"""Every type that a user receives is exported, and nothing else looks public."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import griffe
+import pytest
+
+#: The packages whose ``__all__`` is the API. ``test_docs`` checks that the reference covers them.
+APIS = ("aio", "ray", "testing", "verdicts")
+PROGRAMS = ("cli", "conformance", "paced_simulation")
+
+
+@pytest.fixture(scope="module")
+def package(root: Path) -> griffe.Module:
+    return griffe.load("nervix_ffi", search_paths=[root], allow_inspection=False)
+
+
+def find_exports(package: griffe.Module) -> dict[str, griffe.Object]:
+    modules = [package, *(package[name] for name in APIS)]
+    exports = (module[name] for module in modules for name in module.exports)
+    return {export.canonical_path: export for export in exports}
+
+
+def find_classes(package: griffe.Module, annotation: object) -> Iterator[str]:
+    """Yield our classes that an annotation names, looking through type aliases."""
+    for name in annotation.iterate(flat=True) if isinstance(annotation, griffe.Expr) else ():
+        if isinstance(name, griffe.ExprName) and name.canonical_path.startswith("nervix_ffi."):
+            target = package.modules_collection[name.canonical_path]
+            if target.is_class:
+                yield target.canonical_path
+            elif target.is_attribute:
+                yield from find_classes(package, target.value)
+
+
+def test_received_types_are_exported(package: griffe.Module) -> None:
+    exports = find_exports(package)
+    received = set()
+    for export in exports.values():
+        for member in export.all_members.values() if export.is_class else [export]:
+            if member.is_private or member.is_class_private:
+                continue
+            received.update(find_classes(package, member.annotation))
+            if member.is_function and member.name != "__init__":
+                for parameter in member.parameters:
+                    if "Callable" in str(parameter.annotation):
+                        received.update(find_classes(package, parameter.annotation))
+    assert package["LoadResult"].canonical_path in received
+    assert received - set(exports) == set()
+
+
+def test_nothing_else_looks_public(package: griffe.Module) -> None:
+    def list_unexported(module: griffe.Module) -> set[str]:
+        return {name for name in module.members if name[0] != "_"} - set(module.exports)
+
+    assert list_unexported(package) == {*APIS, *PROGRAMS, "enums", "errors", "typing"}
+    for name in APIS:
+        assert list_unexported(package[name]) == set()
+    for name in PROGRAMS:
+        assert all(path.name[0] == "_" for path in package[name].filepath.parent.glob("*.py"))
+    for name, member in package["errors"].members.items():
+        assert member.is_alias or member.is_private or name in package.exports
+    assert all(member.is_class for member in package["enums"].members.values())
+
+
+def test_error_attributes_are_typed(package: griffe.Module) -> None:
+    for error in package["errors"].members.values():
+        if not error.is_alias and error.is_class:
+            for name, attribute in error.attributes.items():
+                annotation = attribute.annotation or error.parameters[name].annotation
+                assert "Any" not in str(annotation), attribute.path
