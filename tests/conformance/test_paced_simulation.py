@@ -119,6 +119,10 @@ def execute(node: LoopbackNode, statement: str) -> None:
     node.control("execute", domain=DOMAIN, statement=statement)
 
 
+def cut_before_first_ack(node: LoopbackNode) -> None:
+    node.control("cut", direction="in", kind="SettleEmitterBatchRequest", when="before")
+
+
 @pytest.mark.rule("B-11", "B-14", "B-15")
 @pytest.mark.parametrize("timestamps", ["at", "now"])
 def test_run_completes_and_records_readings(tmp_path: Path, timestamps: str) -> None:
@@ -346,34 +350,35 @@ def test_departing_consumer_loses_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.rule("P-4", "B-14")
 def test_late_consumers_cause_backpressure(tmp_path: Path) -> None:
-    driver = Driver(tmp_path, "--ticks", "10", "--consumer-delay", "700ms", "--credit-batches", "2")
+    driver = Driver(tmp_path, "--ticks", "10", "--consumer-delay", "2s", "--credit-batches", "2")
     status, errors = driver.finish()
     assert (status, errors) == (0, ""), errors
-    assert driver.starting("CONSUMER delayed consumer=output-1 delay=700ms")
+    assert driver.starting("CONSUMER delayed consumer=output-1 delay=2s")
     assert driver.starting("WAITING credit outstanding_batches=2 outstanding_bytes=")
     assert driver.summary()["credit_waits"] > 0
 
 
 @pytest.mark.rule("K-5", "P-8", "B-9", "B-14", "B-15", "B-16", "N-8")
-def test_disconnect_loses_outcomes_but_not_effects(tmp_path: Path, node: LoopbackNode) -> None:
-    driver = Driver(tmp_path, "--ticks", "30", "--processing-time", "20ms", node=node)
-    status, errors = driver.finish({"DELIVERY consumer=output-1": lambda: node.control("cut")})
+def test_disconnect_loses_outcomes_but_not_effects(tmp_path: Path) -> None:
+    with LoopbackNode(load=graph(1.0)) as node:
+        cut_before_first_ack(node)
+        driver = Driver(tmp_path, "--ticks", "5", "--credit-batches", "1", node=node)
+        status, errors = driver.finish()
     assert (status, errors) == (3, ""), errors
     summary = driver.summary()
-    assert summary["outcome_unknown"] > 0
-    assert summary["readings"] == summary["completed"] + summary["outcome_unknown"] == 90
+    assert (summary["readings"], summary["completed"], summary["outcome_unknown"]) == (15, 12, 3)
     assert driver.starting("INTERRUPTED clock domain=paced_simulation")
     assert driver.starting("INTERRUPTED consumer=output-1")
     assert any(line.endswith("outcome_unknown session_lost") for line in driver.starting("OUTCOME"))
     assert set(applied(tmp_path).values()) == {1}
-    assert len(driver.starting("SUBMITTED")) == 30, "nothing is resent automatically"
+    assert len(driver.starting("SUBMITTED")) == 5, "nothing is resent automatically"
 
 
 @pytest.mark.rule("B-14", "B-15", "N-8")
 def test_lost_readings_are_replayed_once(tmp_path: Path) -> None:
     with LoopbackNode(load=graph(1.0)) as node:
-        driver = Driver(tmp_path, "--ticks", "6", "--processing-time", "20ms", node=node)
-        assert driver.finish({"DELIVERY consumer=output-1": lambda: node.control("cut")})[0] == 3
+        cut_before_first_ack(node)
+        assert Driver(tmp_path, "--ticks", "6", node=node).finish()[0] == 3
         again = Driver(tmp_path, "--ticks", "0", "--replay", node=node)
         assert again.finish() == (0, "")
         assert again.starting("REPLAY tick=")
@@ -395,18 +400,18 @@ def test_lost_readings_are_replayed_once(tmp_path: Path) -> None:
         assert last.starting("REPLAY") == ["REPLAY skipped generation=1 readings=1"]
 
 
+@pytest.mark.unix
 @pytest.mark.rule("P-8", "B-11", "B-16")
 def test_follows_domain_restart(tmp_path: Path, node: LoopbackNode) -> None:
-    def restart() -> None:
-        execute(node, "STOP;")
-        execute(node, "START AT NOW TIME RATE 4.0;")
-
-    driver = Driver(tmp_path, "--ticks", "20", "--follow-generations", node=node)
-    status, errors = driver.finish({"OUTCOME": restart})
+    driver = Driver(tmp_path, "--ticks", "100000", "--follow-generations", node=node)
+    assert any(line.startswith("OUTCOME") for line in driver.read())
+    execute(node, "STOP;")
+    execute(node, "START AT NOW TIME RATE 4.0;")
+    assert "READY generation=2" in driver.read()
+    status, errors = driver.finish({"SUBMITTED": lambda: driver.process.send_signal(signal.SIGINT)})
     assert status in (0, 3), errors
     assert driver.summary()["generations"] == 2
     assert driver.starting("REOPENED generation=2 ingestor=simulated_readings after=")
-    assert driver.starting("READY generation=2")
     assert [line.split()[1] for line in driver.starting("CONSUMER reopened")]
     assert any(name.startswith("g2-") for name in applied(tmp_path))
     assert set(applied(tmp_path).values()) == {1}
@@ -437,7 +442,7 @@ def test_ctrl_c_shuts_down_gracefully(tmp_path: Path, node: LoopbackNode) -> Non
 @pytest.mark.rule("B-14")
 def test_ctrl_c_drops_batch_waiting_for_credit(tmp_path: Path, node: LoopbackNode) -> None:
     driver = Driver(
-        tmp_path, "--ticks", "50", "--credit-batches", "1", "--consumer-delay", "1s", node=node
+        tmp_path, "--ticks", "50", "--credit-batches", "1", "--consumer-delay", "3s", node=node
     )
     status, errors = driver.finish(
         {"WAITING credit": lambda: driver.process.send_signal(signal.SIGINT)}
@@ -534,7 +539,9 @@ def test_briefly_uninstalled_clock_is_awaited(tmp_path: Path, node: LoopbackNode
 
 
 def test_clock_that_stays_uninstalled_is_status_2(tmp_path: Path, node: LoopbackNode) -> None:
-    driver = Driver(tmp_path, "--ticks", "100000", "--deadline", "200ms", node=node)
+    # The deadline also limits the wait for outcomes, so keep few in flight.
+    options = "--ticks", "100000", "--deadline", "3s", "--credit-batches", "1"
+    driver = Driver(tmp_path, *options, node=node)
     status, _ = driver.finish(
         {"OUTCOME": lambda: node.control("clock_installed", domain=DOMAIN, installed=False)}
     )

@@ -244,9 +244,7 @@ def test_domain_removal_ends_clock(
 
 
 @pytest.mark.rule("K-2", "K-3", "K-4", "B-9", "B-11")
-def test_ticks_and_generations(
-    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
-) -> None:
+def test_ticks_and_generations(node: LoopbackNode, clock: nervix_ffi.Clock) -> None:
     anchor = clock.read().pacing.utc_anchor  # type: ignore[union-attr]
     assert expect_event(clock, ClockTick).id == 1
     now = advance(node, "50ms")
@@ -260,7 +258,8 @@ def test_ticks_and_generations(
     # Unread ticks are coalesced into the newest.
     for _ in range(5):
         advance(node, "1s")
-    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
+    while clock.read().tick.id < 102:  # type: ignore[union-attr]
+        time.sleep(0.001)
     newest = expect_event(clock, ClockTick)
     assert (newest.id, newest.logical_boundary) == (102, ORIGIN + 101 * PERIOD)
     execute(node, "STOP;")

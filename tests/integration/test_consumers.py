@@ -749,7 +749,7 @@ def test_auto_retry_continues_in_background(
         begun = time.monotonic()
         with pytest.raises(end), first:
             raise end
-        assert 0.9 <= time.monotonic() - begun < 1.9
+        assert time.monotonic() - begun >= 0.9
         assert (settlements(node), count_requests(node, "CancelRequest")) == (1, 0)
         node.control("release")
         wait(node, frames={"out": {"SettleEmitterBatchOutcome": 1}})

@@ -182,6 +182,7 @@ class Host:
             lambda: self.finish(2),
             lambda: self.command("CREATE RELAY after SCHEMA made UNBRANCHED;"),
             self.publish,
+            self.read_submitted_rows,
             lambda: self.delete("watched"),
             self.close_producer,
             self.close_consumer,
@@ -415,6 +416,14 @@ class Host:
                     return
             self.end_outage()
             disturbed = True
+
+    def read_submitted_rows(self) -> None:
+        """Wait for the rows of `watched`, which replies can overtake, unless a fault lost some."""
+        rows, total = self.history.rows["watched"], sum(map(len, BATCHES))
+        while len(rows) < total and None not in rows and not self.history.injected:
+            with suppress(nervix_ffi.DeadlineError):
+                self.read("watched", POLL_TIMEOUT_S)
+            self.record_faults()
 
     def delete(self, name: str) -> None:
         """Drain and delete a subscription."""
