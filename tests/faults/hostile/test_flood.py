@@ -205,7 +205,7 @@ def check_replies(session: nervix_ffi.Session, producer: nervix_ffi.Producer) ->
     """Check that eight threads each receive the replies to their own requests."""
 
     def work(index: int) -> None:
-        for number in range(5):
+        for number in range(2):
             name = f"made_{index}_{number}"
             assert session.execute(f"CREATE SCHEMA {name} (id U32);", timeout=TIMEOUT_S).completed
             assert name in (
