@@ -145,10 +145,10 @@ async fn start(options: Options) -> Result<(Arc<Cluster>, SocketAddr), String> {
     let control = Arc::new(Control {
         cluster: cluster.clone(),
         server,
-        held: bound.into(),
+        idle_listeners: bound.into(),
     });
     if !options.hold {
-        control.serve_held();
+        control.serve_idle_listeners();
     }
     tokio::spawn(control::serve(control, listener));
     tokio::spawn(cluster.clone().drive());

@@ -20,10 +20,6 @@ macro_rules! named {
 
         impl $type {
             pub const ALL: &'static [(&'static str, Self)] = &[$(($name, Self::$variant)),+];
-
-            pub fn parse(name: &str) -> Option<Self> {
-                Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
-            }
         }
     };
 }

@@ -6,6 +6,7 @@ use nervix_wire::types::{
     OutcomeUncertainty, ProcessingFailure, SubmissionDisposition, SubmissionRefusal,
 };
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::{json, Map, Value};
 use tokio::sync::watch;
 
@@ -15,7 +16,8 @@ const REFERENCES_KEPT: usize = 65_536;
 const BATCHES_KEPT: usize = 65_536;
 
 /// Which way a frame went, as seen from the node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Direction {
     In,
     Out,

@@ -10,6 +10,7 @@ use nervix_wire::types::{
     RequestRejection, RestoreUploadFailure, SubscriptionRefusal, UploadFailure,
 };
 use parking_lot::Mutex;
+use serde::Deserialize;
 use tokio::sync::watch;
 
 use crate::faults::corrupt::{BadParts, Corruption};
@@ -45,7 +46,8 @@ impl Scope {
 }
 
 /// Whether a fault fires before or after its frame or request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum When {
     Before,
     After,
@@ -123,7 +125,8 @@ pub struct Forced {
     pub execute: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum CallFailure {
     Unauthenticated,
     Unavailable,

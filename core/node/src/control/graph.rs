@@ -1,0 +1,144 @@
+//! Actions that publish rows, run statements, and change executions and transactions.
+
+use serde::Deserialize;
+use serde_json::{json, Value};
+
+use super::{bad_request, parameter, Body, Control, ControlError, Result};
+use crate::cluster::Rows;
+use crate::graph::Disposition;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PublishBody {
+    domain: String,
+    relay: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FloodBody {
+    domain: String,
+    relay: String,
+    times: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExecuteBody {
+    statement: String,
+    domain: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RemoveDomainBody {
+    domain: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExpireBody {
+    reference: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TransactionBody {
+    id: Option<String>,
+    action: String,
+}
+
+impl Control {
+    pub(super) fn relay_fields(&self, query: Option<&str>) -> Result<Value> {
+        let query = query.unwrap_or_default();
+        let (domain, relay) = (parameter(query, "domain")?, parameter(query, "relay")?);
+        let fields = self.cluster.relay_fields(&domain, &relay)?;
+        Ok(json!({ "fields": fields }))
+    }
+
+    pub(super) async fn publish_arrow(&self, query: &str, stream: &[u8]) -> Result<Value> {
+        let (domain, relay) = (parameter(query, "domain")?, parameter(query, "relay")?);
+        let rows = self
+            .cluster
+            .publish(&domain, &relay, Rows::Ipc(stream))
+            .await?;
+        Ok(json!({ "rows": rows }))
+    }
+
+    pub(super) async fn publish(&self, mut body: Body) -> Result<Value> {
+        let rows = body.take_raw("rows");
+        let PublishBody { domain, relay } = body.parse()?;
+        let rows = rows?;
+        let rows = self
+            .cluster
+            .publish(&domain, &relay, Rows::Json(&rows))
+            .await?;
+        Ok(json!({ "rows": rows }))
+    }
+
+    pub(super) async fn flood(&self, mut body: Body) -> Result<Value> {
+        let rows = body.take_raw("rows");
+        let FloodBody {
+            domain,
+            relay,
+            times,
+        } = body.parse()?;
+        let rows = rows?;
+        let mut published = 0_u64;
+        for _ in 0..times {
+            let rows = self
+                .cluster
+                .publish(&domain, &relay, Rows::Json(&rows))
+                .await?;
+            published = published.saturating_add(rows);
+        }
+        Ok(json!({ "rows": published }))
+    }
+
+    pub(super) fn execute(&self, body: Body) -> Result<Value> {
+        let ExecuteBody { statement, domain } = body.parse()?;
+        let result = self.cluster.run_statement(domain.as_deref(), &statement);
+        match result.disposition {
+            Disposition::Completed { already_existed } => {
+                Ok(json!({ "message": result.message, "already_existed": already_existed }))
+            }
+            Disposition::Failed => {
+                let details = result
+                    .diagnostics
+                    .iter()
+                    .map(|diagnostic| diagnostic.message.as_str());
+                let mut parts = vec!["the statement failed", &result.message];
+                parts.extend(details.filter(|detail| *detail != result.message));
+                let message = parts.join(": ");
+                if message.contains("loopback node does not support") {
+                    Err(ControlError::Unsupported(message))
+                } else {
+                    Err(ControlError::BadRequest(message))
+                }
+            }
+        }
+    }
+
+    pub(super) fn remove_domain(&self, body: Body) -> Result<Value> {
+        let RemoveDomainBody { domain } = body.parse()?;
+        let result = self.cluster.remove_domain(&domain);
+        match result.disposition {
+            Disposition::Completed { .. } => Ok(json!({})),
+            Disposition::Failed => bad_request(result.message),
+        }
+    }
+
+    pub(super) fn expire(&self, body: Body) -> Result<Value> {
+        let ExpireBody { reference } = body.parse()?;
+        match reference {
+            Some(reference) if self.cluster.expire(&reference) => Ok(json!({ "expired": 1 })),
+            Some(reference) => bad_request(format!("no command is recorded under `{reference}`")),
+            None => Ok(json!({ "expired": self.cluster.expire_all() })),
+        }
+    }
+
+    pub(super) fn change_transaction(&self, body: Body) -> Result<Value> {
+        let TransactionBody { id, action } = body.parse()?;
+        Ok(json!({ "id": self.cluster.with_transaction(id, &action)? }))
+    }
+}
