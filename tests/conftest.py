@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -18,7 +18,7 @@ import nervix_ffi
 from nervix_ffi.testing import DemoShop, LoopbackNode
 from tests.abi.libraries.imitation import GENERATIONS, build_imitations
 from tests.conformance.wire import reader
-from tests.support import GRAPH, QUIET, STRESS_SEED, connect, node_with
+from tests.support import GRAPH, STRESS_SEED, connect, node_with
 from tests.support.both_apis import AsyncioDriver
 from tests.support.plexus import translate_graphs
 
@@ -143,27 +143,6 @@ def fake_library(tmp_path_factory: pytest.TempPathFactory, root: Path) -> Path:
         check=True,
     )
     return path
-
-
-@pytest.fixture
-def run_python(tmp_path: Path) -> Callable[..., subprocess.CompletedProcess[str]]:
-    """Run a script in a fresh interpreter, with warnings as errors."""
-
-    def run(
-        script: str, *, timeout: float = 60.0, **environment: str
-    ) -> subprocess.CompletedProcess[str]:
-        path = tmp_path / "script.py"
-        path.write_text(f"{QUIET}\n{script}", encoding="utf-8")
-        return subprocess.run(
-            [sys.executable, "-W", "error", "-X", "faulthandler", str(path)],
-            env={**os.environ, "PYTHONPATH": str(ROOT), **environment},
-            capture_output=True,
-            encoding="utf-8",
-            timeout=timeout,
-            check=False,
-        )
-
-    return run
 
 
 @pytest.fixture(scope="session")

@@ -2,27 +2,17 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.programs import program, run_python
+
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
 
 
 def run(*args: str | Path, **env: str) -> None:
-    process = subprocess.run(
-        [sys.executable, "-W", "error", "-X", "faulthandler", *args],
-        env={**os.environ, "PYTHONPATH": str(ROOT), **env},
-        cwd=ROOT,
-        capture_output=True,
-        encoding="utf-8",
-        timeout=240,
-        check=False,
-    )
+    process = run_python(*args, **env)
     assert (process.returncode, process.stderr) == (0, ""), process.stdout + process.stderr
 
 
@@ -34,10 +24,10 @@ def test_fake_library_suite(fake_library: Path) -> None:
 
 
 def test_exit_with_blocked_daemon_threads(fake_library: Path) -> None:
-    run(HERE / "programs" / "exit_while_blocked.py", NERVIX_CLIENT_LIBRARY=str(fake_library))
+    run(program("abi/exit_while_blocked"), NERVIX_CLIENT_LIBRARY=str(fake_library))
 
 
 @pytest.mark.unix
 @pytest.mark.rule("S-9", "EC-2", "B-14")
 def test_result_racing_with_ctrl_c_is_kept() -> None:
-    run(HERE / "programs" / "interrupt_race.py")
+    run(program("abi/interrupt_race"))

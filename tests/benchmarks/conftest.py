@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from statistics import median, quantiles
 from typing import Any, NamedTuple
 
 import pytest
 
-#: Takes one sample: seconds, or bytes.
-Sample = Callable[[], float]
+from tests.benchmarks.support import Sample
 
 #: Display scales for each unit, largest first.
 UNITS = {
@@ -60,22 +58,6 @@ def spread(values: list[float], unit: str = "") -> str:
 def quartiles(values: list[float]) -> list[float]:
     """Return the first and third quartiles, if there are enough values."""
     return quantiles(values, n=4, method="inclusive")[::2] if len(values) > 2 else []
-
-
-def timed(
-    call: Callable[[], object], calls: int = 1, parts: int = 1, percentile: int = 50
-) -> Sample:
-    """Return a sampler for a percentile of the call's duration, divided by `parts`."""
-
-    def sample() -> float:
-        times = []
-        for _ in range(calls):
-            began = time.perf_counter()
-            call()
-            times.append(time.perf_counter() - began)
-        return sorted(times)[len(times) * percentile // 100] / parts
-
-    return sample
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.client_alone import protocol_echo
-from tests.benchmarks.conftest import timed
 from tests.benchmarks.flight import flight_client
 from tests.benchmarks.jetstream import jetstream
+from tests.benchmarks.support import timed
 from tests.support import TIMEOUT_S
 
 #: The schema of the probe's `io` scenario, without its sensitive field.

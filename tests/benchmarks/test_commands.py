@@ -9,8 +9,8 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.conftest import timed
 from tests.benchmarks.echo import echo
+from tests.benchmarks.support import timed
 from tests.support import GRAPH, TIMEOUT_S, connect
 
 SUBSCRIPTIONS = 1000

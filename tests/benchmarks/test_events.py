@@ -20,7 +20,7 @@ from nervix_ffi import Rows
 from nervix_ffi._results.events import events_to_table
 from nervix_ffi.testing import LoopbackNode
 from tests.benchmarks.columns import Columns
-from tests.benchmarks.conftest import timed
+from tests.benchmarks.support import timed
 from tests.conformance.probes import golden
 from tests.support import TIMEOUT_S, counts
 

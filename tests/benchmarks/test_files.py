@@ -19,7 +19,7 @@ import pytest
 from nervix_ffi import Producer
 from nervix_ffi.cli._draft import draft_graph
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.conftest import Sample, timed
+from tests.benchmarks.support import Sample, timed
 from tests.support import connect
 from tests.support.endpoints import COMBINED_GRAPH
 

@@ -9,7 +9,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.conftest import timed
+from tests.benchmarks.support import timed
 from tests.support import DOMAIN, GRAPH, TIMEOUT_S, connect, counts, reading
 
 #: Frame sizes in bytes.

@@ -13,7 +13,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.conftest import Sample, timed
+from tests.benchmarks.support import Sample, timed
 
 SESSION_MEMORY = Path(__file__).resolve().with_name("session_memory.py")
 

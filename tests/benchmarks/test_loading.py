@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import resource
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pyarrow as pa
 import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.benchmarks.conftest import timed
+from tests.benchmarks.support import timed
 from tests.stress.memory import SLACK, measure_endpoints
 from tests.support import connect
 from tests.support.endpoints import COMBINED_GRAPH
@@ -65,9 +64,11 @@ def test_memory_stays_flat(compare: Callable[..., None], quick: nervix_ffi.Produ
 
 
 @pytest.mark.timeout(1200)
-def test_a_consumer_held_for_a_million_rows(compare: Callable[..., None], root: Path) -> None:
+def test_a_consumer_held_for_a_million_rows(
+    compare: Callable[..., None],
+) -> None:
     def test_consumer_memory() -> int:
-        before, after = measure_endpoints(root, ROWS)
+        before, after = measure_endpoints(ROWS)
         assert after - before < SLACK
         return after - before
 

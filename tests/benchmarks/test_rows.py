@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 from nervix_ffi import Batch, Schema
-from tests.benchmarks.conftest import timed
+from tests.benchmarks.support import timed
 
 LAST_COLUMNS = {"BOOL": True, "DATETIME": datetime(2030, 1, 1, tzinfo=timezone.utc)}
 

@@ -12,7 +12,7 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
-from tests.benchmarks.conftest import timed
+from tests.benchmarks.support import timed
 from tests.support import TIMEOUT_S, connect
 from tests.support.endpoints import GRAPH, producer, rows
 

@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.benchmarks.conftest import timed
 from tests.benchmarks.jetstream import jetstream
+from tests.benchmarks.support import timed
 from tests.support import TIMEOUT_S, node_with
 from tests.support.endpoints import emitter, ingestor
 

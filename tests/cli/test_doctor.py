@@ -10,7 +10,7 @@ import pytest
 import trustme
 
 from nervix_ffi.testing import LoopbackNode
-from tests.cli.conftest import GRAPH, Nervix
+from tests.cli.support import GRAPH, Nervix
 from tests.support.terminal import Terminal
 
 PROGRAMS = Path(__file__).parent / "programs"

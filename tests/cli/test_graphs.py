@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from nervix_ffi.testing import LoopbackNode
-from tests.cli.conftest import Nervix
+from tests.cli.support import Nervix
+from tests.support.programs import program, run_python
 from tests.support.terminal import CTRL_C, Terminal
-
-PROGRAMS = Path(__file__).parent / "programs"
 
 CHANGE = """\
 CREATE SCHEMA refund (item STRING);
@@ -159,17 +157,13 @@ def test_backup_survives_reconnect_and_restores(
     assert "ledger" in nervix("graph", "-d", "copy").stdout
 
 
-def test_help_lists_commands_without_slow_imports(
-    run_python: Callable[..., subprocess.CompletedProcess[str]],
-) -> None:
-    result = run_python((PROGRAMS / "show_help.py").read_text(encoding="utf-8"))
+def test_help_lists_commands_without_slow_imports() -> None:
+    result = run_python(program("cli/show_help"))
     assert result.returncode == 0, result.stderr
 
 
-def test_missing_dependencies_message(
-    run_python: Callable[..., subprocess.CompletedProcess[str]],
-) -> None:
-    result = run_python((PROGRAMS / "without_click.py").read_text(encoding="utf-8"))
+def test_missing_dependencies_message() -> None:
+    result = run_python(program("cli/without_click"))
     assert result.returncode == 1
     assert (
         result.stderr

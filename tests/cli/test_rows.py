@@ -19,7 +19,7 @@ from rich.text import Text
 from nervix_ffi.cli._output import out
 from nervix_ffi.cli._watch import Screen
 from nervix_ffi.testing import LoopbackNode
-from tests.cli.conftest import Nervix
+from tests.cli.support import Nervix
 from tests.support.terminal import CTRL_C, Terminal
 
 Started = Callable[..., "subprocess.Popen[str]"]

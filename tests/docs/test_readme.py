@@ -6,13 +6,13 @@ import ast
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-RunPython = Callable[..., "subprocess.CompletedProcess[str]"]
+from tests.support.programs import program, run_python
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -34,7 +34,6 @@ PAGES = [
 @pytest.mark.parametrize("page", [page for page in PAGES if blocks(page, "python")])
 def test_example_output_matches_comments(
     page: str,
-    run_python: RunPython,
     shop: dict[str, Any],
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
@@ -44,7 +43,8 @@ def test_example_output_matches_comments(
     monkeypatch.chdir(tmp_path)
     for example in blocks(page, "python"):
         if "with LoopbackNode(" in example:
-            run = run_python(example)
+            (tmp_path / "example.py").write_text(example, encoding="utf-8")
+            run = run_python(program("docs/run_example"), "example.py", cwd=tmp_path)
             assert (run.returncode, run.stderr) == (0, "")
             shown = run.stdout
         elif re.search(r"^node = ", example, re.M) or "nervix://" in example:

@@ -24,7 +24,7 @@ node = node_with(SHOP_GRAPH.read_text() + (EXAMPLES / "loyalty.plexus").read_tex
 
 
 @contextmanager
-def run_python(node: LoopbackNode, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+def run_service(node: LoopbackNode, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     environment = {**os.environ, "NERVIX_SERVER": node.uri}
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     command = [sys.executable, *arguments]
@@ -45,7 +45,7 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
         assert worker.stdout.readline() == f"awarded {points}\n"
         wait(node, parked_reads=1)
 
-    with run_python(node, "worker.py") as worker:
+    with run_service(node, "worker.py") as worker:
         sell_and_wait(1)
         opens = count_requests(node, "OpenEmitterRequest")
         node.control("cut", how="abort")
@@ -60,7 +60,7 @@ def test_worker_survives_faults_and_repeats_nothing_on_sigterm(node: LoopbackNod
         worker.terminate()
         node.control("release")
         assert (worker.stdout.read(), worker.wait(TIMEOUT_S)) == ("awarded 5\n", 0)
-    with run_python(node, "worker.py") as worker:
+    with run_service(node, "worker.py") as worker:
         sell_and_wait(6)
         worker.terminate()  # While it is idle.
         assert (worker.stdout.read(), worker.wait(TIMEOUT_S)) == ("", 0)
@@ -78,7 +78,7 @@ def test_web_handler_survives_faults(node: LoopbackNode) -> None:
             return response.status
 
     execute(node, "DROP EMITTER ledger;", domain="shop")  # STOP would wait for its consumer.
-    with run_python(node, "-m", "uvicorn", "ingest:app", "--port", "0") as server:
+    with run_service(node, "-m", "uvicorn", "ingest:app", "--port", "0") as server:
         url = next(m[1] for line in server.stderr if (m := re.search(r"running on (\S+)", line)))
         assert (post(1), post(2**70)) == (204, 422)
         node.control("cut", direction="in", kind=SUBMIT, when="after", how="abort")

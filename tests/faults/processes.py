@@ -1,8 +1,7 @@
-"""Start and interrupt the programs in ``programs/``."""
+"""Interrupt the programs in ``programs/``."""
 
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -12,18 +11,6 @@ PROGRAMS = Path(__file__).resolve().parent / "programs"
 
 #: Upper bound for a call to return after Ctrl-C. The target is 0.2 s.
 MAX_LATENCY_S = 2.0
-
-
-def start_program(name: str, *arguments: str) -> subprocess.Popen[str]:
-    """Start a program with piped streams and warnings as errors."""
-    return subprocess.Popen(
-        [sys.executable, "-u", "-W", "error", "-m", f"tests.faults.programs.{name}", *arguments],
-        cwd=PROGRAMS.parents[2],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
 
 
 def interrupt(process: subprocess.Popen[str], label: str, delay: float = 0.3) -> None:

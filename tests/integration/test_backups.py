@@ -6,8 +6,6 @@ import os
 import random
 import signal
 import stat
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -26,6 +24,7 @@ from tests.support import (
     full_disk,
     wait,
 )
+from tests.support.programs import run_python
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -397,11 +396,6 @@ def test_invalid_archive_file(session: nervix_ffi.Session, tmp_path: Path) -> No
 
 @pytest.mark.blocking_only
 def test_archives_example(root: Path) -> None:
-    result = subprocess.run(
-        [sys.executable, root / "examples" / "archives.py"],
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
+    result = run_python(root / "examples" / "archives.py")
     assert result.returncode == 0, result.stderr
     assert result.stdout.splitlines()[-1] == "shop is back as copy, STOPPED"

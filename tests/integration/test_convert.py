@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -15,7 +14,7 @@ import nervix_ffi
 from nervix_ffi import InvalidArgumentError, Producer
 from nervix_ffi._data.arrow import Table
 from nervix_ffi.testing import LoopbackNode
-from tests.integration.programs import read_program
+from tests.support.programs import program, run_python
 
 pytestmark = pytest.mark.rule("P-3", "B-13")
 
@@ -96,12 +95,10 @@ def test_batch_from_arrow_exporter(till: Producer, name: str) -> None:
     assert till.batch(EXPORTERS[name](table())).rows() == SALES
 
 
-def test_polars_needs_no_pyarrow(
-    shop: LoopbackNode, run_python: Callable[..., subprocess.CompletedProcess[str]]
-) -> None:
+def test_polars_needs_no_pyarrow(shop: LoopbackNode) -> None:
     pytest.importorskip("polars")
     result = run_python(
-        read_program("polars_without_pyarrow"),
+        program("integration/polars_without_pyarrow"),
         SERVER=shop.uri,
         FIELDS=FIELDS,
         SALES=json.dumps(SALES),

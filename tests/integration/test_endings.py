@@ -10,7 +10,6 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.integration.programs import read_program
 from tests.support import (
     REQUEST_TIMEOUT_S,
     TIMEOUT_S,
@@ -18,9 +17,9 @@ from tests.support import (
     counts,
     expect_line,
     finish,
-    python,
     wait,
 )
+from tests.support.programs import program, start_python
 
 pytestmark = [pytest.mark.rule("X-7"), pytest.mark.usefixtures("each_api")]
 
@@ -61,12 +60,12 @@ def test_reference_cycle(node: LoopbackNode) -> None:
     assert_ended(node)
 
 
-CONNECT = read_program("open_subscription")
+CONNECT = program("integration/open_subscription")
 
 
 @pytest.mark.blocking_only
 def test_interpreter_exit(node: LoopbackNode) -> None:
-    process = python(CONNECT, node.uri)
+    process = start_python(CONNECT, node.uri, "normal")
     expect_line(process, "OPEN")
     assert finish(process) == ("", "")
     assert process.returncode == 0
@@ -75,7 +74,7 @@ def test_interpreter_exit(node: LoopbackNode) -> None:
 
 @pytest.mark.blocking_only
 def test_abrupt_exit(node: LoopbackNode) -> None:
-    process = python(CONNECT + "import os\nos._exit(0)\n", node.uri)
+    process = start_python(CONNECT, node.uri, "abrupt")
     expect_line(process, "OPEN")
     finish(process)
     assert_ended(node, how="lost")
@@ -85,7 +84,7 @@ def test_abrupt_exit(node: LoopbackNode) -> None:
 @pytest.mark.unix
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSEGV])
 def test_fatal_signal(node: LoopbackNode, number: signal.Signals) -> None:
-    process = python(CONNECT + "sys.stdin.read()\n", node.uri)
+    process = start_python(CONNECT, node.uri, "wait")
     expect_line(process, "OPEN")
     process.send_signal(number)
     finish(process)

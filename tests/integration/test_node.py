@@ -5,10 +5,8 @@ from __future__ import annotations
 import math
 import os
 import signal
-import subprocess
-import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import datetime, timezone
 from pathlib import Path
 
@@ -21,7 +19,7 @@ import nervix_ffi
 from nervix_ffi import REDACTED, CommandFailed, ConnectError, InvalidArgumentError, Rows, Session
 from nervix_ffi.enums import Origin, Part
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackError, LoopbackNode
-from tests.integration.programs import read_program
+from tests.support.programs import program, run_python, start_python
 
 GRAPH = """
 CREATE UNPACED DOMAIN garden;
@@ -67,8 +65,6 @@ PLANTS = [
         "secret": [],
     },
 ]
-
-Run = Callable[..., subprocess.CompletedProcess[str]]
 
 
 @pytest.fixture
@@ -175,13 +171,13 @@ def test_startup_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.unix
-def test_starts_with_many_open_files(run_python: Run) -> None:
-    result = run_python(read_program("many_open_files"))
+def test_starts_with_many_open_files() -> None:
+    result = run_python(program("integration/many_open_files"))
     assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_starts_without_standard_streams(run_python: Run) -> None:
-    result = run_python(read_program("no_standard_streams"))
+def test_starts_without_standard_streams() -> None:
+    result = run_python(program("integration/no_standard_streams"))
     assert (result.returncode, result.stdout, result.stderr) == (0, "it started", "")
 
 
@@ -299,12 +295,8 @@ def test_counts_filtered_by_reference(node: LoopbackNode, session: Session) -> N
 
 @pytest.mark.unix
 def test_node_exits_and_cleans_up_with_parent(tmp_path: Path) -> None:
-    with subprocess.Popen(
-        [sys.executable, "-c", read_program("node_parent")],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "TMPDIR": str(tmp_path), "GRAPH": GRAPH},
+    with start_python(
+        program("integration/node_parent"), TMPDIR=str(tmp_path), GRAPH=GRAPH
     ) as parent:
         assert parent.stdout is not None
         pid = int(parent.stdout.readline())
@@ -445,8 +437,8 @@ def test_session_survives_invalid_query(session: Session, text: str) -> None:
 # ---- signals, exits, forks
 
 
-def test_handles_survive_ctrl_c(run_python: Run) -> None:
-    result = run_python(read_program("interrupt_waits"), GRAPH=GRAPH)
+def test_handles_survive_ctrl_c() -> None:
+    result = run_python(program("integration/interrupt_waits"), GRAPH=GRAPH)
     assert (result.returncode, result.stderr) == (0, "")
     print(result.stdout)
     assert len(result.stdout.splitlines()) == 3
@@ -455,8 +447,8 @@ def test_handles_survive_ctrl_c(run_python: Run) -> None:
 @pytest.mark.unix
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("end", ["close", "collect", "exit", "kill", "daemon threads"])
-def test_process_exit_never_half_closes(node: LoopbackNode, run_python: Run, end: str) -> None:
-    result = run_python(read_program("end_session"), SERVER=node.uri, END=end)
+def test_process_exit_never_half_closes(node: LoopbackNode, end: str) -> None:
+    result = run_python(program("integration/end_session"), SERVER=node.uri, END=end)
     assert (result.returncode, result.stderr) == (-9 if end == "kill" else 0, "")
     node.wait(sessions={"exactly": 0})
     ended = node.counts()["sessions"]["ended"]
@@ -465,6 +457,6 @@ def test_process_exit_never_half_closes(node: LoopbackNode, run_python: Run, end
 
 
 @pytest.mark.unix
-def test_fork_closes_inherited_handles(node: LoopbackNode, run_python: Run) -> None:
-    result = run_python(read_program("fork_session"), SERVER=node.uri)
+def test_fork_closes_inherited_handles(node: LoopbackNode) -> None:
+    result = run_python(program("integration/fork_session"), SERVER=node.uri)
     assert (result.returncode, result.stderr) == (0, "")

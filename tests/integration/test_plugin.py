@@ -2,36 +2,18 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
+import shutil
 from pathlib import Path
 
 from nervix_ffi.testing import LoopbackNode
-from tests.integration.programs import read_program
+from tests.support.programs import run_python
 
 
 def test_fixtures(tmp_path: Path, root: Path) -> None:
     test = tmp_path / "test_it.py"
-    test.write_text(read_program("plugin_user"), encoding="utf-8")
-    result = subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "pytest",
-            "-q",
-            "-p",
-            "pytest_nervix",
-            "-p",
-            "no:cacheprovider",
-            str(test),
-        ],
-        cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(root)},
-        capture_output=True,
-        encoding="utf-8",
-        check=False,
-    )
+    shutil.copy(root / "tests" / "integration" / "programs" / "plugin_user.py", test)
+    options = ["-q", "-p", "pytest_nervix", "-p", "no:cacheprovider"]
+    result = run_python("-m", "pytest", *options, test, cwd=tmp_path)
     assert result.returncode == 0, result.stdout + result.stderr
     assert "3 passed" in result.stdout
 
@@ -40,14 +22,14 @@ def test_server_subset_runs_on_a_separate_node(root: Path) -> None:
     with LoopbackNode(password="secret", protocol="nxel") as node, node.connect() as session:
         url = node.uri.replace("http://", "nervix://default:secret@")
         options = ["-m", "real_server", "-p", "no:cacheprovider", f"--nervix-server={url}"]
-        result = subprocess.run(
-            [sys.executable, "-m", "pytest", "tests/conformance/test_server.py", *options],
-            cwd=root,
-            # The run must neither start its own node nor connect to NERVIX_SERVER.
-            env={**os.environ, "NERVIX_LOOPBACK": "missing", "NERVIX_SERVER": "127.0.0.1:1"},
-            capture_output=True,
-            encoding="utf-8",
-            check=False,
+        # The run must neither start its own node nor connect to NERVIX_SERVER.
+        result = run_python(
+            "-m",
+            "pytest",
+            root / "tests/conformance/test_server.py",
+            *options,
+            NERVIX_LOOPBACK="missing",
+            NERVIX_SERVER="127.0.0.1:1",
         )
         domains = session.domains()
     assert result.returncode == 0, result.stdout + result.stderr

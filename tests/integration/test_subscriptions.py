@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,15 +22,13 @@ from tests.support import (
     is_gap,
     next_event,
     publish,
-    python,
     read_ids,
     reading,
     row_ids,
     wait,
     wait_for_restore,
 )
-
-PROGRAMS = Path(__file__).parent / "programs"
+from tests.support.programs import program, start_python
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -437,7 +434,7 @@ def test_one_frame_near_the_limit_fits(node: LoopbackNode, session: nervix_ffi.S
     assert event.rows()[0]["note"] == note
 
 
-CLIENT = (PROGRAMS / "blocking_subscriber.py").read_text(encoding="utf-8")
+CLIENT = program("integration/blocking_subscriber")
 
 
 @pytest.mark.blocking_only
@@ -447,7 +444,7 @@ def test_blocking_subscription_applies_backpressure(
     node: LoopbackNode,
 ) -> None:
     batches, size = 64, 64
-    client = python(CLIENT, node.uri, str(batches * size))
+    client = start_python(CLIENT, node.uri, str(batches * size))
     try:
         expect_line(client, "SUBSCRIBED")
         client.send_signal(signal.SIGSTOP)

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import random
-import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -33,6 +29,7 @@ from tests.support import (
     seeds,
     wait,
 )
+from tests.support.programs import program, run_python
 from tests.support.transactions import (
     RELAY,
     SCHEMA,
@@ -41,8 +38,6 @@ from tests.support.transactions import (
     exists,
     transactions,
 )
-
-PROGRAMS = Path(__file__).parent / "programs"
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -359,13 +354,7 @@ def test_detached_transaction_is_reattached(
 @pytest.mark.parametrize("how", ["close", "collect", "exit"])
 def test_session_exit_does_not_revert(node: LoopbackNode, how: str) -> None:
     if how == "exit":
-        code = (PROGRAMS / "exit_in_transaction.py").read_text(encoding="utf-8")
-        done = subprocess.run(
-            [sys.executable, "-c", code, node.uri, SCHEMA],
-            env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
-            timeout=TIMEOUT_S,
-            check=False,
-        )
+        done = run_python(program("integration/exit_in_transaction"), node.uri, SCHEMA)
         assert done.returncode == 0
     else:
         session = connect(node)

@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.packaging.conftest import Tree
+from tests.packaging.support import Tree
+
+PROGRAMS = Path(__file__).resolve().parent / "programs"
 
 
 @pytest.mark.unix
@@ -61,11 +63,7 @@ def test_wheel_contents_and_tags(tree: Tree, tmp_path: Path) -> None:
         name: value for name, value in os.environ.items() if name != "NERVIX_CLIENT_LIBRARY"
     }
     loaded = subprocess.run(
-        [
-            sys.executable,
-            "-c",
-            "import nervix_ffi; print(nervix_ffi.__file__, nervix_ffi.library().path)",
-        ],
+        [sys.executable, PROGRAMS / "show_paths.py"],
         cwd=tmp_path,
         env={**environment, "PYTHONPATH": str(target)},
         capture_output=True,
@@ -128,8 +126,7 @@ def test_compile_error(tree: Tree, tmp_path: Path) -> None:
 def test_sdist_is_complete(tree: Tree, tmp_path: Path) -> None:
     (tree.path / "core" / "target").mkdir()
     (tree.path / "core" / "target" / "big").write_text("", encoding="utf-8")
-    script = f"import setuptools.build_meta as build; build.build_sdist({str(tmp_path)!r})"
-    process = tree.run(sys.executable, "-c", script)
+    process = tree.run(sys.executable, str(PROGRAMS / "build_sdist.py"), str(tmp_path))
     assert process.returncode == 0, process.stdout
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as contents:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import gc
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,6 +12,7 @@ from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.stress.memory import SLACK, rss_bytes
 from tests.support import DOMAIN, GRAPH, STRESS_SEED, TIMEOUT_S, connect, is_gap, reading
+from tests.support.programs import run_python
 
 EVENTS = 40_000 if STRESS_SEED is None else 1_000_000
 WARM = 1_000
@@ -51,15 +50,9 @@ def measure() -> tuple[int, int]:
 @pytest.mark.skipif(
     not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"
 )
-def test_events_do_not_leak(root: Path) -> None:
+def test_events_do_not_leak() -> None:
     """Use a subprocess, so that other tests do not affect the measurement."""
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-m", "tests.stress.test_memory"],
-        cwd=root,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_python("-m", "tests.stress.test_memory")
     assert done.returncode == 0, done.stderr
     before, after = (int(number) for number in done.stdout.split())
     print(f"{before >> 10} KiB after {WARM} events, {after >> 10} KiB after {EVENTS}")

@@ -17,6 +17,6 @@ ROWS = 250_000 if STRESS_SEED is None else 1_000_000
 @pytest.mark.skipif(
     not Path("/proc/self/status").exists(), reason="reads the memory in use from /proc"
 )
-def test_endpoints_do_not_leak(root: Path) -> None:
-    before, after = measure_endpoints(root, ROWS)
+def test_endpoints_do_not_leak() -> None:
+    before, after = measure_endpoints(ROWS)
     assert after - before < SLACK

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
-import sys
 import threading
-from pathlib import Path
 
 import pytest
 
@@ -21,8 +18,7 @@ from tests.support import (
     reading,
     wait,
 )
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.programs import program, start_python
 
 GRAPH = (
     endpoints.GRAPH
@@ -39,35 +35,10 @@ START;
 node = node_with(GRAPH)
 
 
-def start_program(name: str, *arguments: str) -> subprocess.Popen[str]:
-    """Start a program in development mode, with warnings as errors and faulthandler enabled."""
-    module = f"tests.stress.programs.{name}"
-    return subprocess.Popen(
-        [
-            sys.executable,
-            "-X",
-            "dev",
-            "-W",
-            "error",
-            "-X",
-            "faulthandler",
-            "-m",
-            module,
-            *arguments,
-        ],
-        cwd=ROOT,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        env={**os.environ, "PYTHONUNBUFFERED": "1"},
-    )
-
-
 @pytest.mark.rule("B-2", "B-3", "B-9", "B-14", "B-15", "F-9")
 @pytest.mark.parametrize("seed", [1, 2])
 def test_concurrent_use(node: LoopbackNode, seed: int) -> None:
-    process = start_program("hammer", node.uri, str(seed), "3")
+    process = start_python("-Xdev", program("stress/hammer"), node.uri, str(seed), "3")
     stop = threading.Event()
 
     def publish() -> None:
@@ -104,7 +75,7 @@ def publish_when_open(process: subprocess.Popen[str], node: LoopbackNode) -> Non
 @pytest.mark.rule("B-2", "B-3", "B-14", "B-15")
 def test_fork_with_handles_in_use(node: LoopbackNode) -> None:
     """Inherited handles are closed in the child. Views and the parent are unaffected."""
-    process = start_program("fork_in_use", node.uri)
+    process = start_python("-Xdev", program("stress/fork_in_use"), node.uri)
     publish_when_open(process, node)
     assert finish(process) == ("DONE\n", "")
     assert process.returncode == 0
@@ -113,7 +84,7 @@ def test_fork_with_handles_in_use(node: LoopbackNode) -> None:
 @pytest.mark.rule("B-2", "B-3", "X-7")
 @pytest.mark.parametrize("kept", ["in the module", "in a cycle", "by the threads"])
 def test_exit_with_blocked_daemon_threads(node: LoopbackNode, kept: str) -> None:
-    process = start_program("exit_blocked", node.uri, kept)
+    process = start_python("-Xdev", program("stress/exit_blocked"), node.uri, kept)
     publish_when_open(process, node)
     expect_line(process, "HOLD")
     for kind in (
@@ -141,7 +112,7 @@ def test_exit_with_blocked_daemon_threads(node: LoopbackNode, kept: str) -> None
 
 @pytest.mark.rule("B-2")
 def test_exit_waits_for_non_daemon_threads(node: LoopbackNode) -> None:
-    process = start_program("outlive_main", node.uri)
+    process = start_python("-Xdev", program("stress/outlive_main"), node.uri)
     publish_when_open(process, node)
     assert finish(process) == ("DONE\n", "")
     assert process.returncode == 0
@@ -151,7 +122,7 @@ def test_exit_waits_for_non_daemon_threads(node: LoopbackNode) -> None:
 @pytest.mark.rule("B-3", "F-9")
 def test_views_outlive_owners_across_threads(node: LoopbackNode) -> None:
     """One thread releases the owners while others read the views."""
-    process = start_program("release_owners", node.uri)
+    process = start_python("-Xdev", program("stress/release_owners"), node.uri)
     publish_when_open(process, node)
     assert finish(process) == ("DONE\n", "")
     assert process.returncode == 0

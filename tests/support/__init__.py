@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
-import textwrap
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -43,9 +41,6 @@ START;
 """
 
 T = TypeVar("T")
-
-#: A script prefix that keeps the package's log off stderr.
-QUIET = "import logging; logging.getLogger('nervix_ffi').addHandler(logging.NullHandler())"
 
 
 def connect(
@@ -166,19 +161,6 @@ class BackgroundCall(Generic[T]):
         if self._error is not None:
             raise self._error
         return self._value  # type: ignore[return-value]
-
-
-def python(code: str, *arguments: str) -> subprocess.Popen[str]:
-    """Run `code` in a subprocess, with warnings as errors."""
-    environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
-    return subprocess.Popen(
-        [sys.executable, "-W", "error", "-c", f"{QUIET}\n{textwrap.dedent(code)}", *arguments],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        env=environment,
-    )
 
 
 def expect_line(process: subprocess.Popen[str], line: str) -> None:

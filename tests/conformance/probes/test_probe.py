@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,6 +14,7 @@ from nervix_ffi.conformance._checks import Settings
 from nervix_ffi.conformance._scenarios import DOMAIN, PROBES, SETTINGS, drive_scenario
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.probes import golden
+from tests.support.programs import run_python
 
 Capture = pytest.CaptureFixture[str]
 
@@ -26,8 +26,7 @@ def start_node(name: str, nodes: int = 1) -> LoopbackNode:
 
 
 def run_program(*arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-W", "error", "-m", "nervix_ffi.conformance", *arguments]
-    return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
+    return run_python("-m", "nervix_ffi.conformance", *arguments)
 
 
 @pytest.mark.rule("K-2", "K-4", "K-5", "B-9", "B-11")

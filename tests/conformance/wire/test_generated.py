@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.programs import run_python
+
 
 @pytest.mark.rule("F-1", "CF-2")
 def test_generated_code_is_current(root: Path) -> None:
-    command = [sys.executable, str(root / "tools" / "codegen" / "wire_generate.py"), "--check"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    done = run_python(str(root / "tools" / "codegen" / "wire_generate.py"), "--check")
     assert done.returncode == 0, done.stdout + done.stderr

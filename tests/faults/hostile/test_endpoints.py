@@ -11,7 +11,7 @@ import nervix_ffi
 from nervix_ffi import ClockChanged
 from nervix_ffi.enums import ClockEventKind, SubmissionUncertainty
 from nervix_ffi.testing import LoopbackNode
-from tests.faults.processes import interrupt, start_program
+from tests.faults.processes import interrupt
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
@@ -25,6 +25,7 @@ from tests.support import (
     wait,
 )
 from tests.support.endpoints import GRAPH, consumer, ids, producer, rows
+from tests.support.programs import program, start_python
 
 #: Both malformed frames and schema violations.
 CORRUPTIONS = ["identifier", "inner_offset", "truncated", "union_tag", "required"]
@@ -117,7 +118,7 @@ def test_corrupt_clock_frame_causes_gap(
     "name", ["submit", "result", "close", "next", "iteration", "clock", "sleep"]
 )
 def test_interrupt_in_every_wait(node: LoopbackNode, name: str) -> None:
-    process = start_program("interrupt_endpoint", node.uri, name)
+    process = start_python(program("faults/interrupt_endpoint"), node.uri, name)
     interrupt(process, name)
     expect_line(process, "True")
     assert finish(process) == ("", "")
@@ -126,7 +127,7 @@ def test_interrupt_in_every_wait(node: LoopbackNode, name: str) -> None:
 @pytest.mark.unix
 @pytest.mark.rule("EC-2", "B-15")
 def test_handled_signal_loses_no_delivery(node: LoopbackNode) -> None:
-    process = start_program("consume_with_signals", node.uri)
+    process = start_python(program("faults/consume_with_signals"), node.uri)
     with connect(node) as session:
         feed = producer(session, "gated", credit_batches=32)
         expect_line(process, "WAITING")
@@ -150,7 +151,7 @@ def test_handled_signal_loses_no_delivery(node: LoopbackNode) -> None:
 @pytest.mark.parametrize("how", ["ends", "exits", "is killed"])
 def test_exit_with_open_endpoints(node: LoopbackNode, how: str) -> None:
     """The process exits quietly, and its unsettled batch is redelivered."""
-    process = start_program("exit_with_endpoints", node.uri, how)
+    process = start_python(program("faults/exit_with_endpoints"), node.uri, how)
     expect_line(process, "HOLDING")
     if how == "is killed":
         process.kill()

@@ -19,7 +19,7 @@ from nervix_ffi.enums import EventKind
 from nervix_ffi.testing import LoopbackNode
 from tests.conformance.wire import reader
 from tests.conformance.wire.writer import cell, encoded, rows_frame, server_frame
-from tests.faults.processes import MAX_LATENCY_S, interrupt, start_program
+from tests.faults.processes import MAX_LATENCY_S, interrupt
 from tests.support import (
     DOMAIN,
     TIMEOUT_S,
@@ -34,6 +34,7 @@ from tests.support import (
     row_ids,
     wait,
 )
+from tests.support.programs import program, start_python
 
 pytestmark = pytest.mark.usefixtures("generated")
 
@@ -422,7 +423,7 @@ def test_stalled_peer_applies_backpressure(
 def test_interrupt_submit_to_stalled_peer(
     node: LoopbackNode, suspend_node: Callable[[], None]
 ) -> None:
-    process = start_program("interrupt_submit", node.uri)
+    process = start_python(program("faults/interrupt_submit"), node.uri)
     assert process.stdin is not None
     expect_line(process, "READY")
     suspend_node()

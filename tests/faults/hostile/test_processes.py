@@ -16,15 +16,16 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.faults.processes import MAX_LATENCY_S, PROGRAMS, interrupt, start_program
+from tests.faults.processes import MAX_LATENCY_S, PROGRAMS, interrupt
 from tests.support import GRAPH, TIMEOUT_S, connect, counts, expect_line, finish, wait
+from tests.support.programs import program, start_python
 
 
 @pytest.mark.unix
 def test_interrupt_in_connect() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, LoopbackNode(load=GRAPH) as node:
         uri = f"http://127.0.0.1:{silent.getsockname()[1]}"
-        process = start_program("interrupt_connect", uri, node.uri)
+        process = start_python(program("faults/interrupt_connect"), uri, node.uri)
         interrupt(process, "connect")
         assert finish(process) == ("True\n", "")
         assert process.returncode == 0
@@ -35,7 +36,7 @@ def test_interrupt_in_connect() -> None:
 def test_interrupt_in_execute() -> None:
     with LoopbackNode(load=GRAPH) as node:
         node.control("delay", when="after")
-        process = start_program("interrupt_execute", node.uri)
+        process = start_python(program("faults/interrupt_execute"), node.uri)
         assert process.stdout is not None
         reference = process.stdout.readline().strip()
         wait(node, held=1)
@@ -52,7 +53,7 @@ def test_interrupt_in_execute() -> None:
 @pytest.mark.parametrize("reader", ["session", "subscription"])
 def test_interrupt_in_next_event(reader: str) -> None:
     with LoopbackNode(load=GRAPH) as node:
-        process = start_program("interrupt_read", node.uri, reader)
+        process = start_python(program("faults/interrupt_read"), node.uri, reader)
         interrupt(process, reader)
         expect_line(process, "AGAIN")
         node.control(
@@ -66,7 +67,7 @@ def test_handled_signal_does_not_abort_call() -> None:
     """The handler runs once per signal, and the call returns normally."""
     with LoopbackNode(load=GRAPH) as node:
         node.control("delay", when="after")
-        process = start_program("handle_signals", node.uri)
+        process = start_python(program("faults/handle_signals"), node.uri)
         wait(node, held=1)
         for _ in range(5):
             process.send_signal(signal.SIGUSR1)
@@ -130,8 +131,8 @@ def test_timeout_leaves_session_usable(node: LoopbackNode, seconds: float) -> No
 def test_exit_while_daemon_threads_are_blocked_in_calls() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, LoopbackNode(load=GRAPH) as node:
         node.control("delay", when="after", count=10)
-        process = start_program(
-            "exit_blocked", node.uri, f"http://127.0.0.1:{silent.getsockname()[1]}"
+        process = start_python(
+            program("faults/exit_blocked"), node.uri, f"http://127.0.0.1:{silent.getsockname()[1]}"
         )
         expect_line(process, "BLOCKED")
         wait(node, held=1)
@@ -145,7 +146,7 @@ def test_exit_while_daemon_threads_are_blocked_in_calls() -> None:
 
 def test_exit_with_everything_open_and_in_cycles() -> None:
     with LoopbackNode(load=GRAPH) as node:
-        process = start_program("exit_with_cycles", node.uri)
+        process = start_python(program("faults/exit_with_cycles"), node.uri)
         assert finish(process) == ("", "")
         assert process.returncode == 0
         wait(node, sessions_ended=5)
@@ -158,7 +159,7 @@ def test_exit_with_everything_open_and_in_cycles() -> None:
 @pytest.mark.rule("B-2")
 def test_fork_closes_inherited_handles() -> None:
     with LoopbackNode(load=GRAPH) as node:
-        process = start_program("fork_handles", node.uri)
+        process = start_python(program("faults/fork_handles"), node.uri)
         expect_line(process, "READY")
         node.control(
             "publish", domain="lab", relay="readings", rows=[{"id": 1, "value": None, "note": "x"}]
@@ -186,7 +187,7 @@ def test_fork_closes_inherited_handles() -> None:
 )
 def test_forked_workers_can_connect() -> None:
     with LoopbackNode(load=GRAPH) as node:
-        process = start_program("fork_pool", node.uri)
+        process = start_python(program("faults/fork_pool"), node.uri)
         output, errors = finish(process)
         assert (output, errors) == (f"{[True] * 8}\nTrue\n", "")
 
@@ -195,7 +196,7 @@ def test_forked_workers_can_connect() -> None:
 def test_fork_during_calls() -> None:
     """The child can connect even if it inherits locks held by other threads."""
     with LoopbackNode(load=GRAPH) as node:
-        process = start_program("fork_busy", node.uri)
+        process = start_python(program("faults/fork_busy"), node.uri)
         assert finish(process) == ("DONE\n", "")
         assert process.returncode == 0
 
@@ -221,7 +222,7 @@ def test_call_outside_main_thread(node: LoopbackNode) -> None:
 @pytest.mark.parametrize("after", ["0", "0.05", "0.2"])
 def test_exit_with_busy_daemon_threads(node: LoopbackNode, after: str) -> None:
     for _ in range(5):
-        process = start_program("exit_busy", node.uri, after)
+        process = start_python(program("faults/exit_busy"), node.uri, after)
         assert finish(process) == ("", "")
         assert process.returncode == 0
 
@@ -236,5 +237,5 @@ def test_connect_reports_thread_exhaustion(
         check=True,
     )
     monkeypatch.setenv("LD_PRELOAD", str(library))
-    process = start_program("thread_limit", node.uri)
+    process = start_python(program("faults/thread_limit"), node.uri)
     assert finish(process) == ("", "")

@@ -22,7 +22,6 @@ from nervix_ffi.testing import LoopbackNode
 from tests.faults.certificates import CertificateAuthority
 from tests.faults.cuts.host import graph
 from tests.faults.cuts.invariants import wait_until_idle
-from tests.faults.processes import start_program
 from tests.stress.soak.residue import ResourceUsage, find_leaks
 from tests.support import (
     TIMEOUT_S,
@@ -36,6 +35,7 @@ from tests.support import (
     wait,
 )
 from tests.support.endpoints import FIELDS, execute, ids
+from tests.support.programs import program, start_python
 from tests.support.proxy import (
     ANY_STREAM,
     FIN,
@@ -934,8 +934,11 @@ def test_exit_with_broken_sessions(servers: Servers) -> None:
     server = servers.plain
     with Scenario(server) as scenario:
         first = len(server.proxy.lines)
-        child = start_program(
-            "exit_with_sessions", server.proxy.uri, scenario.domain, str(len(SIMPLE_FAULTS))
+        child = start_python(
+            program("faults/exit_with_sessions"),
+            server.proxy.uri,
+            scenario.domain,
+            str(len(SIMPLE_FAULTS)),
         )
         expect_line(child, "OPEN")
         wait(server.node, parked_reads={"exactly": len(SIMPLE_FAULTS)})

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
-import subprocess
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -14,12 +12,11 @@ import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from nervix_ffi.verdicts import WriteJournal
 from tests.integration.verdicts.helpers import resume, suspend, wait_until
-from tests.support import TIMEOUT_S, connect, expect_line, finish, python
+from tests.support import TIMEOUT_S, connect, expect_line, finish
 from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
+from tests.support.programs import program, run_python, start_python
 
-PROGRAMS = Path(__file__).parents[1] / "programs"
-
-PROGRAM = (PROGRAMS / "journal_crash.py").read_text(encoding="utf-8")
+PROGRAM = program("integration/journal_crash")
 
 
 def noted(path: Path, kind: str) -> list[str]:
@@ -51,7 +48,7 @@ def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> 
         override_reply(node, "SubmitBatchRequest", "SchemaMismatch", nth=2)
         first = 10 * number + 1000 * (place == "after")
         printed, errors = finish(
-            python(PROGRAM, str(path), node.uri, place, str(number), str(first))
+            start_python(PROGRAM, str(path), node.uri, place, str(number), str(first))
         )
         assert errors == ""
         crashed, undone = read_records(path), noted(path, "undone")
@@ -92,8 +89,7 @@ def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> 
 def test_two_processes_write_to_one_journal(
     node: LoopbackNode, session: nervix_ffi.Session, path: Path
 ) -> None:
-    code = (PROGRAMS / "journal_write.py").read_text(encoding="utf-8")
-    other = python(code, str(path), node.uri)
+    other = start_python(program("integration/journal_write"), str(path), node.uri)
     expect_line(other, "ready")
     with WriteJournal(path) as journal:
         quick = producer(session)
@@ -110,8 +106,7 @@ def test_two_processes_write_to_one_journal(
 
 
 def test_concurrent_creation(path: Path) -> None:
-    code = (PROGRAMS / "journal_create.py").read_text(encoding="utf-8")
-    processes = [python(code, str(path)) for _ in range(4)]
+    processes = [start_python(program("integration/journal_create"), str(path)) for _ in range(4)]
     for process in processes:
         assert process.stdin is not None
         process.stdin.write("now\n")
@@ -122,9 +117,8 @@ def test_concurrent_creation(path: Path) -> None:
 def test_takeover_after_process_exit(
     node: LoopbackNode, quick: nervix_ffi.Producer, path: Path
 ) -> None:
-    code = (PROGRAMS / "journal_queue.py").read_text(encoding="utf-8")
     suspend(node, quick)
-    other = python(code, str(path), node.uri)
+    other = start_python(program("integration/journal_queue"), str(path), node.uri)
     assert other.stdout is not None
     batch_id = other.stdout.readline().strip()
     with WriteJournal(path) as journal:
@@ -139,9 +133,7 @@ def test_takeover_after_process_exit(
 
 
 @pytest.mark.unix
-def test_forked_child_must_reopen(
-    path: Path, run_python: Callable[..., subprocess.CompletedProcess[str]]
-) -> None:
-    run = run_python((PROGRAMS / "journal_fork.py").read_text(encoding="utf-8"), JOURNAL=str(path))
+def test_forked_child_must_reopen(path: Path) -> None:
+    run = run_python(program("integration/journal_fork"), JOURNAL=str(path))
     assert (run.returncode, run.stderr) == (0, "")
     assert "open it again" in run.stdout

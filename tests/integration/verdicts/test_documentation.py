@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import doctest
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,6 +11,7 @@ import pytest
 from nervix_ffi import verdicts
 from nervix_ffi.enums import SubmissionRefusal
 from nervix_ffi.verdicts import MUTATION_ERROR_CLASSES
+from tests.support.programs import run_python
 
 
 def recipe(root: Path) -> str:
@@ -57,12 +56,7 @@ def test_docstring_example(
 
 
 def test_ticket_holds_example(root: Path) -> None:
-    run = subprocess.run(
-        [sys.executable, "-W", "error", root / "examples" / "ticket_holds.py"],
-        capture_output=True,
-        encoding="utf-8",
-        check=False,
-    )
+    run = run_python(root / "examples" / "ticket_holds.py")
     assert (run.returncode, run.stderr) == (0, "")
     lines = run.stdout.splitlines()
     assert [line for line in lines if "free again" in line] == [

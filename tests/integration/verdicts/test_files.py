@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import sqlite3
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -16,6 +15,7 @@ from nervix_ffi.verdicts import JournalError, WriteJournal, WriteUndetermined
 from tests.integration.verdicts.helpers import rejection, resume, suspend, wait_until
 from tests.support import TIMEOUT_S, full_disk, wait
 from tests.support.endpoints import override_reply, rows
+from tests.support.programs import run_python
 
 
 @pytest.mark.unix
@@ -123,8 +123,7 @@ def test_cli_lists_unresolved_writes(
     waiting = journal.submit(quick, rows(2))
 
     def printed(file: Path) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-W", "error", "-m", "nervix_ffi.verdicts", str(file)]
-        return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
+        return run_python("-m", "nervix_ffi.verdicts", str(file))
 
     run = printed(path)
     assert (run.returncode, run.stderr) == (0, "")

@@ -29,10 +29,9 @@ from tests.integration.verdicts.helpers import (
     suspend,
     wait_until,
 )
-from tests.support import DOMAIN, TIMEOUT_S, connect, count_executions, finish, python, wait
+from tests.support import DOMAIN, TIMEOUT_S, connect, count_executions, finish, wait
 from tests.support.endpoints import count_forbidden_resends, override_reply, producer, rows
-
-PROGRAMS = Path(__file__).parents[1] / "programs"
+from tests.support.programs import program, start_python
 
 #: The write's expected code and state for each reply.
 OUTCOMES = {
@@ -150,8 +149,9 @@ def test_two_devices_derive_the_same_verdict(
         for instance in (journal, other):
             instance.resume(changed)
         assert [rejection(write).code for write in writes] == ["invalid_batch", "invalid_batch"]
-        code = (PROGRAMS / "journal_verdict.py").read_text(encoding="utf-8")
-        printed, errors = finish(python(code, str(path), writes[0].batch_id))
+        printed, errors = finish(
+            start_python(program("integration/journal_verdict"), str(path), writes[0].batch_id)
+        )
         assert (printed.strip(), errors) == (str(rejection(writes[0])), "")
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.programs import run_python
 
 
 @pytest.mark.unix
@@ -41,21 +41,8 @@ import pytest
     "X-7",
 )
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="needs /proc")
-def test_short_soak(root: Path) -> None:
+def test_short_soak() -> None:
     """Use a subprocess, so that other tests do not affect the leak checks."""
-    command = [
-        sys.executable,
-        "-W",
-        "error",
-        "-X",
-        "faulthandler",
-        "-m",
-        "tests.stress.soak",
-        "--duration",
-        "20",
-        "--seed",
-        "1",
-    ]
-    done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
+    done = run_python("-m", "tests.stress.soak", "--duration", "20", "--seed", "1")
     print(done.stdout)
     assert done.returncode == 0, done.stdout + done.stderr
