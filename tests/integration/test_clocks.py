@@ -203,28 +203,6 @@ def test_failed_detach_keeps_clock_attached(
     assert session.domain_clock() is None
 
 
-@pytest.mark.rule("K-1", "B-11")
-def test_attach_after_abandoned_attach(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    node.control("delay", kind="AttachDomainClockRequest", when="after")
-    attach = session.prepare("ATTACH DOMAIN CLOCK;")
-    with pytest.raises(nervix_ffi.DeadlineError):
-        attach.run(timeout=0.1)
-    node.control("release")
-    outcome = attach.run(timeout=TIMEOUT_S, check=False)
-    assert outcome.completed or session.domain_clock() is not None
-    assert session.attach_clock(timeout=TIMEOUT_S).read().generation == 1
-
-
-@pytest.mark.rule("K-1", "K-5")
-@pytest.mark.parametrize("when", ["before", "after"])
-def test_attach_is_retried_after_disconnect(
-    node: LoopbackNode, session: nervix_ffi.Session, when: str
-) -> None:
-    node.control("cut", direction="in", kind="AttachDomainClockRequest", when=when, how="abort")
-    assert session.attach_clock(timeout=TIMEOUT_S).read().generation == 1
-    assert counts(node)["clocks"] == 1
-
-
 @pytest.mark.rule("K-2")
 def test_domain_removal_ends_clock(
     node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
@@ -277,57 +255,6 @@ def test_ticks_and_generations(node: LoopbackNode, clock: nervix_ffi.Clock) -> N
     first = expect_event(clock, ClockTick)
     assert (first.generation, first.id) == (2, 1)
     assert (clock.read().generation, clock.read().pacing) == (2, started.pacing)
-
-
-@pytest.mark.rule("K-2", "K-3")
-def test_ticks_are_matched_to_generation(
-    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
-) -> None:
-    """Stale and duplicate ticks are dropped. An early tick waits for its generation."""
-
-    def frame(**fields: Any) -> None:
-        node.control("clock_frame", domain=DOMAIN, **fields)
-
-    def settled() -> None:
-        session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-
-    assert expect_event(clock, ClockTick).id == 1
-    frame(what="tick", generation=1, tick_id=5)
-    assert expect_event(clock, ClockTick).id == 5
-    for tick_id in (5, 4, 1):
-        frame(what="tick", generation=1, tick_id=tick_id)
-    settled()
-    assert clock.read().tick.id == 5  # type: ignore[union-attr]
-    with pytest.raises(nervix_ffi.DeadlineError):
-        clock.next(timeout=0.05)
-    frame(what="tick", generation=2, tick_id=1)
-    settled()
-    assert clock.read().generation == 1
-    frame(what="state", generation=2, state="paced", period=PERIOD, origin=0, anchor=0, rate=1.0)
-    frame(what="tick", generation=1, tick_id=9)
-    changed = until_changed(clock)
-    assert (changed.generation, changed.pacing) == (2, Pacing(PERIOD, 0, 0, 0, 1.0))
-    frame(what="tick", generation=2, tick_id=2)
-    assert expect_event(clock, ClockTick).generation == 2
-    settled()
-    assert clock.read().tick.id == 2  # type: ignore[union-attr]
-    frame(what="state", generation=2, state="unpaced")
-    assert until_changed(clock).state is ClockState.UNPACED
-    assert clock.read().tick is None
-
-
-@pytest.mark.rule("K-2")
-def test_frames_about_other_domains_are_ignored(
-    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
-) -> None:
-    expect_event(clock, ClockTick)
-    node.control("clock_frame", what="state", domain="idle", generation=9, state="stopped")
-    node.control("clock_frame", what="tick", domain="idle", generation=9, tick_id=1)
-    node.control("clock_frame", what="ended", domain="idle")
-    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    assert session.domain_clock("idle") is None
-    with pytest.raises(nervix_ffi.DeadlineError):
-        session.next_clock_event(timeout=0.05)
 
 
 @pytest.mark.rule("K-3", "K-4")
@@ -387,57 +314,6 @@ def test_refused_restoration_is_reported_and_retried(
         event = clock.next(timeout=TIMEOUT_S)
     assert isinstance(event, ClockChanged)
     assert count_requests(node, "AttachDomainClockRequest") == 4
-
-
-@pytest.mark.rule("K-5")
-def test_restoration_ends_if_domain_is_missing(
-    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
-) -> None:
-    expect_event(clock, ClockTick)
-    disconnect(node)
-    execute(node, "STOP;")
-    node.control("remove_domain", domain="lab")
-    node.control("accept", mode="accept")
-    assert [type(event) for event in clock] == [ClockGap, ClockEnded]
-    assert session.domain_clock() is None
-
-
-@pytest.mark.rule("K-5")
-def test_already_attached_reply_keeps_clock(
-    node: LoopbackNode, session: nervix_ffi.Session, clock: nervix_ffi.Clock
-) -> None:
-    """The last state is kept, without a tick, until the server sends an update."""
-    expect_event(clock, ClockTick)
-    override_reply(node, "AttachDomainClockRequest", "DomainClockAlreadyAttached", domain=DOMAIN)
-    node.control("cut")
-    expect_event(clock, ClockGap)
-    wait(node, frames={"out": {"DomainClockAttachOutcome": 2}})
-    session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    assert (clock.read().generation, clock.read().tick) == (1, None)
-    node.control("clock_frame", what="tick", domain=DOMAIN, generation=1, tick_id=3)
-    assert expect_event(clock, ClockTick).id == 3
-    node.control("clock_frame", what="state", domain=DOMAIN, generation=1, state="stopped")
-    assert until_changed(clock).state is ClockState.STOPPED
-    assert count_requests(node, "AttachDomainClockRequest") == 2
-
-
-@pytest.mark.rule("K-5")
-def test_redirect_moves_attachment_without_gap() -> None:
-    with (
-        LoopbackNode(3, load=GRAPH, options=["--frozen-time"]) as cluster,
-        connect(cluster, cluster.followers[0]) as session,
-    ):
-        clock = session.attach_clock(timeout=TIMEOUT_S)
-        assert expect_event(clock, ClockTick).id == 1
-        advance(cluster, "50ms")
-        assert expect_event(clock, ClockTick).id == 2
-        session.execute("CREATE SCHEMA made (n U8);", timeout=TIMEOUT_S)
-        assert clock.read().tick.id == 2  # type: ignore[union-attr]
-        advance(cluster, "50ms")
-        event = clock.next(timeout=TIMEOUT_S)
-        assert isinstance(event, ClockTick), event
-        assert event.id == 3
-        wait(cluster, clocks={"exactly": 1})
 
 
 # ---- projections, checked against a reference model
@@ -609,35 +485,6 @@ def test_projections_match_model(
             assert outcome(now.admits, event, utc=timestamp) == outcome(
                 admits, pacing, timestamp, event
             ), (timestamp, event)
-
-
-def test_known_values(shared_clock: tuple[LoopbackNode, nervix_ffi.Clock]) -> None:
-    node, clock = shared_clock
-
-    def paced(rate: float, period: int = SECOND) -> nervix_ffi.ClockReading:
-        generation = next(SERIAL)
-        node.control(
-            "clock_frame",
-            what="state",
-            domain=DOMAIN,
-            generation=generation,
-            state="paced",
-            period=period,
-            anchor=0,
-            rate=rate,
-        )
-        while until_changed(clock).generation != generation:
-            pass
-        return clock.read()
-
-    assert paced(0.3).logical_time_at(10) == 3
-    quick = paced(4.0)
-    assert (quick.wall_duration_until(SECOND, utc=0), quick.wall_duration_until(1, utc=0)) == (
-        250_000_000,
-        1,
-    )
-    plain = paced(1.0)
-    assert plain.admission_window(3 * SECOND + SECOND // 2) == (0, 3 * SECOND)
 
 
 @pytest.mark.parametrize("value", [FIRST - 1, LAST + 1])

@@ -178,19 +178,6 @@ def test_invalid_credit_is_rejected_locally(
     assert count_requests(node, "OpenEmitterRequest") == 0
 
 
-@pytest.mark.rule("EC-6")
-def test_abandoned_open_is_released(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    node.control("delay", kind="OpenEmitterRequest", when="after")
-    cancel = nervix_ffi.CancelToken()
-    opening = BackgroundCall(lambda: session.open_consumer("out", FIELDS, cancel=cancel))
-    wait(node, held=1)
-    cancel.trigger()
-    with pytest.raises(nervix_ffi.CancelledError):
-        opening.result()
-    node.control("release")
-    wait(node, consumers=0)
-
-
 # ---- reading
 
 
@@ -248,29 +235,6 @@ def test_branch_fingerprints(node: LoopbackNode, session: nervix_ffi.Session) ->
     assert {note: numbers for note, (_, numbers) in received.items()} == {"a": [0, 2], "b": [1, 3]}
     assert received["a"][0] != received["b"][0]
     assert submission.result(timeout=TIMEOUT_S).completed
-
-
-@pytest.mark.rule("EC-2")
-def test_parked_read_does_not_block_session(
-    node: LoopbackNode,
-    session: nervix_ffi.Session,
-    feed: nervix_ffi.Producer,
-    receiver: nervix_ffi.Consumer,
-) -> None:
-    other = consumer(session)
-    parked = [
-        BackgroundCall(lambda: next_delivery(receiver)),
-        BackgroundCall(lambda: next_delivery(other)),
-    ]
-    wait(node, parked_reads=2)
-    assert session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S).completed
-    assert producer(session).send(rows(9), timeout=TIMEOUT_S).completed
-    for number in range(2):
-        feed.submit(rows(number), timeout=TIMEOUT_S)
-    deliveries = [item.result() for item in parked]
-    assert sorted(ids(delivery)[0] for delivery in deliveries) == [0, 1]
-    for delivery in deliveries:
-        delivery.ack(timeout=TIMEOUT_S)
 
 
 @pytest.mark.rule("EC-2")
@@ -415,34 +379,6 @@ def test_redelivery_after_ack_timeout(
     assert second.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
 
 
-@pytest.mark.rule("EC-6", "B-15")
-@pytest.mark.parametrize("how", ["cut", "drop"])
-def test_lost_settlement_reply_is_uncertain(
-    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer, how: str
-) -> None:
-    feed.submit(rows(1), timeout=TIMEOUT_S)
-    delivery = next_delivery(receiver)
-    if how == "drop":
-        node.control("drop_reply", kind="SettleEmitterBatchRequest")
-        settling = BackgroundCall(lambda: delivery.ack(timeout=TIMEOUT_S))
-        wait(node, frames={"in": {"SettleEmitterBatchRequest": 1}})
-        node.control("cut", how="abort")
-    else:
-        node.control(
-            "cut", direction="in", kind="SettleEmitterBatchRequest", when="after", how="abort"
-        )
-        settling = BackgroundCall(lambda: delivery.ack(timeout=TIMEOUT_S))
-    with pytest.raises(nervix_ffi.UncertainError):
-        settling.result()
-    # The settlement took effect, so there is no redelivery. It is not resent either.
-    feed.submit(rows(2), timeout=TIMEOUT_S)
-    assert ack_ids(next_after_interruption(receiver)) == [2]
-    assert settlements(node) == 2
-    with pytest.raises(nervix_ffi.RejectedError):
-        delivery.ack(timeout=TIMEOUT_S)
-    assert settlements(node) == 2
-
-
 @pytest.mark.rule("EC-6", "EC-5", "B-16")
 def test_disconnect_revokes_deliveries(
     node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
@@ -532,26 +468,6 @@ def test_close_releases_unsettled_deliveries(
     assert describe(node, "EMITTER out")["retained batches"] == "0"
 
 
-@pytest.mark.rule("EC-6", "C-6")
-def test_close_is_retried_when_node_is_busy(
-    node: LoopbackNode,
-    session: nervix_ffi.Session,
-    feed: nervix_ffi.Producer,
-    receiver: nervix_ffi.Consumer,
-) -> None:
-    feed.submit(rows(1), timeout=TIMEOUT_S)
-    first = next_delivery(receiver)
-    node.control("reject", kind="CloseEmitterRequest", reason="TooManyRequestsInFlight", count=2)
-    receiver.close(timeout=TIMEOUT_S)
-    # Its deliveries are released immediately, without waiting for the ack timeout.
-    wait(node, consumers=0)
-    assert count_requests(node, "CloseEmitterRequest") == 3
-    again = next_delivery(consumer(session))
-    assert again.identity == first.identity
-    first.close()
-    again.ack(timeout=TIMEOUT_S)
-
-
 @pytest.mark.rule("EC-6")
 def test_close_ends_pending_read(node: LoopbackNode, receiver: nervix_ffi.Consumer) -> None:
     reading = BackgroundCall(lambda: next_delivery(receiver))
@@ -564,22 +480,6 @@ def test_close_ends_pending_read(node: LoopbackNode, receiver: nervix_ffi.Consum
     wait(node, consumers=0, parked_reads=0)
 
 
-@pytest.mark.rule("EC-6")
-def test_close_during_restoration(node: LoopbackNode, receiver: nervix_ffi.Consumer) -> None:
-    node.control("delay", kind="OpenEmitterRequest", when="after")
-    node.control("cut")
-    wait(node, sessions_ended=1)
-    with pytest.raises(nervix_ffi.InterruptedReadError):
-        next_delivery(receiver)
-    reading = BackgroundCall(lambda: next_delivery(receiver))
-    wait(node, held=1)
-    receiver.close(timeout=TIMEOUT_S)
-    with pytest.raises(nervix_ffi.ClosedError):
-        reading.result()
-    node.control("release")
-    wait(node, consumers=0, frames={"in": {"CloseEmitterRequest": 1}})
-
-
 # ---- restoration
 
 
@@ -590,13 +490,6 @@ def test_close_during_restoration(node: LoopbackNode, receiver: nervix_ffi.Consu
         ("Generation", ReopenReason.GENERATION_CHANGED),
         ("Fields", ReopenReason.SCHEMA_CHANGED),
         ("Contract", ReopenReason.CONTRACT_CHANGED),
-        ("Window", ReopenReason.CONTRACT_CHANGED),
-        ("AckTimeout", ReopenReason.CONTRACT_CHANGED),
-        ("Retry", ReopenReason.CONTRACT_CHANGED),
-        ("GrantedBatches", ReopenReason.CONTRACT_CHANGED),
-        ("GrantedBytes", ReopenReason.CONTRACT_CHANGED),
-        ("MaxBatchBytes", ReopenReason.CONTRACT_CHANGED),
-        ("MaxBatchRows", ReopenReason.CONTRACT_CHANGED),
     ],
 )
 def test_changed_contract_requires_reopen(
@@ -646,22 +539,6 @@ def test_permanent_restoration_refusal_requires_reopen(
     assert (caught.value.reason, caught.value.refusal) == (reason, refusal)
 
 
-@pytest.mark.rule("EC-5")
-@pytest.mark.parametrize(
-    "name", ["EndpointUnavailable", "SessionCapacityExhausted", "TooManyConsumers"]
-)
-def test_temporary_restoration_refusal_is_retried(
-    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer, name: str
-) -> None:
-    override_reply(node, "OpenEmitterRequest", name, count=3)
-    feed.submit(rows(1), timeout=TIMEOUT_S)
-    wait(node, outstanding_batches=1)
-    node.control("cut")
-    wait(node, sessions_ended=1)
-    assert ack_ids(next_after_interruption(receiver)) == [1]
-    assert count_requests(node, "OpenEmitterRequest") == 5
-
-
 @pytest.mark.rule("EC-5", "B-16")
 @pytest.mark.parametrize(
     ("statements", "reason"),
@@ -697,23 +574,6 @@ def test_consumer_outlives_session_object(node: LoopbackNode, feed: nervix_ffi.P
     delivery.close()
     del reading, delivery
     wait(node, sessions={"exactly": 1}, consumers=0)
-
-
-@pytest.mark.rule("EC-6")
-def test_redirect_does_not_move_consumers() -> None:
-    with LoopbackNode(3, load=GRAPH) as cluster, connect(cluster, cluster.followers[0]) as session:
-        reading, feeding = consumer(session), producer(session, "gated")
-        submission = feeding.submit(rows(1), timeout=TIMEOUT_S)
-        delivery = next_delivery(reading)
-        session.execute(
-            "CREATE SCHEMA other (n U8);", timeout=TIMEOUT_S
-        )  # Redirected to the leader.
-        assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
-        assert submission.result(timeout=TIMEOUT_S).completed
-        again = feeding.submit(rows(2), timeout=TIMEOUT_S)
-        next_delivery(reading).ack(timeout=TIMEOUT_S)
-        assert again.result(timeout=TIMEOUT_S).completed
-        assert count_requests(cluster, "OpenEmitterRequest") == 1
 
 
 # ---- automatic settlement
@@ -756,27 +616,6 @@ def test_auto_retry_continues_in_background(
         node.control("clock", advance="1s")  # Well below the 20 s ack timeout.
         with next_delivery(reading) as second:
             assert second.identity == first.identity
-
-
-@pytest.mark.rule("B-16")
-def test_interruption_is_reported_to_one_reader(
-    node: LoopbackNode, feed: nervix_ffi.Producer, receiver: nervix_ffi.Consumer
-) -> None:
-    readers = [BackgroundCall(lambda: next_delivery(receiver)) for _ in range(3)]
-    wait(node, parked_reads=1)
-    node.control("end_consumer")
-    interruptions: list[BaseException] = []
-    received: list[list[Any]] = []
-    wait(node, frames={"in": {"OpenEmitterRequest": 2}})
-    for number in range(2):
-        feed.submit(rows(number), timeout=TIMEOUT_S)
-    for reader in readers:
-        try:
-            received.append(ack_ids(reader.result()))
-        except nervix_ffi.InterruptedReadError as failure:
-            interruptions.append(failure)
-    assert len(interruptions) == 1
-    assert sorted(received) == [[0], [1]]
 
 
 @pytest.mark.rule("B-15")

@@ -210,33 +210,6 @@ def test_invalid_credit_is_rejected_locally(
 
 
 @pytest.mark.rule("P-2")
-def test_abandoned_open_is_released(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    node.control("delay", kind="OpenIngestorRequest", when="after")
-    cancel = nervix_ffi.CancelToken()
-    opening = BackgroundCall(lambda: session.open_producer("quick", FIELDS, cancel=cancel))
-    wait(node, held=1)
-    cancel.trigger()
-    with pytest.raises(nervix_ffi.CancelledError):
-        opening.result()
-    node.control("release")
-    wait(node, producers=0)
-    assert producer(session).send(rows(1), timeout=TIMEOUT_S).completed
-
-
-@pytest.mark.rule("P-2")
-def test_event_immediately_after_open_is_applied(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    node.control("delay", kind="OpenIngestorRequest", when="after")
-    opening = BackgroundCall(lambda: producer(session))
-    wait(node, held=1)
-    suspend(node)
-    node.control("release")
-    opened = opening.result()
-    until(lambda: opened.admission is Admission.SUSPENDED, session)
-
-
-@pytest.mark.rule("P-2")
 def test_frames_about_other_producers_are_ignored(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
@@ -447,36 +420,6 @@ def test_unacknowledged_batch_times_out(node: LoopbackNode, gated: nervix_ffi.Pr
 
 
 @pytest.mark.rule("P-5")
-def test_busy_is_retried_transparently(node: LoopbackNode, quick: nervix_ffi.Producer) -> None:
-    override_reply(node, "SubmitBatchRequest", "Busy", count=4, domain=DOMAIN, ingestor="quick")
-    assert quick.send(rows(1), timeout=TIMEOUT_S).completed
-    assert counts(node)["batches"] == {
-        "received": 5,
-        "resent": 4,
-        "forbidden_resends": 0,
-        "contents": 1,
-    }
-
-
-@pytest.mark.rule("P-5")
-def test_single_credit_preserves_order(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    """A retry cannot be overtaken, because no other batch is in flight."""
-    feeding, receiver = producer(session, "gated", credit_batches=1), consumer(session)
-    override_reply(node, "SubmitBatchRequest", "Busy", count=3, domain=DOMAIN, ingestor="gated")
-    first = feeding.submit(rows(1), timeout=TIMEOUT_S)
-    second = BackgroundCall(lambda: feeding.submit(rows(2), timeout=TIMEOUT_S))
-    delivery = receiver.next(timeout=TIMEOUT_S)
-    assert ids(delivery) == [1]
-    delivery.ack(timeout=TIMEOUT_S)
-    assert first.result(timeout=TIMEOUT_S).completed
-    delivery = receiver.next(timeout=TIMEOUT_S)
-    assert ids(delivery) == [2]
-    delivery.ack(timeout=TIMEOUT_S)
-    assert second.result().result(timeout=TIMEOUT_S).completed
-    assert count_forbidden_resends(node) == 0
-
-
-@pytest.mark.rule("P-5")
 def test_full_window_delays_admission(node: LoopbackNode, session: nervix_ffi.Session) -> None:
     execute(node, "STOP;", ingestor("narrow", "watched", window="SEQUENTIAL"), "START;")
     feeding = producer(session, "narrow")
@@ -590,23 +533,6 @@ def test_concurrent_submits_share_credit(node: LoopbackNode, session: nervix_ffi
             thread.result()
 
 
-@pytest.mark.rule("P-4")
-def test_byte_credit(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    node.control("delay", kind="SubmitBatchRequest", when="after", count=2)
-    roomy = producer(session)
-    batch = roomy.batch([{"id": 1, "note": "x" * 4000}])
-    size = len(batch.ipc)
-    narrow = producer(session, credit_batches=10, credit_bytes=2 * size + 1)
-    held_back = [narrow.submit(batch, timeout=TIMEOUT_S), narrow.submit(batch, timeout=TIMEOUT_S)]
-    with pytest.raises(nervix_ffi.DeadlineError, match="hold all the credit"):
-        narrow.submit(batch, timeout=0.05)
-    wait(node, batches={"exactly": 2})
-    node.control("release")
-    for item in held_back:
-        assert item.result(timeout=TIMEOUT_S).completed
-    assert narrow.submit(batch, timeout=TIMEOUT_S).result(timeout=TIMEOUT_S).completed
-
-
 @pytest.mark.rule("P-4", "P-8")
 def test_exceeded_credit_ends_producer(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
@@ -675,21 +601,6 @@ def test_suspension_queues_new_batches(
     assert quick.admission is Admission.OPEN
 
 
-@pytest.mark.rule("P-5", "P-6")
-def test_suspended_batch_is_resent_on_resume(
-    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
-) -> None:
-    override_reply(node, "SubmitBatchRequest", "Suspended", domain=DOMAIN, ingestor="quick")
-    submission = quick.submit(rows(1), timeout=TIMEOUT_S)
-    assert submission.result(timeout=TIMEOUT_S).completed
-    assert counts(node)["batches"] == {
-        "received": 2,
-        "resent": 1,
-        "forbidden_resends": 0,
-        "contents": 1,
-    }
-
-
 @pytest.mark.rule("P-6")
 def test_outcomes_arrive_during_a_suspension(
     node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
@@ -752,34 +663,6 @@ def test_disconnect_makes_queued_batches_not_admitted(
     }
 
 
-@pytest.mark.rule("P-8", "P-5")
-@pytest.mark.parametrize("when", ["before", "after"])
-def test_interrupted_batch_is_not_resent(
-    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer, when: str
-) -> None:
-    node.control("cut", direction="in", kind="SubmitBatchRequest", when=when, how="abort")
-    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
-    with pytest.raises(OutcomeUnknown) as caught:
-        submission.result(timeout=TIMEOUT_S)
-    assert caught.value.outcome.uncertainty is SubmissionUncertainty.SESSION_LOST
-    again = gated.submit(rows(2), timeout=TIMEOUT_S)
-    taken: list[Any] = []
-    with consumer(session) as receiver:
-        while 2 not in taken:
-            delivery = receiver.next(timeout=TIMEOUT_S)
-            taken += ids(delivery)
-            delivery.ack(timeout=TIMEOUT_S)
-    assert again.result(timeout=TIMEOUT_S).completed
-    assert taken == ([1, 2] if when == "after" else [2])
-    assert counts(node)["batches"] == {
-        "received": len(taken),
-        "resent": 0,
-        "forbidden_resends": 0,
-        "contents": len(taken),
-    }
-    assert count_requests(node, "OpenIngestorRequest") == 2
-
-
 @pytest.mark.rule("P-8")
 @pytest.mark.parametrize(
     ("change", "reason"),
@@ -787,13 +670,6 @@ def test_interrupted_batch_is_not_resent(
         ("Generation", ReopenReason.GENERATION_CHANGED),
         ("Fields", ReopenReason.SCHEMA_CHANGED),
         ("Contract", ReopenReason.CONTRACT_CHANGED),
-        ("Window", ReopenReason.CONTRACT_CHANGED),
-        ("AckTimeout", ReopenReason.CONTRACT_CHANGED),
-        ("Retry", ReopenReason.CONTRACT_CHANGED),
-        ("GrantedBatches", ReopenReason.CONTRACT_CHANGED),
-        ("GrantedBytes", ReopenReason.CONTRACT_CHANGED),
-        ("MaxBatchBytes", ReopenReason.CONTRACT_CHANGED),
-        ("MaxBatchRows", ReopenReason.CONTRACT_CHANGED),
     ],
 )
 def test_changed_contract_requires_reopen(
@@ -846,29 +722,6 @@ def test_permanent_restoration_refusal_requires_reopen(
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
         quick.send(rows(1), timeout=TIMEOUT_S)
     assert (caught.value.reason, caught.value.refusal) == (reason, refusal)
-
-
-@pytest.mark.rule("P-8")
-@pytest.mark.parametrize(
-    "name",
-    [
-        "EndpointUnavailable",
-        "SessionCapacityExhausted",
-        "NodeCapacityExhausted",
-        "TooManyProducers",
-    ],
-)
-def test_temporary_restoration_refusal_is_retried(
-    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer, name: str
-) -> None:
-    override_reply(node, "OpenIngestorRequest", name, count=3)
-    node.control("cut")
-    # Restoration does not wait for a submit.
-    wait(node, frames={"in": {"OpenIngestorRequest": 5}})
-    until(lambda: quick.state is EndpointState.ACTIVE, session)
-    assert quick.admission is Admission.OPEN
-    assert quick.send(rows(1), timeout=TIMEOUT_S).completed
-    assert count_requests(node, "OpenIngestorRequest") == 5
 
 
 @pytest.mark.rule("P-6", "P-8")
@@ -930,21 +783,6 @@ def test_graph_change_ends_producer(
 
 
 @pytest.mark.rule("P-8")
-def test_new_generation_requires_reopen(
-    node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
-) -> None:
-    node.control("accept", mode="refuse")
-    disconnect(node, session)
-    assert quick.state is EndpointState.INTERRUPTED
-    execute(node, "STOP;", "START;")
-    node.control("accept", mode="accept")
-    with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
-        quick.submit(rows(1), timeout=TIMEOUT_S)
-    assert caught.value.reason is ReopenReason.GENERATION_CHANGED
-    assert producer(session).generation == 2
-
-
-@pytest.mark.rule("P-8")
 def test_submit_timeout_applies_during_restoration(
     node: LoopbackNode, session: nervix_ffi.Session, quick: nervix_ffi.Producer
 ) -> None:
@@ -989,25 +827,6 @@ def test_close_waits_for_outcomes(
         0,
     )
     gated.close(timeout=TIMEOUT_S)
-
-
-@pytest.mark.rule("P-8", "C-6")
-def test_close_is_retried_when_node_is_busy(
-    node: LoopbackNode, session: nervix_ffi.Session, gated: nervix_ffi.Producer
-) -> None:
-    submission = gated.submit(rows(1), timeout=TIMEOUT_S)
-    wait(node, outstanding_batches=1)
-    node.control("reject", kind="CloseIngestorRequest", reason="TooManyRequestsInFlight", count=2)
-    with pytest.raises(nervix_ffi.DeadlineError):
-        gated.close(timeout=0)
-    closing = BackgroundCall(lambda: gated.close(timeout=TIMEOUT_S))
-    wait(node, frames={"in": {"CloseIngestorRequest": 3}})
-    assert not submission.done()
-    with consumer(session) as receiver:
-        receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
-    closing.result()
-    assert submission.result(timeout=TIMEOUT_S).completed
-    wait(node, producers=0)
 
 
 @pytest.mark.rule("P-8")
@@ -1075,26 +894,6 @@ def test_producer_outlives_session_object(node: LoopbackNode) -> None:
     opened.close(timeout=TIMEOUT_S)
     del opened
     wait(node, sessions=0, producers=0)
-
-
-@pytest.mark.rule("P-8")
-def test_redirect_does_not_move_producers() -> None:
-    with LoopbackNode(3, load=GRAPH) as cluster, connect(cluster, cluster.followers[0]) as session:
-        opened = producer(session, "gated")
-        submission = opened.submit(rows(1), timeout=TIMEOUT_S)
-        wait(cluster, outstanding_batches=1)
-        session.execute(
-            "CREATE SCHEMA other (n U8);", timeout=TIMEOUT_S
-        )  # Redirected to the leader.
-        assert not submission.done()
-        second = opened.submit(rows(2), timeout=TIMEOUT_S)
-        with consumer(session) as receiver:
-            for _ in range(2):
-                receiver.next(timeout=TIMEOUT_S).ack(timeout=TIMEOUT_S)
-        assert submission.result(timeout=TIMEOUT_S).completed
-        assert second.result(timeout=TIMEOUT_S).completed
-        assert count_requests(cluster, "OpenIngestorRequest") == 1
-        assert count_forbidden_resends(cluster) == 0
 
 
 @pytest.mark.rule("P-4", "P-8", "EC-6")

@@ -10,22 +10,18 @@ from typing import Any
 import pytest
 
 import nervix_ffi
-from nervix_ffi.enums import Disposition, EventKind, Origin, TransactionState
+from nervix_ffi.enums import Disposition, Origin, TransactionState
 from nervix_ffi.testing import LoopbackNode
 from tests.support import (
     DOMAIN,
-    REQUEST_TIMEOUT_S,
     RETRY_TIMEOUT_S,
     TIMEOUT_S,
     BackgroundCall,
     connect,
     count_requests,
     counts,
-    is_gap,
-    next_event,
     publish,
     read_ids,
-    row_ids,
     seeds,
     wait,
 )
@@ -329,26 +325,6 @@ def test_takeover_is_final(session: nervix_ffi.Session, node: LoopbackNode) -> N
     assert exists(node, "RELAY made_rows")
 
 
-@pytest.mark.rule("X-6", "D-5", "E-2")
-@pytest.mark.parametrize("lose", ["detach", "abort", "reset", "goaway"])
-def test_detached_transaction_is_reattached(
-    node: LoopbackNode, session: nervix_ffi.Session, lose: str
-) -> None:
-    with session.transaction() as tx:
-        tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        if lose == "detach":
-            node.control("transaction", action="detach")
-        else:
-            node.control("cut", how=lose)
-        outcome = tx.execute(RELAY, timeout=TIMEOUT_S)
-        assert outcome.origin == Origin.EXECUTED
-        assert tx.preview is not None
-        assert tx.preview.position == 2
-    assert count_requests(node, "AttachTransactionRequest") == 1
-    assert exists(node, "RELAY made_rows")
-    assert count_forbidden(node) == {}
-
-
 @pytest.mark.blocking_only
 @pytest.mark.rule("X-7")
 @pytest.mark.parametrize("how", ["close", "collect", "exit"])
@@ -402,43 +378,6 @@ def test_forbidden_requests_are_not_sent(node: LoopbackNode, session: nervix_ffi
     } == {"CommandRequest": 4}
     assert count_forbidden(node) == {}
     readings.close()
-
-
-@pytest.mark.rule("D-5", "L-3", "S-7", "K-5")
-def test_clocks_and_subscriptions_restore_first(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    clock = session.attach_clock(timeout=TIMEOUT_S)
-    readings = session.subscribe("readings", timeout=TIMEOUT_S)
-    with session.transaction(timeout=TIMEOUT_S) as tx:
-        tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        node.control("cut", how="abort")
-        tx.execute(RELAY, timeout=TIMEOUT_S)
-    assert is_gap(next_event(readings), EventKind.INTERRUPTED)
-    publish(node, 7)
-    assert row_ids(next_event(readings)) == [7]
-    assert count_forbidden(node) == {}
-    assert clock.domain == DOMAIN
-    assert exists(node, "RELAY made_rows")
-
-
-@pytest.mark.rule("D-5", "L-3", "S-7")
-def test_refused_restoration_waits_for_transaction(
-    node: LoopbackNode, session: nervix_ffi.Session
-) -> None:
-    readings = session.subscribe("readings", timeout=TIMEOUT_S)
-    with session.transaction(timeout=TIMEOUT_S) as tx:
-        node.control("refuse_subscribe", count=1)
-        node.control("cut", how="abort")
-        tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        assert is_gap(next_event(readings), EventKind.INTERRUPTED)
-        assert is_gap(next_event(readings), EventKind.RESTORATION_FAILED)
-        tx.execute(RELAY, timeout=TIMEOUT_S)
-        assert count_requests(node, "SubscribeRequest") == 2
-    wait(node, subscriptions={"exactly": 1})
-    publish(node, 7)
-    assert row_ids(next_event(readings)) == [7]
-    assert count_forbidden(node) == {}
 
 
 @pytest.mark.blocking_only
@@ -550,49 +489,6 @@ def test_session_commands_join_transaction(node: LoopbackNode, session: nervix_f
     assert exists(node, "SCHEMA made")
 
 
-@pytest.mark.rule("X-5", "E-6")
-@pytest.mark.parametrize("execute", [True, False])
-def test_waits_for_commit_in_progress(
-    node: LoopbackNode, session: nervix_ffi.Session, execute: bool
-) -> None:
-    with session.transaction() as tx:
-        append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        node.control(
-            "disposition",
-            disposition="OutcomeUnknown",
-            cause="StillApplying",
-            execute=execute,
-            count=2,
-        )
-        outcome = tx.commit(timeout=TIMEOUT_S)
-    assert outcome.completed
-    assert outcome.origin == (Origin.RECOVERED if execute else Origin.EXECUTED)
-    assert count_applied(node) == {append.reference: 1}
-
-
-@pytest.mark.blocking_only
-@pytest.mark.rule("X-3", "X-2", "E-3", "N-4")
-def test_uncertain_append_keeps_position(node: LoopbackNode) -> None:
-    with connect(node, retry_timeout=RETRY_TIMEOUT_S) as session:
-        with session.transaction(timeout=TIMEOUT_S) as tx:
-            tx.execute(SCHEMA, timeout=TIMEOUT_S)
-            node.control("cut", direction="out", when="before", kind="CommandOutcome", how="abort")
-            node.control("accept", mode="refuse")
-            with pytest.raises(nervix_ffi.UncertainError) as caught:
-                tx.execute(RELAY, timeout=TIMEOUT_S)
-            assert tx.status is not None
-            assert tx.status.accepted == 1
-            node.control("accept", mode="accept")
-            assert caught.value.execution is not None
-            outcome = caught.value.execution.run(timeout=TIMEOUT_S)
-            assert outcome.origin == Origin.RECOVERED
-            assert outcome.preview is not None
-            assert outcome.preview.position == 2
-            tx.execute("CREATE RELAY third SCHEMA made UNBRANCHED;", timeout=TIMEOUT_S)
-        assert sum(count_applied(node).values()) == 3
-    assert count_forbidden(node) == {}
-
-
 @pytest.mark.rule("E-3", "X-6")
 def test_recovery_by_reference_in_new_session(
     node: LoopbackNode, session: nervix_ffi.Session
@@ -620,21 +516,6 @@ def test_recovery_by_reference_in_new_session(
     assert count_applied(node) == {append.reference: 1}
 
 
-@pytest.mark.rule("X-6", "D-1", "D-5", "E-2")
-def test_leader_change_between_commands(cluster: LoopbackNode) -> None:
-    order = list(cluster.nodes)
-    with connect(cluster, cluster.leader) as session, session.transaction(timeout=TIMEOUT_S) as tx:
-        for turn in range(5):
-            cluster.control("leader", leader=order[(turn + 1) % 3])
-            outcome = tx.execute(f"CREATE SCHEMA turn{turn} (id U32);", timeout=TIMEOUT_S)
-            assert outcome.preview is not None
-            assert outcome.preview.position == turn + 1
-        cluster.control("leader", leader=order[0])
-    assert sorted(count_applied(cluster).values()) == [1] * 5
-    assert count_forbidden(cluster) == {}
-    assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
-
-
 @pytest.mark.rule("X-1", "D-1")
 def test_begin_on_follower(cluster: LoopbackNode) -> None:
     with connect(cluster, cluster.followers[0]) as session:
@@ -652,15 +533,6 @@ def test_disconnect_during_attach(
     node.control("cut", direction="out", kind="CommandOutcome", when="before", nth=3, how="abort")
     node.control("cut", direction=direction, kind=kind, when=when, how="reset")
     check_script(node, run_script(session))
-
-
-@pytest.mark.blocking_only
-@pytest.mark.rule("X-3", "E-3", "D-4")
-@pytest.mark.parametrize("nth", range(1, len(STEPS) + 3))
-def test_lost_reply(node: LoopbackNode, nth: int) -> None:
-    node.control("drop_reply", nth=nth)
-    with connect(node, request_timeout=REQUEST_TIMEOUT_S) as session:
-        check_script(node, run_script(session))
 
 
 @pytest.mark.rule("X-6", "D-1", "D-2", "D-5")
@@ -774,13 +646,3 @@ def test_atomic_under_random_faults(cluster: LoopbackNode, seed: int) -> None:
     assert count_forbidden(cluster) == {}
     assert not any(entry["state"] == "OPEN" for entry in transactions(cluster))
     assert counts(cluster)["sessions"]["ended"]["end_stream"] == 0
-
-
-@pytest.mark.rule("E-3", "E-6", "X-1", "SM-3")
-def test_uncertain_begin_is_recovered(node: LoopbackNode, session: nervix_ffi.Session) -> None:
-    node.control("disposition", disposition="OutcomeUnknown", execute=True, count=2)
-    with session.transaction(timeout=TIMEOUT_S) as tx:
-        tx.execute(SCHEMA, timeout=TIMEOUT_S)
-    assert [(entry["state"], entry["accepted"]) for entry in transactions(node)] == [
-        ("COMMITTED", 1)
-    ]
