@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -20,7 +21,7 @@ def test_all_checks_pass(nervix: Nervix) -> None:
     result = nervix("doctor")
     assert result.returncode == 0
     assert "FAIL" not in result.stdout
-    assert "The server accepts this machine's clock" in result.stdout
+    assert re.search(r"^ok +clock ", result.stdout, re.M)
 
 
 @pytest.mark.unix
@@ -36,11 +37,11 @@ def test_clock_skew(nervix: Nervix, tmp_path: Path) -> None:
 def test_unreachable_server_and_unknown_domain(nervix: Nervix, node: LoopbackNode) -> None:
     result = nervix("doctor", "--server", "127.0.0.1:1")
     assert result.returncode == 3
-    assert "check that a node listens there" in result.stdout
+    assert re.search(r"^FAIL +connection .*127\.0\.0\.1:1\b.*--server", result.stdout, re.M)
     node.control("accept", mode="stall")
-    assert "whether a firewall blocks it" in nervix("doctor").stdout
+    assert "firewall" in nervix("doctor").stdout
     node.control("accept", mode="accept")
-    assert "There is no domain shopp" in nervix("doctor", "-d", "shopp").stdout
+    assert re.search(r"FAIL +domain .*shopp", nervix("doctor", "-d", "shopp").stdout)
     assert nervix("-c", "STOP;").returncode == 0
     assert "nervix -d shop -c 'START;'" in nervix("doctor").stdout
 
@@ -51,9 +52,9 @@ def test_untrusted_certificate_and_wrong_password(nervix: Nervix, tmp_path: Path
     authority.cert_pem.write_to_path(str(ca_file))
     with LoopbackNode(load=GRAPH, tls_cert=key, tls_key=key, user="ada", password="right") as safe:
         address = safe.uri.replace("https://", "nervixs://ada:sesame@")
-        assert "connect with the CA file" in nervix("doctor", "-s", address).stdout
+        assert "CA file" in nervix("doctor", "-s", address).stdout
         result = nervix("doctor", "-s", address, "--ca-file", ca_file)
-        assert "the credentials were refused" in result.stdout
+        assert "credentials" in result.stdout
         assert "sesame" not in result.stdout + result.stderr
         assert (
             nervix(

@@ -149,7 +149,7 @@ def test_backup_survives_reconnect_and_restores(
         == (tmp_path / "shop.nvxb").stat().st_size
         > 5_000_000
     )
-    assert "lost the connection" in saved.stderr
+    assert node.uri in saved.stderr
     assert (
         nervix("restore", tmp_path / "shop.nvxb", "shop", "--as", "copy", "--resume").returncode
         == 0
@@ -165,7 +165,5 @@ def test_help_lists_commands_without_slow_imports() -> None:
 def test_missing_dependencies_message() -> None:
     result = run_python(program("cli/without_click"))
     assert result.returncode == 1
-    assert (
-        result.stderr
-        == "nervix needs more packages: pip install click prompt_toolkit pyarrow rich\n"
-    )
+    (line,) = result.stderr.splitlines()
+    assert line.endswith("pip install click prompt_toolkit pyarrow rich")

@@ -24,11 +24,11 @@ def test_rule_needs_test_or_reason() -> None:
         module.Rule(name, "about", reason, "section")
         for name, reason in (("F-1", ""), ("F-2", ""), ("F-3", "not ours"))
     ]
-    assert module.problems(rules, {"F-1": ["a test"]}) == ["F-2 has neither a test nor a reason"]
+    (problem,) = module.problems(rules, {"F-1": ["a test"]})
+    assert "F-2" in problem
     assert module.problems(rules, {"F-1": ["a test"], "F-2": ["a test"]}) == []
-    assert module.problems(rules[:1], {"F-1": ["a test"], "F-9": ["b"]}) == [
-        "b names F-9, which is not a known rule"
-    ]
+    (problem,) = module.problems(rules[:1], {"F-1": ["a test"], "F-9": ["b"]})
+    assert "F-9" in problem
 
 
 def test_rule_ids_are_unique() -> None:

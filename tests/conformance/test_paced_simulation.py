@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -464,7 +465,7 @@ def test_ctrl_c_drops_batch_waiting_for_credit(tmp_path: Path, node: LoopbackNod
         (None, ["--ingestor", "observed_readings"], ""),
         (None, ["--credit-bytes", "1KiB"], ""),
         (None, ["--ticks", "-1"], "--ticks"),
-        (None, ["--timestamps", "then"], "invalid choice"),
+        (None, ["--timestamps", "then"], "--timestamps"),
     ],
 )
 def test_invalid_options_exit_2(
@@ -482,7 +483,8 @@ def test_outstanding_outcomes_exit_1(tmp_path: Path, node: LoopbackNode, ticks: 
     options = "--credit-batches", "2", "--consumer-delay", "1m", "--deadline", "200ms"
     driver = Driver(tmp_path, "--ticks", ticks, *options, node=node)
     status, errors = driver.finish()
-    assert (status, errors) == (1, "error: 2 outcomes were outstanding at the deadline\n")
+    assert status == 1
+    assert re.fullmatch(r"error: 2 .*deadline.*\n", errors)
     assert driver.summary()["completed"] == 0
 
 
@@ -565,8 +567,9 @@ def test_unsafe_choice_of_files_is_refused(options: str) -> None:
 
 def test_refused_file_is_not_truncated(tmp_path: Path) -> None:
     (path := tmp_path / "notes").write_bytes(b"first\nlast")
-    with pytest.raises(ValueError, match="invalid JSON"):
+    with pytest.raises(ValueError, match=path.name) as caught:
         _records.Ledger(path)
+    assert isinstance(caught.value.__cause__, json.JSONDecodeError)
     assert path.read_bytes() == b"first\nlast"
 
 

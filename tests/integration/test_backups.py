@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import signal
 import stat
 from collections.abc import Callable, Iterator
@@ -23,6 +24,9 @@ from tests.support import (
     counts,
     full_disk,
     wait,
+)
+from tests.support.messages import (
+    NO_EFFECT,
 )
 from tests.support.programs import run_python
 
@@ -122,7 +126,7 @@ def test_refused_download_keeps_existing_file(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path, failure: str
 ) -> None:
     node.control("call", kind="DownloadBackup", **{"with": failure})
-    with pytest.raises(nervix_ffi.RejectedError, match="the backup completed") as caught:
+    with pytest.raises(nervix_ffi.RejectedError, match=r"backup.*completed") as caught:
         backup(session, target)
     assert target.read_text() == "an earlier backup"
     assert caught.value.execution is not None
@@ -186,12 +190,12 @@ def test_unwritable_destination_fails_before_sending(
 ) -> None:
     before = counts(node)["frames"]["in"].get("CommandRequest", 0)
     read_only = Path("/proc/sys")
-    for destination, message in (
-        (tmp_path, "is a directory"),
-        (tmp_path / "missing" / "file", "cannot create a file"),
-        (read_only / "file", "cannot create a file"),
+    for destination, named in (
+        (tmp_path, tmp_path),
+        (tmp_path / "missing" / "file", tmp_path / "missing"),
+        (read_only / "file", read_only),
     ):
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match=message):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=re.escape(str(named))):
             backup(session, destination)
     assert counts(node)["frames"]["in"].get("CommandRequest", 0) == before
 
@@ -327,7 +331,7 @@ def test_refused_restore_is_not_retried(
     node: LoopbackNode, session: nervix_ffi.Session, archive: Path, failure: str
 ) -> None:
     node.control("call", kind="RestoreBackup", **{"with": failure})
-    with pytest.raises(nervix_ffi.CommandFailed, match="nothing changed"):
+    with pytest.raises(nervix_ffi.CommandFailed, match=NO_EFFECT):
         restore(session, archive)
     assert calls(node, "RestoreBackup") == 1
 
@@ -377,7 +381,7 @@ def test_archive_modified_during_restore(
         file.seek(-10, os.SEEK_END)
         file.write(b"0123456789")
     node.control("release")
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="changed while it was sent"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"archive.*changed"):
         call.result()
     assert "copy" not in session.execute("LIST DOMAINS;", timeout=TIMEOUT_S).message
 
@@ -386,9 +390,9 @@ def test_archive_modified_during_restore(
 def test_invalid_archive_file(session: nervix_ffi.Session, tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
     (tmp_path / "text").write_text("no archive")
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="is empty"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=re.escape(str(tmp_path / "empty"))):
         restore(session, tmp_path / "empty")
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="cannot be read"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=re.escape(str(tmp_path / "missing"))):
         restore(session, tmp_path / "missing")
     with pytest.raises(nervix_ffi.CommandFailed):
         restore(session, tmp_path / "text")

@@ -117,8 +117,9 @@ def test_cast_is_opt_in_and_lossless(
             }
         )
 
-    with pytest.raises(InvalidArgumentError, match=r'"id": expected I64: got Float64.* cast=True'):
+    with pytest.raises(nervix_ffi.DataError, match=r"I64.*Float64.*cast=True") as caught:
         till.batch(sold(1))
+    assert caught.value.column == "id"
     assert till.batch(sold(1, 2), cast=True).column("id").to_list() == [1, 2]
     with pytest.raises(nervix_ffi.DataError) as caught:
         till.batch(sold(1, 31415.5), cast=True)
@@ -128,7 +129,7 @@ def test_cast_is_opt_in_and_lossless(
 
 def test_non_tabular_data_is_refused(till: Producer) -> None:
     for column in (pa.array([1]), pa.chunked_array([[1]])):
-        with pytest.raises(InvalidArgumentError, match="pass a table of columns"):
+        with pytest.raises(InvalidArgumentError, match=r"Int64.*table"):
             till.batch(column)
 
 
@@ -143,7 +144,7 @@ def test_consumed_stream_differs_from_empty_table(till: Producer) -> None:
     for make in (pa.Table.to_reader, Stream):
         stream = make(table())
         assert len(till.batch(stream)) == 3
-        with pytest.raises(InvalidArgumentError, match="read before"):
+        with pytest.raises(InvalidArgumentError, match=r"\[\]"):
             till.batch(stream)
     assert len(till.batch(table()[:0])) == len(till.batch([])) == 0
 

@@ -8,7 +8,7 @@ import pytest
 
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
-from tests.support import TIMEOUT_S, connect, publish, wait_for_restore
+from tests.support import TIMEOUT_S, connect, is_gap, publish, wait_for_restore
 from tests.support.endpoints import COMBINED_GRAPH, consumer, producer, rows
 
 pytestmark = pytest.mark.usefixtures("each_api")
@@ -25,14 +25,13 @@ def test_disconnect_and_reconnect_are_logged(
         publish(node, 1)
         assert readings.next(timeout=TIMEOUT_S).rows()
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    logged = [(record.levelname, record.getMessage()) for record in caplog.records]
-    assert logged[0] == ("INFO", f"connected to {node.uri}")
-    lost, gap, back, again = logged[1:5]
-    assert lost[0] == "WARNING"
-    assert lost[1].startswith(f"lost the connection to {node.uri}")
-    assert "rows may be missing: INTERRUPTED" in gap[1]
-    assert back == ("WARNING", f"reconnected to {node.uri}")
-    assert again[1] == f"reopened subscription {readings.name}"
+    connected, lost, gap, reconnected, reopened = caplog.records[:5]
+    for record, level in ((connected, "INFO"), (lost, "WARNING"), (reconnected, "WARNING")):
+        assert record.levelname == level
+        assert node.uri in record.getMessage()
+    assert is_gap(gap.args[-1], nervix_ffi.EventKind.INTERRUPTED)
+    assert "reconnect" in reconnected.getMessage()
+    assert readings.name in reopened.getMessage()
 
 
 @pytest.mark.blocking_only
@@ -42,7 +41,7 @@ def test_connect_failure_is_logged_once(caplog: pytest.LogCaptureFixture) -> Non
         with pytest.raises(nervix_ffi.Error):
             session.execute("SHOW CLUSTER STATUS;", timeout=2)
     lost, *reasons = [record.getMessage() for record in caplog.records]
-    assert lost.startswith("lost the connection")
+    assert node.uris[0] in lost
     assert sorted(uri for reason in reasons for uri in node.uris if uri in reason) == sorted(
         node.uris
     )
@@ -58,7 +57,7 @@ def test_notices_are_logged_and_retained(
             "warning: emitter out: publish failed"
         ]
         assert session.notices() == []
-    assert "server notice: emitter out: publish failed" in caplog.text
+    assert "emitter out: publish failed" in caplog.text
 
 
 def test_session_repr() -> None:

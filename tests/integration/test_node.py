@@ -149,8 +149,9 @@ def test_trace_records_leader_change() -> None:
         ]
         assert [entry["number"] for entry in trace["entries"]] == list(range(start, trace["next"]))
         node.wait(session_over=1)
-        with pytest.raises(LoopbackError, match="the wait timed out"):
+        with pytest.raises(LoopbackError) as caught:
             node.wait(session_over=2, timeout=0.01)
+        assert caught.value.status == 408
 
 
 def test_startup_error_is_reported() -> None:
@@ -166,7 +167,7 @@ def test_startup_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     silent.write_text("#!/bin/sh\nexec cat\n", encoding="utf-8")
     silent.chmod(0o755)
     monkeypatch.setenv("NERVIX_LOOPBACK", str(silent))
-    with pytest.raises(LoopbackError, match=r"no output within 0\.1 seconds"):
+    with pytest.raises(LoopbackError, match=r"\b0\.1 s"):
         LoopbackNode(timeout=0.1)
 
 
@@ -199,8 +200,9 @@ def test_publish_ignores_frame_metadata(node: LoopbackNode, session: Session) ->
     node.publish("smalls", pyarrow.table([[3], ["c"]], schema=schema), domain="garden")
     assert next_rows(subscription).rows() == [{"id": 1, "note": "a"}, {"id": 2, "note": "b"}]
     assert next_rows(subscription).rows() == [{"id": 3, "note": "c"}]
-    with pytest.raises(InvalidArgumentError, match="note"):
+    with pytest.raises(nervix_ffi.DataError) as caught:
         node.publish("smalls", frame.assign(note=["a", None]), domain="garden")
+    assert caught.value.column == "note"
 
 
 def test_filtered_frame_index_is_not_a_column(root: Path) -> None:
@@ -218,8 +220,9 @@ def test_filtered_frame_index_is_not_a_column(root: Path) -> None:
             assert till.load(dear).rows == 3
         node.publish("sales", dear)
         assert sales.to_arrow(9, timeout=30).to_pylist() == dear.to_dict("records") * 3
-        with pytest.raises(InvalidArgumentError, match="number"):
+        with pytest.raises(nervix_ffi.DataError) as caught:
             node.publish("sales", dear.rename_axis("number"))
+        assert caught.value.column == "number"
 
 
 def test_publish_accepts_producer_inputs(node: LoopbackNode, session: Session) -> None:
@@ -243,21 +246,24 @@ def test_publish_accepts_producer_inputs(node: LoopbackNode, session: Session) -
 
 
 def test_publish_rejects_mismatched_rows(node: LoopbackNode) -> None:
-    with pytest.raises(TypeError, match="not dict"):
+    with pytest.raises(TypeError, match="dict"):
         node.publish("smalls", {"id": 1, "note": "n"})
-    with pytest.raises(InvalidArgumentError, match='column "id"'):
+    with pytest.raises(nervix_ffi.DataError) as caught:
         node.publish("smalls", [{"id": object(), "note": "n"}])
-    with pytest.raises(InvalidArgumentError, match="note1"):
+    assert (caught.value.row, caught.value.column) == (0, "id")
+    with pytest.raises(nervix_ffi.DataError) as caught:
         node.publish("smalls", [{"id": 1, "note1": "n"}])
-    with pytest.raises(LoopbackError, match="'small' does not exist"):
+    assert caught.value.column == "note1"
+    with pytest.raises(LoopbackError, match="'small'") as caught:
         node.publish("small", [])
+    assert caught.value.status == 400
 
 
 def test_default_domain() -> None:
     with LoopbackNode(load="CREATE DOMAIN lawn;") as node, node.connect(timeout=30) as session:
         assert session.domain == "lawn"
         session.execute("CREATE DOMAIN pond;")
-        with pytest.raises(LoopbackError, match="pass domain="):
+        with pytest.raises(LoopbackError, match="domain="):
             node.publish("smalls", [])
         with node.connect(domain="pond") as other:
             assert other.domain == "pond"
@@ -266,7 +272,7 @@ def test_default_domain() -> None:
 
 
 def test_control_error_has_status(node: LoopbackNode) -> None:
-    with pytest.raises(LoopbackError, match="no action") as caught:
+    with pytest.raises(LoopbackError, match="no_such_action") as caught:
         node.control("no_such_action")
     assert caught.value.status == 404
     with pytest.raises(LoopbackError, match="nowhere"):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from pathlib import Path
 
 import pytest
@@ -143,7 +144,7 @@ def test_cancelled_apply_logs_its_effects(
     with session.plan(f"STOP; {SCHEMA} START;") as plan, pytest.raises(nervix_ffi.CancelledError):
         plan.apply(on_outcome=lambda _: cancel.trigger(), cancel=cancel)
     assert [statement.text for statement in plan.applied] == ["STOP;"]
-    assert f"{DOMAIN} is stopped" in caplog.text
+    assert re.search(f"{DOMAIN}.*stopped", caplog.text)
 
 
 def test_edited_schema_warns_unless_it_is_dropped_first(session: Session) -> None:

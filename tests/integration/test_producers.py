@@ -48,6 +48,9 @@ from tests.support.endpoints import (
     producer,
     rows,
 )
+from tests.support.messages import (
+    MAY_HAVE_EFFECT,
+)
 
 pytestmark = pytest.mark.usefixtures("each_api")
 
@@ -403,7 +406,7 @@ def test_rejection_fails_batch(
         with pytest.raises(ProcessingFailed) as caught:
             submission.result(timeout=TIMEOUT_S)
     assert caught.value.outcome.failure is ProcessingFailure.REJECTED
-    assert "may have had effects" in str(caught.value)
+    caught.match(MAY_HAVE_EFFECT)
 
 
 @pytest.mark.rule("P-5")
@@ -470,10 +473,7 @@ def test_credit_limits_batches_in_flight(node: LoopbackNode, session: nervix_ffi
         narrow.submit(rows(1), timeout=TIMEOUT_S),
         narrow.submit(rows(2), timeout=TIMEOUT_S),
     )
-    with pytest.raises(
-        nervix_ffi.DeadlineError,
-        match=r"hold all the credit.* Check that a consumer acknowledges",
-    ) as caught:
+    with pytest.raises(nervix_ffi.DeadlineError, match=r"consumer.*credit_batches") as caught:
         narrow.submit(rows(3), timeout=0.05)
     assert caught.value.submission is None
     wait(node, batches={"exactly": 2})
@@ -502,7 +502,7 @@ def test_unobserved_failures_are_reported_at_end(
     other = producer(session, credit_batches=2)
     sent = [other.submit(rows(number), timeout=TIMEOUT_S) for number in range(51, 251)]
     assert not any(submission.result(check=False).completed for submission in (sent[1], sent[-1]))
-    with pytest.raises(ProcessingFailed, match="198 batches failed") as caught:
+    with pytest.raises(ProcessingFailed, match="198") as caught:
         other.close(timeout=TIMEOUT_S)
     assert (caught.value.count, caught.value.submissions[:2]) == (198, (sent[0], sent[2]))
     assert len(caught.value.submissions) <= 100
@@ -574,7 +574,7 @@ def test_single_use_sources(quick: nervix_ffi.Producer, name: str) -> None:
     batch = quick.batch(data)
     assert batch.column("id").to_list() == [0, 1, 2]
     for call in (quick.submit, quick.send, quick.batch):
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match="was read before"):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"\[\]"):
             call(data)
     for _ in range(2):
         assert quick.send(batch, timeout=TIMEOUT_S).completed

@@ -43,11 +43,11 @@ def newer() -> Iterator[LoopbackNode]:
 @pytest.mark.parametrize(
     ("protocol", "limits", "message"),
     [
-        ("nxsm", "all", "unsupported protocol version"),
-        ("nxel", "none", "announces no limits"),
-        ("nxel", "missing", "is missing"),
-        ("nxel", "repeated", "is repeated"),
-        ("nxel", "malformed", "is not a number"),
+        ("nxsm", "all", "version"),
+        ("nxel", "none", "limits.*F-10"),
+        ("nxel", "missing", "nesting-depth.*missing"),
+        ("nxel", "repeated", "nesting-depth.*repeated"),
+        ("nxel", "malformed", "nesting-depth.*number"),
         ("nxel", "inconsistent", "limits"),
     ],
 )
@@ -117,7 +117,7 @@ def test_relay_change_during_outage_ends_subscription() -> None:
         events = [readings.next(timeout=TIMEOUT_S) for _ in range(2)]
         assert isinstance(events[0], nervix_ffi.Gap)
         assert isinstance(events[1], nervix_ffi.SubscriptionEnded)
-        assert "changed" in str(events[1]).lower()
+        assert events[1].reason is nervix_ffi.EndReason.RELAY_CHANGED
 
 
 @pytest.mark.rule("B-17")
@@ -153,7 +153,7 @@ def test_relay_state(protocol: str) -> None:
         connect(node) as session,
     ):
         if protocol == "nxsm":
-            with pytest.raises(nervix_ffi.RejectedError, match="only as text"):
+            with pytest.raises(nervix_ffi.RejectedError, match="owner: node-1"):
                 session.relay_state("prices")
             return
         assert session.relay_state("prices").num_rows == 0

@@ -18,6 +18,9 @@ from tests.support import (
     read_ids,
     wait,
 )
+from tests.support.messages import (
+    MAY_HAVE_EFFECT,
+)
 from tests.support.transactions import (
     LATER,
     SCHEMA,
@@ -115,9 +118,7 @@ def test_plain_command_is_not_retried_in_transaction(
         with pytest.raises(ZeroDivisionError), session.transaction(timeout=TIMEOUT_S) as tx:  # noqa: PT012
             tx.execute(SCHEMA, timeout=TIMEOUT_S)
             again = session.prepare(LATER, reference=lost.reference)
-            with pytest.raises(
-                nervix_ffi.UncertainError, match="not known to belong to transaction"
-            ):
+            with pytest.raises(nervix_ffi.UncertainError, match=r"transaction-\d.*COMMIT.*REVERT"):
                 again.run(timeout=TIMEOUT_S)
             _ = 1 / 0
         outcome = again.run(timeout=TIMEOUT_S)
@@ -135,7 +136,7 @@ def test_plain_command_is_not_retried_in_transaction(
 def test_malformed_commit_is_not_retried_automatically(
     node: LoopbackNode, session: Session, code: int, arrived: bool, caught: bool
 ) -> None:
-    uncertain = pytest.raises(nervix_ffi.UncertainError, match="may have happened")
+    uncertain = pytest.raises(nervix_ffi.UncertainError, match=MAY_HAVE_EFFECT)
     with uncertain as raised, session.transaction(timeout=TIMEOUT_S) as tx:
         append = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         node.control(
@@ -170,7 +171,7 @@ def test_interrupted_subscribe_is_recoverable(
     assert read_ids(subscription, 2) == [1, 2]
     subscription.close()
     assert list(subscription) == []
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="no subscription"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="subscription"):
         session.subscription(session.execute("LIST DOMAINS;", timeout=TIMEOUT_S))
 
 
@@ -196,7 +197,7 @@ def test_foreign_retry_does_not_affect_open_transaction(
     with session.transaction(timeout=TIMEOUT_S) as tx:
         appended = tx.execute("CREATE SCHEMA mine (id U32);", timeout=TIMEOUT_S)
         again = session.prepare(lost.query, **options)  # type: ignore[arg-type]
-        with pytest.raises(nervix_ffi.UncertainError, match="not known to belong to transaction"):
+        with pytest.raises(nervix_ffi.UncertainError, match=r"transaction-\d.*COMMIT.*REVERT"):
             again.run(timeout=TIMEOUT_S)
         assert not tx.finished
     assert tx.finished

@@ -51,15 +51,16 @@ def test_refusal_names_the_file(session: nervix_ffi.Session, tmp_path: Path) -> 
     script = tmp_path / "shop.plexus"
     script.write_text(f"{SCHEMA}CREATE RELAY;")
     with pytest.raises(
-        CommandFailed,
-        match=r"/shop\.plexus: .*(?s:.*)2 \| CREATE RELAY;(?s:.*)CREATE SCHEMA visit\.",
-    ):
+        CommandFailed, match=r"(?s)shop\.plexus.*2 \| CREATE RELAY;.*CREATE SCHEMA visit"
+    ) as caught:
         session.run_script(script)
+    assert (caught.value.file, caught.value.preceding) == (str(script), ("CREATE SCHEMA visit",))
     script.write_text(f"{SCHEMA.replace('CREATE', 'CREATE IF NOT EXISTS')}{RELAY}")
     assert session.run_script(script)[0].already_existed
     script.write_text("CREATE RELAY;")
-    with pytest.raises(CommandFailed, match=r"/shop\.plexus: "):
+    with pytest.raises(CommandFailed) as caught:
         session.plan(script)
+    assert caught.value.file == str(script)
 
 
 def test_refusal_lists_applied_statements(

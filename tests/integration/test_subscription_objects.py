@@ -160,7 +160,7 @@ def test_close_takes_effect_locally_first(node: LoopbackNode, session: nervix_ff
     ]
     old.close()
     assert waiting[0].result() == []
-    with pytest.raises(nervix_ffi.ClosedError, match="subscribe again"):
+    with pytest.raises(nervix_ffi.ClosedError, match="subscription"):
         waiting[1].result()
     # The closed object must not affect a new subscription with the same name.
     new = session.subscribe("readings", name="s", timeout=TIMEOUT_S)
@@ -232,5 +232,5 @@ def test_statement_with_leading_comment(node: LoopbackNode, session: nervix_ffi.
     with session.subscribe(statement, timeout=TIMEOUT_S) as subscription:
         publish(node, 1, 2)
         assert row_ids(next_event(subscription)) == [2]
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="a whole statement"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"source.*where"):
         session.subscribe(statement, where="TRUE")

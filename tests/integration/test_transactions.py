@@ -128,7 +128,7 @@ def test_begin_timeout_leaves_no_transaction(
 
 @pytest.mark.parametrize("wrong", [5, b"DROP", None])
 def test_non_string_statement(session: nervix_ffi.Session, wrong: Any) -> None:
-    with session.transaction() as tx, pytest.raises(TypeError, match="the command"):
+    with session.transaction() as tx, pytest.raises(TypeError, match=type(wrong).__name__):
         tx.execute(wrong)
     assert tx.finished
 
@@ -141,8 +141,9 @@ def test_explicit_commit_and_revert(node: LoopbackNode, session: nervix_ffi.Sess
         assert outcome.completed
         assert exists(node, "SCHEMA made")
         for call in (tx.commit, tx.revert, lambda: tx.execute(RELAY)):
-            with pytest.raises(nervix_ffi.CommandFailed, match="nothing was sent"):
+            with pytest.raises(nervix_ffi.CommandFailed, match=tx.status.id) as caught:
                 call()
+            assert caught.value.outcome.origin is None, "refused locally"
     with session.transaction() as tx:
         tx.execute(RELAY, timeout=TIMEOUT_S)
         tx.revert(timeout=TIMEOUT_S)
@@ -155,7 +156,7 @@ def test_explicit_commit_and_revert(node: LoopbackNode, session: nervix_ffi.Sess
         "COMMITTED",
     ]
     late = session.transaction()
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="not begun"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"begin\(\)"):
         late.execute(RELAY)
 
 
@@ -165,8 +166,9 @@ def test_domain_is_selected_temporarily(node: LoopbackNode, session: nervix_ffi.
     with session.transaction("annex") as tx:
         assert session.domain == "annex"
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
-        with pytest.raises(nervix_ffi.CommandFailed, match="not sent while"):
+        with pytest.raises(nervix_ffi.CommandFailed, match=r"COMMIT.*REVERT") as caught:
             session.use(DOMAIN)
+        assert caught.value.outcome.origin is None, "refused locally"
     assert session.domain == DOMAIN
     assert not exists(node, "SCHEMA made")
     assert "annex" in [entry["domain"] for entry in transactions(node)]
@@ -184,8 +186,12 @@ def test_nested_transaction_is_refused(node: LoopbackNode, session: nervix_ffi.S
         first = tx.execute(SCHEMA, timeout=TIMEOUT_S)
         reached = count_requests(node, "CommandRequest")
         # The server refuses this one.
-        with pytest.raises(nervix_ffi.CommandFailed, match="already"), session.transaction("annex"):
+        with (
+            pytest.raises(nervix_ffi.CommandFailed, match="transaction") as caught,
+            session.transaction("annex"),
+        ):
             pytest.fail("it began")
+        assert caught.value.outcome.origin is Origin.EXECUTED
         assert count_requests(node, "CommandRequest") == reached + 1
         # The client refuses commands for another domain without sending them.
         with pytest.raises(nervix_ffi.CommandFailed, match="annex"), session.transaction(DOMAIN):
@@ -207,7 +213,7 @@ def test_refused_statement_keeps_transaction_open(
     with session.transaction() as tx:
         tx.execute(SCHEMA, timeout=TIMEOUT_S)
         before = tx.preview
-        with pytest.raises(nervix_ffi.CommandFailed, match="already exists") as caught:
+        with pytest.raises(nervix_ffi.CommandFailed, match="made") as caught:
             tx.execute(SCHEMA, timeout=TIMEOUT_S)
         assert caught.value.outcome.diagnostics[0].span is not None
         assert not isinstance(caught.value, nervix_ffi.TransactionError)
@@ -358,8 +364,9 @@ def test_forbidden_requests_are_not_sent(node: LoopbackNode, session: nervix_ffi
             "DETACH DOMAIN CLOCK;",
             "USE annex;",
         ):
-            with pytest.raises(nervix_ffi.CommandFailed, match="not sent while"):
+            with pytest.raises(nervix_ffi.CommandFailed, match=r"COMMIT.*REVERT") as caught:
                 session.execute(statement, timeout=TIMEOUT_S)
+            assert caught.value.outcome.origin is None, "refused locally"
         for call in (session.open_producer, session.open_consumer):
             with pytest.raises(nervix_ffi.RejectedError) as caught:
                 call("anything", "id U32", timeout=TIMEOUT_S)
@@ -417,7 +424,9 @@ def test_caught_uncertain_commit_is_not_repeated(node: LoopbackNode, again: str)
             with pytest.raises(nervix_ffi.UncertainError) as caught:
                 tx.commit(timeout=TIMEOUT_S)
             if again != "block":
-                with pytest.raises(nervix_ffi.InvalidArgumentError, match="may have happened"):
+                with pytest.raises(
+                    nervix_ffi.InvalidArgumentError, match=f"COMMIT.*{caught.value.reference}"
+                ):
                     tx.revert()
             node.control("accept", mode="accept")
             if again == "commit":
@@ -511,7 +520,7 @@ def test_recovery_by_reference_in_new_session(
         preview = nervix_ffi.PreviewId("t", 1, bytes(32))
         with pytest.raises(nervix_ffi.InvalidArgumentError, match="COMMIT"):
             other.prepare(SCHEMA, preview=preview)
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match="32 bytes"):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"preview.*32"):
             other.prepare("COMMIT;", preview=nervix_ffi.PreviewId("t", 1, b"short"))
     assert count_applied(node) == {append.reference: 1}
 

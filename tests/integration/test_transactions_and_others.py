@@ -11,6 +11,9 @@ import nervix_ffi
 from nervix_ffi.enums import Disposition
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S, BackgroundCall, connect, count_executions, wait
+from tests.support.messages import (
+    NOT_SENT,
+)
 from tests.support.transactions import (
     LATER,
     SCHEMA,
@@ -56,10 +59,7 @@ def test_uncertain_revert_prevents_commit(node: LoopbackNode, session: Session, 
         with pytest.raises(nervix_ffi.DeadlineError):
             tx.revert(timeout=0.2 if lost else 0)
         if lost:
-            with pytest.raises(
-                nervix_ffi.InvalidArgumentError,
-                match="a REVERT of the transaction may have happened",
-            ):
+            with pytest.raises(nervix_ffi.InvalidArgumentError, match="REVERT"):
                 tx.commit(timeout=TIMEOUT_S)
             node.control("cut", how="abort")
     session.execute(LATER, timeout=TIMEOUT_S)
@@ -107,7 +107,7 @@ def test_bound_command_never_runs_outside_transaction(
             execution.run(timeout=TIMEOUT_S)
         if how != "outage":
             # If it was written to the lost connection, the server refuses it instead.
-            assert "nothing was sent" in refused.value.outcome.message
+            assert refused.value.outcome.origin is None
             assert count_executions(node, execution.reference) == 0
     # It must not join a later transaction either.
     with session.transaction(timeout=TIMEOUT_S):
@@ -175,7 +175,7 @@ def test_errors_do_not_keep_session_alive(node: LoopbackNode, how: str) -> None:
                 pytest.fail("it began")
         elif how == "not sent":
             leave_unreverted(node, session)
-            with pytest.raises(nervix_ffi.DeadlineError, match="was not sent"):
+            with pytest.raises(nervix_ffi.DeadlineError, match=NOT_SENT):
                 session.execute(LATER, timeout=0.05)
             node.control("accept", mode="accept")
             session.execute(LATER, timeout=TIMEOUT_S)

@@ -120,8 +120,9 @@ async def test_subscriptions_yield_models(api: Any) -> None:
     with LoopbackNode(load=graph) as node:
         async with api.connect(node.uri, domain="d") as session:
             payments = await session.subscribe("payments")
-            with pytest.raises(TypeMismatchError, match="card"):
+            with pytest.raises(TypeMismatchError) as caught:
                 payments.rows(make_dataclass("Plain", [("card", str | None)]))
+            assert caught.value.field == "card"
             node.publish("payments", [{"at": 0, "card": "1"}] * 3)
             assert await anext(payments.rows(Payment)) == expected
             assert await anext(payments.rows()) == {"at": 0, "card": REDACTED}

@@ -43,16 +43,17 @@ from tests.support.endpoints import (
     producer,
     rows,
 )
+from tests.support.messages import (
+    CLAIMS_CERTAINTY,
+    MAY_BE_SETTLED,
+    MAY_HAVE_EFFECT,
+    NO_EFFECT,
+    NOT_SENT,
+)
 
 pytestmark = [pytest.mark.usefixtures("generated"), pytest.mark.usefixtures("each_api")]
 
 CREATE = "CREATE SCHEMA made (id U32);"
-
-#: Claims that an error about an unknown outcome must not make.
-CLAIMS_CERTAINTY = re.compile(
-    r"command (failed|succeeded|completed)|rolled back|undone"
-    r"|took no effect|nothing happened|did not happen"
-)
 
 BEFORE, AFTER = 0, 1
 
@@ -177,22 +178,22 @@ def cancelled_after(node: LoopbackNode, execution: nervix_ffi.Execution) -> nerv
 
 Scenario = Callable[[LoopbackNode, nervix_ffi.Execution], nervix_ffi.Error]
 
-#: (scenario, error kind, times executed, message fragment)
+#: (scenario, error kind, times executed, message pattern)
 SCENARIOS: list[tuple[Scenario, ErrorKind, int, str]] = [
-    (deadline, ErrorKind.DEADLINE, 1, "may have happened"),
-    (deadline_before, ErrorKind.DEADLINE, 0, "may have happened"),
-    (cancel, ErrorKind.CANCELLED, 1, "may have happened"),
-    (lost, ErrorKind.UNCERTAIN, 1, "may have happened"),
-    (lost_before, ErrorKind.UNCERTAIN, 0, "may have happened"),
-    (never_answered, ErrorKind.UNCERTAIN, 1, "may have happened"),
-    (silent, ErrorKind.UNCERTAIN, 1, "may have happened"),
-    (unknown, ErrorKind.UNCERTAIN, 1, "may have happened"),
-    (unknown_not_applied, ErrorKind.UNCERTAIN, 0, "may have happened"),
-    (too_large, ErrorKind.UNCERTAIN, 0, "may have happened"),
-    (retry_refused, ErrorKind.UNCERTAIN, 1, "may have happened"),
-    (malformed, ErrorKind.UNCERTAIN, 1, "may have happened"),
-    (cancelled_before, ErrorKind.CANCELLED, 0, "this attempt had no effect"),
-    (cancelled_after, ErrorKind.CANCELLED, 1, "its effect continues"),
+    (deadline, ErrorKind.DEADLINE, 1, MAY_HAVE_EFFECT),
+    (deadline_before, ErrorKind.DEADLINE, 0, MAY_HAVE_EFFECT),
+    (cancel, ErrorKind.CANCELLED, 1, MAY_HAVE_EFFECT),
+    (lost, ErrorKind.UNCERTAIN, 1, MAY_HAVE_EFFECT),
+    (lost_before, ErrorKind.UNCERTAIN, 0, MAY_HAVE_EFFECT),
+    (never_answered, ErrorKind.UNCERTAIN, 1, MAY_HAVE_EFFECT),
+    (silent, ErrorKind.UNCERTAIN, 1, MAY_HAVE_EFFECT),
+    (unknown, ErrorKind.UNCERTAIN, 1, MAY_HAVE_EFFECT),
+    (unknown_not_applied, ErrorKind.UNCERTAIN, 0, MAY_HAVE_EFFECT),
+    (too_large, ErrorKind.UNCERTAIN, 0, MAY_HAVE_EFFECT),
+    (retry_refused, ErrorKind.UNCERTAIN, 1, MAY_HAVE_EFFECT),
+    (malformed, ErrorKind.UNCERTAIN, 1, MAY_HAVE_EFFECT),
+    (cancelled_before, ErrorKind.CANCELLED, 0, NO_EFFECT),
+    (cancelled_after, ErrorKind.CANCELLED, 1, MAY_HAVE_EFFECT),
 ]
 
 
@@ -205,12 +206,12 @@ def clear_faults(node: LoopbackNode) -> None:
 @pytest.mark.blocking_only
 @pytest.mark.rule("B-1", "C-9", "C-10", "D-4", "D-6", "E-3", "E-6", "F-8", "N-3", "N-4")
 @pytest.mark.parametrize(
-    ("scenario", "kind", "times", "fragment"),
+    ("scenario", "kind", "times", "pattern"),
     SCENARIOS,
     ids=[scenario[0].__name__ for scenario in SCENARIOS],
 )
 def test_uncertain_command_is_reported_and_recovered(
-    node: LoopbackNode, scenario: Scenario, kind: ErrorKind, times: int, fragment: str
+    node: LoopbackNode, scenario: Scenario, kind: ErrorKind, times: int, pattern: str
 ) -> None:
     with connect(node, request_timeout=REQUEST_TIMEOUT_S, retry_timeout=RETRY_TIMEOUT_S) as session:
         execution = session.prepare(CREATE)
@@ -219,9 +220,9 @@ def test_uncertain_command_is_reported_and_recovered(
         assert (error.reference, error.execution) == (execution.reference, execution)
         assert not isinstance(error, nervix_ffi.CommandFailed)
         message = str(error)
-        assert fragment in message
+        assert re.search(pattern, message)
         assert execution.reference in message
-        assert not CLAIMS_CERTAINTY.search(message), message
+        assert not re.search(CLAIMS_CERTAINTY, message), message
         assert count_executions(node, execution.reference) == times
         clear_faults(node)
         outcome = execution.run(timeout=TIMEOUT_S)
@@ -265,10 +266,10 @@ def test_close_during_command_reports_reference(node: LoopbackNode, when: str) -
     error = capture_error(call.result)
     assert isinstance(error, nervix_ffi.ClosedError)
     assert error.reference == execution.reference
-    assert "may have happened" in str(error)
+    assert re.search(MAY_HAVE_EFFECT, str(error))
     assert execution.reference in str(error)
-    assert "another session" in str(error)
-    assert not CLAIMS_CERTAINTY.search(str(error))
+    assert "prepare(" in str(error)
+    assert not re.search(CLAIMS_CERTAINTY, str(error))
     wait(node, sessions={"exactly": 0})
     assert count_executions(node, execution.reference) == (0 if when == "before" else 1)
     node.control("clear")
@@ -299,10 +300,10 @@ def test_unsent_command_is_reported_as_unsent(node: LoopbackNode) -> None:
         execution = session.prepare(CREATE)
         error = capture_error(lambda: execution.run(timeout=0.1))
         assert isinstance(error, nervix_ffi.DeadlineError)
-        assert "was not sent" in str(error)
+        assert re.search(NOT_SENT, str(error))
         error = capture_error(lambda: execution.run(timeout=TIMEOUT_S))
         assert not isinstance(error, nervix_ffi.UncertainError)
-        assert "was not sent" in str(error)
+        assert re.search(NOT_SENT, str(error))
         assert error.reference == execution.reference
         assert count_executions(node, execution.reference) == 0
         node.control("accept", mode="accept")
@@ -344,7 +345,7 @@ def test_interrupted_settlement_is_uncertain(node: LoopbackNode, scenario: str, 
             token.trigger()
             error = capture_error(call.result)
             assert isinstance(error, nervix_ffi.CancelledError)
-        assert "may have been settled" in str(error)
+        assert re.search(MAY_HAVE_EFFECT, str(error))
         node.control("release")
         # A retry returns the actual result.
         assert delivery.ack(timeout=TIMEOUT_S) is Settlement.CONFIRMED
@@ -364,7 +365,7 @@ def test_interrupted_settlement_after_reconnect(node: LoopbackNode, when: str) -
         error = capture_error(lambda: delivery.ack(timeout=TIMEOUT_S))
         assert isinstance(error, nervix_ffi.RejectedError)
         # The retry was not sent, and the result of the first attempt is unknown.
-        assert "unless it was settled before" in str(error)
+        assert re.search(MAY_BE_SETTLED, str(error))
         assert count_requests(node, "SettleEmitterBatchRequest") == 1
         producer(session, "gated").submit(rows(2), timeout=TIMEOUT_S)
         with pytest.raises(nervix_ffi.InterruptedReadError):
@@ -385,7 +386,7 @@ def test_disconnect_during_settlement(node: LoopbackNode, when: str) -> None:
         )
         error = capture_error(lambda: delivery.ack(timeout=TIMEOUT_S))
         assert isinstance(error, nervix_ffi.UncertainError)
-        assert "may have been settled" in str(error)
+        assert re.search(MAY_HAVE_EFFECT, str(error))
         with pytest.raises(nervix_ffi.InterruptedReadError):
             receiver.next(timeout=TIMEOUT_S)
         if when == "before":
@@ -407,7 +408,7 @@ def test_stale_settlement_does_not_rule_out_earlier_one(node: LoopbackNode) -> N
         error = capture_error(lambda: delivery.ack(timeout=TIMEOUT_S))
         assert isinstance(error, nervix_ffi.SettlementFailed)
         assert error.settlement is Settlement.STALE_REFERENCE
-        assert "unless it was settled before" in str(error)
+        assert re.search(MAY_BE_SETTLED, str(error))
 
 
 # ---- submissions
@@ -441,7 +442,7 @@ def test_unknown_batch_is_not_resent(node: LoopbackNode, cause: str, done: bool)
             "SessionLost": "SESSION_LOST",
         }
         assert outcome.uncertainty is SubmissionUncertainty[names[cause]]
-        assert "may have been processed" in str(caught.value)
+        assert re.search(MAY_HAVE_EFFECT, str(caught.value))
         assert count_forbidden_resends(node) == 0
 
 
@@ -451,7 +452,7 @@ def test_submission_stays_in_flight_after_interrupted_wait(node: LoopbackNode) -
         receiver, sender = consumer(session), producer(session, "gated")
         error = capture_error(lambda: sender.send(rows(1), timeout=0.5))
         assert isinstance(error, nervix_ffi.DeadlineError)
-        assert not CLAIMS_CERTAINTY.search(str(error))
+        assert not re.search(CLAIMS_CERTAINTY, str(error))
         submission = error.submission
         assert submission is not None
         assert sender.pending() == [submission]

@@ -11,6 +11,9 @@ import pytest
 import nervix_ffi
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, RETRY_TIMEOUT_S, TIMEOUT_S, connect, count_requests, counts
+from tests.support.messages import (
+    NOT_SENT,
+)
 from tests.support.transactions import (
     LATER,
     RELAY,
@@ -103,7 +106,7 @@ def test_command_after_uncertain_begin(node: LoopbackNode, session: nervix_ffi.S
     node.control("accept", mode="refuse")
     with pytest.raises(nervix_ffi.DeadlineError), session.transaction(timeout=0.5):
         pytest.fail("it began")
-    with pytest.raises(nervix_ffi.DeadlineError, match="was not sent"):
+    with pytest.raises(nervix_ffi.DeadlineError, match=NOT_SENT):
         session.execute(LATER, timeout=0.5)
     node.control("accept", mode="accept")
     with session.transaction(timeout=TIMEOUT_S) as tx:

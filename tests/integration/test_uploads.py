@@ -160,15 +160,17 @@ def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, 
 def test_refused_without_domain_or_in_transaction(node: LoopbackNode, tree: Path) -> None:
     with (
         connect(node, domain=None) as session,
-        pytest.raises(nervix_ffi.CommandFailed, match="no domain is selected"),
+        pytest.raises(nervix_ffi.CommandFailed, match="USE") as caught,
     ):
         upload(session, tree)
+    assert caught.value.outcome.origin is None, "refused locally"
     with (
         connect(node) as session,
         session.transaction() as tx,
-        pytest.raises(nervix_ffi.CommandFailed, match="holds a transaction"),
+        pytest.raises(nervix_ffi.CommandFailed, match=r"COMMIT.*REVERT") as caught,
     ):
         tx.execute(f"UPLOAD RESOURCE prices VERSION '{tree}';")
+    assert caught.value.outcome.origin is None, "refused locally"
     assert "UploadResource" not in counts(node)["calls"]
 
 

@@ -105,10 +105,10 @@ def test_missing_tool_error(tree: Tree, tmp_path: Path, missing: str) -> None:
     messages = [
         line.strip()
         for line in process.stdout.splitlines()
-        if line.strip().startswith("error: building nervix-ffi needs")
+        if line.strip().startswith("error:") and "PATH" in line
     ]
     assert len(messages) == 1, process.stdout
-    assert "not on PATH; install" in messages[0]
+    assert environment.get("CC", "cargo") in messages[0]
     assert "Traceback" not in process.stdout
 
 
@@ -118,7 +118,7 @@ def test_compile_error(tree: Tree, tmp_path: Path) -> None:
     process = tree.pip("wheel", "--wheel-dir", str(tmp_path / "wheels"), ".")
     assert process.returncode != 0
     assert "error: it does not compile" in process.stdout
-    assert "error: cargo could not build the client library" in process.stdout
+    assert "error: cargo" in process.stdout
     assert "Traceback" not in process.stdout
 
 

@@ -114,7 +114,7 @@ def test_pickling_a_handle_explains_what_to_pass(shop: Shop) -> None:
         clock, execution = session.attach_clock(), session.prepare("STOP;")
         handles = session, till, batch, submission, shop.sales, shop.sales.next(), clock, execution
         for handle in (*handles, clock.read(), nervix_ffi.CancelToken()):
-            with pytest.raises(TypeError, match=r"belongs to this process; \w+"):
+            with pytest.raises(TypeError, match=r"process; \w+"):
                 pickle.dumps(handle)
 
 

@@ -103,7 +103,7 @@ def test_exit_with_blocked_daemon_threads(node: LoopbackNode, kept: str) -> None
     output, errors = finish(process)
     assert output == ""
     assert errors
-    assert all("unfinished batches" in line for line in errors.splitlines())
+    assert all("unfinished" in line for line in errors.splitlines())
     assert process.returncode == 0
     node.control("release")
     ended = wait(node, sessions={"exactly": 0})

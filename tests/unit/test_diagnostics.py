@@ -75,8 +75,9 @@ def test_duplicate_messages_are_omitted() -> None:
         Diagnostic("and more", (0, 6)),
     )
     outcome = Outcome(Disposition.FAILED, "expected a name", None, "CREATE RELAY;", diagnostics)
-    assert str(outcome).splitlines() == [
-        "the command ended FAILED: expected a name",
+    summary, *details = str(outcome).splitlines()
+    assert summary.endswith("FAILED: expected a name")
+    assert details == [
         "1 | CREATE RELAY;",
         "  |             ^",
         "and more",
@@ -98,8 +99,8 @@ def test_excess_diagnostics_are_counted() -> None:
     )
     text = str(Outcome(Disposition.FAILED, "no", query="CREATE RELAY;", statements=statements))
     lines = text.splitlines()
-    assert lines[:5] == [
-        "the command ended FAILED: no",
+    assert lines[0].endswith("FAILED: no")
+    assert lines[1:5] == [
         "remark 0",
         "1 | CREATE RELAY;",
         "  | ^^^^^^",

@@ -174,10 +174,11 @@ def test_invalid_value_reports_row_and_column(fields: str, values: list[Any], ro
 
 
 def test_invalid_row() -> None:
-    with pytest.raises(TypeError, match="row 1 is of type list"):
+    with pytest.raises(TypeError, match=r"row 1.*list"):
         columns(Schema("n U8"), [{"n": 1}, [1]])
-    with pytest.raises(DataError, match='row 1, column "m"'):
+    with pytest.raises(DataError) as caught:
         columns(Schema("n U8"), [{"n": 1}, {"n": 1, "m": 2}])
+    assert (caught.value.row, caught.value.column) == (1, "m")
 
 
 def test_errors_omit_values() -> None:

@@ -131,29 +131,29 @@ def test_equivalent_arrow_types() -> None:
     ids=str,
 )
 def test_unsupported_arrow_type(kind: pa.DataType) -> None:
-    with pytest.raises(InvalidArgumentError, match="field odd"):
+    with pytest.raises(InvalidArgumentError, match="odd"):
         Schema(pa.schema([pa.field("odd", kind)]))
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "pattern"),
     [
-        ("id", "expected a"),
-        ("", "expected a"),
-        ("id U32,,", "expected a"),
+        ("id", "U8, I8"),
+        ("", "id U32"),
+        ("id U32,,", "','"),
         ("id U31", "U8, I8.*U31"),
-        ("id VEC<U8, 3>", "expected"),
-        ("id ARRAY<U8>", "array length"),
-        ("id ARRAY<U8, 2147483648>", "array length"),
-        ("id ARRAY<U8, x>", "array length"),
-        ("id VEC<>", "expected"),
+        ("id VEC<U8, 3>", "'>'.*','"),
+        ("id ARRAY<U8>", "length.*'>'"),
+        ("id ARRAY<U8, 2147483648>", "2147483648"),
+        ("id ARRAY<U8, x>", "length.*'x'"),
+        ("id VEC<>", "U8, I8.*'>'"),
     ],
 )
-def test_invalid_field_list(text: str, words: str) -> None:
-    with pytest.raises(InvalidArgumentError, match=words):
+def test_invalid_field_list(text: str, pattern: str) -> None:
+    with pytest.raises(InvalidArgumentError, match=pattern):
         Schema(text)
 
 
 def test_invalid_argument_type() -> None:
-    with pytest.raises(TypeError, match="'item STRING, cents I64' or an Arrow schema, not dict"):
+    with pytest.raises(TypeError, match=r"Arrow.*dict"):
         Schema({"item": str})  # type: ignore[arg-type]

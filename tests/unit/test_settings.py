@@ -64,10 +64,7 @@ def test_environment_defaults(environment: pytest.MonkeyPatch) -> None:
 
 
 def test_ca_file_requires_tls(environment: pytest.MonkeyPatch) -> None:
-    with pytest.raises(
-        nervix_ffi.InvalidArgumentError,
-        match="https:// or nervixs:// addresses, and http://node-1 is neither",
-    ):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"ca_file.*https://.*http://node-1"):
         settings("node-1", ca_file="ours.pem")
     environment.setenv("NERVIX_CA_FILE", "ours.pem")
     assert settings("node-1").ca_file == "ours.pem", "the server may redirect to https"
@@ -79,8 +76,9 @@ def test_error_names_environment_variable(
     environment.setenv("NERVIX_SERVER", "node-1:x")
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r'"http://node-1:x" .*NERVIX_SERVER'):
         nervix_ffi.connect()
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"its port must be a number.*47391$"):
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"node-2:x.*port") as caught:
         nervix_ffi.connect("node-2:x")
+    assert "NERVIX_SERVER" not in str(caught.value)
     environment.setenv("NERVIX_USERNAME", "ada")
     with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"password.*NERVIX_USERNAME"):
         nervix_ffi.connect("node-1")

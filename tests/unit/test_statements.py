@@ -81,7 +81,7 @@ def test_leading_comments(comment: str) -> None:
 
 @pytest.mark.parametrize("source", [None, b"r"])
 def test_invalid_source_type(source: Any) -> None:
-    with pytest.raises(TypeError, match="source must be a relay name"):
+    with pytest.raises(TypeError, match=f"source.*{type(source).__name__}"):
         subscribe_statement(source, **ABSENT)
 
 

@@ -34,6 +34,6 @@ def test_datetime_round_trip(nanoseconds: int) -> None:
 
 
 def test_naive_datetime_is_refused() -> None:
-    with pytest.raises(ValueError, match="no zone"):
+    with pytest.raises(ValueError, match="tzinfo"):
         from_datetime(datetime(2020, 1, 1))
     assert from_datetime(datetime(1970, 1, 1, 1, tzinfo=timezone(timedelta(hours=1)))) == 0

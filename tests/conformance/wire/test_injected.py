@@ -96,10 +96,7 @@ def test_duplicate_field_names(node: LoopbackNode) -> None:
         event = next_event(subscription)
         assert isinstance(event, Rows)
         for read in (event.rows, lambda: event.key):
-            with pytest.raises(
-                nervix_ffi.errors.TypeMismatchError,
-                match=r"two columns are called [ak]",
-            ):
+            with pytest.raises(nervix_ffi.errors.TypeMismatchError, match=r"\b[ak],.*column\(\)"):
                 read()
         assert [event.column(index).to_list() for index in range(3)] == [[1, 4], [2, 5], [3, 6]]
         table = event.to_arrow()

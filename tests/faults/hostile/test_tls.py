@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone
@@ -111,7 +112,7 @@ def test_hostname_verification(ca: CertificateAuthority) -> None:
             # A reconnect verifies the host name, not the resolved address.
             assert session.execute("SHOW CREATE RELAY readings;", timeout=TIMEOUT_S).completed
         assert counts(node)["sessions"]["opened"] == 2
-        with pytest.raises(nervix_ffi.ConnectError, match="another name"):
+        with pytest.raises(nervix_ffi.ConnectError, match=r'DnsName\("localhost"\)'):
             connect(node, ca_file=ca.file, **CREDENTIALS)
         assert counts(node)["sessions"]["opened"] == 2
 
@@ -149,10 +150,10 @@ def test_ca_file_replaces_system_roots(
         with connect(node, **CREDENTIALS):
             pass
         before = counts(node)["sessions"]["opened"]
-        with pytest.raises(nervix_ffi.ConnectError, match="CA file"):
+        with pytest.raises(nervix_ffi.ConnectError, match=re.escape(str(other_ca.file))):
             connect(node, ca_file=other_ca.file, **CREDENTIALS)
         monkeypatch.setenv("SSL_CERT_FILE", str(other_ca.file))
-        with pytest.raises(nervix_ffi.ConnectError, match="no issuer that the system trusts"):
+        with pytest.raises(nervix_ffi.ConnectError, match=r"issuer.*system"):
             connect(node, **CREDENTIALS)
         assert counts(node)["sessions"]["opened"] == before
         with connect(node, ca_file=ca.file, **CREDENTIALS):
@@ -167,11 +168,11 @@ def past(days: int) -> datetime:
 
 
 BAD: dict[str, tuple[Callable[[CertificateAuthority, CertificateAuthority], LoopbackNode], str]] = {
-    "another authority": (lambda ca, other_ca: other_ca.node(), "no trusted issuer"),
-    "another address": (lambda ca, other_ca: ca.node(names=("127.0.0.2",)), "another name"),
+    "another authority": (lambda ca, other_ca: other_ca.node(), "issuer"),
+    "another address": (lambda ca, other_ca: ca.node(names=("127.0.0.2",)), "127.0.0.2"),
     "a name and no address": (
         lambda ca, other_ca: ca.node(names=("localhost", "*.1")),
-        "another name",
+        "localhost",
     ),
     "expired": (lambda ca, other_ca: ca.node(not_before=past(20), not_after=past(10)), "expired"),
     "not valid yet": (
@@ -218,7 +219,7 @@ def test_reconnect_verifies_certificate(
         execution = session.prepare("CREATE SCHEMA made (id U32);")
     with session, other_ca.node(options=["--listen", f"127.0.0.1:{port}"]) as imposter:
         assert imposter.uri == uri
-        with pytest.raises(nervix_ffi.ConnectError, match="no trusted issuer") as caught:
+        with pytest.raises(nervix_ffi.ConnectError, match="issuer") as caught:
             execution.run(timeout=TIMEOUT_S)
         assert caught.value.reference == execution.reference
         assert_safe_message(caught.value)
@@ -279,7 +280,7 @@ def test_invalid_ca_file_fails_before_connecting(
 @pytest.mark.rule("T-2", "T-8")
 def test_tls_to_plaintext_port(node: LoopbackNode, ca: CertificateAuthority) -> None:
     uri = node.uri.replace("http://", "https://")
-    with pytest.raises(nervix_ffi.ConnectError, match="does not speak TLS") as caught:
+    with pytest.raises(nervix_ffi.ConnectError, match=r"TLS.*http://") as caught:
         connect(node, uri, ca_file=ca.file, **CREDENTIALS)
     assert_safe_message(caught.value)
     assert wait(node, connections={"exactly": 0})["sessions"]["opened"] == 0
@@ -288,7 +289,7 @@ def test_tls_to_plaintext_port(node: LoopbackNode, ca: CertificateAuthority) -> 
 @pytest.mark.rule("T-2", "T-8")
 def test_plaintext_to_tls_port(secure: LoopbackNode) -> None:
     uri = secure.uri.replace("https://", "http://")
-    with pytest.raises(nervix_ffi.ConnectError, match="speaks TLS") as caught:
+    with pytest.raises(nervix_ffi.ConnectError, match=r"TLS.*https://") as caught:
         connect(secure, uri, **CREDENTIALS)
     assert_safe_message(caught.value)
     assert_no_requests(secure)
@@ -395,7 +396,7 @@ def test_redirect_to_tls_uses_ca_file(
         node.control("disposition", **redirect, count=1000)
         with pytest.raises(nervix_ffi.UncertainError) as caught:
             session.execute("CREATE SCHEMA other (id U32);", timeout=TIMEOUT_S)
-        assert "no trusted issuer" in str(caught.value)
+        assert "issuer" in str(caught.value)
         assert_safe_message(caught.value)
     assert counts(secure)["sessions"]["opened"] == before
 
@@ -411,7 +412,7 @@ def test_node_reports_invalid_certificate(
     other.write_text("no PEM\n", encoding="ascii")
     _, wrong_key = other_ca.issue("127.0.0.1")
     for options, pattern in (
-        ({"tls_cert": chain}, "must be used together"),
+        ({"tls_cert": chain}, "--tls-key"),
         ({"tls_cert": chain, "tls_key": other}, "other.pem"),
         ({"tls_cert": other, "tls_key": key}, "other.pem"),
         ({"tls_cert": tmp_path / "none.pem", "tls_key": key}, "none.pem"),

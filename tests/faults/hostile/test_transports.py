@@ -998,9 +998,11 @@ CONNECT_CASES = {
     "HTTP 404": ConnectCase(inject(answer(404), last=True), nervix_ffi.ConnectError, pattern="404"),
     "HTTP 503": ConnectCase(inject(answer(503), last=True), None, 2),
     "plaintext instead of TLS": ConnectCase(
-        None, nervix_ffi.ConnectError, pattern="does not speak TLS", secure=True
+        None, nervix_ffi.ConnectError, pattern=r"TLS.*http://", secure=True
     ),
-    "TLS instead of plaintext": ConnectCase(None, nervix_ffi.ConnectError, pattern="speaks TLS"),
+    "TLS instead of plaintext": ConnectCase(
+        None, nervix_ffi.ConnectError, pattern=r"TLS.*https://"
+    ),
 }
 
 

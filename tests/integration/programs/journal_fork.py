@@ -1,4 +1,4 @@
-"""Use the journal at $JOURNAL in a forked child, and print the error."""
+"""Use the journal at $JOURNAL in a forked child, and print the error's class."""
 
 import os
 import sys
@@ -11,8 +11,8 @@ with WriteJournal(os.environ["JOURNAL"]) as journal:
     if child == 0:
         try:
             journal.undetermined()
-        except ClosedError as failure:
-            print(failure)
+        except ClosedError as error:
+            print(type(error).__name__)
         sys.stdout.flush()
         os._exit(0)
     os.waitpid(child, 0)

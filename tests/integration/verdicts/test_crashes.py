@@ -136,4 +136,4 @@ def test_takeover_after_process_exit(
 def test_forked_child_must_reopen(path: Path) -> None:
     run = run_python(program("integration/journal_fork"), JOURNAL=str(path))
     assert (run.returncode, run.stderr) == (0, "")
-    assert "open it again" in run.stdout
+    assert run.stdout == "ClosedError\n"

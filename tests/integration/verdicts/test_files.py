@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import sqlite3
 import subprocess
 from pathlib import Path
@@ -24,8 +25,9 @@ def test_full_disk_refuses_write(
 ) -> None:
     before = journal.submit(quick, rows(1))
     before.wait(timeout=TIMEOUT_S)
-    with full_disk(after=100_000), pytest.raises(JournalError, match="cannot be used"):
+    with full_disk(after=100_000), pytest.raises(JournalError) as caught:
         journal.submit(quick, [{"id": 2, "note": "x" * 200_000}])
+    assert isinstance(caught.value.__cause__, sqlite3.OperationalError)
     before.wait(timeout=0)
     journal.submit(quick, rows(3)).wait(timeout=TIMEOUT_S)
     assert node.counts()["batches"]["received"] == 2
@@ -43,15 +45,16 @@ def test_outcome_is_saved_after_disk_recovers(
     wait(node, held=1)
     with full_disk(after=1), caplog.at_level(logging.ERROR):
         node.control("release")
-        wait_until(lambda: "cannot be used" in caplog.text)
+        wait_until(lambda: "JournalError" in caplog.text)
     write.wait(timeout=TIMEOUT_S)
 
 
 def test_corrupt_file_is_left_untouched(path: Path) -> None:
     path.write_bytes(b"no journal at all, but notes on something else" * 100)
     before = path.read_bytes()
-    with pytest.raises(JournalError, match="file is not a database"):
+    with pytest.raises(JournalError, match=path.name) as caught:
         WriteJournal(path)
+    assert type(caught.value.__cause__) is sqlite3.DatabaseError
     assert path.read_bytes() == before
     assert list(path.parent.iterdir()) == [path]
 
@@ -62,8 +65,9 @@ def test_newer_version_is_left_untouched(path: Path) -> None:
     db.execute("PRAGMA user_version = 99")
     db.close()
     before = path.read_bytes()
-    with pytest.raises(JournalError, match="newer nervix-ffi"):
+    with pytest.raises(JournalError, match=path.name) as caught:
         WriteJournal(path)
+    assert caught.value.__cause__ is None
     assert path.read_bytes() == before
 
 
@@ -71,8 +75,9 @@ def test_foreign_database_is_refused(path: Path) -> None:
     db = sqlite3.connect(path)
     db.execute("CREATE TABLE customers (name TEXT)")
     db.close()
-    with pytest.raises(JournalError, match="another program"):
+    with pytest.raises(JournalError, match=path.name) as caught:
         WriteJournal(path)
+    assert caught.value.__cause__ is None
 
 
 def test_closed_journal_raises(path: Path) -> None:
@@ -129,7 +134,7 @@ def test_cli_lists_unresolved_writes(
     assert (run.returncode, run.stderr) == (0, "")
     assert run.stdout.startswith("1 undetermined, 1 waiting\n")
     assert lost.batch_id in run.stdout
-    assert "outcome_unknown: the batch ended OUTCOME_UNKNOWN OWNER_LOST" in run.stdout
+    assert re.search(r"outcome_unknown: .*OUTCOME_UNKNOWN OWNER_LOST", run.stdout)
     assert "\x1b" not in run.stdout
     assert waiting.batch_id in run.stdout
     assert waiting.record.state == "waiting", "inspection must be read-only"

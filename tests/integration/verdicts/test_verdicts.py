@@ -127,7 +127,7 @@ def test_disconnect_defers_rejection(
     node.control("cut")
     wait_until(lambda: quick.state is not EndpointState.ACTIVE)
     write = journal.submit(quick, rows(1))
-    with pytest.raises(nervix_ffi.DeadlineError, match="takes no batches"):
+    with pytest.raises(nervix_ffi.DeadlineError, match=rf"{write.batch_id}.*lab\.quick"):
         write.wait(timeout=0)
     override_reply(node, "SubmitBatchRequest", "SchemaMismatch", domain=DOMAIN, ingestor="quick")
     node.control("accept", mode="accept")
@@ -166,9 +166,10 @@ def test_invalid_write_is_not_recorded(
 ) -> None:
     rejected: Queue[Write] = Queue()
     journal.on_rejected(rejected.put)
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="id"):
+    with pytest.raises(nervix_ffi.DataError) as caught:
         journal.submit(quick, [{"id": "text"}])
-    with pytest.raises(nervix_ffi.InvalidArgumentError, match="65537 rows"):
+    assert caught.value.column == "id"
+    with pytest.raises(nervix_ffi.InvalidArgumentError, match="65537"):
         journal.submit(quick, rows(*range(65_537)))
     with pytest.raises(nervix_ffi.InvalidArgumentError):
         journal.execute(session, "CREATE SCHEMA a (i I64); CREATE SCHEMA b (i I64);")
@@ -179,7 +180,7 @@ def test_invalid_write_is_not_recorded(
         "create subscription s to quiet;",
         "ATTACH DOMAIN CLOCK;",
     ):
-        with pytest.raises(nervix_ffi.InvalidArgumentError, match="plain commands"):
+        with pytest.raises(nervix_ffi.InvalidArgumentError, match=r"session\.execute"):
             journal.execute(session, special)
     change_schema(node)
     wait_until(lambda: quick.state is EndpointState.REOPEN_REQUIRED)
@@ -242,7 +243,7 @@ def test_refusal_after_lost_outcome_is_undetermined(
 def test_command_verdicts(session: nervix_ffi.Session, journal: WriteJournal) -> None:
     journal.execute(session, "CREATE SCHEMA mine (i I64);").wait(timeout=TIMEOUT_S)
     error = rejection(journal.execute(session, "CREATE SCHEMA mine (i I64);"))
-    assert (error.code, "already exists" in str(error)) == ("command_failed", True)
+    assert (error.code, "mine" in str(error)) == ("command_failed", True)
 
 
 @pytest.mark.rule("E-3")
@@ -272,8 +273,9 @@ def test_expired_reference_is_undetermined(
     wait_until(lambda: write.record.attempts)
     later = time.time() + 901
     monkeypatch.setattr(time, "time", lambda: later)
-    with pytest.raises(WriteUndetermined, match="15 minutes"):
+    with pytest.raises(WriteUndetermined, match="15 min") as caught:
         write.wait(timeout=TIMEOUT_S)
+    assert caught.value.code == "outcome_unknown"
 
 
 def test_command_does_not_join_transaction(
@@ -326,10 +328,8 @@ def test_connection_state_and_pending_reason(
     journal.resume(session)
     node.control("delay", kind="SubmitBatchRequest", when="after")
     write = journal.submit(quick, rows(1))
-    assert (write.pending_reason, journal.connection) == (
-        "it was sent, and has no outcome yet",
-        "online",
-    )
+    assert "outcome" in str(write.pending_reason)
+    assert journal.connection == "online"
     wait(node, held=1)
     node.control("release")
     write.wait(timeout=TIMEOUT_S)
@@ -337,7 +337,7 @@ def test_connection_state_and_pending_reason(
     node.control("accept", mode="refuse")
     node.control("cut")
     wait_until(lambda: journal.connection == "unreachable")
-    assert "the session is unreachable" in str(journal.submit(quick, rows(2)).pending_reason)
+    assert "unreachable" in str(journal.submit(quick, rows(2)).pending_reason)
     # The server is healthy but refuses this connection.
     journal.health_url = f"{node._control.geturl()}/health"
     assert journal.connection == "connecting"
