@@ -15,7 +15,7 @@ import nervix_ffi
 from nervix_ffi import aio
 from nervix_ffi.testing import LoopbackNode
 from tests.support import DOMAIN, TIMEOUT_S, node_with, publish
-from tests.support.endpoints import COMBINED_GRAPH, rows
+from tests.support.endpoints import COMBINED_GRAPH, override_reply, rows
 
 node = node_with(COMBINED_GRAPH)
 
@@ -42,6 +42,18 @@ async def start_and_cancel(waiting: Awaitable[object]) -> None:
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
+
+
+@with_async_session
+async def test_failed_batch_does_not_replace_block_error(
+    node: LoopbackNode, session: aio.Session
+) -> None:
+    override_reply(node, "SubmitBatchRequest", "Rejected")
+    with pytest.raises(KeyError):  # noqa: PT012
+        async with session.open_producer("quick") as producer:
+            await producer.submit(rows(1))
+            raise KeyError
+    assert producer.state is nervix_ffi.EndpointState.CLOSED
 
 
 @with_async_session
