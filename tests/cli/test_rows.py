@@ -102,7 +102,7 @@ def test_watch_table_shows_gaps(node: LoopbackNode, terminal: Callable[..., Term
     node.publish("sales", ROWS)
     screen.expect("item", "2023-11-14T22:13:20.123456789Z", "2 rows. Ctrl-C to stop.")
     node.control("cut")
-    screen.expect("Rows may be missing here", "reconnected")
+    screen.expect("INTERRUPTED", "reconnected")
     screen.resize(12, 40)
     node.publish("sales", [{"item": "lamp " * 20, "cents": cents} for cents in range(1000)])
     screen.expect("more rows", "la…   999", "1,002 rows. Ctrl-C to stop.")

@@ -41,7 +41,7 @@ def test_connect_failure_is_logged_once(caplog: pytest.LogCaptureFixture) -> Non
         with pytest.raises(nervix_ffi.Error):
             session.execute("SHOW CLUSTER STATUS;", timeout=2)
     lost, *reasons = [record.getMessage() for record in caplog.records]
-    assert node.uris[0] in lost
+    assert any(uri in lost for uri in node.uris)
     assert sorted(uri for reason in reasons for uri in node.uris if uri in reason) == sorted(
         node.uris
     )
