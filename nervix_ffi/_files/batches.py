@@ -69,7 +69,19 @@ def count_rows(source: Any, options: ReadOptions) -> int | None:
     return None
 
 
+def _copy_slice(rows: Any) -> Any:
+    """Detach a slice from its record batch, all of whose data the core would validate."""
+    pyarrow = import_pyarrow()
+    columns = [
+        column if pyarrow.types.is_primitive(column.type) else pyarrow.concat_arrays([column])
+        for column in rows.columns
+    ]
+    return pyarrow.RecordBatch.from_arrays(columns, schema=rows.schema) if columns else rows
+
+
 class _Splitter:
+    """Tracks the row number and the batch size across the parts of one source."""
+
     def __init__(
         self,
         schema: Schema,
@@ -113,6 +125,7 @@ class _Splitter:
             yield from self._split_items(iter(source))
 
     def _split_items(self, items: Iterator[Any]) -> Batches:
+        """Split an iterator in which runs of rows may alternate with tables and files."""
         exhausted = False
         while not exhausted:
             rows: list[Row] = []
@@ -128,7 +141,7 @@ class _Splitter:
                 else:
                     exhausted = True
             except BaseException as error:
-                failure = error
+                failure = error  # Raised after the rows, which the iterator cannot repeat.
             yield from self._split_part(rows, self._core_options)
             if failure is not None:
                 raise failure
@@ -160,12 +173,13 @@ class _Splitter:
                     partial(convert_text, self._schema), max_rows=limit, skip=skipped
                 )
                 batch = Batch(self._schema, pointer)
-                if batch and not self._fits(batch):
+                self._adapt_batch_rows(batch)
+                if batch and len(batch.ipc) > self._max_bytes:
                     if len(batch) == 1:
                         # Consume the header, so that the error has the row's own line.
                         reader.advance(reader.parse(infer_columns, max_rows=0), 0)
                         raise reader.error(self._too_large)
-                    continue
+                    continue  # Retry with fewer rows.
                 if batch:
                     yield self._position, batch
                 reader.advance(report, limit)
@@ -184,10 +198,11 @@ class _Splitter:
                     batch = self._convert(part, offset, count, options)
                 except DataError as error:
                     raise relocate(error, file, self._position - origin) from None
-                if not self._fits(batch):
+                self._adapt_batch_rows(batch)
+                if len(batch.ipc) > self._max_bytes:
                     if count == 1:
                         raise DataError(self._too_large, file=file, row=self._position - origin)
-                    continue
+                    continue  # Retry with fewer rows.
                 yield self._position, batch
             self._position += count
 
@@ -195,17 +210,8 @@ class _Splitter:
         rows = part[offset : offset + count]
         if isinstance(rows, list):
             return Batch(self._schema, convert_rows(self._schema, rows, options))
-        if len(part) > 8 * count:
-            # The core validates all the data behind a slice, so large tables would take quadratic
-            # time without this copy.
-            pyarrow = import_pyarrow()
-            columns = [
-                column
-                if pyarrow.types.is_primitive(column.type)
-                else pyarrow.concat_arrays([column])
-                for column in rows.columns
-            ]
-            rows = pyarrow.RecordBatch.from_arrays(columns, schema=rows.schema) if columns else rows
+        if len(part) > 8 * count:  # Otherwise a large table would take quadratic time.
+            rows = _copy_slice(rows)
         return Batch(self._schema, convert_arrow(self._schema, rows, options))
 
     def _next_run(self) -> tuple[int, bool]:
@@ -218,10 +224,9 @@ class _Splitter:
             return self._skip[0].stop - self._position, True
         return min(self._batch_rows, self._skip[0].start - self._position), False
 
-    def _fits(self, batch: Batch) -> bool:
-        """Return whether a batch is within the size limit, and size the next one from it."""
+    def _adapt_batch_rows(self, batch: Batch) -> None:
+        """Size the next batch from this one, aiming a little below the byte limit."""
         size = len(batch.ipc)
         estimate = int(0.9 * len(batch) * self._max_bytes / size)
         if size > self._max_bytes or estimate > self._batch_rows:
             self._batch_rows = max(1, min(self._max_rows, estimate))
-        return size <= self._max_bytes

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from nervix_ffi._data.arrow import import_pyarrow
@@ -16,46 +18,97 @@ from nervix_ffi._files.text import TextReader
 from nervix_ffi.errors import DataError
 
 
+@dataclass
+class _Column:
+    """What is known about a column from the rows scanned so far."""
+
+    name: str
+    field_name: str
+    #: The field name with a hash of ``name``, for columns whose field names collide.
+    unique_name: str
+    #: The types that hold every value, best first, or None while all values are null.
+    types: list[str] | None
+    files: set[str]
+
+    @property
+    def best_type(self) -> str:
+        return self.types[0] if self.types else "STRING"
+
+    @property
+    def is_row_number(self) -> bool:
+        """Whether this is the unnamed index that pandas stores for a filtered frame."""
+        return self.name.startswith("__index_level_") and self.best_type == "I64"
+
+    def merge(self, other: _Column) -> None:
+        self.files |= other.files
+        if self.types is None:
+            self.types = other.types
+        elif other.types is not None:
+            if ("BYTES" in self.types) != ("BYTES" in other.types):
+                reason = "the column holds bytes in only some of the files"
+                raise DataError(reason, file=min(other.files), column=other.name)
+            self.types = [kind for kind in self.types if kind in other.types]
+
+
 def draft_schema(sources: Iterable[object], options: ReadOptions) -> Schema:
     """Scan all rows, and give each column the first type that loses nothing, or else STRING."""
     core_options = to_core_options(options)
-    columns: dict[str, Report] = {}
-    for file in [file for source in sources for file in find_files(source, options.get("format"))]:
-        for scanned in _scan(file, options.get("encoding"), core_options):
-            if scanned["name"].startswith("__index_level_"):
-                continue
-            column = columns.setdefault(scanned["unique_name"], scanned)
-            before, types = column["types"], scanned["types"]
-            if before is None:
-                column["types"] = types
-            elif types is not None:
-                if ("BYTES" in before) != ("BYTES" in types):
-                    reason = "the column holds bytes in only some of the files"
-                    raise DataError(reason, file=file.name, column=scanned["name"])
-                column["types"] = [name for name in before if name in types]
-    if not columns:
-        raise DataError("the source has no columns")
-    uses = Counter(column["field_name"] for column in columns.values())
-    fields: dict[str, str] = {}
-    for column in columns.values():
-        name = column["field_name"]
-        if name in fields or (name != column["name"] and (uses[name] > 1 or name == "column")):
-            name = column["unique_name"]
-        fields[name] = (column["types"] or ["STRING"])[0]
-    return Schema(", ".join(f"{name} {kind} OPTIONAL" for name, kind in fields.items()))
+    files = [file for source in sources for file in find_files(source, options.get("format"))]
+    columns: dict[str, _Column] = {}
+    for file in files:
+        if file.format in TEXT_FORMATS:
+            reports = _scan_text(file, options.get("encoding"), core_options)
+        else:
+            reports = _scan_table(file, core_options)
+        for report in reports:
+            column = _Column(**report, files={file.name})
+            columns.setdefault(column.unique_name, column).merge(column)
+    fields = _assign_fields([column for column in columns.values() if not column.is_row_number])
+    if not fields:
+        raise DataError("the source has no columns", file=files[0].name)
+    return Schema(
+        ", ".join(f"{name} {column.best_type} OPTIONAL" for name, column in fields.items())
+    )
 
 
-def _scan(file: InputFile, encoding: str | None, options: CoreOptions) -> Iterator[Report]:
+def _assign_fields(columns: list[_Column]) -> dict[str, _Column]:
+    """Return the columns by the name of the field that ``load`` will match them to."""
+    by_field_name = defaultdict(list)
+    for column in columns:
+        by_field_name[column.field_name].append(column)
+    unambiguous = {name for name, group in by_field_name.items() if _are_one_column(group)}
+    unambiguous.discard("column")  # Every name without ASCII letters or digits maps to this.
+    fields: dict[str, _Column] = {}
+    for column in columns:
+        name = column.field_name
+        if name in unambiguous:
+            fields.setdefault(name, column).merge(column)
+        elif name == column.name and name not in fields:
+            fields[name] = column
+        else:
+            fields[column.unique_name] = column
+    return fields
+
+
+def _are_one_column(columns: list[_Column]) -> bool:
+    """Return whether the names differ at most in case, and no file has two of them."""
+    files = [file for column in columns for file in column.files]
+    return len({column.name.lower() for column in columns}) == 1 and len(files) == len(set(files))
+
+
+def _scan_text(file: InputFile, encoding: str | None, options: CoreOptions) -> Iterator[Report]:
     """Yield the columns of each block, with the types that hold their values in that block."""
-    if file.format in TEXT_FORMATS:
-        with file.open() as stream:
-            reader = TextReader(file, stream, encoding, options)
-            while not reader.done:
-                report = reader.parse(infer_columns)
-                reader.advance(report)
-                if report["header"] or report["rows"]:
-                    yield from report["columns"]
-        return
+    with file.open() as stream:
+        reader = TextReader(file, stream, encoding, options)
+        while not reader.done:
+            report = reader.parse(infer_columns)
+            reader.advance(report)
+            if report["header"] or report["rows"]:
+                yield from report["columns"]
+
+
+def _scan_table(file: InputFile, options: CoreOptions) -> Iterator[Report]:
+    """Like ``_scan_text``, for each batch of a Parquet or Arrow file."""
     first = 0
     for batch in read_table_file(file):
         header = {"header": batch.schema.names, "partitions": file.partitions}
@@ -76,17 +129,17 @@ def _fitting_types(field: Any, array: Any, options: CoreOptions) -> list[str] | 
         return None
     batch = pyarrow.record_batch([array], schema=pyarrow.schema([field.with_name("value")]))
 
-    def convert(kind: str) -> str:
+    def check(kind: str) -> None:
         convert_arrow(batch_schema(f"value {kind} OPTIONAL"), batch, {**options, "rename": None})
-        return kind
 
     fitting = []
     for kind in _candidate_types(field.type):
-        try:
-            fitting.append(convert(kind))
-        except DataError:
-            continue
-    return fitting or [convert("STRING")]
+        with suppress(DataError):
+            check(kind)
+            fitting.append(kind)
+    if not fitting:
+        check("STRING")
+    return fitting or ["STRING"]
 
 
 def _candidate_types(kind: Any) -> list[str]:
@@ -108,7 +161,7 @@ def _candidate_types(kind: Any) -> list[str]:
         return ["F64"] if kind.scale > 0 else ["I64"]
     if types.is_timestamp(kind) or types.is_date(kind):
         return ["DATETIME"]
-    if types.is_duration(kind):
+    if types.is_duration(kind) or types.is_interval(kind):
         return ["DURATION"]
     if types.is_boolean(kind):
         return ["BOOL"]

@@ -17,8 +17,8 @@ from fnmatch import fnmatchcase
 from functools import partial
 from itertools import takewhile
 from pathlib import PurePath, PurePosixPath
-from typing import Any
-from urllib.parse import unquote
+from typing import Any, NamedTuple
+from urllib.parse import unquote_to_bytes
 
 from nervix_ffi._data.arrow import import_pyarrow
 from nervix_ffi._files.options import FORMATS
@@ -33,8 +33,20 @@ _SUFFIXES = {f".{name}": name for name in FORMATS} | {
     ".feather": "arrow",
     ".ipc": "arrow",
 }
-_MAGIC_NUMBERS = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd"}
+_MAGIC_NUMBERS = {
+    b"\x1f\x8b": "gzip",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\x50\x2a\x4d\x18": "zstd",  # The skippable frame that pzstd starts with.
+}
 _HIVE_NULL = "__HIVE_DEFAULT_PARTITION__"
+
+
+class Partition(NamedTuple):
+    """A ``key=value`` folder. It needs a field only if it is below the path that was passed."""
+
+    key: str
+    value: str | None
+    needs_field: bool
 
 
 @dataclass(frozen=True)
@@ -45,14 +57,14 @@ class InputFile:
         name: The path or URL for messages, without credentials.
         format: One of ``FORMATS``.
         open_raw: Opens the file in binary mode.
-        partitions: Name and value of each ``key=value`` folder, and whether a field must match.
+        partitions: The Hive folders in its path.
         is_regular: Whether it is a local file that can be opened more than once.
     """
 
     name: str
     format: str
     open_raw: Callable[[], AbstractContextManager[Any]]
-    partitions: Sequence[tuple[str, str | None, bool]] = ()
+    partitions: Sequence[Partition] = ()
     is_regular: bool = False
 
     @contextmanager
@@ -60,6 +72,7 @@ class InputFile:
         """Open the file as a decompressed stream, and report damaged content as DataError."""
         with ExitStack() as stack:
             stream = stack.enter_context(self.open_raw())
+            stack.enter_context(_blocking(stream))
             try:
                 compression = self._detect_compression(stream)
                 if compression == "gzip":
@@ -79,10 +92,28 @@ class InputFile:
         elif stream.seekable():
             position, head = stream.tell(), stream.read(4)
             stream.seek(position)
-        matches = (name for magic, name in _MAGIC_NUMBERS.items() if head.startswith(magic))
-        return next(
-            matches, COMPRESSIONS.get(PurePath(self.name).suffix.lower()) if len(head) < 4 else None
-        )
+        by_suffix = COMPRESSIONS.get(PurePath(self.name).suffix.lower())
+        if by_suffix and self.is_regular and not head:
+            raise EOFError(f"it is empty, which is not valid {by_suffix}")
+        for magic, name in _MAGIC_NUMBERS.items():
+            # A pipe may show only a part of the magic number, or nothing.
+            if head.startswith(magic) or (name == by_suffix and magic.startswith(head)):
+                return name
+        return None
+
+
+@contextmanager
+def _blocking(stream: Any) -> Iterator[None]:
+    """Make reads wait, because a pause in a non-blocking pipe looks like its end."""
+    raw = getattr(stream, "raw", stream)
+    if os.name != "posix" or not isinstance(raw, io.FileIO) or os.get_blocking(raw.fileno()):
+        yield
+        return
+    os.set_blocking(raw.fileno(), True)
+    try:
+        yield
+    finally:
+        os.set_blocking(raw.fileno(), False)
 
 
 class _Borrowed(io.RawIOBase):
@@ -103,7 +134,9 @@ def _is_corruption(error: Exception) -> bool:
     if type(error) is OSError:  # pyarrow reports a bad checksum or page like this.
         return error.errno is None
     arrow_errors = (pyarrow.ArrowException,) if pyarrow else ()
-    return isinstance(error, (EOFError, zlib.error, gzip.BadGzipFile, *arrow_errors))
+    return isinstance(
+        error, (EOFError, UnicodeDecodeError, zlib.error, gzip.BadGzipFile, *arrow_errors)
+    )
 
 
 def detect_format(name: str) -> str | None:
@@ -114,19 +147,27 @@ def detect_format(name: str) -> str | None:
 
 def is_file(source: object) -> bool:
     """Return whether ``find_files`` accepts the source."""
-    return isinstance(source, (str, os.PathLike, io.IOBase))
+    return isinstance(source, (str, os.PathLike)) or _is_stream(source)
+
+
+def _is_stream(source: object) -> bool:
+    # The wrappers in tempfile are not IOBase.
+    return isinstance(source, io.IOBase) or callable(getattr(source, "readinto", None))
 
 
 def find_files(source: Any, file_format: str | None) -> list[InputFile]:
     """List the files of a source, sorted by path. No file is opened."""
     if isinstance(source, io.TextIOBase):
         raise TypeError("open the file in binary mode, or pass its path")
-    if isinstance(source, io.IOBase):
+    if _is_stream(source):
         name = str(getattr(source, "name", "<stream>"))
         return [InputFile(name, _choose_format(name, file_format), lambda: nullcontext(source))]
     if source == "-":
         return [InputFile("-", file_format or "jsonl", partial(open, 0, "rb", closefd=False))]
-    location = os.fsdecode(source)
+    return _list_files(os.fsdecode(source), file_format)
+
+
+def _list_files(location: str, file_format: str | None) -> list[InputFile]:
     url = re.match(r"[A-Za-z][\w+.-]+://", location)
     opener: Callable[[str], Any]
     if url:
@@ -136,6 +177,7 @@ def find_files(source: Any, file_format: str | None) -> list[InputFile]:
     else:
         root, paths = _list_local(location)
         prefix, opener = "", partial(open, mode="rb")
+    patterns = PurePath(location).parts[len(root.parts) :]
     files = []
     for path in sorted(set(paths)):
         below = path.parts[len(root.parts) :]
@@ -144,7 +186,7 @@ def find_files(source: Any, file_format: str | None) -> list[InputFile]:
                 f"{prefix}{location} is a Delta table, whose files include deleted rows; "
                 "open it with deltalake and load its pyarrow Dataset"
             )
-        if not any(_is_hidden(part, PurePath(location).parts[len(root.parts) :]) for part in below):
+        if not any(_is_hidden(part, patterns) for part in below):
             name = f"{prefix}{path}"
             files.append(
                 InputFile(
@@ -157,7 +199,20 @@ def find_files(source: Any, file_format: str | None) -> list[InputFile]:
             )
     if not files:
         raise FileNotFoundError(errno.ENOENT, "No such file, or no data files", prefix + location)
+    if not url:
+        _check_distinct_folders(files)
     return files
+
+
+def _check_distinct_folders(files: Sequence[InputFile]) -> None:
+    """Refuse a link such as ``latest``, through which rows would be loaded twice."""
+    seen: dict[str, str] = {}
+    for folder in sorted({os.path.dirname(file.name) for file in files}):
+        first = seen.setdefault(os.path.realpath(folder), folder)
+        if first != folder:
+            raise InvalidArgumentError(
+                f"{first or '.'} and {folder} are the same folder; pass only one"
+            )
 
 
 def _is_hidden(name: str, patterns: Sequence[str]) -> bool:
@@ -174,12 +229,15 @@ def _choose_format(name: str, file_format: str | None) -> str:
     raise DataError(f"the suffix is none of {suffixes}; set the format", file=name)
 
 
-def _partitions(path: PurePath, root: PurePath) -> Iterator[tuple[str, str | None, bool]]:
+def _partitions(path: PurePath, root: PurePath) -> Iterator[Partition]:
     for depth, folder in enumerate(path.parts[:-1]):
         key, equals, value = folder.partition("=")
         if key and equals:
-            text = None if value == _HIVE_NULL else unquote(value, errors="strict")
-            yield unquote(key), text, depth >= len(root.parts)
+            try:
+                key, value = unquote_to_bytes(key).decode(), unquote_to_bytes(value).decode()
+            except UnicodeError:
+                raise DataError("a partition's name is not valid UTF-8", file=str(path)) from None
+            yield Partition(key, None if value == _HIVE_NULL else value, depth >= len(root.parts))
 
 
 def _glob_root(pattern: PurePath) -> PurePath:

@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import gzip
+import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack
-from functools import partial
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from nervix_ffi._data.arrow import import_pyarrow, is_arrow
+from nervix_ffi._data.arrow import empty_batch, import_pyarrow, is_arrow
+from nervix_ffi._files.parquet import ParquetReader, read_parquet_dataset
 from nervix_ffi._files.paths import InputFile
 from nervix_ffi.errors import DataError
 
 if TYPE_CHECKING:
-    from pyarrow import RecordBatch
+    from pyarrow import RecordBatch, Schema
 
-PARQUET_BATCH_ROWS = 16_384
+_IPC_FILE_MAGIC = b"ARROW1"
+_IPC_STREAM_MARKER = b"\xff"
 
 
 def _is_instance(source: object, module: str, name: str) -> bool:
+    """Like ``isinstance``, without importing an optional library."""
     return isinstance(source, getattr(sys.modules.get(module), name, ()))
 
 
@@ -49,115 +51,107 @@ def read_table(source: Any) -> Iterator[RecordBatch]:
         yield from source.to_batches()
     elif isinstance(source, pyarrow.RecordBatchReader):
         yield from source  # The C stream would wrap the exceptions of a Python generator.
-    elif _is_instance(source, "polars", "DataFrame"):
-        yield from source.to_arrow().to_batches()  # Older pyarrow cannot import its string views.
-    elif hasattr(source, "__arrow_c_stream__"):
-        yield from pyarrow.RecordBatchReader.from_stream(source)
     else:
-        yield pyarrow.record_batch(source)
+        yield from _import_table(source)
+
+
+def _import_table(source: Any) -> Any:
+    pyarrow = import_pyarrow()
+    try:
+        if _is_instance(source, "polars", "DataFrame"):
+            return source.to_arrow().to_batches()  # Older pyarrow cannot import its string views.
+        if hasattr(source, "__arrow_c_stream__"):
+            return pyarrow.RecordBatchReader.from_stream(source)
+        return [pyarrow.record_batch(source)]
+    except pyarrow.ArrowInvalid as error:
+        reason = f"the {type(source).__name__} is not a table with standard Arrow column types"
+        raise DataError(reason) from error
+
+
+def _read_dataset(dataset: Any) -> Iterator[RecordBatch]:
+    readahead = {"batch_readahead": 1, "fragment_readahead": 1}
+    if _is_instance(getattr(dataset, "format", None), "pyarrow.dataset", "ParquetFileFormat"):
+        yield from read_parquet_dataset(dataset, **readahead)
+    else:
+        yield from dataset.to_batches(**readahead)
 
 
 def read_table_file(file: InputFile) -> Iterator[RecordBatch]:
     """Yield the batches of a Parquet or Arrow IPC file, after an empty one with its schema."""
-    pyarrow = import_pyarrow()
-    with file.open() as opened, ExitStack() as stack:
-        stream = opened
-        # An IPC stream starts with this marker. The other formats are read from their end.
-        is_ipc_stream = hasattr(stream, "peek") and stream.peek(1).startswith(b"\xff")
-        if not is_ipc_stream:
-            if isinstance(stream, gzip.GzipFile) or not stream.seekable():
-                stream = stack.enter_context(tempfile.TemporaryFile())
-                shutil.copyfileobj(opened, stream)
-            elif file.is_regular:
-                stream = stack.enter_context(pyarrow.OSFile(file.name))
-            stream.seek(0)
-            is_ipc_stream = stream.read(6) != b"ARROW1"
-            stream.seek(0)
-        if file.format == "parquet":
-            parquet = _open_parquet(stream)
-            schema, batches = parquet.schema_arrow, _read_parquet(parquet, stream, file.name)
-        elif is_ipc_stream:
-            reader = pyarrow.ipc.open_stream(stream)
-            schema, batches = reader.schema, _read_ipc_streams(reader, stream)
-        else:
-            reader = pyarrow.ipc.open_file(stream)
-            schema, batches = reader.schema, map(reader.get_batch, range(reader.num_record_batches))
-        empty = [pyarrow.nulls(0, field.type) for field in schema]
-        for batch in chain([pyarrow.RecordBatch.from_arrays(empty, schema=schema)], batches):
+    read = _read_parquet if file.format == "parquet" else _read_ipc
+    with file.open() as stream:
+        for batch in read(file, stream):
             batch.validate()  # The C data interface has no buffer sizes for the core to check.
             yield batch
 
 
-def _read_ipc_streams(reader: Any, stream: Any) -> Iterator[RecordBatch]:
+@contextmanager
+def _make_seekable(file: InputFile, stream: Any) -> Iterator[Any]:
+    """Provide random access, for the formats that are read from their end."""
+    if isinstance(stream, gzip.GzipFile) or not stream.seekable():
+        with tempfile.TemporaryFile() as copy:
+            shutil.copyfileobj(stream, copy)
+            yield copy
+    elif file.is_regular:
+        with import_pyarrow().OSFile(os.fsencode(file.name)) as native:
+            yield native
+    else:
+        yield stream
+
+
+def _read_parquet(file: InputFile, stream: Any) -> Iterator[RecordBatch]:
+    with _make_seekable(file, stream) as seekable:
+        reader = ParquetReader(seekable, file.name)
+        yield from _add_range_index(reader, reader.schema, lambda: reader.num_rows)
+
+
+def _read_ipc(file: InputFile, stream: Any) -> Iterator[RecordBatch]:
+    if hasattr(stream, "peek") and stream.peek(1).startswith(_IPC_STREAM_MARKER):
+        yield from _read_ipc_stream(stream)
+        return
+    with _make_seekable(file, stream) as seekable:
+        seekable.seek(0)
+        has_footer = seekable.read(len(_IPC_FILE_MAGIC)) == _IPC_FILE_MAGIC
+        seekable.seek(0)
+        yield from _read_ipc_file(seekable) if has_footer else _read_ipc_stream(seekable)
+
+
+def _read_ipc_file(stream: Any) -> Iterator[RecordBatch]:
+    reader = import_pyarrow().ipc.open_file(stream)
+
+    def read() -> Iterator[RecordBatch]:
+        yield empty_batch(reader.schema)
+        yield from map(reader.get_batch, range(reader.num_record_batches))
+
+    return _add_range_index(read(), reader.schema, lambda: sum(map(len, read())))
+
+
+def _read_ipc_stream(stream: Any) -> Iterator[RecordBatch]:
+    reader = import_pyarrow().ipc.open_stream(stream)
+    yield empty_batch(reader.schema)
     yield from reader
     if stream.read(1):
         raise EOFError("more data follows the end of the Arrow stream")
 
 
-def _open_parquet(stream: Any, int96_unit: str = "ns") -> Any:
-    from pyarrow.parquet import ParquetFile
-
-    return ParquetFile(
-        stream,
-        buffer_size=1 << 20,
-        pre_buffer=False,
-        page_checksum_verification=True,
-        coerce_int96_timestamp_unit=int96_unit,
-    )
-
-
-def _has_int96(parquet_schema: Any) -> bool:
-    return any(column.physical_type == "INT96" for column in parquet_schema)
-
-
-def _iter_parquet(parquet: Any) -> Iterator[RecordBatch]:
-    # pyarrow cannot join nested dictionary columns across row groups.
-    for group in range(parquet.num_row_groups):
-        yield from parquet.iter_batches(PARQUET_BATCH_ROWS, [group], use_threads=False)
-
-
-def _read_parquet(parquet: Any, stream: Any, name: str) -> Iterator[RecordBatch]:
-    if not _has_int96(parquet.schema):
-        return _iter_parquet(parquet)
-    # pyarrow wraps an INT96 timestamp that overflows nanoseconds. Microseconds reveal that.
-    coarse = _iter_parquet(_open_parquet(stream, "us"))
-    return map(partial(_choose_int96_unit, name), _iter_parquet(parquet), coarse)
-
-
-def _choose_int96_unit(file: str, fine: RecordBatch, coarse: RecordBatch) -> RecordBatch:
+def _add_range_index(
+    batches: Iterable[RecordBatch], schema: Schema, count_rows: Callable[[], int]
+) -> Iterator[RecordBatch]:
+    """Restore a named index of evenly spaced integers, which pandas stores only as metadata."""
+    name, values = _find_range_index(schema)
+    # With another length, the metadata describes a table from which this one was derived.
+    if name is None or name in schema.names or len(values) != count_rows():
+        yield from batches
+        return
     pyarrow = import_pyarrow()
-    columns = []
-    for name, in_ns, in_us in zip(fine.schema.names, fine.columns, coarse.columns):
-        try:
-            in_us.cast(in_ns.type)
-            columns.append(in_ns)
-        except pyarrow.ArrowInvalid:
-            if not in_us.cast(in_ns.type, safe=False).equals(in_ns):
-                reason = "timestamps with nanoseconds are out of range (1677-09-21 to 2262-04-11)"
-                raise DataError(reason, file=file, column=name) from None
-            columns.append(in_us)
-    return pyarrow.RecordBatch.from_arrays(columns, names=fine.schema.names)
+    for batch in batches:
+        yield batch.append_column(name, pyarrow.array(values[: len(batch)], pyarrow.int64()))
+        values = values[len(batch) :]
 
 
-def _read_dataset(dataset: Any) -> Iterator[RecordBatch]:
-    from pyarrow.dataset import ParquetFileFormat, ParquetFragmentScanOptions
-
-    options = {}
-    if isinstance(getattr(dataset, "format", None), ParquetFileFormat):
-        options["fragment_scan_options"] = ParquetFragmentScanOptions(
-            pre_buffer=False, page_checksum_verification=True
-        )
-        if dataset.format.read_options.coerce_int96_timestamp_unit == "ns":
-            for path in dataset.files:
-                with dataset.filesystem.open_input_file(path) as stream:
-                    _check_int96(stream, path, dataset.schema.names)
-    yield from dataset.to_batches(batch_readahead=1, fragment_readahead=1, **options)
-
-
-def _check_int96(stream: Any, path: str, columns: list[str]) -> None:
-    parquet = _open_parquet(stream)
-    for batch in _read_parquet(parquet, stream, path) if _has_int96(parquet.schema) else ():
-        for actual, declared in zip(batch.schema, parquet.schema_arrow):
-            if actual.type != declared.type and actual.name in columns:
-                reason = "a timestamp overflows; open the Dataset with coerce_int96_timestamp_unit"
-                raise DataError(reason, file=path, column=actual.name)
+def _find_range_index(schema: Schema) -> tuple[str | None, range]:
+    with suppress(KeyError, TypeError, ValueError):  # No such metadata, or another kind of index.
+        (index,) = schema.pandas_metadata["index_columns"]
+        if index["name"] is not None:
+            return str(index["name"]), range(index["start"], index["stop"], index["step"])
+    return None, range(0)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import codecs
 import io
+import re
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, TypeVar
 
 from nervix_ffi._data.convert import CoreOptions, Report, infer_columns, relocate
@@ -26,6 +26,14 @@ _BYTE_ORDER_MARKS = {
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
     codecs.BOM_UTF8: "utf-8",
+}
+#: Files that are mistaken for text, by the pattern that they start with.
+_BINARY_FORMATS = {
+    rb"PK\x03\x04": "a ZIP archive or an Excel workbook; extract or export its data",
+    rb"BZh\d1AY&SY": "compressed with bzip2; decompress it",
+    rb"\xfd7zXZ\x00": "compressed with xz; decompress it",
+    rb"PAR1\x15": "Parquet; set the format",
+    rb"ARROW1\x00": "Arrow IPC; set the format",
 }
 
 
@@ -49,7 +57,7 @@ class TextReader:
             **options,
             "format": "jsonl" if file.format == "jsonl" else "csv",
             "partitions": file.partitions,
-            "partial": True,
+            "partial": True,  # More text may follow the buffer.
         }
         self._row, self._line = 0, 1
         self._needs_input = False
@@ -58,6 +66,9 @@ class TextReader:
         self._decoder = self._choose_decoder(head, encoding)
         self._buffer = memoryview(self._to_utf8(head).removeprefix(codecs.BOM_UTF8))
         self._fill()
+        for pattern, description in _BINARY_FORMATS.items():
+            if re.match(pattern, self._buffer[:16].tobytes()):
+                raise DataError(f"the file is {description}", file=file.name)
         if file.format != "jsonl" and not options.get("delimiter"):
             self._options["delimiter"] = "\t" if file.format == "tsv" else self._find_delimiter()
 
@@ -114,38 +125,52 @@ class TextReader:
         except UnicodeError:
             raise self.error("the encoding needs a byte order, as in utf-16-le") from None
 
-    def _sample(self, delimiter: str, rows: int) -> list[str]:
-        """Return the header if it and the first rows are well-formed with this delimiter."""
+    def _sample(self, delimiter: str, rows: int) -> Report | None:
+        """Parse the header and up to ``rows`` rows. Return None if they are malformed."""
         while True:
-            report = None
-            with suppress(DataError):
+            try:
                 report = self.parse(infer_columns, delimiter=delimiter, max_rows=rows)
-            if report is None:
-                return []
+            except DataError:
+                return None
             complete = report["header"] and report["rows"] == rows
             if complete or not self._options["partial"] or len(self._buffer) > MAX_ROW_BYTES // 4:
-                return report["header"] or []
+                return report if report["header"] else None
             self._fill()
 
     def _find_delimiter(self) -> str:
-        headers = {delimiter: self._sample(delimiter, 0) for delimiter in ",;\t"}
-        candidates = [delimiter for delimiter, names in headers.items() if len(names) > 1]
+        candidates = [
+            delimiter
+            for delimiter in ",;\t"
+            if (sample := self._sample(delimiter, 0)) and len(sample["header"]) > 1
+        ]
         if len(candidates) > 1:
-            candidates = [
-                char for char in candidates if self._sample(char, DELIMITER_SAMPLE_ROWS)
-            ] or candidates[:1]
-            # A delimiter inside a quoted name leaves stray quotes behind.
-            candidates = [
-                char for char in candidates if '"' not in "".join(headers[char])
-            ] or candidates
-        if (
-            len(candidates) > 1
-            and self.parse(infer_columns, delimiter=candidates[0], max_rows=1)["rows"]
-        ):
-            reason = f"the delimiter could be {' or '.join(map(repr, candidates))}; set it"
-            raise DataError(reason, file=self._name)
-        if candidates in ([], [","]) or (
-            not self._sample(candidates[0], 1) and self._sample(",", 1)
-        ):
+            return self._choose_delimiter(candidates)
+        if not candidates or candidates == [","] or self._is_only_in_header(candidates[0]):
             return ","
         return candidates[0]
+
+    def _choose_delimiter(self, candidates: list[str]) -> str:
+        """Decide by the first rows between delimiters that all split the header."""
+        samples = {
+            delimiter: sample
+            for delimiter in candidates
+            if (sample := self._sample(delimiter, DELIMITER_SAMPLE_ROWS))
+        }
+        if not samples:  # Reading will report the bad row.
+            return next((char for char in candidates if self._sample(char, 1)), candidates[0])
+        # Splitting inside a quoted name leaves stray quotes behind.
+        clean = [char for char, sample in samples.items() if '"' not in "".join(sample["header"])]
+        fitting = clean or list(samples)
+        if len(fitting) > 1 and samples[fitting[0]]["rows"]:
+            reason = f"the delimiter could be {' or '.join(map(repr, fitting))}; set it"
+            raise DataError(reason, file=self._name)
+        return fitting[0]
+
+    def _is_only_in_header(self, delimiter: str) -> bool:
+        """Return whether the file has a single column whose name contains the delimiter."""
+        if self._sample(delimiter, 1):
+            return False
+        header, sample = self._sample(",", 0), self._sample(",", DELIMITER_SAMPLE_ROWS)
+        if header is None or sample is None:
+            return False
+        return ord(delimiter) not in self._buffer[header["bytes"] : sample["bytes"]]

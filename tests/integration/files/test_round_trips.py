@@ -149,6 +149,8 @@ def test_any_csv_table_loads_into_its_draft(
         ("csv", ["TRUE", "false"], "BOOL"),
         ("csv", ["2024-01-31", "2024-01-31 09:30:00"], "DATETIME"),
         *(("csv", ["1.5", odd], "STRING") for odd in ("01067", "+49", " 1", str(2**53 + 1), "NA")),
+        ("csv", ["2310009E13"], "STRING"),
+        ("csv", ["1e300", "12E+3", "1.0E10"], "F64"),
         ("csv", ["2024-01-31", "9999-12-31"], "STRING"),
         ("jsonl", ['"12"'], "STRING"),
         ("jsonl", ["[]", "[1]", "null", "[1.5]"], "VEC<F64>"),
@@ -183,6 +185,48 @@ def test_draft_of_parquet(tmp_path: Path, int96: bool) -> None:
     path = tmp_path / "rows.parquet"
     pq.write_table(table, path, use_deprecated_int96_timestamps=int96)
     assert read(path) == [{name: value for name, (_, value) in columns.items()}]
+
+
+@pytest.mark.parametrize(
+    ("index", "columns"),
+    [
+        (pd.RangeIndex(7, 11, 2, name="id"), {"id": [7, 9]}),
+        (pd.Index(["x", "y"]), {"__index_level_0__": ["x", "y"]}),
+        (pd.Index([5, 5]), {}),
+        (pd.RangeIndex(2), {}),
+    ],
+)
+def test_draft_keeps_a_pandas_index_with_data(tmp_path: Path, index: Any, columns: Any) -> None:
+    frame = pd.DataFrame({"n": [1, 2]}, index)
+    frame.to_parquet(tmp_path / "a.parquet", row_group_size=1)
+    frame.to_feather(tmp_path / "a.feather", chunksize=1)
+    assert read(tmp_path) == pa.table({"n": [1, 2], **columns}).to_pylist() * 2
+
+
+def test_logical_types_do_not_load_as_their_storage(tmp_path: Path) -> None:
+    path, key = tmp_path / "a.parquet", "00112233-4455-6677-8899-aabbccddeeff"
+    for expression, fields, value in [
+        ("INTERVAL '1 day 1 second'", None, 86_401 * 10**9),
+        (f"'{key}'::UUID", "n STRING OPTIONAL", key),
+    ]:
+        duckdb.sql(f"SELECT unnest([{expression}, NULL]) AS n").write_parquet(str(path))
+        assert read(path, fields) == [{"n": value}, {"n": None}]
+    for table in (
+        duckdb.sql("SELECT INTERVAL 1 MONTH AS n"),
+        duckdb.sql("SELECT {'a': 1}::VARIANT AS n"),
+        pd.DataFrame({"n": pd.period_range("2024-01", periods=1, freq="M")}),
+    ):
+        table.to_parquet(str(path))
+        assert refusal(table, "n STRING").column == "n"
+        assert refusal(path, "n STRING").file == str(path)
+
+
+def test_draft_merges_names_that_differ_in_case_between_files(tmp_path: Path) -> None:
+    for number, name in enumerate(["Fee", "fee", "FEE"]):
+        (tmp_path / f"{number}.csv").write_text(f"{name}\n{number / 2:g}\n")
+    assert read(tmp_path) == [{"fee": 0}, {"fee": 0.5}, {"fee": 1}]
+    (tmp_path / "both.csv").write_text("Fee,fee\n1,2\n")
+    assert list(read(tmp_path)[-1].values()) == [1, 2, None]
 
 
 def test_colliding_names_do_not_depend_on_column_order(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import io
 import os
+import tempfile
 import threading
 from collections.abc import Iterator
 from datetime import datetime
@@ -65,7 +66,13 @@ def lake(tmp_path: Path) -> Path:
         ("jsonl", b'{"n":1,"n":2}', 0, 1, "n"),
         ("jsonl", b'{"n":1,"s":"\\ud800"}', 0, 1, "s"),
         ("jsonl", b'{"n":1}{"n":2}', 0, 1, None),
-        ("jsonl", b'{"n":1}\n{"n":', 1, 2, None),
+        ("jsonl", b'{"n":1}\n{"n":', 1, 2, "n"),
+        ("jsonl", b'{"n":1,"s":NaN}', 0, 1, "s"),
+        ("csv", b'n;s\n1;"open\n2;b\n', 0, 2, "s"),
+        ("csv", b"n\ts\n1\n2\tb\n", 0, 2, "s"),
+        ("csv", b"n;s,\n1;a\n2\n", 1, 3, "s,"),
+        ("csv", b"PK\x03\x04\xff", None, None, None),
+        ("csv.gz", b"", None, None, None),
     ],
 )
 def test_errors_carry_their_position(
@@ -97,8 +104,10 @@ def test_errors_carry_their_position(
         (gzip.compress(b"n\ts\n1\ta\n") + gzip.compress(b"1\tb"), {}, ["a", "b"]),
         (b"", {}, []),
         (b"n,s;\n", {}, []),
+        (b"n;\n1\n", {}, [None]),
+        (b"P*M\x18\0\0\0\0" + pa.compress(b"n,s\n1,a", "zstd", asbytes=True), {}, ["a"]),
     ],
-    ids=range(8),
+    ids=range(10),
 )
 def test_csv_dialects(content: bytes, options: Any, values: list[Any]) -> None:
     assert [
@@ -149,6 +158,64 @@ def test_named_pipes(tmp_path: Path, file_format: str) -> None:
     threading.Thread(target=write, args=[path, file_format], daemon=True).start()
     assert count_rows(path, {}) is None
     assert read(path, FIELDS) == ROWS
+
+
+@pytest.mark.unix
+def test_a_pause_in_a_non_blocking_pipe_is_not_its_end() -> None:
+    class SlowPipe(io.FileIO):
+        """Receives its last bytes only when a read would wait for them."""
+
+        def readinto(self, buffer: Any) -> int | None:
+            count = super().readinto(buffer)
+            if os.get_blocking(self.fileno()) and not writer.closed:
+                with writer:
+                    writer.write(b"3\n")
+            return count
+
+    read_end, write_end = os.pipe()
+    os.set_blocking(read_end, False)
+    with io.BufferedReader(SlowPipe(read_end)) as reader, io.FileIO(write_end, "w") as writer:
+        writer.write(b"n\n12")
+        assert read(reader, "n I64", format="csv") == [{"n": 123}]
+        assert not os.get_blocking(read_end)
+
+
+def test_wrapped_streams() -> None:
+    with tempfile.NamedTemporaryFile(suffix=".csv.gz") as file:
+        file.write(gzip.compress(b"n\n1"))
+        for stream in (file, gzip.GzipFile(fileobj=file, mode="rb")):
+            file.seek(0)
+            assert read(stream, "n I64") == [{"n": 1}]
+
+
+@pytest.mark.unix
+def test_a_linked_folder_is_not_loaded_twice(lake: Path) -> None:
+    (lake / "latest").symlink_to("s=01")
+    with pytest.raises(InvalidArgumentError):
+        read(lake, FIELDS)
+
+
+def test_undecodable_partitions_and_bare_columns_are_refused(lake: Path) -> None:
+    (lake / "s=01").rename(lake / "s=%FF")
+    for source in (lake, pl.Series([1]), pa.array([1])):
+        refusal(source, FIELDS)
+
+
+@pytest.mark.parametrize("spelling", ["item name", "item_name"])
+def test_a_misspelled_rename_does_not_drop_its_column(spelling: str) -> None:
+    table = pa.table({"n": [1], "Item Name": ["lamp"]})
+    assert refusal(table, FIELDS, rename={spelling: "s"}, ignore_extra=True).column == "Item Name"
+
+
+def test_a_damaged_parquet_page_header_loses_no_rows(tmp_path: Path) -> None:
+    path = tmp_path / "a.parquet"
+    pq.write_table(pa.table({"n": [1, 2]}), path, write_page_checksum=True)
+    content = bytearray(path.read_bytes())
+    page = pq.read_metadata(path).row_group(0).column(0).data_page_offset
+    content[page + 1] = 2  # The page's type becomes INDEX_PAGE, which readers skip.
+    path.write_bytes(content)
+    assert refusal(path, FIELDS).file == str(path)
+    refusal(ds.dataset(path), FIELDS)
 
 
 def test_arrow_streams(tmp_path: Path) -> None:

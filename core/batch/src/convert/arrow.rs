@@ -9,7 +9,7 @@ use arrow_array::types::{
 use arrow_array::{make_array, Array, ArrayRef, OffsetSizeTrait};
 use arrow_buffer::{i256, ArrowNativeType, IntervalMonthDayNano, ScalarBuffer};
 use arrow_data::ArrayData;
-use arrow_schema::{DataType, Fields, IntervalUnit, TimeUnit};
+use arrow_schema::{DataType, Field, Fields, IntervalUnit, TimeUnit};
 use arrow_select::concat::concat;
 use nervix_wire::types::{RowField, RowSchema};
 
@@ -32,6 +32,7 @@ const MALFORMED: &str = "the Arrow array is malformed or contains invalid UTF-8"
 pub struct Conversion<'a> {
     schema: &'a Arc<RowSchema>,
     options: &'a Options,
+    given: Fields,
     /// The column of each field.
     positions: Vec<Option<usize>>,
     defaults: Vec<Value<'a>>,
@@ -54,8 +55,7 @@ impl<'a> Conversion<'a> {
             let Some(column) = position.and_then(|position| given.get(position)) else {
                 continue;
             };
-            if column.metadata().contains_key(REDACTED) {
-                let reason = "the values are redacted; replace or remove the column";
+            if let Some(reason) = refusal(column) {
                 return Err(DataError::in_column(&field.name, reason));
             }
             let found = column.data_type();
@@ -69,6 +69,7 @@ impl<'a> Conversion<'a> {
         Ok(Self {
             schema,
             options,
+            given: given.clone(),
             positions,
             defaults: matcher.defaults()?,
         })
@@ -105,12 +106,17 @@ impl<'a> Conversion<'a> {
                 columns.push(column);
                 continue;
             }
+            let column = position.and_then(|position| self.given.get(position));
+            let spell_uuids = column.and_then(|column| column.extension_type_name())
+                == Some("arrow.uuid")
+                && data_type(&field.field_type)? == DataType::Utf8;
             let mut builder = ColumnBuilder::new(field, self.options);
             for chunk in chunks {
                 let array = position
                     .map(|position| validated(chunk, position, &field.name))
                     .transpose()?;
                 let read = match &array {
+                    Some(array) if spell_uuids => uuid_strings(array),
                     Some(array) => reader(array),
                     None => Box::new(|_| default.clone()),
                 };
@@ -124,6 +130,20 @@ impl<'a> Conversion<'a> {
             columns.push(builder.finish()?);
         }
         Ok(Batch::copy_from(Arc::clone(self.schema), rows, &columns)?)
+    }
+}
+
+/// The reason to refuse a column whose stored data is not its values.
+fn refusal(column: &Field) -> Option<&'static str> {
+    if column.metadata().contains_key(REDACTED) {
+        return Some("the values are redacted; replace or remove the column");
+    }
+    match column.extension_type_name()? {
+        "pandas.period" => Some("periods are not supported; convert them to timestamps or strings"),
+        "arrow.parquet.variant" | "parquet.variant" => {
+            Some("VARIANT is not supported; convert it to JSON")
+        }
+        _ => None,
     }
 }
 
@@ -364,6 +384,23 @@ fn non_null_reader(array: &dyn Array) -> Reader<'_> {
         },
         T::Interval(_) | T::Union(..) => Box::new(|_| Value::Invalid(UNSUPPORTED)),
     }
+}
+
+fn uuid_strings(array: &dyn Array) -> Reader<'_> {
+    let read = reader(array);
+    Box::new(move |row| match read(row) {
+        Value::Bytes(bytes) => {
+            let Ok(bytes) = <[u8; 16]>::try_from(&*bytes) else {
+                return Value::Invalid(MALFORMED);
+            };
+            let mut text = format!("{:032x}", u128::from_be_bytes(bytes));
+            for position in [8, 13, 18, 23] {
+                text.insert(position, '-');
+            }
+            Value::String(text.into())
+        }
+        other => other,
+    })
 }
 
 fn unit_ns(unit: &TimeUnit) -> i128 {

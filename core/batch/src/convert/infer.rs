@@ -176,6 +176,12 @@ fn only_if(condition: bool, types: Types) -> Types {
     }
 }
 
+/// Whether the text is like `2310009E13` or `12e4`, which is not how programs print floats.
+fn is_code_with_e(text: &str) -> bool {
+    text.split_once(['e', 'E'])
+        .is_some_and(|(before, after)| before.len() > 1 && is_digits(before) && is_digits(after))
+}
+
 /// A plus sign, a leading zero or padding marks a code rather than a number.
 fn number_types(text: &str) -> Types {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
@@ -191,6 +197,9 @@ fn number_types(text: &str) -> Types {
         return only_if(text != "-0" && text.parse::<i64>().is_ok(), I64)
             | only_if(text.parse::<u64>().is_ok(), U64)
             | only_if(float.abs() < f64::EXACT_BELOW, F64);
+    }
+    if is_code_with_e(text) {
+        return 0;
     }
     // Up to 15 digits always survive in a normal f64.
     let short = text.len() <= 16 && float.is_normal();

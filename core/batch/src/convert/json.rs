@@ -7,13 +7,17 @@ use serde_core::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::value::{decode_hex, Value, UNSUPPORTED};
-use super::Converted;
+use super::{Converted, DataError};
 
 const MAX_DEPTH: usize = 64;
 
-struct Entries;
+#[derive(Default)]
+struct Entries<'a> {
+    /// The key whose value is malformed.
+    failed_key: Option<&'a RawValue>,
+}
 
-impl<'a> Visitor<'a> for Entries {
+impl<'a> Visitor<'a> for &mut Entries<'a> {
     type Value = Vec<(&'a RawValue, &'a RawValue)>;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -21,23 +25,42 @@ impl<'a> Visitor<'a> for Entries {
     }
 
     fn visit_map<M: MapAccess<'a>>(self, mut map: M) -> Result<Self::Value, M::Error> {
-        std::iter::from_fn(|| map.next_entry().transpose()).collect()
+        let mut entries = Vec::new();
+        while let Some(key) = map.next_key()? {
+            let value = map
+                .next_value()
+                .inspect_err(|_| self.failed_key = Some(key))?;
+            entries.push((key, value));
+        }
+        Ok(entries)
     }
 }
 
 /// Splits an object into its keys and the JSON text of their values.
-pub(super) fn split_object(text: &str) -> Result<Vec<(Cow<'_, str>, &str)>, String> {
+pub(super) fn split_object(text: &str) -> Result<Vec<(Cow<'_, str>, &str)>, DataError> {
     let mut parser = serde_json::Deserializer::from_str(text);
-    let entries = parser.deserialize_map(Entries);
+    let mut visitor = Entries::default();
+    let entries = parser.deserialize_map(&mut visitor);
     let entries = entries.and_then(|entries| parser.end().map(|()| entries));
     // serde_json's own message may quote the input.
     let entries = entries.map_err(|error| {
         let byte = error.column().max(1);
-        format!("expected one JSON object per line, but the line is invalid at byte {byte}")
+        let problem = match text.trim_ascii() {
+            "{" => "the object spans several lines; convert the file with jq -c .".to_owned(),
+            line if line.starts_with('[') => {
+                "found an array; convert the file with jq -c '.[]'".to_owned()
+            }
+            _ => format!("the line is invalid at byte {byte}"),
+        };
+        let key = visitor.failed_key.and_then(|key| unquote(key.get()).ok());
+        DataError {
+            column: key.map(Cow::into_owned),
+            ..DataError::new(format!("expected one JSON object per line, but {problem}"))
+        }
     })?;
     entries
         .into_iter()
-        .map(|(key, value)| Ok((unquote(key.get())?, value.get())))
+        .map(|(key, value)| Ok((unquote(key.get()).map_err(DataError::new)?, value.get())))
         .collect()
 }
 

@@ -104,6 +104,19 @@ impl<'a> Matcher<'a> {
         Err(DataError::in_column(column, reason))
     }
 
+    /// Refuses to drop a column that an unused rename was evidently meant for.
+    fn check_missed_rename(&self, extra: &str, columns: &[&str]) -> Result<(), DataError> {
+        let is_missed = |old: &String| {
+            !columns.contains(&old.as_str())
+                && (old.eq_ignore_ascii_case(extra.trim()) || *old == field_name(extra))
+        };
+        if self.options.rename.keys().any(is_missed) {
+            let reason = "to rename this column, spell its name exactly as the source does";
+            return Err(DataError::in_column(extra, reason));
+        }
+        Ok(())
+    }
+
     /// The field for a key of a row, or `None` if the key is ignored.
     pub(super) fn key(&self, key: &str) -> Result<Option<usize>, DataError> {
         match self.find(renamed(key, self.options), 0) {
@@ -152,7 +165,10 @@ impl<'a> Matcher<'a> {
                 false => DataError::in_column(first, reason),
             });
         }
-        extra.iter().try_for_each(|name| self.check_extra(name))?;
+        for name in extra {
+            self.check_missed_rename(name, columns)?;
+            self.check_extra(name)?;
+        }
         for ((field, position), default) in self.fields.iter().zip(&positions).zip(self.defaults()?)
         {
             if position.is_none() && !field.nullable && matches!(default, Value::Null) {

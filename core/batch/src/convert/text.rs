@@ -202,7 +202,7 @@ impl<'a> BlockReader<'a> {
         let content = line.trim_ascii_end();
         if !content.is_empty() {
             if !self.options.skip {
-                let entries = json::split_object(content).map_err(DataError::new)?;
+                let entries = json::split_object(content)?;
                 self.sink.object(&entries, self.consumed.rows)?;
             }
             self.consumed.rows += 1;

@@ -10,6 +10,7 @@ use super::number::{is_digits, parse_scaled};
 use super::{Converted, OUT_OF_RANGE};
 
 pub(super) const SECOND_NS: i128 = 1_000_000_000;
+const HOUR_NS: i128 = 3600 * SECOND_NS;
 pub(super) const DAY_NS: i128 = 86_400 * SECOND_NS;
 
 struct Cursor<'a>(&'a [u8]);
@@ -49,10 +50,14 @@ impl Cursor<'_> {
     }
 
     fn time(&mut self) -> Option<i128> {
-        let hours = i64::from(self.pair(24)?);
+        let hours = i128::from(self.pair(24)?);
         self.eat(b":")?;
+        Some(hours * HOUR_NS + self.minutes_and_seconds()?)
+    }
+
+    fn minutes_and_seconds(&mut self) -> Option<i128> {
         let mut scale = 1_000_000_000;
-        let mut ns = (hours * 60 + i64::from(self.pair(60)?)) * 60 * scale;
+        let mut ns = i64::from(self.pair(60)?) * 60 * scale;
         if self.eat(b":").is_some() {
             ns += i64::from(self.pair(60)?) * scale;
             if self.eat(b".,").is_some() {
@@ -76,12 +81,12 @@ impl Cursor<'_> {
             return Some(0);
         }
         let sign = if self.eat(b"+-")? == b'-' { -1 } else { 1 };
-        let mut minutes = i128::from(self.pair(24)?) * 60;
+        let mut ns = i128::from(self.pair(24)?) * HOUR_NS;
         if !self.0.is_empty() {
             self.eat(b":");
-            minutes += i128::from(self.pair(60)?);
+            ns += self.minutes_and_seconds()?;
         }
-        self.0.is_empty().then_some(sign * minutes * 60 * SECOND_NS)
+        self.0.is_empty().then_some(sign * ns)
     }
 }
 
@@ -118,15 +123,46 @@ pub(super) fn localize(ns: i128, zone: Option<&TimeZone>) -> Converted<i128> {
     Ok(unique.ok_or(reason)?.total_nanoseconds())
 }
 
-/// Parses `P1DT2H3M4.5S`, in which every part is optional, or `02:03:04.5`.
 pub(super) fn parse_duration(text: &str) -> Option<i128> {
-    let (sign, text) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
-    let Some(parts) = text.strip_prefix('P') else {
-        let mut cursor = Cursor(text.as_bytes());
-        let ns = cursor.time()?;
-        // `02:03` could be hours or minutes.
-        return (cursor.0.is_empty() && text.len() > 5).then_some(sign * ns);
+    parse_iso_duration(text)
+        .or_else(|| parse_clock(text))
+        .or_else(|| parse_days(text))
+}
+
+fn split_sign(text: &str) -> (i128, &str) {
+    match text.strip_prefix('-') {
+        Some(rest) => (-1, rest),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    }
+}
+
+/// Parses `26:03:04.5`. The seconds are required, because `02:03` could be hours or minutes.
+fn parse_clock(text: &str) -> Option<i128> {
+    let (sign, text) = split_sign(text);
+    let (hours, rest) = text
+        .split_once(':')
+        .filter(|(hours, rest)| is_digits(hours) && rest.contains(':'))?;
+    let mut cursor = Cursor(rest.as_bytes());
+    let ns = i128::from(hours.parse::<u64>().ok()?) * HOUR_NS + cursor.minutes_and_seconds()?;
+    cursor.0.is_empty().then_some(sign * ns)
+}
+
+/// Parses `-1 days +02:03:04`. As in Python, pandas and DuckDB, each part has its own sign.
+fn parse_days(text: &str) -> Option<i128> {
+    let (days, rest) = text
+        .split_once(" days")
+        .or_else(|| text.split_once(" day"))?;
+    let clock = match rest {
+        "" => 0,
+        _ => parse_clock(rest.strip_prefix(", ").or_else(|| rest.strip_prefix(' '))?)?,
     };
+    Some(i128::from(days.parse::<i64>().ok()?) * DAY_NS + clock)
+}
+
+/// Parses `P1DT2H3M4.5S`, in which every part is optional.
+fn parse_iso_duration(text: &str) -> Option<i128> {
+    let (sign, text) = split_sign(text);
+    let parts = text.strip_prefix('P')?;
     let (days, time) = parts.split_once('T').unwrap_or((parts, ""));
     let mut total = None;
     for (mut rest, units) in [
@@ -148,10 +184,11 @@ pub(super) fn parse_duration(text: &str) -> Option<i128> {
 
 pub(super) fn write_date(ns: i128, out: &mut String) -> Converted {
     let at = UtcDateTime::from_total_nanoseconds(ns).map_err(|_| OUT_OF_RANGE)?;
+    out.push_str(if at.year() < 0 { "-" } else { "" });
     let _ = write!(
         out,
         "{:04}-{:02}-{:02}",
-        at.year(),
+        at.year().unsigned_abs(),
         at.month(),
         at.month_day()
     );
