@@ -116,7 +116,7 @@ impl Header {
     fn gives(&self, kind: &str) -> String {
         match kind {
             "nx_error*" => "Returns::Error".to_owned(),
-            "bool" => "Returns::Truth".to_owned(),
+            "bool" => "Returns::Bool".to_owned(),
             "void" => "Returns::Nothing".to_owned(),
             _ => match (self.enumerations.get(kind), kind.strip_suffix('*')) {
                 (Some(values), _) => format!("Returns::OneOf(&{values:?})"),
@@ -150,7 +150,7 @@ impl Header {
             return (format!("Param::Handle({object})"), 1);
         }
         if let Some(values) = base.and_then(|base| self.enumerations.get(base)) {
-            return (format!("Param::PlaceOf(&{values:?})"), 1);
+            return (format!("Param::OutEnum(&{values:?})"), 1);
         }
         let takes = match kind.as_str() {
             "const uint8_t*" if sized => return ("Param::Text".to_owned(), 2),

@@ -69,7 +69,7 @@ def _about(schema: Schema, name: str, doc: tuple[str, ...]) -> str:
 
 
 def _doc(lines: tuple[str, ...]) -> str:
-    return "".join(f"    /// {line}\n" for line in lines)
+    return "".join(f"    /// {part}\n" for line in lines for part in textwrap.wrap(line, 92))
 
 
 def _choice(enum: Choice) -> str:

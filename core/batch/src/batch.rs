@@ -169,14 +169,14 @@ impl Batch {
     /// Fails only if the columns do not match the schema, which the constructors prevent.
     pub fn to_arrow(&self) -> Result<StructArray, Refusal> {
         let fields = arrow_fields(&self.schema.fields)?;
-        let marked = |(column, field): (usize, &Arc<Field>)| match self.is_redacted(column) {
+        let mark_redacted = |(column, field): (usize, &Arc<Field>)| match self.is_redacted(column) {
             true => Arc::new(
                 Field::new(field.name(), field.data_type().clone(), true)
                     .with_metadata([(REDACTED, "true")]),
             ),
             false => Arc::clone(field),
         };
-        let fields: Fields = fields.iter().enumerate().map(marked).collect();
+        let fields: Fields = fields.iter().enumerate().map(mark_redacted).collect();
         StructArray::try_new_with_length(fields, self.columns.clone(), None, self.rows)
             .map_err(|error| Refusal::Type(error.to_string()))
     }

@@ -8,13 +8,13 @@ use nervix_wire::types::{FieldType, FieldTypeShape, RowField, ScalarType};
 use crate::Refusal;
 
 /// The time zone of every timestamp.
-pub const UTC: &str = "+00:00";
+pub(crate) const UTC: &str = "+00:00";
 
 /// The metadata key that marks a redacted Arrow field.
 pub(crate) const REDACTED: &str = "nervix.redacted";
 
 /// The element type of a list; none for a scalar.
-pub fn element(field_type: &FieldType) -> Option<&FieldType> {
+pub(crate) fn element(field_type: &FieldType) -> Option<&FieldType> {
     match &field_type.shape {
         FieldTypeShape::ScalarFieldType(_) => None,
         FieldTypeShape::FixedListFieldType(list) => Some(&list.element),
@@ -57,7 +57,7 @@ pub(crate) fn type_name(field_type: &FieldType) -> String {
 ///
 /// # Errors
 /// A fixed list that is too long for Arrow.
-pub fn data_type(field_type: &FieldType) -> Result<DataType, Refusal> {
+pub(crate) fn data_type(field_type: &FieldType) -> Result<DataType, Refusal> {
     Ok(match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => match scalar.scalar {
             ScalarType::U8 => DataType::UInt8,
@@ -87,7 +87,7 @@ pub fn data_type(field_type: &FieldType) -> Result<DataType, Refusal> {
 ///
 /// # Errors
 /// As [`data_type`].
-pub fn item(element: &FieldType) -> Result<FieldRef, Refusal> {
+pub(crate) fn item(element: &FieldType) -> Result<FieldRef, Refusal> {
     Ok(Arc::new(Field::new("item", data_type(element)?, false)))
 }
 
@@ -95,7 +95,7 @@ pub fn item(element: &FieldType) -> Result<FieldRef, Refusal> {
 ///
 /// # Errors
 /// As [`data_type`].
-pub fn length(length: u32) -> Result<i32, Refusal> {
+pub(crate) fn length(length: u32) -> Result<i32, Refusal> {
     i32::try_from(length).map_err(|_| {
         Refusal::Argument(format!(
             "a fixed list of {length} elements does not fit Arrow"
@@ -107,7 +107,7 @@ pub fn length(length: u32) -> Result<i32, Refusal> {
 ///
 /// # Errors
 /// As [`data_type`].
-pub fn arrow_fields(fields: &[RowField]) -> Result<Fields, Refusal> {
+pub(crate) fn arrow_fields(fields: &[RowField]) -> Result<Fields, Refusal> {
     fields
         .iter()
         .map(|field| {

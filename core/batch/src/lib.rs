@@ -3,6 +3,8 @@
 //! Streams from a peer are untrusted: invalid input returns an error and never panics. This crate
 //! is independent of sessions and handles.
 
+#![forbid(unsafe_code)]
+
 #[cfg(target_endian = "big")]
 compile_error!(
     "Arrow IPC streams hold values in little-endian order, and columns are read in place"

@@ -72,19 +72,20 @@ pub(crate) fn columns(
 
 /// Splits off a message's metadata into an aligned buffer. Returns `None` at the end marker.
 fn message(stream: &[u8]) -> Result<(Option<Buffer>, &[u8]), Refusal> {
-    let ends = || Refusal::Stream("the stream ends before its end-of-stream marker".to_owned());
-    let (marker, rest) = stream.split_first_chunk::<4>().ok_or_else(ends)?;
+    let truncated =
+        || Refusal::Stream("the stream ends before its end-of-stream marker".to_owned());
+    let (marker, rest) = stream.split_first_chunk::<4>().ok_or_else(truncated)?;
     if *marker != [0xff; 4] {
         return refuse("a message does not begin with the continuation marker");
     }
-    let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(ends)?;
+    let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(truncated)?;
     let Ok(length) = usize::try_from(i32::from_le_bytes(*length)) else {
         return refuse("a message has a negative length");
     };
     if length == 0 {
         return Ok((None, rest));
     }
-    let (metadata, rest) = rest.split_at_checked(length).ok_or_else(ends)?;
+    let (metadata, rest) = rest.split_at_checked(length).ok_or_else(truncated)?;
     Ok((Some(Buffer::from(metadata)), rest))
 }
 
@@ -147,7 +148,7 @@ fn check_field(
         return Err("it carries metadata".to_owned());
     }
     let other = || format!("it is not {}", type_name(expected));
-    let is = |right: bool| if right { Ok(()) } else { Err(other()) };
+    let require = |condition: bool| if condition { Ok(()) } else { Err(other()) };
     let mut children = actual.children().unwrap_or_default().iter();
     let child = children.next();
     if children.next().is_some() {
@@ -157,11 +158,11 @@ fn check_field(
         (FieldTypeShape::ScalarFieldType(scalar), None) => scalar.scalar,
         (FieldTypeShape::FixedListFieldType(list), Some(child)) => {
             let size = actual.type_as_fixed_size_list().map(|list| list.listSize());
-            is(size.is_some_and(|size| u32::try_from(size) == Ok(list.length)))?;
+            require(size.is_some_and(|size| u32::try_from(size) == Ok(list.length)))?;
             return check_field("item", false, &list.element, &child);
         }
         (FieldTypeShape::ListFieldType(list), Some(child)) => {
-            is(actual.type_type() == Type::List)?;
+            require(actual.type_type() == Type::List)?;
             return check_field("item", false, &list.element, &child);
         }
         _ => return Err(other()),
@@ -174,7 +175,7 @@ fn check_field(
         let actual = actual.type_as_floating_point();
         actual.is_some_and(|float| float.precision() == expected)
     };
-    is(match scalar {
+    require(match scalar {
         ScalarType::U8 => int(8, false),
         ScalarType::I8 => int(8, true),
         ScalarType::U16 => int(16, false),
@@ -371,16 +372,16 @@ where
             return refuse("it is too long");
         };
         let offsets: ScalarBuffer<i32> = self.values(len)?;
-        let first_is_fine = offsets.first().is_some_and(|first| *first >= 0);
-        let ascends = offsets
+        let first_is_valid = offsets.first().is_some_and(|first| *first >= 0);
+        let is_ascending = offsets
             .iter()
             .zip(offsets.iter().skip(1))
-            .fold(first_is_fine, |so_far, (previous, next)| {
+            .fold(first_is_valid, |so_far, (previous, next)| {
                 so_far & (previous <= next)
             });
         let last = offsets.last().and_then(|last| usize::try_from(*last).ok());
         match last {
-            Some(last) if ascends => Ok((OffsetBuffer::new(offsets), last)),
+            Some(last) if is_ascending => Ok((OffsetBuffer::new(offsets), last)),
             _ => refuse("its offsets do not ascend"),
         }
     }
@@ -412,13 +413,13 @@ where
             return Ok(Some(nulls));
         }
         let reachable = parent.map(|parent| parent.reachable(cells));
-        let wrong = nulls.iter().enumerate().position(|(cell, valid)| {
+        let first_invalid = nulls.iter().enumerate().position(|(cell, valid)| {
             !valid
                 && reachable
                     .as_ref()
                     .is_none_or(|reachable| reachable.get(cell).copied().unwrap_or(true))
         });
-        match (wrong, parent) {
+        match (first_invalid, parent) {
             (None, _) => Ok(None),
             (Some(row), None) => refuse(format!("it is required, but null in row {row}")),
             (Some(cell), Some(parent)) => {

@@ -38,9 +38,9 @@ impl Batch {
     ///
     /// # Errors
     /// [`Refusal::Argument`] if there is no key; [`Refusal::Type`] if the rows are too large.
-    pub fn of_rows(rows: &CheckedRows, part: Part) -> Result<Self, Refusal> {
+    pub fn from_rows(rows: &CheckedRows, part: Part) -> Result<Self, Refusal> {
         match (part, &rows.schema().branch) {
-            (Part::Rows, _) => Self::of_events(&[rows]),
+            (Part::Rows, _) => Self::from_events(&[rows]),
             (Part::BranchKey, Some(branch)) if rows.has_key() => {
                 let fields = branch.fields.clone();
                 let schema = RowSchema {
@@ -59,7 +59,7 @@ impl Batch {
     ///
     /// # Errors
     /// As [`Batch::of_rows`]. Also fails if `events` is empty.
-    pub fn of_events(events: &[&CheckedRows]) -> Result<Self, Refusal> {
+    pub fn from_events(events: &[&CheckedRows]) -> Result<Self, Refusal> {
         let first = events
             .first()
             .ok_or_else(|| Refusal::Argument("there is no event".to_owned()))?;
@@ -149,7 +149,7 @@ fn array(field_type: &FieldType, parts: &[Cells<'_>], nullable: bool) -> Result<
             return Ok(Arc::new(array.map_err(|error| arrow_error(&error))?));
         }
         FieldTypeShape::ListFieldType(list) => {
-            let ends = ends(count, parts.iter().flat_map(Cells::lengths))?;
+            let ends = end_offsets(count, parts.iter().flat_map(Cells::lengths))?;
             let elements: Vec<_> = parts.iter().map(|part| part.elements(0)).collect();
             let elements = array(&list.element, &elements, false)?;
             let array = ListArray::try_new(item(&list.element)?, ends, elements, nulls);
@@ -187,7 +187,7 @@ fn octets<T: ByteArrayType<Offset = i32>>(
     nulls: Option<NullBuffer>,
 ) -> Result<GenericByteArray<T>, Refusal> {
     let count = parts.iter().map(Cells::len).sum();
-    let ends = ends(count, parts.iter().flat_map(Cells::lengths))?;
+    let ends = end_offsets(count, parts.iter().flat_map(Cells::lengths))?;
     let mut data = Vec::with_capacity(usize::try_from(ends.last()).unwrap_or(0));
     for value in parts.iter().flat_map(Cells::octets) {
         data.extend_from_slice(value);
@@ -197,7 +197,10 @@ fn octets<T: ByteArrayType<Offset = i32>>(
 }
 
 /// Converts lengths to offsets.
-fn ends(count: usize, lengths: impl Iterator<Item = usize>) -> Result<OffsetBuffer<i32>, Refusal> {
+fn end_offsets(
+    count: usize,
+    lengths: impl Iterator<Item = usize>,
+) -> Result<OffsetBuffer<i32>, Refusal> {
     let mut ends = Vec::with_capacity(count.saturating_add(1));
     ends.push(0);
     let mut end = 0_usize;

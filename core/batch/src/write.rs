@@ -30,8 +30,8 @@ pub(crate) fn stream(
 ) -> Result<Bytes, Refusal> {
     let mut encoder = BatchEncoder::default();
     for (field, column) in fields.iter().zip(columns) {
-        let put = encoder.put(column);
-        put.map_err(|reason| {
+        let result = encoder.put(column);
+        result.map_err(|reason| {
             Refusal::Argument(format!("the column {:?}: {reason}", field.name()))
         })?;
     }

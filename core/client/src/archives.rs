@@ -135,7 +135,7 @@ impl Archives {
     }
 
     /// Discards the progress of an execution that the host has released.
-    pub(crate) fn released(&mut self, execution: ExecutionId) {
+    pub(crate) fn release_progress(&mut self, execution: ExecutionId) {
         self.finished.remove(&execution);
     }
 
@@ -161,7 +161,7 @@ impl Transfer {
         self.done.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    fn moved(&self) -> u64 {
+    fn transferred_bytes(&self) -> u64 {
         self.done.load(Ordering::Relaxed)
     }
 
@@ -200,11 +200,11 @@ impl Transfer {
 fn prepare(local: &Local, abort: &AbortSignal) -> Result<LocalFile, String> {
     match local {
         Local::Directory(directory) => {
-            let directory = path(directory)?;
+            let directory = expand_home(directory)?;
             pack::pack(&directory, abort).map(LocalFile::Source)
         }
         Local::Archive(name) => {
-            let path = path(name)?;
+            let path = expand_home(name)?;
             let read_error =
                 |error| format!("the archive {} cannot be read: {error}", path.display());
             // Check before opening, which would block on a FIFO.
@@ -220,7 +220,7 @@ fn prepare(local: &Local, abort: &AbortSignal) -> Result<LocalFile, String> {
             Ok(LocalFile::Source(source))
         }
         Local::Backup(name) => {
-            let path = path(name)?;
+            let path = expand_home(name)?;
             if path.is_dir() || name.ends_with('/') {
                 return Err(format!(
                     "{} is a directory: specify a file name for the backup",
@@ -272,7 +272,7 @@ fn remove_abandoned_downloads(folder: &Path, prefix: &str) {
 }
 
 /// Expands a leading `~/`.
-fn path(name: &str) -> Result<PathBuf, String> {
+fn expand_home(name: &str) -> Result<PathBuf, String> {
     match name.strip_prefix("~/") {
         Some(rest) => std::env::home_dir()
             .map(|home| home.join(rest))

@@ -56,7 +56,7 @@ struct Suspended {
     is_pending: bool,
     call: Option<Box<dyn Any + Send>>,
     /// The intermediate state of a multi-step call: a new session or a clock attachment.
-    opening: Option<Box<dyn Any + Send>>,
+    partial_state: Option<Box<dyn Any + Send>>,
 }
 
 impl Default for Cancel {
@@ -79,14 +79,14 @@ impl Cancel {
 
     /// Creates a token whose calls return a `Pending` error after each `slice`, so that the host
     /// can run signal handlers. Repeating a call with the same token resumes it.
-    pub fn in_slices(slice: Duration, deadline: Option<Duration>) -> Self {
+    pub fn with_time_slice(slice: Duration, deadline: Option<Duration>) -> Self {
         let deadline = deadline.and_then(|after| Instant::now().checked_add(after));
         Self::with(deadline, Some(slice), None)
     }
 
     /// Creates a token whose calls never block. `waker` reports `key` when a call is ready to be
-    /// resumed, as with [`Cancel::in_slices`].
-    pub fn woken_by(waker: &Waker, key: u64, deadline: Option<Duration>) -> Self {
+    /// resumed, as with [`Cancel::with_time_slice`].
+    pub fn with_waker(waker: &Waker, key: u64, deadline: Option<Duration>) -> Self {
         let deadline = deadline.and_then(|after| Instant::now().checked_add(after));
         let call_waker = CallWaker {
             waker: waker.clone(),
@@ -105,7 +105,7 @@ impl Cancel {
     }
 
     /// Returns the end of a slice that starts now.
-    pub(crate) fn slice(&self) -> Option<Instant> {
+    pub(crate) fn slice_deadline(&self) -> Option<Instant> {
         Instant::now().checked_add(self.shared.slice?)
     }
 
@@ -123,13 +123,13 @@ impl Cancel {
         suspended.call = call.map(|call| Box::new(call) as Box<dyn Any + Send>);
     }
 
-    pub(crate) fn opening<T: 'static>(&self) -> Option<T> {
-        let opening = lock(&self.shared.suspended).opening.take()?;
+    pub(crate) fn take_partial_state<T: 'static>(&self) -> Option<T> {
+        let opening = lock(&self.shared.suspended).partial_state.take()?;
         opening.downcast::<T>().ok().map(|opening| *opening)
     }
 
-    pub(crate) fn keep_opening<T: Send + 'static>(&self, session: T) {
-        lock(&self.shared.suspended).opening = Some(Box::new(session));
+    pub(crate) fn save_partial_state<T: Send + 'static>(&self, session: T) {
+        lock(&self.shared.suspended).partial_state = Some(Box::new(session));
     }
 
     fn with(
@@ -154,7 +154,7 @@ impl Cancel {
 
     /// Cancels all current and future calls. Has no effect after the deadline.
     pub fn trigger(&self) {
-        if self.stopped().is_none() {
+        if self.stop_reason().is_none() {
             let _ = self.shared.state.compare_exchange(
                 LIVE,
                 CANCELLED,
@@ -176,7 +176,7 @@ impl Cancel {
     }
 
     /// Returns the stop reason, if any. Once set, it never changes.
-    pub fn stopped(&self) -> Option<Stop> {
+    pub fn stop_reason(&self) -> Option<Stop> {
         let mut state = self.shared.state.load(Ordering::SeqCst);
         if state == LIVE
             && self
@@ -244,14 +244,14 @@ mod tests {
     #[test]
     fn first_stop_reason_wins() {
         let triggered = Cancel::with_deadline(Duration::from_secs(3600));
-        assert_eq!(triggered.stopped(), None);
+        assert_eq!(triggered.stop_reason(), None);
         triggered.trigger();
-        assert_eq!(triggered.clone().stopped(), Some(Stop::Cancelled));
+        assert_eq!(triggered.clone().stop_reason(), Some(Stop::Cancelled));
         let expired = Cancel::with_deadline(Duration::ZERO);
         expired.trigger();
-        assert_eq!(expired.stopped(), Some(Stop::Deadline));
+        assert_eq!(expired.stop_reason(), Some(Stop::Deadline));
         assert_eq!(
-            Cancel::with_deadline(Duration::from_millis(u64::MAX)).stopped(),
+            Cancel::with_deadline(Duration::from_millis(u64::MAX)).stop_reason(),
             None
         );
     }

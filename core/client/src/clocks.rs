@@ -18,7 +18,7 @@ pub struct Clock {
 impl Session {
     /// Returns a domain's clock, attaching it if necessary.
     pub fn clock(&self, domain: &str, cancel: Option<&Cancel>) -> Result<Clock, Error> {
-        let attach = match cancel.and_then(Cancel::opening::<Execution>) {
+        let attach = match cancel.and_then(Cancel::take_partial_state::<Execution>) {
             Some(attach) => attach,
             None => {
                 if let Some(clock) = self.attached_clock(domain)? {
@@ -39,7 +39,7 @@ impl Session {
                 Error::new(ErrorKind::Rejected, message)
             }),
             (Err(error), Some(cancel)) if cancel.is_pending() => {
-                cancel.keep_opening(attach);
+                cancel.save_partial_state(attach);
                 Err(error)
             }
             (Err(error), _) => {
@@ -59,7 +59,7 @@ impl Session {
     fn attached_clock(&self, domain: &str) -> Result<Option<Clock>, Error> {
         check_name(domain)?;
         let session = self.weak_handle()?;
-        let id = session.enter(|engine, _| engine.hold_clock(domain))?;
+        let id = session.enter(|engine, _| engine.add_clock_reader(domain))?;
         Ok(id.map(|id| Clock { session, id }))
     }
 
@@ -97,7 +97,7 @@ impl Clock {
     pub fn next(&self, cancel: Option<&Cancel>) -> Result<Option<ClockEvent>, Error> {
         match self
             .session
-            .call(Call::NextClockEventOf(self.id), cancel, None)?
+            .call(Call::NextDomainClockEvent(self.id), cancel, None)?
         {
             CallResult::ClockEvent(event) => Ok(Some(event)),
             CallResult::EndOfStream => Ok(None),

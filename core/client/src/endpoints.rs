@@ -44,7 +44,7 @@ fn invalid(reason: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidArgument, reason)
 }
 
-pub(crate) fn refused(refusal: Refusal) -> Error {
+pub(crate) fn batch_error(refusal: Refusal) -> Error {
     match refusal {
         Refusal::Argument(reason) => Error::new(ErrorKind::InvalidArgument, reason),
         Refusal::Type(reason) => Error::new(ErrorKind::Type, reason),
@@ -193,7 +193,7 @@ impl Producer {
                 "the batch has {rows} rows, but the limit is {max}: split it"
             )));
         }
-        let stream = batch.stream().map_err(refused)?.clone();
+        let stream = batch.stream().map_err(batch_error)?.clone();
         self.submit_stream(stream, cancel)
     }
 

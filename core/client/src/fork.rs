@@ -14,6 +14,6 @@ pub fn generation() -> u64 {
 }
 
 /// Must be called in a forked child before any other use of the library. Async-signal-safe.
-pub fn forked() {
+pub fn on_fork() {
     GENERATION.fetch_add(1, Ordering::Relaxed);
 }

@@ -81,7 +81,7 @@ impl Default for Assembler {
 
 impl Assembler {
     /// Sets the maximum message size in bytes (F-10).
-    pub(crate) fn limit(&mut self, limit: usize) {
+    pub(crate) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 

@@ -43,9 +43,9 @@ impl Keepalive {
                 biased;
                 result = connection => match result {
                     Ok(()) => "the connection was closed".to_owned(),
-                    Err(error) => crate::stream::lost(&error),
+                    Err(error) => crate::stream::describe_error(&error),
                 },
-                Some(()) = self.until_silent(pings, reads) => {
+                Some(()) = self.wait_for_ping_timeout(pings, reads) => {
                     format!("no reply to a keepalive ping within {:?}", self.timeout)
                 }
             }
@@ -60,7 +60,11 @@ impl Keepalive {
     }
 
     /// Returns `Some` once a ping times out, or `None` if the connection fails by itself.
-    async fn until_silent(self, pings: Option<PingPong>, reads: ReadCounter) -> Option<()> {
+    async fn wait_for_ping_timeout(
+        self,
+        pings: Option<PingPong>,
+        reads: ReadCounter,
+    ) -> Option<()> {
         let mut pings = pings?;
         loop {
             sleep(self.interval).await;

@@ -20,9 +20,9 @@ pub(crate) fn wait<'a, T>(
     match deadline {
         None => changed.wait(guard).unwrap_or_else(PoisonError::into_inner),
         Some(deadline) => {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             changed
-                .wait_timeout(guard, left)
+                .wait_timeout(guard, remaining)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0
         }

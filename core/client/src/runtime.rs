@@ -58,8 +58,8 @@ pub(crate) fn handle() -> Result<&'static Handle, String> {
             slot.workers.get_or_init(|| started)
         }
     };
-    let turn = NEXT_WORKER.fetch_add(1, Ordering::Relaxed);
-    let worker = turn.checked_rem(workers.len());
+    let index = NEXT_WORKER.fetch_add(1, Ordering::Relaxed);
+    let worker = index.checked_rem(workers.len());
     worker
         .and_then(|worker| workers.get(worker))
         .ok_or_else(|| "the client has no threads".to_owned())

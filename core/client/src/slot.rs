@@ -60,7 +60,7 @@ impl<T: Send + 'static> Slot<T> {
     pub(crate) fn wait(self: &Arc<Self>, cancel: Option<&Cancel>) -> WaitResult<T> {
         let _registration =
             cancel.map(|cancel| cancel.register(Arc::clone(self) as Arc<dyn Waiter>));
-        let slice = cancel.and_then(Cancel::slice);
+        let slice = cancel.and_then(Cancel::slice_deadline);
         let until = [slice, cancel.and_then(Cancel::deadline)];
         let until = until.into_iter().flatten().min();
         let mut state = lock(&self.state);
@@ -68,7 +68,7 @@ impl<T: Send + 'static> Slot<T> {
             if let Some(result) = state.result.take() {
                 return WaitResult::Result(result);
             }
-            if let Some(stop) = cancel.and_then(Cancel::stopped) {
+            if let Some(stop) = cancel.and_then(Cancel::stop_reason) {
                 return WaitResult::Stopped(stop);
             }
             if slice.is_some_and(|slice| slice <= Instant::now()) {

@@ -26,9 +26,9 @@ const EXCHANGE: &str = "/nervix.session.Session/Exchange";
 
 /// Trades latency for throughput. A reply can queue behind a full window, which takes a few
 /// milliseconds to read, and a 50 ms round trip limits the stream to 40 MiB/s.
-const STREAM_WINDOW: u32 = 2 << 20;
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Each connection has a single stream, so the stream window is the effective limit.
-const CONNECTION_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const MAX_FRAME_BYTES: u32 = 256 << 10;
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 
@@ -50,7 +50,7 @@ pub(crate) enum Command {
 pub(crate) struct ConnectConfig {
     pub(crate) authorization: Option<HeaderValue>,
     /// CA certificates that replace the system's.
-    pub(crate) trusted: Option<CaCertificates>,
+    pub(crate) ca_certificates: Option<CaCertificates>,
     /// Shared among all addresses of a name. It is slightly below the engine's own timeout, so that
     /// the last address is still tried and its error reported.
     pub(crate) connect_timeout: Duration,
@@ -101,7 +101,7 @@ pub(crate) async fn run(
 }
 
 /// A started gRPC call and its dedicated connection.
-pub(crate) struct Opened {
+pub(crate) struct OpenCall {
     pub(crate) connection: Connection,
     pub(crate) sending: SendStream<Message>,
     pub(crate) response: ResponseFuture,
@@ -115,29 +115,31 @@ pub(crate) async fn open(
     connect_config: ConnectConfig,
     path: &str,
     offered: Option<&Limits>,
-) -> Result<Opened, String> {
+) -> Result<OpenCall, String> {
     let (stream, reads) = transport::connect(
         origin,
-        connect_config.trusted.as_ref(),
+        connect_config.ca_certificates.as_ref(),
         connect_config.connect_timeout,
     )
     .await?;
-    let refused = |error: h2::Error| format!("HTTP/2 with {origin} failed: {error}");
+    let handshake_error = |error: h2::Error| format!("HTTP/2 with {origin} failed: {error}");
     let (requests, mut connection) = h2::client::Builder::new()
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(MAX_FRAME_BYTES)
         .max_header_list_size(MAX_HEADER_BYTES)
         .enable_push(false)
         .handshake::<_, Message>(stream)
         .await
-        .map_err(refused)?;
+        .map_err(handshake_error)?;
     // Wait for the server's first bytes, to avoid sending credentials to a different protocol.
     poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
         Poll::Ready(ended) => {
             let reason = ended
                 .err()
-                .map_or("the connection was closed".to_owned(), |error| lost(&error));
+                .map_or("the connection was closed".to_owned(), |error| {
+                    describe_error(&error)
+                });
             Poll::Ready(Err(format!(
                 "{reason}: check that the port is a Nervix session port"
             )))
@@ -146,10 +148,12 @@ pub(crate) async fn open(
         Poll::Pending => Poll::Pending,
     })
     .await?;
-    let mut requests = requests.ready().await.map_err(refused)?;
+    let mut requests = requests.ready().await.map_err(handshake_error)?;
     let request = request(origin, path, connect_config.authorization, offered)?;
-    let (response, sending) = requests.send_request(request, false).map_err(refused)?;
-    Ok(Opened {
+    let (response, sending) = requests
+        .send_request(request, false)
+        .map_err(handshake_error)?;
+    Ok(OpenCall {
         connection: connect_config.keepalive.supervise(connection, reads),
         sending,
         response,
@@ -304,7 +308,7 @@ impl ResponseReader {
             return Err(violation(reason));
         }
         if let Some(limits) = self.announced {
-            self.assembler.limit(limits.frame);
+            self.assembler.set_limit(limits.frame);
         }
         Ok(())
     }
@@ -320,7 +324,7 @@ impl ResponseReader {
             Receiving::Headers(response) => {
                 let response = match std::task::ready!(Pin::new(response).poll(cx)) {
                     Ok(response) => response,
-                    Err(error) => return Poll::Ready(Err(Cause::Lost(lost(&error)))),
+                    Err(error) => return Poll::Ready(Err(Cause::Lost(describe_error(&error)))),
                 };
                 if let Some(cause) = refusal(&response) {
                     if response
@@ -359,19 +363,21 @@ impl ResponseReader {
                         return Poll::Ready(Err(Cause::Violation(reason)));
                     }
                 }
-                Some(Err(error)) => return Poll::Ready(Err(Cause::Lost(lost(&error)))),
+                Some(Err(error)) => return Poll::Ready(Err(Cause::Lost(describe_error(&error)))),
                 None => {
                     let cause = match std::task::ready!(stream.poll_trailers(cx)) {
-                        Ok(Some(trailers)) if !self.assembler.is_partial() => status(&trailers),
+                        Ok(Some(trailers)) if !self.assembler.is_partial() => {
+                            parse_status(&trailers)
+                        }
                         Ok(Some(_)) => Some(Cause::Violation(
                             "the call ended inside a message".to_owned(),
                         )),
                         Ok(None) => None,
-                        Err(error) => Some(Cause::Lost(lost(&error))),
+                        Err(error) => Some(Cause::Lost(describe_error(&error))),
                     };
-                    let none =
+                    let missing_status =
                         || Cause::Lost("the server ended the stream without a status".to_owned());
-                    return Poll::Ready(Err(cause.unwrap_or_else(none)));
+                    return Poll::Ready(Err(cause.unwrap_or_else(missing_status)));
                 }
             },
         }
@@ -385,15 +391,15 @@ const LIMITS_CHANGED_HEADER: &str = "nervix-session-bounds-changed";
 /// Detects the protocol version from the first frame and the announced limits.
 fn detect_dialect(first: &Frame, announced: Option<Limits>) -> Result<Dialect, String> {
     let identifier = first.get(4..8).unwrap_or_default();
-    let is = |protocol: ProtocolVersion| identifier == protocol.identifier().as_bytes();
+    let has_identifier = |protocol: ProtocolVersion| identifier == protocol.identifier().as_bytes();
     match announced {
-        None if is(ProtocolVersion::Nxel) => {
+        None if has_identifier(ProtocolVersion::Nxel) => {
             Err("the server announces no limits (F-10)".to_owned())
         }
-        Some(_) if is(ProtocolVersion::Nxsm) => {
+        Some(_) if has_identifier(ProtocolVersion::Nxsm) => {
             Err("the server uses an unsupported protocol version: upgrade the server".to_owned())
         }
-        None => Ok(Dialect::of(ProtocolVersion::Nxsm)),
+        None => Ok(Dialect::new(ProtocolVersion::Nxsm)),
         Some(limits) => Ok(Dialect {
             protocol: ProtocolVersion::Nxel,
             limits,
@@ -404,7 +410,7 @@ fn detect_dialect(first: &Frame, announced: Option<Limits>) -> Result<Dialect, S
 /// Returns the cause if the response headers refuse the call.
 fn refusal(response: &Response<RecvStream>) -> Option<Cause> {
     // A trailers-only response has its gRPC status here. It takes precedence over the HTTP status.
-    if let Some(cause) = status(response.headers()) {
+    if let Some(cause) = parse_status(response.headers()) {
         return Some(cause);
     }
     let code = response.status();
@@ -433,7 +439,7 @@ fn refusal(response: &Response<RecvStream>) -> Option<Cause> {
 }
 
 /// Parses the gRPC status from headers or trailers.
-fn status(headers: &HeaderMap) -> Option<Cause> {
+fn parse_status(headers: &HeaderMap) -> Option<Cause> {
     const STATUS: HeaderName = HeaderName::from_static("grpc-status");
     const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
     let code = headers.get(STATUS)?;
@@ -477,7 +483,7 @@ fn decode_message(encoded: &[u8]) -> String {
 }
 
 /// Describes a stream or connection error.
-pub(crate) fn lost(error: &h2::Error) -> String {
+pub(crate) fn describe_error(error: &h2::Error) -> String {
     if error.is_io() {
         return match error.get_io() {
             Some(error) => format!("the connection broke: {error}"),

@@ -17,7 +17,7 @@ impl Session {
     /// Returns a reader for the name and generation reported by CREATE SUBSCRIPTION.
     pub fn subscription(&self, name: &str, generation: u64) -> Result<Subscription, Error> {
         let session = self.weak_handle()?;
-        let id = session.enter(|engine, _| engine.hold_subscription(name, generation))?;
+        let id = session.enter(|engine, _| engine.add_subscription_reader(name, generation))?;
         let id = id.ok_or_else(|| {
             let message = format!("the subscription {name} has ended: subscribe again");
             Error::new(ErrorKind::Closed, message)
@@ -31,7 +31,7 @@ impl Subscription {
     pub fn next(&self, cancel: Option<&Cancel>) -> Result<Option<Event>, Error> {
         match self
             .session
-            .call(Call::NextEventOf(self.id), cancel, None)?
+            .call(Call::NextSubscriptionEvent(self.id), cancel, None)?
         {
             CallResult::Event(event) => Ok(Some(event)),
             CallResult::EndOfStream => Ok(None),
@@ -41,7 +41,7 @@ impl Subscription {
 
     /// Returns the next event, if any, without blocking.
     pub fn try_next(&self) -> Option<Event> {
-        let try_next = |engine: &mut Engine, now| engine.arrived_event(now, self.id);
+        let try_next = |engine: &mut Engine, now| engine.try_next_event(now, self.id);
         self.session.enter(try_next).ok().flatten()
     }
 

@@ -41,8 +41,8 @@ impl CaCertificates {
             Error::new(ErrorKind::InvalidArgument, message)
         };
         let mut pem = Vec::new();
-        let read = File::open(path).and_then(|opened| {
-            opened
+        let read = File::open(path).and_then(|reader| {
+            reader
                 .take(MAX_CA_FILE_BYTES.saturating_add(1))
                 .read_to_end(&mut pem)
         });
@@ -54,14 +54,14 @@ impl CaCertificates {
         }
         let mut roots = RootCertStore::empty();
         for (number, certificate) in (1_u32..).zip(CertificateDer::pem_slice_iter(&pem)) {
-            let unusable = |reason: String| {
+            let certificate_error = |reason: String| {
                 invalid(format!("cannot be used: its certificate {number} {reason}"))
             };
             let certificate =
-                certificate.map_err(|error| unusable(format!("is not PEM: {error}")))?;
+                certificate.map_err(|error| certificate_error(format!("is not PEM: {error}")))?;
             roots
                 .add(certificate)
-                .map_err(|error| unusable(format!("is not a CA certificate: {error}")))?;
+                .map_err(|error| certificate_error(format!("is not a CA certificate: {error}")))?;
         }
         if roots.is_empty() {
             return Err(invalid(
@@ -79,10 +79,10 @@ impl CaCertificates {
 /// Returns the TLS configuration. System certificates, which `SSL_CERT_FILE` and `SSL_CERT_DIR`
 /// override, are reloaded for each connection because they can change at run time.
 pub(crate) async fn client_config(
-    trusted: Option<&CaCertificates>,
+    ca_certificates: Option<&CaCertificates>,
 ) -> Result<Arc<ClientConfig>, String> {
-    if let Some(trusted) = trusted {
-        return Ok(Arc::clone(&trusted.config));
+    if let Some(ca_certificates) = ca_certificates {
+        return Ok(Arc::clone(&ca_certificates.config));
     }
     let read = tokio::task::spawn_blocking(system).await;
     read.map_err(|error| format!("TLS could not be set up: {error}"))?
@@ -116,12 +116,12 @@ fn config(roots: RootCertStore) -> Result<ClientConfig, String> {
 }
 
 /// Describes a handshake failure and how to fix it.
-pub(crate) fn describe(error: &std::io::Error, trusted: Option<&CaCertificates>) -> String {
+pub(crate) fn describe(error: &std::io::Error, ca_certificates: Option<&CaCertificates>) -> String {
     use rustls::Error as Tls;
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
     let text = match cause {
         Some(Tls::InvalidCertificate(reason)) => match reason {
-            CertificateError::UnknownIssuer => match trusted {
+            CertificateError::UnknownIssuer => match ca_certificates {
                 Some(CaCertificates { file, .. }) => {
                     format!("the server's certificate has no trusted issuer in the CA file {file}")
                 }

@@ -44,7 +44,7 @@ impl ReadCounter {
 
 /// Recognizes another protocol by its first byte. In HTTP/2 this is the high byte of the SETTINGS
 /// length, which is never this large.
-fn other_protocol(first: u8) -> Option<&'static str> {
+fn detect_other_protocol(first: u8) -> Option<&'static str> {
     match first {
         // A TLS alert or handshake record.
         21 | 22 => Some("the server speaks TLS: check the port, or use https://"),
@@ -63,7 +63,7 @@ impl AsyncRead for Socket {
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if let Some(first) = buffer.filled().get(before) {
             if self.plaintext && self.reads.get() == 0 {
-                if let Some(reason) = other_protocol(*first) {
+                if let Some(reason) = detect_other_protocol(*first) {
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
                 }
             }
@@ -94,7 +94,7 @@ impl AsyncWrite for Socket {
 /// Connects to an origin, over TLS when it is https. The error is one line.
 pub(crate) async fn connect(
     origin: &Origin,
-    trusted: Option<&CaCertificates>,
+    ca_certificates: Option<&CaCertificates>,
     connect_timeout: Duration,
 ) -> Result<(Box<dyn Stream>, ReadCounter), String> {
     let stream = dial(origin, connect_timeout).await?;
@@ -102,14 +102,14 @@ pub(crate) async fn connect(
     if !origin.secure {
         return Ok((Box::new(stream), reads));
     }
-    let client_config = tls::client_config(trusted).await?;
+    let client_config = tls::client_config(ca_certificates).await?;
     // Verify the certificate against the host name, not the resolved address (T-2).
     let name = ServerName::try_from(origin.host.clone())
         .map_err(|_| format!("invalid TLS server name {:?}", origin.host))?;
     let stream = TlsConnector::from(client_config)
         .connect(name, stream)
         .await
-        .map_err(|error| tls::describe(&error, trusted))?;
+        .map_err(|error| tls::describe(&error, ca_certificates))?;
     match stream.get_ref().1.alpn_protocol() {
         Some(HTTP2) => Ok((Box::new(stream), reads)),
         _ => Err(NO_HTTP2.to_owned()),

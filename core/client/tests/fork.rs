@@ -52,7 +52,7 @@ fn inherited_handles_are_closed_and_leaked() {
     delivery.retry(None).unwrap();
     server.rest();
 
-    fork::forked();
+    fork::on_fork();
     assert_eq!(producer.state(), EndpointState::Closed);
     assert_eq!(producer.contract().generation, 3);
     for kind in [

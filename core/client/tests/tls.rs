@@ -100,7 +100,7 @@ fn stalled_ca_file_does_not_block_caller() {
 
     // A resumed call must not reread the file.
     let (reader, mut writer) = std::io::pipe().unwrap();
-    let cancel = Cancel::in_slices(SLICE, None);
+    let cancel = Cancel::with_time_slice(SLICE, None);
     let error = connect(&server, &reader, &cancel).unwrap_err();
     assert_eq!(error.kind, ErrorKind::Pending);
     writer.write_all(authority.pem().as_bytes()).unwrap();

@@ -11,7 +11,7 @@ use nervix_wire::types::{
 use crate::api::{truncate_message, ClockEvent, ClockEventKind, ClockId, ConnId, Next};
 use crate::projection::{DomainClock, Tick};
 use crate::restoration::RestorationCause;
-use crate::servers::{Backoff, Jitter, BACKGROUND};
+use crate::servers::{Backoff, Jitter, BACKGROUND_BACKOFF};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttachState {
@@ -37,14 +37,14 @@ struct Clock {
     backoff: Backoff,
     /// The number of dedicated readers. With none, events go to the session-wide reader.
     readers: usize,
-    unread: Unread,
+    unread: UnreadEvents,
     /// Orders clocks by their oldest unread event; 0 if there is none.
     sequence: u64,
 }
 
 /// Unread events, in delivery order.
 #[derive(Debug, Default)]
-struct Unread {
+struct UnreadEvents {
     interrupted: bool,
     restoration_failed: Option<ClockEventKind>,
     state: bool,
@@ -52,7 +52,7 @@ struct Unread {
     ended: Option<DomainClockAttachmentEndReason>,
 }
 
-impl Unread {
+impl UnreadEvents {
     fn any(&self) -> bool {
         self.interrupted
             || self.restoration_failed.is_some()
@@ -68,14 +68,14 @@ pub(crate) struct Clocks {
     /// Ended attachments that still have unread events.
     ended: BTreeMap<Arc<str>, Clock>,
     /// The most recently allocated clock ID.
-    next: u64,
+    last_id: u64,
     /// The most recently allocated sequence number.
     last_sequence: u64,
 }
 
 impl Clocks {
     /// Returns whether the clock is attached and has at most this many handles.
-    pub(crate) fn has_at_most(&self, domain: &str, readers: usize) -> bool {
+    pub(crate) fn has_at_most_readers(&self, domain: &str, readers: usize) -> bool {
         self.clocks
             .get(domain)
             .is_some_and(|clock| clock.readers <= readers)
@@ -106,7 +106,7 @@ impl Clocks {
     }
 
     /// Registers a dedicated reader.
-    pub(crate) fn hold(&mut self, domain: &str) -> Option<ClockId> {
+    pub(crate) fn add_reader(&mut self, domain: &str) -> Option<ClockId> {
         let clock = self
             .clocks
             .get_mut(domain)
@@ -116,7 +116,7 @@ impl Clocks {
     }
 
     /// Unregisters a dedicated reader.
-    pub(crate) fn release(&mut self, id: ClockId) {
+    pub(crate) fn remove_reader(&mut self, id: ClockId) {
         if let Some(clock) = self.find_mut(id) {
             clock.readers = clock.readers.saturating_sub(1);
         }
@@ -137,7 +137,7 @@ impl Clocks {
     }
 
     /// Handles a successful reply to the host's attach (K-2).
-    pub(crate) fn attached(
+    pub(crate) fn on_attached(
         &mut self,
         domain: &str,
         conn: ConnId,
@@ -149,11 +149,11 @@ impl Clocks {
         // attach was abandoned, queue a state event so that one precedes the first tick (B-9).
         let previous = self.clocks.remove(&domain);
         self.ended.remove(&domain);
-        self.next = self.next.saturating_add(1);
+        self.last_id = self.last_id.saturating_add(1);
         let clock = Clock {
             id: previous
                 .as_ref()
-                .map_or(ClockId(self.next), |clock| clock.id),
+                .map_or(ClockId(self.last_id), |clock| clock.id),
             domain: Arc::clone(&domain),
             state: AttachState::Attached(conn),
             attaching: None,
@@ -163,9 +163,9 @@ impl Clocks {
             early_tick: None,
             backoff: Backoff::default(),
             readers: previous.as_ref().map_or(0, |clock| clock.readers),
-            unread: Unread {
+            unread: UnreadEvents {
                 state: previous.is_some() || !awaited,
-                ..Unread::default()
+                ..UnreadEvents::default()
             },
             sequence: 0,
         };
@@ -175,7 +175,7 @@ impl Clocks {
 
     /// Handles a successful reattach. When moving from a live exchange, the latest tick is kept if
     /// the clock is still paced and in the same generation (K-5).
-    pub(crate) fn reattached(
+    pub(crate) fn on_reattached(
         &mut self,
         domain: &str,
         conn: ConnId,
@@ -184,27 +184,27 @@ impl Clocks {
         let Some(clock) = self.attaching_on(domain, conn) else {
             return;
         };
-        let moved = matches!(clock.state, AttachState::Attached(old) if old != conn);
+        let is_handover = matches!(clock.state, AttachState::Attached(old) if old != conn);
         clock.state = AttachState::Attached(conn);
         clock.attaching = None;
         clock.backoff.reset();
-        if moved && is_behind(&observed, &clock.clock) {
+        if is_handover && is_behind(&observed, &clock.clock) {
             // The new server lags behind the old one. Its later frames will catch up.
             return;
         }
         let changed = clock.clock != observed;
-        if !moved || clock.clock.generation != observed.generation || !is_paced(&observed) {
+        if !is_handover || clock.clock.generation != observed.generation || !is_paced(&observed) {
             clock.forget_tick();
         }
         clock.clock = observed;
-        if !moved || changed {
+        if !is_handover || changed {
             clock.unread.state = true;
         }
         self.touch(domain);
     }
 
     /// Handles an "already attached" reply. Later frames report the clock's state (K-5).
-    pub(crate) fn already_attached(&mut self, domain: &str, conn: ConnId) {
+    pub(crate) fn on_already_attached(&mut self, domain: &str, conn: ConnId) {
         if let Some(clock) = self.attaching_on(domain, conn) {
             clock.state = AttachState::Attached(conn);
             clock.attaching = None;
@@ -213,7 +213,7 @@ impl Clocks {
     }
 
     /// Handles a refused reattach, which interrupts even an attachment that was still live (K-5).
-    pub(crate) fn reattach_refused(
+    pub(crate) fn on_reattach_refused(
         &mut self,
         domain: &str,
         conn: ConnId,
@@ -228,7 +228,7 @@ impl Clocks {
         if matches!(clock.state, AttachState::Attached(_)) {
             clock.interrupt();
         }
-        let wait = clock.backoff.next(BACKGROUND, jitter);
+        let wait = clock.backoff.next(BACKGROUND_BACKOFF, jitter);
         clock.state = AttachState::Waiting(Some(now.saturating_add(wait)));
         clock.attaching = None;
         clock.unread.restoration_failed = Some(ClockEventKind::RestorationFailed {
@@ -240,9 +240,9 @@ impl Clocks {
     }
 
     /// Handles a reattach that failed because the domain was removed (K-5).
-    pub(crate) fn not_found(&mut self, domain: &str, conn: ConnId) {
+    pub(crate) fn on_domain_not_found(&mut self, domain: &str, conn: ConnId) {
         if self.attaching_on(domain, conn).is_some() {
-            self.ended(domain, DomainClockAttachmentEndReason::DomainRemoved);
+            self.on_ended(domain, DomainClockAttachmentEndReason::DomainRemoved);
         }
     }
 
@@ -254,7 +254,7 @@ impl Clocks {
     }
 
     /// Makes every clock due, so that clocks are restored first on the new exchange (D-5).
-    pub(crate) fn exchange_opened(&mut self) {
+    pub(crate) fn on_exchange_opened(&mut self) {
         for clock in self.clocks.values_mut() {
             clock.attaching = None;
             if let AttachState::Waiting(due) = &mut clock.state {
@@ -263,26 +263,26 @@ impl Clocks {
         }
     }
 
-    pub(crate) fn attaching(&mut self, domain: &str, conn: ConnId) {
+    pub(crate) fn set_attaching(&mut self, domain: &str, conn: ConnId) {
         if let Some(clock) = self.clocks.get_mut(domain) {
             clock.attaching = Some(conn);
         }
     }
 
-    pub(crate) fn detaching(&mut self, domain: &str, detaching: bool) {
+    pub(crate) fn set_detaching(&mut self, domain: &str, detaching: bool) {
         if let Some(clock) = self.clocks.get_mut(domain) {
             clock.detaching = detaching;
         }
     }
 
     /// Removes the clock and its unread events (K-3).
-    pub(crate) fn detached(&mut self, domain: &str) {
+    pub(crate) fn on_detached(&mut self, domain: &str) {
         self.clocks.remove(domain);
         self.ended.remove(domain);
     }
 
     /// The server ended the attachment.
-    pub(crate) fn ended(&mut self, domain: &str, reason: DomainClockAttachmentEndReason) {
+    pub(crate) fn on_ended(&mut self, domain: &str, reason: DomainClockAttachmentEndReason) {
         if let Some(mut clock) = self.clocks.remove(domain) {
             clock.forget_tick();
             clock.unread.ended = Some(reason);
@@ -298,7 +298,7 @@ impl Clocks {
     }
 
     /// The server installed a clock (K-3).
-    pub(crate) fn observed(
+    pub(crate) fn on_observed(
         &mut self,
         domain: &str,
         conn: ConnId,
@@ -322,7 +322,7 @@ impl Clocks {
     }
 
     /// The domain's authority accepted a tick (K-3).
-    pub(crate) fn ticked(&mut self, conn: ConnId, ticked: &DomainClockTicked) {
+    pub(crate) fn on_tick(&mut self, conn: ConnId, ticked: &DomainClockTicked) {
         let Some(clock) = self.attached_on(&ticked.domain, conn) else {
             return;
         };
@@ -341,7 +341,7 @@ impl Clocks {
     }
 
     /// Interrupts the clocks attached on a lost exchange (K-5).
-    pub(crate) fn exchange_lost(&mut self, conn: ConnId) {
+    pub(crate) fn on_exchange_lost(&mut self, conn: ConnId) {
         let domains: Vec<Arc<str>> = self.clocks.keys().cloned().collect();
         for domain in domains {
             let Some(clock) = self.clocks.get_mut(&domain) else {

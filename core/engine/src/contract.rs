@@ -203,7 +203,7 @@ impl Contract {
     }
 
     /// Compares a restored endpoint's contract with this one and returns the difference, if any.
-    pub(crate) fn drift(&self, restored: &Contract) -> Option<ReopenReason> {
+    pub(crate) fn detect_change(&self, restored: &Contract) -> Option<ReopenReason> {
         if self.generation != restored.generation {
             Some(ReopenReason::GenerationChanged)
         } else if self.schema != restored.schema {

@@ -9,7 +9,7 @@ use nervix_wire::{Dialect, EncodeError, Outgoing, ProtocolVersion, Reassembler, 
 use crate::api::{CallId, ConnId, EndpointId, ExecutionId, Role, SubscriptionId};
 use crate::origin::Origin;
 
-/// Requests in flight that a server promises to admit (C-6).
+/// The number of concurrent requests that a server must admit (C-6).
 const MAX_IN_FLIGHT: usize = 64;
 
 /// The total size of partial replies, as a multiple of the transfer limit. High enough that a
@@ -50,7 +50,7 @@ pub(crate) enum PendingRequest {
 }
 
 impl PendingRequest {
-    /// The command it belongs to.
+    /// Returns the command that this request belongs to.
     pub(crate) fn execution(&self) -> Option<ExecutionId> {
         match self {
             Self::Command(execution)
@@ -108,7 +108,7 @@ pub(crate) struct Exchange {
     /// The interval between the server's progress reports (C-12).
     progress_interval_ms: u64,
     /// When the session was established.
-    pub(crate) since: u64,
+    pub(crate) opened_at: u64,
     /// Whether a host request has been answered on this exchange.
     pub(crate) served_host: bool,
     /// When a frame last arrived.
@@ -127,7 +127,7 @@ pub(crate) struct Exchange {
 
 /// Why a request was not written.
 #[derive(Debug)]
-pub(crate) enum Unsent {
+pub(crate) enum SendError {
     /// The in-flight limit is reached; retry after a reply.
     Full,
     /// The request cannot be encoded as a valid frame.
@@ -147,7 +147,7 @@ impl Exchange {
             origin,
             dialect,
             progress_interval_ms: (request_timeout_ns / 4_000_000).max(100),
-            since: now,
+            opened_at: now,
             served_host: false,
             last_received: now,
             last_id: 0,
@@ -165,17 +165,17 @@ impl Exchange {
         purpose: PendingRequest,
         request: ClientRequest,
         now: u64,
-    ) -> Result<(u64, Outgoing), Unsent> {
+    ) -> Result<(u64, Outgoing), SendError> {
         // If no request in flight can time out, only a probe can detect a dead server. Let it
         // exceed the limit: even a rejection proves liveness.
-        let bypass_limit = purpose == PendingRequest::Probe && self.oldest().is_none();
+        let bypass_limit = purpose == PendingRequest::Probe && self.oldest_sent_at().is_none();
         if purpose.counts_toward_limit() && !self.has_room() && !bypass_limit {
-            return Err(Unsent::Full);
+            return Err(SendError::Full);
         }
         // Unreachable in practice, but request IDs must never wrap (C-1).
         let Some(id) = self.last_id.checked_add(1) else {
             self.ids_exhausted = true;
-            return Err(Unsent::Full);
+            return Err(SendError::Full);
         };
         let message = ClientMessage {
             request_id: id,
@@ -184,7 +184,7 @@ impl Exchange {
                 .then_some(self.progress_interval_ms),
         };
         let frame = nervix_wire::encode_request(message, &self.dialect);
-        let frame = frame.map_err(Unsent::Refused)?;
+        let frame = frame.map_err(SendError::Refused)?;
         self.last_id = id;
         self.pending.insert(
             id,
@@ -209,17 +209,17 @@ impl Exchange {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        let counted = self
+        let in_flight = self
             .pending
             .values()
             .filter(|pending| pending.purpose.counts_toward_limit())
             .count();
-        counted.saturating_add(self.abandoned.len()) < MAX_IN_FLIGHT
+        in_flight.saturating_add(self.abandoned.len()) < MAX_IN_FLIGHT
     }
 
-    /// Matches a reply to its request, which stays in flight until [`Exchange::completed`]. Returns
-    /// `None` for a partial reply or an unknown request (C-3).
-    pub(crate) fn answered(
+    /// Matches a reply to its request, which stays in flight until [`Exchange::remove_request`].
+    /// Returns `None` for a partial reply or an unknown request (C-3).
+    pub(crate) fn match_reply(
         &mut self,
         reply: Reply,
         now: u64,
@@ -298,7 +298,7 @@ impl Exchange {
     }
 
     /// Removes a request after its reply has been handled.
-    pub(crate) fn completed(&mut self, id: u64) {
+    pub(crate) fn remove_request(&mut self, id: u64) {
         if let Some(pending) = self.pending.remove(&id) {
             self.served_host |= pending.purpose.is_host_initiated();
         }
@@ -311,12 +311,12 @@ impl Exchange {
             .map(|(id, _)| *id)
     }
 
-    pub(crate) fn idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// When the oldest request in flight was sent.
-    pub(crate) fn oldest(&self) -> Option<u64> {
+    pub(crate) fn oldest_sent_at(&self) -> Option<u64> {
         self.pending
             .values()
             .filter(|pending| !pending.purpose.is_exempt_from_timeout())
@@ -334,14 +334,14 @@ impl Exchange {
         let abandoned = &mut self.abandoned;
         let reassembly_bytes = &mut self.reassembly_bytes;
         self.pending.retain(|id, pending| {
-            let kept = keep(&pending.purpose);
-            if let (false, Some(parts)) = (kept, &pending.parts) {
+            let is_retained = keep(&pending.purpose);
+            if let (false, Some(parts)) = (is_retained, &pending.parts) {
                 *reassembly_bytes = reassembly_bytes.saturating_sub(parts.received());
             }
-            if !kept && pending.purpose.counts_toward_limit() {
+            if !is_retained && pending.purpose.counts_toward_limit() {
                 abandoned.insert(*id);
             }
-            kept
+            is_retained
         });
     }
 }
@@ -381,7 +381,7 @@ mod tests {
             let (id, _) = exchange.register(purpose, request, 0).unwrap();
             for index in 0..part_count {
                 let offset = (index * chunk.len()) as u64;
-                let result = exchange.answered(part(id, offset, &chunk), 0);
+                let result = exchange.match_reply(part(id, offset, &chunk), 0);
                 buffered += chunk.len();
                 assert_eq!(
                     result.is_err(),

@@ -8,7 +8,7 @@ use nervix_wire::types::{
     StatementOutcome, TransactionPreviewIdentity,
 };
 
-use crate::api::{ConnId, Disposition, ErrorKind, Outcome, Sent, StatementReport};
+use crate::api::{ConnId, Disposition, ErrorKind, Outcome, SentParams, StatementReport};
 use crate::statement::Route;
 
 /// One logical command.
@@ -20,7 +20,7 @@ pub(crate) struct Execution {
     /// Chosen on the first execution and fixed afterwards (E-2).
     pub(crate) route: Option<Route>,
     /// The only transaction that it may be sent in, if it was prepared for one.
-    pub(crate) bound: Option<Arc<str>>,
+    pub(crate) required_transaction: Option<Arc<str>>,
     /// The transaction it belongs to.
     pub(crate) transaction: Option<Arc<str>>,
     pub(crate) position: Option<u64>,
@@ -30,7 +30,7 @@ pub(crate) struct Execution {
     /// An earlier session may have sent it.
     pub(crate) recovered: bool,
     /// The parameters needed to recover it in another session.
-    pub(crate) sent: Arc<OnceLock<Sent>>,
+    pub(crate) sent: Arc<OnceLock<SentParams>>,
     /// An attempt went unanswered, so a later refusal does not prove that it had no effect.
     pub(crate) in_doubt: bool,
     /// The exchange on which its request is in flight.
@@ -58,7 +58,7 @@ impl Execution {
             domain,
             reference,
             route: None,
-            bound: None,
+            required_transaction: None,
             transaction: None,
             position: None,
             preview: None,
@@ -78,7 +78,7 @@ impl Execution {
     }
 
     /// Creates an execution that recovers this one's outcome (E-2, E-3).
-    pub(crate) fn repetition(&self) -> Self {
+    pub(crate) fn to_recovery(&self) -> Self {
         Self {
             route: self.route.clone(),
             transaction: self.transaction.clone(),
@@ -96,8 +96,8 @@ impl Execution {
     }
 
     /// Records the parameters of the first attempt.
-    pub(crate) fn note_sent(&self) {
-        self.sent.get_or_init(|| Sent {
+    pub(crate) fn record_sent(&self) {
+        self.sent.get_or_init(|| SentParams {
             reference: Arc::clone(&self.reference),
             position: self.position,
             preview: self.preview.clone(),
@@ -118,7 +118,7 @@ pub(crate) struct Archive {
     /// The running step.
     pub(crate) step: Option<ConnId>,
     /// The most bytes transferred by any one attempt.
-    pub(crate) moved: u64,
+    pub(crate) max_transferred_bytes: u64,
     /// The outcome of a backup whose archive has not been downloaded yet.
     pub(crate) backup: Option<Outcome>,
 }

@@ -37,8 +37,8 @@ impl<'a> Token<'a> {
     /// Returns the contents of a string, whether or not it is terminated.
     pub(crate) fn contents(&self) -> Option<&'a str> {
         let quote = opening_quote(self.text)?;
-        let inside = self.text.strip_prefix(quote)?;
-        Some(inside.strip_suffix(quote).unwrap_or(inside))
+        let body = self.text.strip_prefix(quote)?;
+        Some(body.strip_suffix(quote).unwrap_or(body))
     }
 }
 
@@ -76,8 +76,8 @@ fn skip_token(text: &str) -> Option<(TokenKind, &str)> {
     // Strings have no escapes, and only dollar-quoted ones can span lines.
     if let Some(quote) = opening_quote(text) {
         let after = if first == '$' {
-            let inside = text.strip_prefix(quote)?;
-            inside.get(inside.find(quote).unwrap_or(inside.len())..)?
+            let body = text.strip_prefix(quote)?;
+            body.get(body.find(quote).unwrap_or(body.len())..)?
         } else {
             rest.trim_start_matches(|c| ![first, '\n', '\r'].contains(&c))
         };

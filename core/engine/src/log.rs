@@ -53,11 +53,11 @@ pub(crate) struct SessionLog {
 
 impl SessionLog {
     pub(crate) fn info(&mut self, message: String) {
-        self.note(NoticeLevel::Info, message);
+        self.record(NoticeLevel::Info, message);
     }
 
     pub(crate) fn warn(&mut self, message: String) {
-        self.note(NoticeLevel::Warning, message);
+        self.record(NoticeLevel::Warning, message);
     }
 
     pub(crate) fn notice(&mut self, notice: ServerNotice) {
@@ -71,7 +71,7 @@ impl SessionLog {
         });
     }
 
-    fn note(&mut self, level: NoticeLevel, message: String) {
+    fn record(&mut self, level: NoticeLevel, message: String) {
         self.add(Record {
             unix_millis: self.unix_millis,
             level,
@@ -84,7 +84,7 @@ impl SessionLog {
 
     fn add(&mut self, mut record: Record) {
         if self.records.len() >= MAX_RECORDS {
-            // Notices go first, so that a flood of them cannot hide an outage.
+            // Evict notices first, so that a flood of them cannot hide an outage.
             let oldest_notice = self.records.iter().position(|record| record.notice);
             self.records.remove(oldest_notice.unwrap_or(0));
             add(&mut self.evicted, 1);
@@ -140,7 +140,7 @@ impl SessionLog {
 
 impl Stats {
     /// Counts a batch's outcome.
-    pub(crate) fn batch(&mut self, result: SubmissionResult) {
+    pub(crate) fn count_batch(&mut self, result: SubmissionResult) {
         let counter = match result {
             SubmissionResult::Completed => &mut self.batches_completed,
             SubmissionResult::OutcomeUnknown(_) => &mut self.batches_unknown,

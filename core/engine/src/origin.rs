@@ -118,8 +118,8 @@ impl fmt::Display for Origin {
 
 fn invalid_address(text: &str, reason: &str) -> String {
     // Do not echo input that may contain a password, or an oversized address from a server.
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._:/[]".contains(&b);
-    if !text.bytes().all(plain) || text.len() > MAX_HOST_LEN {
+    let is_safe = |b: u8| b.is_ascii_alphanumeric() || b"-._:/[]".contains(&b);
+    if !text.bytes().all(is_safe) || text.len() > MAX_HOST_LEN {
         format!("the server address is invalid: {reason}")
     } else {
         format!(
@@ -202,16 +202,16 @@ mod tests {
     // rule: T-2
     #[test]
     fn rejects_https_downgrade() {
-        let (plain, secure) = (
+        let (is_safe, secure) = (
             Origin::parse("http://a").unwrap(),
             Origin::parse("https://a").unwrap(),
         );
         assert!(
-            plain.allows_redirect_to(&secure)
-                && plain.allows_redirect_to(&plain)
+            is_safe.allows_redirect_to(&secure)
+                && is_safe.allows_redirect_to(&is_safe)
                 && secure.allows_redirect_to(&secure)
         );
-        assert!(!secure.allows_redirect_to(&plain));
+        assert!(!secure.allows_redirect_to(&is_safe));
     }
 
     proptest! {

@@ -1,6 +1,6 @@
 //! Hides passwords, licence keys, and the values of CONFIG and HEADERS.
 //!
-//! Malformed statements are the ones that end up in errors, so in doubt more is hidden.
+//! Malformed statements are the ones that end up in errors, so ambiguous text is redacted too.
 
 use std::ops::Range;
 
@@ -16,23 +16,24 @@ enum Context {
 }
 
 /// Returns the secret tokens of a text. `in_comment` bounds the recursion into comments.
-fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
-    let mut found: Vec<Token<'_>> = Vec::new();
+fn find_secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
+    let mut secrets: Vec<Token<'_>> = Vec::new();
     let mut context = Context::Plain;
     let mut about_license = false;
     let mut sets_credential = false;
     let mut open_braces = 0_usize;
     let mut in_commented_map = false;
     let (mut second_last, mut last) = ("", "");
-    let any_of = |word: &str, all: &[&str]| all.iter().any(|one| word.eq_ignore_ascii_case(one));
+    let any_of =
+        |word: &str, all: &[&str]| all.iter().any(|keyword| word.eq_ignore_ascii_case(keyword));
     let starts_map = |word: &str| any_of(word, &["CONFIG", "HEADERS"]);
     let mut tokens = tokenize(text).peekable();
     while let Some(token) = tokens.next() {
         if token.kind == TokenKind::Comment {
             let body = token.text.trim_start_matches('/');
-            let has_secret = || !in_comment && !secrets(body, true).is_empty();
+            let has_secret = || !in_comment && !find_secrets(body, true).is_empty();
             if context != Context::Plain || in_commented_map || has_secret() {
-                found.push(token);
+                secrets.push(token);
             }
             let mut previous = "";
             for inner in tokenize(body) {
@@ -45,7 +46,7 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         in_commented_map = false;
         let is_string = token.contents().is_some();
         let is_delimiter = any_of(token.text, &["{", "}", "=", ",", ";"]);
-        let touches_secret = found
+        let touches_secret = secrets
             .last()
             .is_some_and(|secret| secret.kind == TokenKind::String && secret.end() == token.start);
         let is_key = tokens.peek().is_some_and(|next| next.is("="));
@@ -61,7 +62,7 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         // A password is followed by a semicolon or a clause, unless it contains its own quote.
         let continues_password = context == Context::Plain
             && any_of(second_last, &["PASSWORD"])
-            && found.last().is_some_and(|secret| secret.text == last)
+            && secrets.last().is_some_and(|secret| secret.text == last)
             && !any_of(token.text, &[";", "LABELS"]);
         let continues_secret = context != Context::Broken
             && touches_secret
@@ -95,7 +96,7 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
             context = Context::Broken;
         }
         if is_secret {
-            found.push(token);
+            secrets.push(token);
             if token.kind == TokenKind::Unterminated || context == Context::Plain && !is_string {
                 context = Context::Broken;
             }
@@ -109,7 +110,7 @@ fn secrets(text: &str, in_comment: bool) -> Vec<Token<'_>> {
         }
         (second_last, last) = (last, token.text);
     }
-    found
+    secrets
 }
 
 /// Whether an unterminated string starts between `start` and the end of its line.
@@ -145,7 +146,7 @@ fn inner_range(token: &Token<'_>) -> Range<usize> {
 }
 
 /// Returns the ways in which a server's message may quote a secret.
-fn spellings(token: &Token<'_>) -> Vec<String> {
+fn quoted_variants(token: &Token<'_>) -> Vec<String> {
     let value = token.contents().unwrap_or(token.text);
     let url_password = || {
         let (credentials, _) = value.split_once("://")?.1.rsplit_once('@')?;
@@ -163,8 +164,11 @@ fn spellings(token: &Token<'_>) -> Vec<String> {
 ///
 /// Each hidden byte other than a line break becomes `*`, so spans and line numbers stay valid.
 pub fn redact(text: &str, statement: &str) -> String {
-    let mut ranges: Vec<_> = secrets(text, false).iter().map(inner_range).collect();
-    for secret in secrets(statement, false).iter().flat_map(spellings) {
+    let mut ranges: Vec<_> = find_secrets(text, false).iter().map(inner_range).collect();
+    for secret in find_secrets(statement, false)
+        .iter()
+        .flat_map(quoted_variants)
+    {
         for (start, _) in text.match_indices(&secret) {
             let end = start.saturating_add(secret.len());
             // A value such as '1' or 'on' must not blank out parts of other words.

@@ -5,15 +5,15 @@ use std::collections::VecDeque;
 use crate::origin::Origin;
 
 /// The limit on addresses remembered in addition to the seeds.
-const MAX_LEARNED: usize = 32;
+const MAX_LEARNED_SERVERS: usize = 32;
 
 /// Backoff for a call that is waiting for a leader or a reachable server.
-pub(crate) const RETRY: BackoffPolicy = BackoffPolicy {
+pub(crate) const RETRY_BACKOFF: BackoffPolicy = BackoffPolicy {
     initial_ns: 100_000_000,
     max_ns: 1_000_000_000,
 };
 /// Backoff for background reconnects and refused restorations.
-pub(crate) const BACKGROUND: BackoffPolicy = BackoffPolicy {
+pub(crate) const BACKGROUND_BACKOFF: BackoffPolicy = BackoffPolicy {
     initial_ns: 200_000_000,
     max_ns: 15_000_000_000,
 };
@@ -25,7 +25,7 @@ pub(crate) struct BackoffPolicy {
 }
 
 impl BackoffPolicy {
-    pub(crate) fn longest(self) -> u64 {
+    pub(crate) fn max_delay_ns(self) -> u64 {
         self.max_ns
     }
 }
@@ -60,9 +60,9 @@ pub(crate) struct Backoff {
 impl Backoff {
     pub(crate) fn next(&mut self, policy: BackoffPolicy, jitter: &mut Jitter) -> u64 {
         let factor = 1_u64.checked_shl(self.failures.min(32)).unwrap_or(u64::MAX);
-        let full = policy.initial_ns.saturating_mul(factor).min(policy.max_ns);
+        let ceiling = policy.initial_ns.saturating_mul(factor).min(policy.max_ns);
         self.failures = self.failures.saturating_add(1);
-        full / 2 + jitter.up_to(full / 2)
+        ceiling / 2 + jitter.up_to(ceiling / 2)
     }
 
     pub(crate) fn reset(&mut self) {
@@ -95,7 +95,7 @@ impl ServerList {
     }
 
     /// Parses an address received from a server and checks that it is safe to follow.
-    pub(crate) fn follow(&self, uri: &str) -> Result<Origin, String> {
+    pub(crate) fn parse_redirect(&self, uri: &str) -> Result<Origin, String> {
         let origin = Origin::parse(uri)?;
         match self.seeds.first() {
             Some(first) if !first.allows_redirect_to(&origin) => Err(format!(
@@ -109,23 +109,23 @@ impl ServerList {
         if self.seeds.contains(origin) || self.learned.contains(origin) {
             return;
         }
-        if self.learned.len() >= MAX_LEARNED {
+        if self.learned.len() >= MAX_LEARNED_SERVERS {
             self.learned.pop_front();
         }
         self.learned.push_back(origin.clone());
     }
 
-    pub(crate) fn used(&mut self, origin: &Origin) {
+    pub(crate) fn mark_used(&mut self, origin: &Origin) {
         self.last_used = Some(origin.clone());
     }
 
     pub(crate) fn seeds(&self) -> VecDeque<Origin> {
-        distinct(self.seeds.iter())
+        deduplicate(self.seeds.iter())
     }
 
     /// Returns the seeds, learned servers (oldest first) and last used server, without duplicates.
     pub(crate) fn candidates(&self) -> VecDeque<Origin> {
-        distinct(
+        deduplicate(
             self.seeds
                 .iter()
                 .chain(&self.learned)
@@ -134,7 +134,7 @@ impl ServerList {
     }
 }
 
-fn distinct<'a>(origins: impl Iterator<Item = &'a Origin>) -> VecDeque<Origin> {
+fn deduplicate<'a>(origins: impl Iterator<Item = &'a Origin>) -> VecDeque<Origin> {
     let mut all = VecDeque::new();
     for origin in origins {
         if !all.contains(origin) {
@@ -170,7 +170,7 @@ mod tests {
             servers.learn(&origin(port));
             servers.learn(&origin(port));
         }
-        servers.used(&origin(7));
+        servers.mark_used(&origin(7));
         let ports: Vec<u16> = servers.candidates().iter().map(|o| o.port).collect();
         let expected: Vec<u16> = [1, 2].into_iter().chain(69..=100).chain([7]).collect();
         assert_eq!(ports, expected);
@@ -184,20 +184,20 @@ mod tests {
             Origin::parse("http://b").unwrap(),
         ]);
         assert_eq!(servers.seeds().len(), 1);
-        assert!(servers.follow("http://c").is_err());
-        assert!(servers.follow("nonsense").is_err());
-        assert!(servers.follow("https://c:1").is_ok());
+        assert!(servers.parse_redirect("http://c").is_err());
+        assert!(servers.parse_redirect("nonsense").is_err());
+        assert!(servers.parse_redirect("https://c:1").is_ok());
     }
 
     // rule: D-2
     #[test]
     fn backoff_grows_within_bounds() {
         let (mut backoff, mut jitter) = (Backoff::default(), Jitter::new(7));
-        let mut full = 100_000_000;
+        let mut ceiling = 100_000_000;
         for _ in 0..100 {
-            let wait = backoff.next(RETRY, &mut jitter);
-            assert!((full / 2..=full).contains(&wait));
-            full = (full * 2).min(1_000_000_000);
+            let wait = backoff.next(RETRY_BACKOFF, &mut jitter);
+            assert!((ceiling / 2..=ceiling).contains(&wait));
+            ceiling = (ceiling * 2).min(1_000_000_000);
         }
     }
 }

@@ -65,7 +65,7 @@ fn statements(query: &str) -> Vec<Vec<Token<'_>>> {
 
 /// Statements that need special handling in the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Special {
+enum SpecialStatement {
     Use,
     ListDomains,
     Subscribe,
@@ -82,47 +82,56 @@ enum Special {
 }
 
 /// The leading keywords of each special statement.
-const SPECIAL: &[(&str, Special)] = &[
-    ("USE", Special::Use),
-    ("LIST DOMAINS", Special::ListDomains),
-    ("CREATE SUBSCRIPTION", Special::Subscribe),
-    ("DELETE SUBSCRIPTION", Special::Unsubscribe),
-    ("DESCRIBE TRANSACTION", Special::Transactions),
-    ("SHOW TRANSACTIONS", Special::Transactions),
-    ("ATTACH DOMAIN CLOCK", Special::AttachClock),
-    ("DETACH DOMAIN CLOCK", Special::DetachClock),
-    ("UPLOAD RESOURCE", Special::Upload),
-    ("BACKUP", Special::Backup),
-    ("DESCRIBE BACKUP", Special::DescribeBackup),
-    ("RESTORE", Special::Restore),
-    ("BEGIN", Special::Transaction(TransactionEffect::Begin)),
-    ("COMMIT", Special::Transaction(TransactionEffect::Commit)),
-    ("REVERT", Special::Transaction(TransactionEffect::Revert)),
+const SPECIAL: &[(&str, SpecialStatement)] = &[
+    ("USE", SpecialStatement::Use),
+    ("LIST DOMAINS", SpecialStatement::ListDomains),
+    ("CREATE SUBSCRIPTION", SpecialStatement::Subscribe),
+    ("DELETE SUBSCRIPTION", SpecialStatement::Unsubscribe),
+    ("DESCRIBE TRANSACTION", SpecialStatement::Transactions),
+    ("SHOW TRANSACTIONS", SpecialStatement::Transactions),
+    ("ATTACH DOMAIN CLOCK", SpecialStatement::AttachClock),
+    ("DETACH DOMAIN CLOCK", SpecialStatement::DetachClock),
+    ("UPLOAD RESOURCE", SpecialStatement::Upload),
+    ("BACKUP", SpecialStatement::Backup),
+    ("DESCRIBE BACKUP", SpecialStatement::DescribeBackup),
+    ("RESTORE", SpecialStatement::Restore),
+    (
+        "BEGIN",
+        SpecialStatement::Transaction(TransactionEffect::Begin),
+    ),
+    (
+        "COMMIT",
+        SpecialStatement::Transaction(TransactionEffect::Commit),
+    ),
+    (
+        "REVERT",
+        SpecialStatement::Transaction(TransactionEffect::Revert),
+    ),
 ];
 
-fn begins(words: &[Token<'_>], keywords: &str) -> bool {
+fn starts_with(words: &[Token<'_>], keywords: &str) -> bool {
     let mut words = words.iter();
     let mut keywords = keywords.split(' ');
     keywords.all(|keyword| words.next().is_some_and(|word| word.is(keyword)))
 }
 
-fn special(words: &[Token<'_>]) -> Option<Special> {
+fn classify_special(words: &[Token<'_>]) -> Option<SpecialStatement> {
     find_special(words).map(|(_, special)| special)
 }
 
-fn find_special(words: &[Token<'_>]) -> Option<(&'static str, Special)> {
+fn find_special(words: &[Token<'_>]) -> Option<(&'static str, SpecialStatement)> {
     let mut table = SPECIAL.iter().copied();
-    table.find(|(keywords, _)| begins(words, keywords))
+    table.find(|(keywords, _)| starts_with(words, keywords))
 }
 
-fn refused(message: impl Into<String>) -> Route {
+fn refuse(message: impl Into<String>) -> Route {
     Route::Refused {
         message: message.into(),
         diagnostics: Vec::new(),
     }
 }
 
-fn refused_at(message: impl Into<String>, start: usize, end: usize) -> Route {
+fn refuse_at(message: impl Into<String>, start: usize, end: usize) -> Route {
     let message = message.into();
     let span = match (u32::try_from(start), u32::try_from(end)) {
         (Ok(start), Ok(end)) => Some(SourceSpan { start, end }),
@@ -140,21 +149,26 @@ fn refused_at(message: impl Into<String>, start: usize, end: usize) -> Route {
 
 fn refused_statement(words: &[Token<'_>], message: &str) -> Route {
     let start = words.first().map_or(0, |word| word.start);
-    refused_at(message, start, words.last().map_or(start, Token::end))
+    refuse_at(message, start, words.last().map_or(start, Token::end))
 }
 
 /// Parses the name after the first `keywords` tokens. If `is_last`, nothing may follow it.
-fn name(words: &[Token<'_>], keywords: usize, label: &str, is_last: bool) -> Result<String, Route> {
+fn parse_name(
+    words: &[Token<'_>],
+    keywords: usize,
+    label: &str,
+    is_last: bool,
+) -> Result<String, Route> {
     let Some(word) = words.get(keywords) else {
         let end = words.last().map_or(0, Token::end);
-        return Err(refused_at(
+        return Err(refuse_at(
             format!("the name of the {label} is missing"),
             end,
             end,
         ));
     };
     if word.kind != TokenKind::Word {
-        return Err(refused_at(
+        return Err(refuse_at(
             format!("this is not the name of a {label}"),
             word.start,
             word.end(),
@@ -163,7 +177,7 @@ fn name(words: &[Token<'_>], keywords: usize, label: &str, is_last: bool) -> Res
     match words.get(keywords.saturating_add(1)) {
         Some(extra) if is_last => {
             let end = words.last().map_or(extra.end(), Token::end);
-            Err(refused_at(
+            Err(refuse_at(
                 format!("unexpected text after the {label} name"),
                 extra.start,
                 end,
@@ -181,7 +195,7 @@ fn canonical_name(word: &Token<'_>) -> String {
 /// Rejects trailing tokens after a complete statement.
 fn expect_end(words: &[Token<'_>], keywords: usize) -> Result<(), Route> {
     match (words.get(keywords), words.last()) {
-        (Some(extra), Some(last)) => Err(refused_at(
+        (Some(extra), Some(last)) => Err(refuse_at(
             "unexpected text after the end of the statement",
             extra.start,
             last.end(),
@@ -191,9 +205,9 @@ fn expect_end(words: &[Token<'_>], keywords: usize) -> Result<(), Route> {
 }
 
 fn effect(words: &[Token<'_>]) -> TransactionEffect {
-    match special(words) {
-        Some(Special::Transaction(effect)) => effect,
-        Some(Special::Backup) => TransactionEffect::Backup,
+    match classify_special(words) {
+        Some(SpecialStatement::Transaction(effect)) => effect,
+        Some(SpecialStatement::Backup) => TransactionEffect::Backup,
         _ if words.first().is_some_and(|word| {
             ["SHOW", "DESCRIBE", "LOOKUP"]
                 .iter()
@@ -210,13 +224,14 @@ fn effect(words: &[Token<'_>]) -> TransactionEffect {
 pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
     let all = statements(query);
     let words = match all.as_slice() {
-        [] => return refused("the query contains no statement"),
+        [] => return refuse("the query contains no statement"),
         [words] => words,
         several @ [_, second, ..] => {
             let standalone = |words: &Vec<Token<'_>>| {
-                special(words).is_some_and(|special| !matches!(special, Special::Transaction(_)))
+                classify_special(words)
+                    .is_some_and(|special| !matches!(special, SpecialStatement::Transaction(_)))
             };
-            let is_sql_comment = |words: &&Vec<Token<'_>>| begins(words, "- -");
+            let is_sql_comment = |words: &&Vec<Token<'_>>| starts_with(words, "- -");
             return if let Some(comment) = several.iter().find(is_sql_comment) {
                 refused_statement(comment, "write // before a comment, not --")
             } else if let Some(standalone) = several.iter().find(|words| standalone(words)) {
@@ -229,17 +244,21 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
                     .first()
                     .is_some_and(|words| effect(words) == TransactionEffect::Begin)
             {
-                let ends = several.iter().map(|words| effect(words)).find(|effect| {
+                let end_effect = several.iter().map(|words| effect(words)).find(|effect| {
                     matches!(
                         effect,
                         TransactionEffect::Commit | TransactionEffect::Revert
                     )
                 });
-                let begins = several
+                let begin_effect = several
                     .iter()
                     .map(|words| effect(words))
                     .find(|effect| *effect == TransactionEffect::Begin);
-                Route::Command(ends.or(begins).unwrap_or(TransactionEffect::Change))
+                Route::Command(
+                    end_effect
+                        .or(begin_effect)
+                        .unwrap_or(TransactionEffect::Change),
+                )
             } else {
                 refused_statement(
                     second,
@@ -250,48 +269,50 @@ pub(crate) fn route(query: &str, in_transaction: bool) -> Route {
     };
     let forbidden = in_transaction
         && matches!(
-            special(words),
+            classify_special(words),
             Some(
-                Special::Use
-                    | Special::Subscribe
-                    | Special::Unsubscribe
-                    | Special::AttachClock
-                    | Special::DetachClock
-                    | Special::Upload
-                    | Special::Backup
-                    | Special::Restore
+                SpecialStatement::Use
+                    | SpecialStatement::Subscribe
+                    | SpecialStatement::Unsubscribe
+                    | SpecialStatement::AttachClock
+                    | SpecialStatement::DetachClock
+                    | SpecialStatement::Upload
+                    | SpecialStatement::Backup
+                    | SpecialStatement::Restore
             )
         );
     if forbidden {
-        return refused(
+        return refuse(
             "this statement is not sent while the session holds a transaction: \
              COMMIT or REVERT it first",
         );
     }
-    let route = match special(words) {
-        None | Some(Special::Transactions | Special::Transaction(_)) => {
+    let route = match classify_special(words) {
+        None | Some(SpecialStatement::Transactions | SpecialStatement::Transaction(_)) => {
             Ok(Route::Command(effect(words)))
         }
-        Some(Special::ListDomains) => expect_end(words, 2).map(|()| Route::ListDomains),
-        Some(Special::AttachClock) => expect_end(words, 3).map(|()| Route::AttachClock),
-        Some(Special::DetachClock) => expect_end(words, 3).map(|()| Route::DetachClock),
-        Some(Special::Use) => name(words, 1, "domain", true).map(|domain| Route::Use { domain }),
-        Some(Special::Unsubscribe) => {
-            name(words, 2, "subscription", true).map(|name| Route::Unsubscribe { name })
+        Some(SpecialStatement::ListDomains) => expect_end(words, 2).map(|()| Route::ListDomains),
+        Some(SpecialStatement::AttachClock) => expect_end(words, 3).map(|()| Route::AttachClock),
+        Some(SpecialStatement::DetachClock) => expect_end(words, 3).map(|()| Route::DetachClock),
+        Some(SpecialStatement::Use) => {
+            parse_name(words, 1, "domain", true).map(|domain| Route::Use { domain })
+        }
+        Some(SpecialStatement::Unsubscribe) => {
+            parse_name(words, 2, "subscription", true).map(|name| Route::Unsubscribe { name })
         }
         // Leave syntax errors to the server, which has better diagnostics.
-        Some(Special::Subscribe) => Ok(Route::Subscribe {
+        Some(SpecialStatement::Subscribe) => Ok(Route::Subscribe {
             name: words.get(2).map_or_else(String::new, canonical_name),
         }),
-        Some(Special::Upload) => upload(words),
-        Some(Special::Backup) => path_after(words, "TO", "the backup destination")
+        Some(SpecialStatement::Upload) => route_upload(words),
+        Some(SpecialStatement::Backup) => path_after(words, "TO", "the backup destination")
             .map(|_| Route::Command(TransactionEffect::Backup)),
-        Some(Special::DescribeBackup) => Err(refused_statement(
+        Some(SpecialStatement::DescribeBackup) => Err(refused_statement(
             words,
             "this client does not support DESCRIBE BACKUP; \
              check the archive with RESTORE ... DRY RUN",
         )),
-        Some(Special::Restore) => restore(words),
+        Some(SpecialStatement::Restore) => route_restore(words),
     };
     route.unwrap_or_else(|refusal| refusal)
 }
@@ -311,12 +332,12 @@ fn path_after(words: &[Token<'_>], keyword: &str, label: &str) -> Result<String,
         Some((word, Some(path))) if word.kind == TokenKind::String && !path.is_empty() => {
             Ok(path.to_owned())
         }
-        Some((word, _)) => Err(refused_at(
+        Some((word, _)) => Err(refuse_at(
             format!("{label} must be a quoted path, as in {keyword} '/tmp/archive'"),
             word.start,
             word.end(),
         )),
-        None => Err(refused_at(
+        None => Err(refuse_at(
             format!("{label} is missing: {keyword} '<path>'"),
             end,
             end,
@@ -325,8 +346,8 @@ fn path_after(words: &[Token<'_>], keyword: &str, label: &str) -> Result<String,
 }
 
 /// UPLOAD RESOURCE name VERSION 'directory'.
-fn upload(words: &[Token<'_>]) -> Result<Route, Route> {
-    let resource = name(words, 2, "resource", false)?;
+fn route_upload(words: &[Token<'_>]) -> Result<Route, Route> {
+    let resource = parse_name(words, 2, "resource", false)?;
     let directory = path_after(words, "VERSION", "the directory to upload")?;
     expect_end(words, 5)?;
     Ok(Route::Upload {
@@ -336,7 +357,7 @@ fn upload(words: &[Token<'_>]) -> Result<Route, Route> {
 }
 
 /// Normalizes a RESTORE: uppercase keywords, single spaces and no default clause (RP-1).
-fn restore(words: &[Token<'_>]) -> Result<Route, Route> {
+fn route_restore(words: &[Token<'_>]) -> Result<Route, Route> {
     let file = path_after(words, "FROM", "the archive file")?;
     let default = ["ON", "EXISTING", "USER", "FAIL"];
     let is_default = |words: &[Token<'_>]| {
@@ -387,18 +408,20 @@ fn classify(words: &[Token<'_>]) -> &'static str {
     if let Some((keywords, _)) = find_special(words) {
         return keywords;
     }
-    let verb_len = if begins(words, "CREATE IF NOT EXISTS") {
+    let verb_len = if starts_with(words, "CREATE IF NOT EXISTS") {
         4
     } else {
         1
     };
     let object = words.get(verb_len..).unwrap_or_default();
-    let head_is = |heads: &[&str]| heads.iter().any(|head| begins(words, head));
+    let head_is = |heads: &[&str]| heads.iter().any(|head| starts_with(words, head));
     let object_is = |kinds: &[&str]| {
-        let after_labels = words.get(3..).filter(|_| begins(words, "SET LABELS ON"));
+        let after_labels = words
+            .get(3..)
+            .filter(|_| starts_with(words, "SET LABELS ON"));
         kinds
             .iter()
-            .any(|kind| begins(after_labels.unwrap_or(object), kind))
+            .any(|kind| starts_with(after_labels.unwrap_or(object), kind))
     };
     if effect(words) == TransactionEffect::Read {
         "READ"
@@ -416,12 +439,12 @@ fn classify(words: &[Token<'_>]) -> &'static str {
 
 /// Splits a script into its statements.
 pub fn split(script: &str) -> Vec<Statement> {
-    let located = |words: &Vec<Token<'_>>| Statement {
+    let to_statement = |words: &Vec<Token<'_>>| Statement {
         start: words.first().map_or(0, |word| word.start),
         end: words.last().map_or(0, Token::end),
         kind: classify(words),
     };
-    statements(script).iter().map(located).collect()
+    statements(script).iter().map(to_statement).collect()
 }
 
 pub(crate) fn is_one_statement(query: &str) -> bool {

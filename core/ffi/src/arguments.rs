@@ -106,7 +106,7 @@ macro_rules! export {
         #[no_mangle]
         // A body may return early.
         #[allow(clippy::redundant_closure_call)]
-        pub unsafe extern "C" fn $name($($c)*) -> $result {
+        pub(crate) unsafe extern "C" fn $name($($c)*) -> $result {
             $crate::arguments::$run(|| {
                 // SAFETY: the host upholds the contract in the C header.
                 $(let $parameter = unsafe { $read };)*
@@ -132,7 +132,7 @@ macro_rules! export_refcount {
         /// # Safety
         /// The arguments must meet the contract in the C header.
         #[no_mangle]
-        pub unsafe extern "C" fn $retain(object: *mut $object) -> *mut $object {
+        pub(crate) unsafe extern "C" fn $retain(object: *mut $object) -> *mut $object {
             if !object.is_null() {
                 // SAFETY: the host holds a reference, and such an object lives in an Arc.
                 unsafe { std::sync::Arc::increment_strong_count(object.cast_const()) }
@@ -328,12 +328,12 @@ impl<T> Out<T> {
 
 impl<T> Out<*mut T> {
     /// Transfers ownership of `object` to the host.
-    pub(crate) fn give(self, object: T) -> FfiResult {
+    pub(crate) fn put_boxed(self, object: T) -> FfiResult {
         self.put(Box::into_raw(Box::new(object)))
     }
 
     /// Hands a reference to the host, or NULL.
-    pub(crate) fn share(self, object: impl Into<Option<Arc<T>>>) -> FfiResult {
+    pub(crate) fn put_shared(self, object: impl Into<Option<Arc<T>>>) -> FfiResult {
         let object = object
             .into()
             .map_or(null_mut(), |object| Arc::into_raw(object).cast_mut());
@@ -589,7 +589,7 @@ impl<'a, T> OutBuffer<'a, T> {
     }
 
     /// Returns the buffer if it holds exactly `expected` values. `None` means the size overflowed.
-    pub(crate) fn exactly(
+    pub(crate) fn require_len(
         self,
         expected: impl Into<Option<usize>>,
         subject: &str,

@@ -16,14 +16,14 @@ use nervix_wire::types::RowSchema;
 use serde_json::json;
 
 use crate::arguments::{export, invalid, FfiResult, MaybeOut, Out, Parameter, Shared};
-use crate::batch::refused;
-use crate::convert::give_batch;
+use crate::batch::batch_error;
+use crate::convert::put_batch;
 use crate::event::type_error;
 use crate::text::TextObject;
 
 /// struct ArrowArrayStream. Its release callback is called when it is dropped.
 #[repr(C)]
-pub struct ArrowArrayStream {
+pub(crate) struct ArrowArrayStream {
     pub get_schema: Option<unsafe extern "C" fn(*mut Self, *mut FFI_ArrowSchema) -> c_int>,
     pub get_next: Option<unsafe extern "C" fn(*mut Self, *mut FFI_ArrowArray) -> c_int>,
     pub get_last_error: Option<unsafe extern "C" fn(*mut Self) -> *const c_char>,
@@ -33,7 +33,7 @@ pub struct ArrowArrayStream {
 
 impl ArrowArrayStream {
     /// Returns a stream in the released state.
-    pub fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Self {
             get_schema: None,
             get_next: None,
@@ -62,7 +62,7 @@ impl ArrowArrayStream {
 
     fn schema(&mut self) -> FfiResult<DataType> {
         let mut schema = FFI_ArrowSchema::empty();
-        let call = self.get_schema.ok_or_else(released)?;
+        let call = self.get_schema.ok_or_else(released_error)?;
         // SAFETY: the stream follows the C stream interface, and `schema` is writable.
         let code = unsafe { call(self, &mut schema) };
         self.check_status(code)?;
@@ -70,10 +70,10 @@ impl ArrowArrayStream {
             .map_err(|error| invalid(format!("the schema of the stream cannot be read: {error}")))
     }
 
-    /// The next array; none at the end.
+    /// Returns the next array, or `None` at the end of the stream.
     fn next(&mut self, data_type: &DataType) -> FfiResult<Option<ArrayData>> {
         let mut array = FFI_ArrowArray::empty();
-        let call = self.get_next.ok_or_else(released)?;
+        let call = self.get_next.ok_or_else(released_error)?;
         // SAFETY: the stream follows the C stream interface, and `array` is writable.
         let code = unsafe { call(self, &mut array) };
         self.check_status(code)?;
@@ -101,7 +101,7 @@ impl ArrowArrayStream {
         std::iter::from_fn(|| self.next(&data_type).transpose()).collect()
     }
 
-    /// Converts all rows. A stream whose columns do not fit is not read.
+    /// Converts all rows. Fails without reading the stream if its columns do not match.
     fn batch(
         &mut self,
         schema: &Arc<RowSchema>,
@@ -139,7 +139,7 @@ impl Drop for ArrowArrayStream {
     }
 }
 
-fn released() -> nervix_engine::Error {
+fn released_error() -> nervix_engine::Error {
     invalid("the stream was already released")
 }
 
@@ -173,7 +173,7 @@ export! {
         schema: MaybeOut<FFI_ArrowSchema>,
         array: Out<FFI_ArrowArray>,
     ) -> FfiResult {
-        let rows = batch.to_arrow().map_err(refused)?;
+        let rows = batch.to_arrow().map_err(batch_error)?;
         let export_error = |error| type_error(format!("the batch does not fit Arrow: {error}"));
         schema.put(FFI_ArrowSchema::try_from(rows.data_type()).map_err(export_error)?);
         array.put(FFI_ArrowArray::new(&rows.into_data()))
@@ -186,9 +186,9 @@ export! {
         out: Out<*mut Batch>,
         report: Out<*mut TextObject>,
     ) -> FfiResult {
-        let (mut stream, options) = (stream, Options::parse(options).map_err(refused)?);
+        let (mut stream, options) = (stream, Options::parse(options).map_err(batch_error)?);
         let result = read_foreign(|| stream.batch(&schema.0, &options))?;
-        give_batch(result.map(|batch| (batch, json!({}))), out, report)
+        put_batch(result.map(|batch| (batch, json!({}))), out, report)
     }
 
     fn nxx_text_from_stream(
@@ -196,7 +196,7 @@ export! {
         (options, options_len): &str,
         out: Out<*mut TextObject>,
     ) -> FfiResult {
-        let (mut stream, options) = (stream, Options::parse(options).map_err(refused)?);
-        out.give(TextObject(read_foreign(|| stream.text(&options))?))
+        let (mut stream, options) = (stream, Options::parse(options).map_err(batch_error)?);
+        out.put_boxed(TextObject(read_foreign(|| stream.text(&options))?))
     }
 }

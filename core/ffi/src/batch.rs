@@ -11,7 +11,7 @@ use crate::arguments::{
     export, export_refcount, fill, invalid, FfiResult, Out, OutBuffer, OutBytes, Shared,
 };
 
-pub(crate) fn refused(refusal: Refusal) -> Error {
+pub(crate) fn batch_error(refusal: Refusal) -> Error {
     match refusal {
         Refusal::Argument(why) => Error::new(ErrorKind::InvalidArgument, why),
         Refusal::Type(why) => Error::new(ErrorKind::Type, why),
@@ -22,7 +22,7 @@ pub(crate) fn refused(refusal: Refusal) -> Error {
 /// Validates the output buffers for `cells` values of `total` bytes. Returns `None` if the host
 /// only asked for the size.
 pub(crate) fn varlen_buffers<'a>(
-    whose: &str,
+    subject: &str,
     cells: usize,
     total: usize,
     (offsets, data): (OutBuffer<'a, u64>, OutBuffer<'a, u8>),
@@ -32,14 +32,14 @@ pub(crate) fn varlen_buffers<'a>(
         data_len.put(total)?;
         return Ok(None);
     }
-    let offsets = offsets.exactly(cells.checked_add(1), whose)?;
+    let offsets = offsets.require_len(cells.checked_add(1), subject)?;
     // Written even on failure, so that the host can retry with a larger buffer.
     data_len.put(total)?;
     let capacity = data.len;
     match data.bytes()?.get_mut(..total) {
         Some(data) => Ok(Some((offsets, data))),
         None => Err(invalid(format!(
-            "data_capacity is {capacity}, and {whose} has {total} bytes"
+            "data_capacity is {capacity}, and {subject} has {total} bytes"
         ))),
     }
 }
@@ -50,8 +50,8 @@ export! {
         (ipc, ipc_len): &[u8],
         out: Out<*mut Batch>,
     ) -> FfiResult {
-        let batch = Batch::read(schema.0, ipc.to_vec().into()).map_err(refused)?;
-        out.share(Arc::new(batch))
+        let batch = Batch::read(schema.0, ipc.to_vec().into()).map_err(batch_error)?;
+        out.put_shared(Arc::new(batch))
     }
 
     fn nx_batch_row_count(batch: &Batch) -> usize {
@@ -59,15 +59,15 @@ export! {
     }
 
     fn nx_batch_schema(batch: &Batch, out: Out<*mut RowSchema>) -> FfiResult {
-        out.share(Arc::clone(batch.schema()))
+        out.put_shared(Arc::clone(batch.schema()))
     }
 
     fn nx_batch_ipc(batch: &Batch, (ipc, ipc_len): OutBytes) -> FfiResult {
-        ipc.put(batch.stream().map_err(refused)?)
+        ipc.put(batch.stream().map_err(batch_error)?)
     }
 
     fn nx_batch_cells(batch: &Batch, column: usize, level: usize, cells: Out<usize>) -> FfiResult {
-        cells.put(batch.cells(column, level).map_err(refused)?)
+        cells.put(batch.cells(column, level).map_err(batch_error)?)
     }
 
     fn nx_batch_states(
@@ -75,8 +75,8 @@ export! {
         column: usize,
         (states, states_len): OutBuffer<u8>,
     ) -> FfiResult {
-        let valid = batch.states(column).map_err(refused)?;
-        let states = states.exactly(batch.rows(), "the column")?;
+        let valid = batch.states(column).map_err(batch_error)?;
+        let states = states.require_len(batch.rows(), "the column")?;
         let missing = if batch.is_redacted(column) { 3 } else { 2 };
         for (state, valid) in states.iter_mut().zip(valid) {
             *state = if valid { 1 } else { missing };
@@ -90,8 +90,8 @@ export! {
         level: usize,
         (offsets, offsets_len): OutBuffer<u64>,
     ) -> FfiResult {
-        let values = batch.offsets(column, level).map_err(refused)?;
-        fill(offsets.exactly(values.len(), "the level")?, values.into_iter());
+        let values = batch.offsets(column, level).map_err(batch_error)?;
+        fill(offsets.require_len(values.len(), "the level")?, values.into_iter());
         Ok(())
     }
 
@@ -101,9 +101,9 @@ export! {
         level: usize,
         (values, values_len): OutBuffer<c_void>,
     ) -> FfiResult {
-        let wanted = batch.fixed_len(column, level).map_err(refused)?;
-        let values = values.exactly(wanted, "the level")?;
-        batch.write_fixed(column, level, values).map_err(refused)
+        let expected_len = batch.fixed_len(column, level).map_err(batch_error)?;
+        let values = values.require_len(expected_len, "the level")?;
+        batch.write_fixed(column, level, values).map_err(batch_error)
     }
 
     fn nx_batch_varlen(
@@ -114,7 +114,7 @@ export! {
         (data, data_capacity): OutBuffer<u8>,
         data_len: Out<usize>,
     ) -> FfiResult {
-        let values = batch.varlen(column, level).map_err(refused)?;
+        let values = batch.varlen(column, level).map_err(batch_error)?;
         let (all, cells) = (values.data(), values.offsets().len().saturating_sub(1));
         if let Some((offsets, data)) =
             varlen_buffers("the level", cells, all.len(), (offsets, data), data_len)? {

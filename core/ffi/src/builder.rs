@@ -6,7 +6,7 @@ use nervix_batch::{Batch, Builder};
 use nervix_wire::types::RowSchema;
 
 use crate::arguments::{export, export_free, Offsets, Out, Shared, Values};
-use crate::batch::refused;
+use crate::batch::batch_error;
 
 export! {
     fn nx_batch_builder_new(
@@ -14,7 +14,7 @@ export! {
         rows: usize,
         out: Out<*mut Builder>,
     ) -> FfiResult {
-        out.give(Builder::new(schema.0, rows).map_err(refused)?)
+        out.put_boxed(Builder::new(schema.0, rows).map_err(batch_error)?)
     }
 
     fn nx_batch_builder_states(
@@ -22,7 +22,7 @@ export! {
         column: usize,
         (states, states_len): &[u8],
     ) -> FfiResult {
-        builder.states(column, states).map_err(refused)
+        builder.states(column, states).map_err(batch_error)
     }
 
     fn nx_batch_builder_offsets(
@@ -31,7 +31,7 @@ export! {
         level: usize,
         (offsets, offsets_len): Offsets,
     ) -> FfiResult {
-        builder.offsets(column, level, offsets.iter()).map_err(refused)
+        builder.offsets(column, level, offsets.iter()).map_err(batch_error)
     }
 
     fn nx_batch_builder_fixed(
@@ -40,7 +40,7 @@ export! {
         level: usize,
         (values, values_len): Values,
     ) -> FfiResult {
-        builder.fixed(column, level, values.0).map_err(refused)
+        builder.fixed(column, level, values.0).map_err(batch_error)
     }
 
     fn nx_batch_builder_varlen(
@@ -50,11 +50,11 @@ export! {
         (offsets, offsets_len): Offsets,
         (data, data_len): &[u8],
     ) -> FfiResult {
-        builder.varlen(column, level, offsets.iter(), data).map_err(refused)
+        builder.varlen(column, level, offsets.iter(), data).map_err(batch_error)
     }
 
     fn nx_batch_builder_finish(builder: &mut Builder, out: Out<*mut Batch>) -> FfiResult {
-        out.share(Arc::new(builder.finish().map_err(refused)?))
+        out.put_shared(Arc::new(builder.finish().map_err(batch_error)?))
     }
 }
 

@@ -13,7 +13,7 @@ fn deadline(millis: u64) -> Option<Duration> {
 }
 
 #[no_mangle]
-pub extern "C" fn nx_cancel_new() -> *mut Cancel {
+pub(crate) extern "C" fn nx_cancel_new() -> *mut Cancel {
     std::panic::catch_unwind(|| {
         platform::watch_forks();
         Box::into_raw(Box::new(Cancel::new()))
@@ -24,7 +24,7 @@ pub extern "C" fn nx_cancel_new() -> *mut Cancel {
 export! {
     fn nx_cancel_with_deadline(deadline_millis: u64, out: Out<*mut Cancel>) -> FfiResult {
         platform::watch_forks();
-        out.give(Cancel::with_deadline(Duration::from_millis(deadline_millis)))
+        out.put_boxed(Cancel::with_deadline(Duration::from_millis(deadline_millis)))
     }
 
     fn nxx_cancel_in_slices(
@@ -33,23 +33,24 @@ export! {
         out: Out<*mut Cancel>,
     ) -> FfiResult {
         platform::watch_forks();
-        out.give(Cancel::in_slices(Duration::from_millis(slice_millis), deadline(deadline_millis)))
+        let slice = Duration::from_millis(slice_millis);
+        out.put_boxed(Cancel::with_time_slice(slice, deadline(deadline_millis)))
     }
 
     fn nxx_waker_new(descriptor: Out<i32>, out: Out<*mut Waker>) -> FfiResult {
         platform::watch_forks();
         let waker = Waker::new()?;
         descriptor.put(waker.descriptor())?;
-        out.give(waker)
+        out.put_boxed(waker)
     }
 
     fn nxx_waker_take(waker: &Waker, (keys, keys_capacity): OutBuffer<u64>) -> usize {
-        let Ok(places) = keys.bytes() else {
+        let Ok(buffer) = keys.bytes() else {
             return 0;
         };
-        let taken = waker.take(places.len() / size_of::<u64>());
-        fill(places, taken.iter().copied());
-        taken.len()
+        let ready_keys = waker.take(buffer.len() / size_of::<u64>());
+        fill(buffer, ready_keys.iter().copied());
+        ready_keys.len()
     }
 
     fn nxx_cancel_woken_by(
@@ -58,7 +59,7 @@ export! {
         deadline_millis: u64,
         out: Out<*mut Cancel>,
     ) -> FfiResult {
-        out.give(Cancel::woken_by(waker, key, deadline(deadline_millis)))
+        out.put_boxed(Cancel::with_waker(waker, key, deadline(deadline_millis)))
     }
 
     fn nxx_cancel_is_pending(cancel: &Cancel) -> bool {

@@ -32,7 +32,7 @@ export! {
         cancel: Option<Cancel>,
         out: Out<*mut ClockEvent>,
     ) -> FfiResult {
-        out.share(Arc::new(session.next_clock_event(cancel.as_ref())?))
+        out.put_shared(Arc::new(session.next_clock_event(cancel.as_ref())?))
     }
 
     fn nx_clock_event_kind_of(event: &ClockEvent) -> i32 {
@@ -133,7 +133,7 @@ export! {
         out: Out<*mut DomainClock>,
     ) -> FfiResult {
         check_can_block()?;
-        out.share(session.domain_clock(&domain.canonical())?.map(Arc::new))
+        out.put_shared(session.domain_clock(&domain.canonical())?.map(Arc::new))
     }
 
     fn nx_domain_clock_domain(clock: &DomainClock, (domain, domain_len): Text) {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use nervix_batch::Batch;
 use nervix_client::{Cancel, Consumer, Delivery};
-use nervix_engine::Settlement;
 
 use crate::arguments::{export, export_refcount, MaybeOutBytes, Out, Text};
 use crate::endpoint::endpoint;
@@ -17,23 +16,13 @@ endpoint! {
     nx_consumer_state, nx_consumer_reopen_reason, nx_consumer_close, nx_consumer_free
 }
 
-fn settlement_number(settlement: Settlement) -> i32 {
-    match settlement {
-        Settlement::Confirmed => 1,
-        Settlement::StaleReference => 2,
-        Settlement::WrongConsumer => 3,
-        Settlement::InvalidReason => 4,
-        Settlement::ConsumerEnded => 5,
-    }
-}
-
 export! {
     fn nx_consumer_next(
         consumer: &Consumer,
         cancel: Option<Cancel>,
         out: Out<*mut Delivery>,
     ) -> FfiResult {
-        out.share(Arc::new(consumer.next(cancel.as_ref())?))
+        out.put_shared(Arc::new(consumer.next(cancel.as_ref())?))
     }
 
     fn nxx_consumer_set_prefetch(consumer: &Consumer, prefetch: bool) {
@@ -73,7 +62,7 @@ export! {
     }
 
     fn nx_delivery_batch(delivery: &Delivery, out: Out<*mut Batch>) -> FfiResult {
-        out.share(delivery.batch()?)
+        out.put_shared(delivery.batch()?)
     }
 
     fn nx_delivery_ack(
@@ -81,7 +70,7 @@ export! {
         cancel: Option<Cancel>,
         settlement: Out<i32>,
     ) -> FfiResult {
-        settlement.put(settlement_number(delivery.ack(cancel.as_ref())?))
+        settlement.put(delivery.ack(cancel.as_ref())? as i32)
     }
 
     fn nx_delivery_retry(
@@ -89,7 +78,7 @@ export! {
         cancel: Option<Cancel>,
         settlement: Out<i32>,
     ) -> FfiResult {
-        settlement.put(settlement_number(delivery.retry(cancel.as_ref())?))
+        settlement.put(delivery.retry(cancel.as_ref())? as i32)
     }
 
     fn nx_delivery_reject(
@@ -98,7 +87,7 @@ export! {
         cancel: Option<Cancel>,
         settlement: Out<i32>,
     ) -> FfiResult {
-        settlement.put(settlement_number(delivery.reject(reason, cancel.as_ref())?))
+        settlement.put(delivery.reject(reason, cancel.as_ref())? as i32)
     }
 }
 

@@ -7,7 +7,7 @@ use nervix_wire::types::RowSchema;
 use serde_json::{json, Value};
 
 use crate::arguments::{export, FfiResult, Out, Shared};
-use crate::batch::refused;
+use crate::batch::batch_error;
 use crate::text::TextObject;
 
 fn error_report(error: &DataError) -> Value {
@@ -39,8 +39,8 @@ fn text_report(consumed: &Consumed, columns: &[InferredColumn]) -> Value {
     json!({"rows": rows, "bytes": bytes, "lines": lines, "header": header, "columns": columns})
 }
 
-/// Hands the host a batch with its report, or NULL with the report of the error.
-pub(crate) fn give_batch(
+/// Outputs a batch and its report or, on failure, NULL and an error report.
+pub(crate) fn put_batch(
     result: Result<(Batch, Value), DataError>,
     out: Out<*mut Batch>,
     report: Out<*mut TextObject>,
@@ -49,8 +49,8 @@ pub(crate) fn give_batch(
         Ok((batch, json)) => (Some(Arc::new(batch)), json),
         Err(error) => (None, error_report(&error)),
     };
-    out.share(batch)?;
-    report.give(TextObject(json.to_string()))
+    out.put_shared(batch)?;
+    report.put_boxed(TextObject(json.to_string()))
 }
 
 export! {
@@ -61,8 +61,8 @@ export! {
         out: Out<*mut Batch>,
         report: Out<*mut TextObject>,
     ) -> FfiResult {
-        let result = read_text(&schema.0, block, &Options::parse(options).map_err(refused)?);
-        give_batch(result.map(|(batch, read)| (batch, text_report(&read, &[]))), out, report)
+        let result = read_text(&schema.0, block, &Options::parse(options).map_err(batch_error)?);
+        put_batch(result.map(|(batch, read)| (batch, text_report(&read, &[]))), out, report)
     }
 
     fn nxx_infer_columns(
@@ -70,10 +70,10 @@ export! {
         (options, options_len): &str,
         report: Out<*mut TextObject>,
     ) -> FfiResult {
-        let json = match infer_text(block, &Options::parse(options).map_err(refused)?) {
+        let json = match infer_text(block, &Options::parse(options).map_err(batch_error)?) {
             Ok((columns, consumed)) => text_report(&consumed, &columns),
             Err(error) => error_report(&error),
         };
-        report.give(TextObject(json.to_string()))
+        report.put_boxed(TextObject(json.to_string()))
     }
 }

@@ -1,29 +1,5 @@
 //! Functions shared by producers and consumers.
 
-use nervix_engine::{EndpointState, ReopenReason};
-
-pub(crate) fn state_number(state: EndpointState) -> i32 {
-    match state {
-        EndpointState::Active => 1,
-        EndpointState::Interrupted => 2,
-        EndpointState::Restoring => 3,
-        EndpointState::ReopenRequired => 4,
-        EndpointState::Closed => 5,
-    }
-}
-
-pub(crate) fn reason_number(reason: ReopenReason) -> i32 {
-    match reason {
-        ReopenReason::DomainStopped => 1,
-        ReopenReason::EndpointRemoved => 2,
-        ReopenReason::SchemaChanged => 3,
-        ReopenReason::ContractChanged => 4,
-        ReopenReason::GenerationChanged => 5,
-        ReopenReason::ProtocolViolated => 6,
-        ReopenReason::Refused => 7,
-    }
-}
-
 /// Defines the shared functions under the given names.
 macro_rules! endpoint {
     (
@@ -51,14 +27,14 @@ macro_rules! endpoint {
                     batches,
                     bytes,
                 };
-                out.give(session.$session_open(&expected, cancel.as_ref())?)
+                out.put_boxed(session.$session_open(&expected, cancel.as_ref())?)
             }
 
             fn $schema(
                 $endpoint: &$type,
                 out: $crate::arguments::Out<*mut nervix_wire::types::RowSchema>,
             ) -> FfiResult {
-                out.share(std::sync::Arc::clone(&$endpoint.contract().schema))
+                out.put_shared(std::sync::Arc::clone(&$endpoint.contract().schema))
             }
 
             fn $generation($endpoint: &$type) -> u64 {
@@ -100,7 +76,7 @@ macro_rules! endpoint {
             }
 
             fn $state($endpoint: &$type) -> i32 {
-                $crate::endpoint::state_number($endpoint.state())
+                $endpoint.state() as i32
             }
 
             fn $reopen_reason(
@@ -111,9 +87,9 @@ macro_rules! endpoint {
                 let Some((cause, refused)) = $endpoint.reopen_reason() else {
                     return false;
                 };
-                reason.put($crate::endpoint::reason_number(cause));
+                reason.put(cause as i32);
                 if let Some(refused) = refused {
-                    refusal.put($crate::errors::refusal_number(refused));
+                    refusal.put(refused as i32);
                 }
                 true
             }

@@ -1,11 +1,11 @@
 //! `nx_error` and its codes.
 
-use nervix_engine::{Error, ErrorKind, OpenRefusal};
+use nervix_engine::Error;
 
 use crate::arguments::{export, export_free, MaybeOut, MaybeOutBytes, Text};
 
 /// nx_error.
-pub struct ErrorObject {
+pub(crate) struct ErrorObject {
     error: Error,
 }
 
@@ -23,44 +23,9 @@ impl ErrorObject {
     }
 }
 
-fn number(kind: ErrorKind) -> i32 {
-    match kind {
-        ErrorKind::Pending => 0,
-        ErrorKind::InvalidArgument => 1,
-        ErrorKind::Connect => 2,
-        ErrorKind::Transport => 3,
-        ErrorKind::Uncertain => 4,
-        ErrorKind::Rejected => 5,
-        ErrorKind::Deadline => 6,
-        ErrorKind::Cancelled => 7,
-        ErrorKind::Overflow => 8,
-        ErrorKind::Protocol => 9,
-        ErrorKind::Type => 10,
-        ErrorKind::Closed => 11,
-        ErrorKind::Interrupted => 12,
-        ErrorKind::ReopenRequired => 13,
-    }
-}
-
-pub(crate) fn refusal_number(refusal: OpenRefusal) -> i32 {
-    match refusal {
-        OpenRefusal::DomainNotFound => 1,
-        OpenRefusal::DomainStopped => 2,
-        OpenRefusal::EndpointNotFound => 3,
-        OpenRefusal::NotClientEndpoint => 4,
-        OpenRefusal::EndpointUnavailable => 5,
-        OpenRefusal::SchemaMismatch => 6,
-        OpenRefusal::TooManyEndpoints => 7,
-        OpenRefusal::SessionCapacityExhausted => 8,
-        OpenRefusal::NodeCapacityExhausted => 9,
-        OpenRefusal::InvalidLimits => 10,
-        OpenRefusal::InTransaction => 11,
-    }
-}
-
 export! {
     fn nx_error_kind_of(error: &ErrorObject) -> i32 {
-        number(error.error.kind)
+        error.error.kind as i32
     }
 
     fn nx_error_message(error: &ErrorObject, (message, message_len): Text) {
@@ -81,7 +46,7 @@ export! {
 
     fn nx_error_open_refusal(error: &ErrorObject, refusal: MaybeOut<i32>) -> bool {
         let cause = error.error.refusal;
-        cause.map(|cause| refusal.put(refusal_number(cause))).is_some()
+        cause.map(|cause| refusal.put(cause as i32)).is_some()
     }
 }
 

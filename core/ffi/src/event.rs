@@ -14,7 +14,7 @@ use crate::arguments::{
     export, export_refcount, fill, invalid, FfiResult, MaybeOut, MaybeOutBytes, Out, OutBuffer,
     OutBytes, Text,
 };
-use crate::batch::{refused, varlen_buffers};
+use crate::batch::{batch_error, varlen_buffers};
 use crate::schema;
 
 /// The memory limit for events that are concatenated into one batch.
@@ -78,7 +78,7 @@ impl<'a> Column<'a> {
         format!("the column {:?} of {} cells", self.field.name, self.count)
     }
 
-    /// The column's scalar type; a list column has none.
+    /// Returns the column's scalar type. Fails for a list column.
     fn scalar(&self) -> FfiResult<ScalarType> {
         match &self.field.field_type.shape {
             FieldTypeShape::ScalarFieldType(scalar) => Ok(scalar.scalar),
@@ -89,7 +89,7 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Refuses a column whose values have a fixed width.
+    /// Fails unless the column has variable-length values.
     fn varlen(&self) -> FfiResult {
         match self.scalar()? {
             ScalarType::String | ScalarType::Bytes => Ok(()),
@@ -155,7 +155,7 @@ export! {
     }
 
     fn nx_event_schema(event: &Event, out: Out<*mut RowSchema>) -> FfiResult {
-        out.share(Arc::clone(require_rows(event)?.schema()))
+        out.put_shared(Arc::clone(require_rows(event)?.schema()))
     }
 
     fn nx_event_frame(event: &Event, (frame, frame_len): OutBytes) -> FfiResult {
@@ -163,8 +163,9 @@ export! {
     }
 
     fn nxx_event_batch(event: &Event, part: i32, out: Out<*mut Batch>) -> FfiResult {
-        let batch = Batch::of_rows(require_rows(event)?, schema::part(part)?).map_err(refused)?;
-        out.share(Arc::new(batch))
+        let batch =
+            Batch::from_rows(require_rows(event)?, schema::part(part)?).map_err(batch_error)?;
+        out.put_shared(Arc::new(batch))
     }
 
     fn nxx_events_batch(
@@ -175,24 +176,24 @@ export! {
         let events: Vec<&CheckedRows> =
             events.into_iter().map(require_rows).collect::<FfiResult<_>>()?;
         let mut bytes = 0_usize;
-        let joins = |rows: &&&CheckedRows| {
+        let can_append = |rows: &&&CheckedRows| {
             let is_first = bytes == 0;
             bytes = bytes.saturating_add(rows.held_bytes());
-            let alike = |first: &&CheckedRows| {
+            let is_compatible = |first: &&CheckedRows| {
                 Arc::ptr_eq(first.schema(), rows.schema()) || first.schema() == rows.schema()
             };
-            is_first || bytes <= MAX_CONCAT_BYTES && events.first().is_some_and(alike)
+            is_first || bytes <= MAX_CONCAT_BYTES && events.first().is_some_and(is_compatible)
         };
-        let mut count = events.iter().take_while(joins).count();
-        let mut batch = Batch::of_events(events.get(..count).unwrap_or_default());
+        let mut count = events.iter().take_while(can_append).count();
+        let mut batch = Batch::from_events(events.get(..count).unwrap_or_default());
         if batch.is_err() && count > 1 {
-            // Together they may be too large for Arrow.
+            // The concatenated events may exceed Arrow's size limits.
             count = 1;
-            batch = Batch::of_events(events.get(..count).unwrap_or_default());
+            batch = Batch::from_events(events.get(..count).unwrap_or_default());
         }
-        let batch = batch.map_err(refused)?;
+        let batch = batch.map_err(batch_error)?;
         taken.put(count)?;
-        out.share(Arc::new(batch))
+        out.put_shared(Arc::new(batch))
     }
 
     fn nx_event_column_states(
@@ -202,7 +203,7 @@ export! {
         (states, states_len): OutBuffer<u8>,
     ) -> FfiResult {
         let column = Column::find(event, part, column)?;
-        let states = states.exactly(column.count, &column.name())?;
+        let states = states.require_len(column.count, &column.name())?;
         for (state, cell) in states.iter_mut().zip(column.cells()?) {
             *state = match cell {
                 CellRef::Null => 2,
@@ -237,7 +238,7 @@ export! {
                 )));
             }
         };
-        let values = values.exactly(column.count.checked_mul(width), &column.name())?;
+        let values = values.require_len(column.count.checked_mul(width), &column.name())?;
         let cells = column.cells()?;
         macro_rules! copy_as {
             ($kind:ident) => {
@@ -281,8 +282,9 @@ export! {
         column.varlen()?;
         let values = column.cells()?.map(cell_bytes);
         let total = values.clone().map(<[u8]>::len).sum();
-        let rooms = varlen_buffers(&column.name(), column.count, total, (offsets, data), data_len)?;
-        let Some((offsets, data)) = rooms else {
+        let buffers =
+            varlen_buffers(&column.name(), column.count, total, (offsets, data), data_len)?;
+        let Some((offsets, data)) = buffers else {
             return Ok(());
         };
         let mut end = 0;

@@ -11,7 +11,7 @@ use nervix_wire::types::{
 use crate::arguments::{export, export_free, invalid, FfiResult, Name, Out};
 
 /// The maximum nesting depth of lists.
-const MAX_LISTS: usize = 32;
+const MAX_LIST_DEPTH: usize = 32;
 
 const FIXED_LIST: i32 = 15;
 const LIST: i32 = 16;
@@ -25,7 +25,7 @@ enum List {
 
 /// A field, complete once its innermost type is a scalar.
 #[derive(Debug)]
-struct Draft {
+struct PartialField {
     name: String,
     lists: Vec<List>,
     scalar: Option<ScalarType>,
@@ -40,8 +40,8 @@ enum Level {
 
 /// nx_fields.
 #[derive(Debug, Default)]
-pub struct FieldsObject {
-    fields: Vec<Draft>,
+pub(crate) struct FieldsObject {
+    fields: Vec<PartialField>,
 }
 
 fn scalar(number: i32) -> Option<ScalarType> {
@@ -65,7 +65,7 @@ fn scalar(number: i32) -> Option<ScalarType> {
     })
 }
 
-/// The level that a host describes by an nx_type and a length.
+/// Decodes one level of a type from an `nx_type` and a length.
 fn level(number: i32, length: u32) -> FfiResult<Level> {
     if number == FIXED_LIST {
         return match i32::try_from(length) {
@@ -89,13 +89,13 @@ fn level(number: i32, length: u32) -> FfiResult<Level> {
     }
 }
 
-impl Draft {
+impl PartialField {
     fn put(&mut self, level: Level) -> FfiResult {
         match level {
             Level::Scalar(scalar) => self.scalar = Some(scalar),
-            Level::List(_) if self.lists.len() >= MAX_LISTS => {
+            Level::List(_) if self.lists.len() >= MAX_LIST_DEPTH => {
                 return Err(invalid(format!(
-                    "the field {:?} nests more than {MAX_LISTS} lists",
+                    "the field {:?} nests more than {MAX_LIST_DEPTH} lists",
                     self.name
                 )))
             }
@@ -135,14 +135,14 @@ impl Draft {
 }
 
 impl FieldsObject {
-    /// The fields, once each is complete.
+    /// Returns the fields, or an error if a list lacks its element type.
     pub(crate) fn complete(&self) -> FfiResult<Vec<RowField>> {
-        self.fields.iter().map(Draft::complete).collect()
+        self.fields.iter().map(PartialField::complete).collect()
     }
 }
 
 #[no_mangle]
-pub extern "C" fn nx_fields_new() -> *mut FieldsObject {
+pub(crate) extern "C" fn nx_fields_new() -> *mut FieldsObject {
     std::panic::catch_unwind(|| Box::into_raw(Box::default())).unwrap_or(null_mut())
 }
 
@@ -159,7 +159,7 @@ export! {
             last.complete()?;
         }
         let name = name.canonical();
-        let mut draft = Draft { name, lists: Vec::new(), scalar: None, nullable, sensitive };
+        let mut draft = PartialField { name, lists: Vec::new(), scalar: None, nullable, sensitive };
         draft.put(level(r#type, length)?)?;
         fields.fields.push(draft);
         Ok(())
@@ -179,7 +179,7 @@ export! {
     fn nxx_fields_schema(fields: &FieldsObject, out: Out<*mut RowSchema>) -> FfiResult {
         let fields = fields.complete()?;
         let branch = None;
-        out.share(Arc::new(RowSchema { fields, branch }))
+        out.put_shared(Arc::new(RowSchema { fields, branch }))
     }
 }
 

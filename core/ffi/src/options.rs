@@ -9,7 +9,7 @@ use nervix_engine::Origin;
 use crate::arguments::{export, export_free, invalid, FfiResult, Name};
 
 #[no_mangle]
-pub extern "C" fn nxx_connect_options_new() -> *mut Options {
+pub(crate) extern "C" fn nxx_connect_options_new() -> *mut Options {
     std::panic::catch_unwind(|| Box::into_raw(Box::default())).unwrap_or(null_mut())
 }
 

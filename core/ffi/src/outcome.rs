@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use nervix_batch::Batch;
-use nervix_engine::{Disposition, Error, ErrorKind, Outcome, StatementReport};
+use nervix_engine::{Error, ErrorKind, Outcome, StatementReport};
 use nervix_wire::types::{
     Cell, Diagnostic, OutcomeOrigin, RestoreMode, RestoreStepOutcome, RestoredDomain, RowSchema,
     ServerBody, StateInspectionPage, StateInspectionResult, StateInspectionSection, StateRowFrame,
@@ -16,11 +16,11 @@ use nervix_wire::{
 use crate::arguments::{
     export, export_free, invalid, FfiResult, MaybeOut, MaybeOutBytes, Out, OutBytes, Text,
 };
-use crate::batch::refused;
+use crate::batch::batch_error;
 use crate::report::{impact, report};
 
 /// nx_outcome.
-pub struct OutcomeObject {
+pub(crate) struct OutcomeObject {
     pub(crate) outcome: Arc<Outcome>,
     /// The archive report as JSON, rendered on first use.
     report: OnceLock<Option<String>>,
@@ -53,9 +53,9 @@ fn state_parts(
 ) -> impl Iterator<Item = (&StateInspectionSection, Option<&StateRowFrame>)> {
     let sections = page.units.iter().flat_map(|unit| &unit.sections);
     sections.flat_map(|section| {
-        let none = section.frames.is_empty().then_some((section, None));
+        let empty_part = section.frames.is_empty().then_some((section, None));
         let rows = section.frames.iter().map(move |rows| (section, Some(rows)));
-        none.into_iter().chain(rows)
+        empty_part.into_iter().chain(rows)
     })
 }
 
@@ -63,7 +63,7 @@ fn state_parts(
 fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -> FfiResult<Batch> {
     let schema = Arc::new(section.schema.clone());
     let Some(rows) = rows else {
-        return Batch::empty(schema).map_err(refused);
+        return Batch::empty(schema).map_err(batch_error);
     };
     let malformed = |error: &dyn std::fmt::Display| {
         let message = format!(
@@ -72,7 +72,7 @@ fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -
         );
         Error::new(ErrorKind::Protocol, message)
     };
-    let protocol = Dialect::of(ProtocolVersion::Nxel);
+    let protocol = Dialect::new(ProtocolVersion::Nxel);
     let frame = Frame::copy_from(&rows.data).in_dialect(protocol);
     let batch = decode_state_rows(&frame).map_err(|error| malformed(&error))?;
     let values = |cells: Vec<Cell>| cells.into_iter().map(|cell| cell.value).collect::<Vec<_>>();
@@ -93,23 +93,9 @@ fn state_batch(section: &StateInspectionSection, rows: Option<&StateRowFrame>) -
     match message.body {
         ServerBody::SubscriptionRows(rows) => {
             let rows = rows.check(schema).map_err(|error| malformed(&error))?;
-            Batch::of_rows(&rows, Part::Rows).map_err(refused)
+            Batch::from_rows(&rows, Part::Rows).map_err(batch_error)
         }
         _ => Err(malformed(&"expected a rows frame")),
-    }
-}
-
-fn number(disposition: Disposition) -> i32 {
-    match disposition {
-        Disposition::Completed => 1,
-        Disposition::Failed => 2,
-        Disposition::NotLeader => 3,
-        Disposition::TransactionDetached => 4,
-        Disposition::TransactionTakenOver => 5,
-        Disposition::OutcomeUnknown => 6,
-        Disposition::ExecutionReferenceConflict => 7,
-        Disposition::ExecutionReferenceExpired => 8,
-        Disposition::PreviewStale => 9,
     }
 }
 
@@ -155,7 +141,7 @@ fn put_diagnostic(
 
 export! {
     fn nx_outcome_disposition(outcome: &OutcomeObject) -> i32 {
-        number(outcome.outcome.disposition)
+        outcome.outcome.disposition as i32
     }
 
     fn nx_outcome_message(outcome: &OutcomeObject, (message, message_len): Text) {
@@ -222,8 +208,8 @@ export! {
         let Some(report) = &outcome.outcome.restore else {
             return false;
         };
-        let sum = |of: fn(&RestoredDomain) -> u64| {
-            report.domains.iter().map(of).fold(0, u64::saturating_add)
+        let sum = |count: fn(&RestoredDomain) -> u64| {
+            report.domains.iter().map(count).fold(0, u64::saturating_add)
         };
         dry_run.put(report.mode == RestoreMode::DryRun);
         domains.put(report.domains.len() as u64);
@@ -291,12 +277,12 @@ export! {
         };
         let (section, rows) =
             entry.ok_or_else(|| invalid(format!("the outcome has no part {part} of a state")))?;
-        out.share(Arc::new(state_batch(section, rows)?))
+        out.put_shared(Arc::new(state_batch(section, rows)?))
     }
 
     fn nx_outcome_schema(outcome: &OutcomeObject, out: Out<*mut RowSchema>) -> FfiResult {
         match &outcome.outcome.subscription {
-            Some(opened) => out.share(Arc::clone(&opened.schema)),
+            Some(opened) => out.put_shared(Arc::clone(&opened.schema)),
             None => Err(invalid("the command opened no subscription, so it has no schema")),
         }
     }
@@ -335,7 +321,7 @@ export! {
         diagnostic_count: Out<usize>,
     ) -> FfiResult {
         let statement = outcome.statement(index)?;
-        disposition.put(number(statement.disposition))?;
+        disposition.put(statement.disposition as i32)?;
         already_existed.put(statement.already_existed)?;
         message.put(&statement.message)?;
         diagnostic_count.put(statement.diagnostics.len())

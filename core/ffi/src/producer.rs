@@ -76,7 +76,7 @@ export! {
         cancel: Option<Cancel>,
         out: Out<*mut SubmissionOutcome>,
     ) -> FfiResult {
-        out.give(producer.rejoin(submission, cancel.as_ref())?)
+        out.put_boxed(producer.rejoin(submission, cancel.as_ref())?)
     }
 
     fn nx_producer_pending(
@@ -113,7 +113,7 @@ export! {
     ) -> FfiResult {
         check_can_block()?;
         match producer.release(submission)? {
-            Some(outcome) => out.give(outcome),
+            Some(outcome) => out.put_boxed(outcome),
             None => out.put(null_mut()),
         }
     }

@@ -15,7 +15,7 @@ export! {
         out: Out<*mut Subscription>,
     ) -> FfiResult {
         check_can_block()?;
-        out.give(session.subscription(&name.canonical(), generation)?)
+        out.put_boxed(session.subscription(&name.canonical(), generation)?)
     }
 
     fn nxx_subscription_next(
@@ -23,12 +23,12 @@ export! {
         cancel: Option<Cancel>,
         out: Out<*mut Event>,
     ) -> FfiResult {
-        out.share(subscription.next(cancel.as_ref())?.map(Arc::new))
+        out.put_shared(subscription.next(cancel.as_ref())?.map(Arc::new))
     }
 
     fn nxx_subscription_try_next(subscription: &Subscription, out: Out<*mut Event>) -> bool {
         let event = subscription.try_next();
-        event.is_some_and(|event| out.share(Arc::new(event)).is_ok())
+        event.is_some_and(|event| out.put_shared(Arc::new(event)).is_ok())
     }
 
     fn nxx_event_skip_rows(event: &Event, count: usize, out: Out<*mut Event>) -> FfiResult {
@@ -37,7 +37,7 @@ export! {
             _ => None,
         };
         let kind = EventKind::Rows(rest.ok_or_else(|| invalid("the event has no further rows"))?);
-        out.share(Arc::new(Event { kind, ..event.clone() }))
+        out.put_shared(Arc::new(Event { kind, ..event.clone() }))
     }
 
     fn nxx_subscription_close(subscription: &Subscription) {
@@ -50,7 +50,7 @@ export! {
         cancel: Option<Cancel>,
         out: Out<*mut Clock>,
     ) -> FfiResult {
-        out.give(session.clock(&domain.canonical(), cancel.as_ref())?)
+        out.put_boxed(session.clock(&domain.canonical(), cancel.as_ref())?)
     }
 
     fn nxx_clock_next(
@@ -58,7 +58,7 @@ export! {
         cancel: Option<Cancel>,
         out: Out<*mut ClockEvent>,
     ) -> FfiResult {
-        out.share(clock.next(cancel.as_ref())?.map(Arc::new))
+        out.put_shared(clock.next(cancel.as_ref())?.map(Arc::new))
     }
 
     fn nxx_session_sleep_until(

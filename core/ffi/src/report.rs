@@ -19,14 +19,17 @@ pub(crate) fn report(outcome: &Outcome) -> Option<String> {
     Some(report.to_string())
 }
 
-/// The preview that a transaction was inspected at, and why its graph does not build, if so.
+/// Renders an inspected transaction's preview and planning errors.
 pub(crate) fn impact(inspection: &TransactionInspected) -> String {
     let report = &inspection.report;
     let diagnostics = match &report.completeness {
         ImpactCompleteness::ImpactComplete => &[],
         ImpactCompleteness::ImpactIncomplete(incomplete) => incomplete.diagnostics.as_slice(),
     };
-    let problems: Vec<_> = diagnostics.iter().map(|problem| &problem.message).collect();
+    let problems: Vec<_> = diagnostics
+        .iter()
+        .map(|diagnostic| &diagnostic.message)
+        .collect();
     json!({
         "transaction": inspection.transaction.transaction_id,
         "position": report.position,

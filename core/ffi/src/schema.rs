@@ -37,7 +37,7 @@ fn field(schema: &RowSchema, number: i32, index: usize) -> FfiResult<&RowField> 
 }
 
 /// Returns the outermost `nx_type` and its length, which is 0 except for fixed lists.
-fn outermost(field_type: &FieldType) -> (i32, u32) {
+fn outermost_type(field_type: &FieldType) -> (i32, u32) {
     match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => {
             let number = match scalar.scalar {
@@ -80,7 +80,7 @@ export! {
     ) -> FfiResult {
         let field = field(schema, part, index)?;
         name.put(&field.name)?;
-        r#type.put(outermost(&field.field_type).0)?;
+        r#type.put(outermost_type(&field.field_type).0)?;
         nullable.put(field.nullable)?;
         sensitive.put(field.sensitive)
     }
@@ -108,7 +108,7 @@ export! {
             let count = levels(&field.field_type).count();
             return Err(invalid(format!("there is no level {level}: the field has {count}")));
         };
-        let (number, count) = outermost(level_type);
+        let (number, count) = outermost_type(level_type);
         r#type.put(number)?;
         length.put(count)
     }

@@ -10,7 +10,7 @@ use crate::outcome::OutcomeObject;
 
 /// A string owned by the host.
 #[derive(Debug)]
-pub struct TextObject(pub(crate) String);
+pub(crate) struct TextObject(pub(crate) String);
 
 impl TextObject {
     fn json(value: &Value) -> Self {
@@ -19,7 +19,7 @@ impl TextObject {
 }
 
 /// Formats a variant name as lower-case words, such as "cluster parameters".
-fn words(value: impl std::fmt::Debug) -> String {
+fn to_lowercase_words(value: impl std::fmt::Debug) -> String {
     let mut words = String::new();
     for letter in format!("{value:?}").chars() {
         if letter.is_uppercase() && !words.is_empty() {
@@ -37,8 +37,8 @@ export! {
 
     fn nxx_script_tokenize((script, script_len): &str, out: Out<*mut TextObject>) -> FfiResult {
         let tokens = nervix_engine::tokenize(script)
-            .map(|token| json!([words(token.kind), token.start, token.end()]));
-        out.give(TextObject::json(&Value::Array(tokens.collect())))
+            .map(|token| json!([to_lowercase_words(token.kind), token.start, token.end()]));
+        out.put_boxed(TextObject::json(&Value::Array(tokens.collect())))
     }
 
     fn nxx_script_redact(
@@ -46,7 +46,7 @@ export! {
         (query, query_len): &str,
         out: Out<*mut TextObject>,
     ) -> FfiResult {
-        out.give(TextObject(nervix_engine::redact(script, query)))
+        out.put_boxed(TextObject(nervix_engine::redact(script, query)))
     }
 
     fn nxx_script_split((script, script_len): &str, out: Out<*mut TextObject>) -> FfiResult {
@@ -55,7 +55,7 @@ export! {
             .map(|statement| json!({
                 "start": statement.start, "end": statement.end, "kind": statement.kind
             }));
-        out.give(TextObject::json(&Value::Array(statements.collect())))
+        out.put_boxed(TextObject::json(&Value::Array(statements.collect())))
     }
 
     fn nxx_session_snapshot(
@@ -66,10 +66,12 @@ export! {
     ) -> FfiResult {
         let snapshot = session.snapshot(domain.canonical(), cancel.as_ref())?;
         let entities = snapshot.entities.iter().map(|entry| match &entry.entity {
-            DomainEntity::ModelEntity(model) => json!([model.node.name, words(model.node.kind)]),
+            DomainEntity::ModelEntity(model) => {
+                json!([model.node.name, to_lowercase_words(model.node.kind)])
+            }
             DomainEntity::ResourceEntity(resource) => json!([resource.name, "resource"]),
         });
-        out.give(TextObject::json(&json!({
+        out.put_boxed(TextObject::json(&json!({
             "domain": snapshot.domain,
             "entities": entities.collect::<Vec<_>>(),
             "graph_json": snapshot.graph_json,
@@ -86,15 +88,15 @@ export! {
                 DomainPace::PacedDomain(pace) => (Some(pace.period_nanos), Some(pace.skew_nanos)),
             };
             json!({
-                "name": info.domain, "status": words(info.status),
+                "name": info.domain, "status": to_lowercase_words(info.status),
                 "start_version": info.start_version, "period": period, "skew": skew,
             })
         });
-        out.give(TextObject::json(&Value::Array(domains.collect()))).is_ok()
+        out.put_boxed(TextObject::json(&Value::Array(domains.collect()))).is_ok()
     }
 
     fn nxx_session_records(session: &Session, out: Out<*mut TextObject>) -> bool {
-        let records = session.records();
+        let records = session.take_records();
         if records.is_empty() {
             return false;
         }
@@ -106,18 +108,18 @@ export! {
             };
             let error = record.error.map(|error| {
                 json!({
-                    "class": words(error.class),
-                    "kind": words(error.node.kind),
+                    "class": to_lowercase_words(error.class),
+                    "kind": to_lowercase_words(error.node.kind),
                     "node": error.node.name
                 })
             });
             json!({
                 "unix_millis": record.unix_millis,
                 "level": level, "notice": record.notice, "message": record.message,
-                "kind": record.kind.map(words), "error": error,
+                "kind": record.kind.map(to_lowercase_words), "error": error,
             })
         });
-        out.give(TextObject::json(&Value::Array(records.collect()))).is_ok()
+        out.put_boxed(TextObject::json(&Value::Array(records.collect()))).is_ok()
     }
 
     fn nxx_session_status(session: &Session, out: Out<*mut TextObject>) -> FfiResult {
@@ -129,7 +131,7 @@ export! {
             Connection::Refused => "refused",
             Connection::Closed => "closed",
         };
-        out.give(TextObject::json(&json!({
+        out.put_boxed(TextObject::json(&json!({
             "connection": connection,
             "server": server.map(|server| server.to_string()),
             "counts": {

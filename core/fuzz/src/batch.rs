@@ -9,7 +9,7 @@ use bytes::Bytes;
 use nervix_batch::{levels, width, Batch, Refusal};
 use nervix_wire::types::{FieldTypeShape, RowSchema, ScalarType};
 
-use crate::given;
+use crate::generators;
 
 /// Reads everything as hosts do.
 fn read(batch: &Batch) {
@@ -85,10 +85,10 @@ fn check_input(schema: &Arc<RowSchema>, stream: Bytes) -> bool {
 
 fn generate(u: &mut Unstructured<'_>) -> Result<()> {
     let schema = Arc::new(RowSchema {
-        fields: given::fields(u, false)?,
+        fields: generators::fields(u, false)?,
         branch: None,
     });
-    let built = given::batch(u, &schema)?;
+    let built = generators::batch(u, &schema)?;
     read(&built);
     let stream = built.stream().unwrap().clone();
     assert!(
@@ -96,10 +96,10 @@ fn generate(u: &mut Unstructured<'_>) -> Result<()> {
         "a batch that was built reads"
     );
     let mut damaged = stream.to_vec();
-    given::damage(u, &mut damaged)?;
+    generators::damage(u, &mut damaged)?;
     check_input(&schema, damaged.into());
     let other = Arc::new(RowSchema {
-        fields: given::fields(u, false)?,
+        fields: generators::fields(u, false)?,
         branch: None,
     });
     check_input(&other, stream);
@@ -116,7 +116,7 @@ pub fn run(data: &[u8]) {
         return;
     }
     if let Some((described, stream)) = rest.split_at_checked(usize::from(*length)) {
-        if let Ok(fields) = given::fields(&mut Unstructured::new(described), false) {
+        if let Ok(fields) = generators::fields(&mut Unstructured::new(described), false) {
             let schema = Arc::new(RowSchema {
                 fields,
                 branch: None,

@@ -12,7 +12,7 @@ use nervix_wire::types::*;
 use nervix_wire::{decode_client, encode_server, encode_server_reply_parts, Frame};
 
 use crate::common::frames::*;
-use crate::given;
+use crate::generators;
 
 const STATEMENTS: &[&str] = &[
     "SHOW CLUSTER STATUS;",
@@ -84,7 +84,7 @@ impl Harness {
 
     /// Drains the engine's output and checks the invariants.
     fn take(&mut self) {
-        while let Some(output) = self.engine.output() {
+        while let Some(output) = self.engine.poll_output() {
             match output {
                 Output::Open { conn, origin } => {
                     let origin = origin.to_string();
@@ -217,7 +217,7 @@ impl Harness {
             }
             2 => {
                 let text = *u.choose(STATEMENTS)?;
-                let given = PrepareOptions {
+                let options = PrepareOptions {
                     domain: u.ratio(1, 4)?.then(|| "d".to_owned()),
                     reference: None,
                     position: u.arbitrary()?,
@@ -232,8 +232,8 @@ impl Harness {
                         && position.is_some()
                         && sent.expected_preview.is_some() == commits
                 });
-                let again = known.min_by_key(|sent| &sent.execution_reference).cloned();
-                let (text, given) = match again {
+                let repeated = known.min_by_key(|sent| &sent.execution_reference).cloned();
+                let (text, options) = match repeated {
                     Some(sent) if u.ratio(1, 2)? => (
                         sent.query,
                         PrepareOptions {
@@ -244,10 +244,10 @@ impl Harness {
                             transaction: None,
                         },
                     ),
-                    _ => (text.to_owned(), given),
+                    _ => (text.to_owned(), options),
                 };
                 let entropy = self.entropy();
-                if let Ok((execution, _)) = self.engine.prepare_with(now, &text, entropy, given) {
+                if let Ok((execution, _)) = self.engine.prepare_with(now, &text, entropy, options) {
                     self.executions.push(execution);
                 }
             }
@@ -290,7 +290,7 @@ impl Harness {
                 let fields = if u.ratio(9, 10)? {
                     numbers().fields
                 } else {
-                    given::fields(u, true)?
+                    generators::fields(u, true)?
                 };
                 self.call(Call::Open(
                     role,
@@ -473,7 +473,7 @@ impl Harness {
             let body = match u.int_in_range(0..=20)? {
                 0 => rejected(*u.choose(RequestRejection::ALL)?),
                 1 => cancelled(*u.choose(CancellationStage::ALL)?),
-                2 => given::sample(u)?,
+                2 => generators::sample(u)?,
                 _ => self.suitable(u, &request)?,
             };
             if let Some(on) = self.connections.get_mut(&conn) {
@@ -495,12 +495,12 @@ impl Harness {
         } else if u.ratio(4, 5)? {
             vec![self.unsolicited(u)?]
         } else {
-            let sample = given::sample::<ServerMessage>(u)?;
+            let sample = generators::sample::<ServerMessage>(u)?;
             vec![encode_server(&sample).unwrap()]
         };
         if u.ratio(1, 30)? {
             let at = u.choose_index(frames.len())?;
-            given::damage(u, &mut frames[at])?;
+            generators::damage(u, &mut frames[at])?;
         }
         // The engine may contact any origin named in a frame or in a reassembled reply.
         let mut joined = Vec::new();
@@ -513,8 +513,8 @@ impl Harness {
                 }) = message.body
                 {
                     joined.extend_from_slice(&part.chunk);
-                    if let Ok(whole) = nervix_wire::decode_server(&Frame::copy_from(&joined)) {
-                        self.record_origins(&format!("{whole:?}"));
+                    if let Ok(fully_sent) = nervix_wire::decode_server(&Frame::copy_from(&joined)) {
+                        self.record_origins(&format!("{fully_sent:?}"));
                     }
                 }
             }
@@ -540,11 +540,11 @@ impl Harness {
             0 => ArchiveEnd::Failed("the disk is full".to_owned()),
             1 => ArchiveEnd::Lost {
                 cause: Cause::Lost("connection lost".to_owned()),
-                moved: u.int_in_range(0..=9)?,
-                whole: u.arbitrary()?,
+                transferred_bytes: u.int_in_range(0..=9)?,
+                fully_sent: u.arbitrary()?,
             },
-            2 => ArchiveEnd::Uploaded(given::sample(u)?),
-            3 => ArchiveEnd::Restored(Box::new(given::sample(u)?)),
+            2 => ArchiveEnd::Uploaded(generators::sample(u)?),
+            3 => ArchiveEnd::Restored(Box::new(generators::sample(u)?)),
             _ => ArchiveEnd::Done,
         };
         self.record_origins(&format!("{end:?}"));
@@ -567,7 +567,7 @@ impl Harness {
             .map(|(conn, _)| *conn)
             .collect();
         if open.is_empty() {
-            if let Some(at) = self.engine.wakeup() {
+            if let Some(at) = self.engine.next_wakeup() {
                 self.now = self.now.max(at);
                 self.engine.wake(self.time());
             }

@@ -2,7 +2,7 @@
 
 pub fn run(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
-        nervix_loopback::fuzz::language(text);
+        nervix_loopback::fuzz::check_parser(text);
         glance(text);
     }
 }
@@ -27,5 +27,5 @@ fn glance(text: &str) {
         nervix_engine::CallId(1),
         nervix_engine::Call::Execute(execution),
     );
-    while engine.output().is_some() {}
+    while engine.poll_output().is_some() {}
 }

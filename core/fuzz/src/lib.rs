@@ -15,7 +15,7 @@ pub mod batch;
 pub mod client;
 pub mod engine;
 pub mod framing;
-pub mod given;
+pub mod generators;
 pub mod lang;
 pub mod publish;
 pub mod reassembler;
@@ -28,6 +28,7 @@ mod common;
 #[allow(dead_code)]
 #[path = "../../wire/tests/wire/repairs.rs"]
 pub mod repairs;
+#[allow(dead_code)]
 #[path = "../../wire/tests/wire/samples.rs"]
 pub mod samples;
 

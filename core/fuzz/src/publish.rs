@@ -9,7 +9,7 @@ use nervix_batch::Batch;
 use nervix_loopback::fuzz::Relay;
 use nervix_wire::types::{RowField, RowSchema};
 
-use crate::given;
+use crate::generators;
 
 /// The fields of every relay here, as Plexus and as the client has them.
 const FIELDS: &str = "a U8, b I8 OPTIONAL, c U16, d I32 OPTIONAL, e U64, f F32, \
@@ -76,7 +76,7 @@ fn publish(stream: &[u8]) -> bool {
 }
 
 fn generate(u: &mut Unstructured<'_>) -> Result<()> {
-    let built = given::batch(u, &SCHEMA.with(Arc::clone))?;
+    let built = generators::batch(u, &SCHEMA.with(Arc::clone))?;
     let stream = built.stream().unwrap();
     // An empty batch may be accepted or rejected.
     assert!(
@@ -85,7 +85,7 @@ fn generate(u: &mut Unstructured<'_>) -> Result<()> {
         built.rows()
     );
     let mut damaged = stream.to_vec();
-    given::damage(u, &mut damaged)?;
+    generators::damage(u, &mut damaged)?;
     publish(&damaged);
     Ok(())
 }

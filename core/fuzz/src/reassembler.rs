@@ -5,10 +5,10 @@ use bytes::Bytes;
 use nervix_wire::types::*;
 use nervix_wire::{decode_server, encode_server, Frame, Reassembler, TRANSFER_LIMIT};
 
-use crate::{given, same};
+use crate::{generators, same};
 
 fn whole(u: &mut Unstructured<'_>, id: u64) -> Result<Bytes> {
-    let mut message: ServerMessage = given::sample(u)?;
+    let mut message: ServerMessage = generators::sample(u)?;
     if let ServerBody::Reply(reply) = &mut message.body {
         if u.ratio(9, 10)? {
             reply.request_id = id;
@@ -16,7 +16,7 @@ fn whole(u: &mut Unstructured<'_>, id: u64) -> Result<Bytes> {
     }
     let mut bytes = encode_server(&message).unwrap();
     if u.ratio(1, 4)? {
-        given::damage(u, &mut bytes)?;
+        generators::damage(u, &mut bytes)?;
     }
     Ok(bytes.into())
 }

@@ -6,11 +6,11 @@ use arbitrary::{Result, Unstructured};
 use nervix_wire::types::*;
 use nervix_wire::{decode_server, encode_rows, CheckedRows, Dialect, Frame, Part, ProtocolVersion};
 
-use crate::given;
+use crate::generators;
 
 /// The protocol version that supports every type.
 fn newest() -> Dialect {
-    Dialect::of(ProtocolVersion::Nxel)
+    Dialect::new(ProtocolVersion::Nxel)
 }
 
 /// Validates rows and compares them with the generic decoder's result.
@@ -88,7 +88,7 @@ fn check_input(frame: &[u8], schema: &Arc<RowSchema>) -> bool {
 }
 
 fn generate(u: &mut Unstructured<'_>) -> Result<()> {
-    let schema = Arc::new(given::schema(u)?);
+    let schema = Arc::new(generators::schema(u)?);
     let handle = SubscriptionHandle {
         name: "s".into(),
         generation: u.int_in_range(1..=u64::MAX)?,
@@ -96,20 +96,20 @@ fn generate(u: &mut Unstructured<'_>) -> Result<()> {
     let key = schema
         .branch
         .as_ref()
-        .map(|branch| given::cells(u, &branch.fields))
+        .map(|branch| generators::cells(u, &branch.fields))
         .transpose()?;
     let rows: Result<Vec<Vec<CellValue>>> = (0..u.int_in_range(1..=4)?)
-        .map(|_| given::cells(u, &schema.fields))
+        .map(|_| generators::cells(u, &schema.fields))
         .collect();
     let mut frame = encode_rows(&handle, &newest(), key.as_deref(), &rows?).unwrap();
     assert!(
         check_input(&frame, &schema),
         "rows of the schema conform to it"
     );
-    given::damage(u, &mut frame)?;
+    generators::damage(u, &mut frame)?;
     check_input(&frame, &schema);
     // Also try a mismatched schema.
-    let other = Arc::new(given::schema(u)?);
+    let other = Arc::new(generators::schema(u)?);
     check_input(&frame, &other);
     Ok(())
 }
@@ -124,7 +124,7 @@ pub fn run(data: &[u8]) {
         return;
     }
     if let Some((described, frame)) = rest.split_at_checked(usize::from(*length)) {
-        if let Ok(schema) = given::schema(&mut Unstructured::new(described)) {
+        if let Ok(schema) = generators::schema(&mut Unstructured::new(described)) {
             check_input(frame, &Arc::new(schema));
         }
     }

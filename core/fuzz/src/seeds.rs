@@ -11,7 +11,7 @@ use nervix_wire::types::{ClientMessage, RowSchema, ServerBody, ServerMessage, Su
 use nervix_wire::*;
 
 use crate::samples::Sample;
-use crate::{given, publish};
+use crate::{generators, publish};
 
 /// Each target with its seed generator.
 pub const TARGETS: &[(&str, fn() -> Vec<Vec<u8>>)] = &[
@@ -132,7 +132,7 @@ fn rows() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for number in 0..200 {
         let (described, rest) = described(number);
-        let schema = given::schema(&mut Unstructured::new(&described)).unwrap();
+        let schema = generators::schema(&mut Unstructured::new(&described)).unwrap();
         let u = &mut Unstructured::new(&rest);
         let handle = SubscriptionHandle {
             name: "s".into(),
@@ -141,9 +141,9 @@ fn rows() -> Vec<Vec<u8>> {
         let key = schema
             .branch
             .as_ref()
-            .map(|branch| given::cells(u, &branch.fields).unwrap());
+            .map(|branch| generators::cells(u, &branch.fields).unwrap());
         let rows: Vec<_> = (0..number % 4)
-            .map(|_| given::cells(u, &schema.fields).unwrap())
+            .map(|_| generators::cells(u, &schema.fields).unwrap())
             .collect();
         // A frame holds a row at least.
         if let Ok(frame) = encode_rows(
@@ -161,7 +161,7 @@ fn rows() -> Vec<Vec<u8>> {
 
 fn stream(schema: &Arc<RowSchema>, number: u64, values: &[u8]) -> Vec<u8> {
     let mut u = Unstructured::new(&values[number as usize % 64..]);
-    let built = given::batch(&mut u, schema).unwrap();
+    let built = generators::batch(&mut u, schema).unwrap();
     built.stream().unwrap().to_vec()
 }
 
@@ -170,7 +170,7 @@ fn batch() -> Vec<Vec<u8>> {
     for number in 0..200 {
         let (described, rest) = described(number);
         let schema = Arc::new(RowSchema {
-            fields: given::fields(&mut Unstructured::new(&described), false).unwrap(),
+            fields: generators::fields(&mut Unstructured::new(&described), false).unwrap(),
             branch: None,
         });
         let stream = stream(&schema, number, &rest);

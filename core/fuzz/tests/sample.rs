@@ -33,6 +33,6 @@ macro_rules! samples {
 samples!(archives batch client engine framing lang publish reassembler rows server);
 
 #[test]
-fn abi_reaches_every_function_of_the_c_interface() {
+fn abi_reaches_every_function() {
     assert!(nervix_fuzz::abi::reach_every_function(&seeds::of("abi")));
 }

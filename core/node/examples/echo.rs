@@ -81,7 +81,7 @@ async fn session(
     mut respond: SendResponse<Bytes>,
     rows: u32,
 ) -> Result<(), Failure> {
-    let mut out = respond.send_response(grpc::accepted(), false)?;
+    let mut out = respond.send_response(grpc::ok_response(), false)?;
     let node = "echo".to_owned();
     let leadership = Leadership::LeaderIsServingNode(LeaderIsServingNode { node });
     let domains = Vec::new();

@@ -10,7 +10,7 @@ use nervix_wire::ProtocolVersion;
 use crate::plexus::units::parse_duration;
 
 #[derive(Debug, Clone)]
-pub struct Options {
+pub(crate) struct Options {
     /// The first node's address. Other nodes use the following ports, or free ones for port 0.
     pub listen: SocketAddr,
     /// The protocol version of each node.
@@ -28,13 +28,13 @@ pub struct Options {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Account {
+pub(crate) struct Account {
     pub user: String,
     /// The digest of the password.
     pub password: blake3::Hash,
 }
 
-pub const DEFAULT_USER: &str = "default";
+pub(crate) const DEFAULT_USER: &str = "default";
 
 fn command() -> Command {
     let flag = |name, help| {
@@ -72,7 +72,7 @@ fn command() -> Command {
             )
             .default_value("nxel")
             .value_delimiter(',')
-            .value_parser(protocol),
+            .value_parser(parse_protocol),
             option(
                 "user",
                 "NAME",
@@ -94,14 +94,14 @@ fn command() -> Command {
                 "How long a command's outcome can be recovered",
             )
             .default_value("15m")
-            .value_parser(duration_nanos),
+            .value_parser(parse_duration_nanos),
             option(
                 "transaction-idle",
                 "DURATION",
                 "How long an idle transaction stays open",
             )
             .default_value("15m")
-            .value_parser(duration_nanos),
+            .value_parser(parse_duration_nanos),
             flag("frozen-time", "Only the control endpoint moves the clock"),
             flag("hold", "Keep connections waiting until POST /serve"),
             flag(
@@ -113,13 +113,13 @@ fn command() -> Command {
 
 /// The parsed command line.
 #[derive(Debug)]
-pub enum Parsed {
+pub(crate) enum Parsed {
     Run(Options),
     Help(String),
 }
 
 /// Parses the arguments after the program's name.
-pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, String> {
+pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, String> {
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(help) if help.kind() == ErrorKind::DisplayHelp => {
@@ -133,14 +133,14 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
     } else {
         1
     };
-    let forms: Vec<ProtocolVersion> = matches
+    let protocols: Vec<ProtocolVersion> = matches
         .get_many("protocol")
         .unwrap_or_default()
         .copied()
         .collect();
-    let nodes = match forms.as_slice() {
+    let nodes = match protocols.as_slice() {
         [protocol] => vec![*protocol; nodes],
-        each if each.len() == nodes => forms,
+        each if each.len() == nodes => protocols,
         each => {
             return Err(format!(
                 "--protocol lists {} versions for {nodes} nodes; pass one, or one per node",
@@ -156,7 +156,7 @@ pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Parsed, Stri
     Ok(Parsed::Run(Options {
         listen: value(&matches, "listen")?,
         nodes,
-        accounts: accounts(&matches)?,
+        accounts: parse_accounts(&matches)?,
         tls,
         load: path("load"),
         retry_validity_nanos: value(&matches, "retry-validity")?,
@@ -173,15 +173,15 @@ fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> 
 }
 
 /// Pairs each password with the last user named before it.
-fn accounts(matches: &ArgMatches) -> Result<Vec<Account>, String> {
+fn parse_accounts(matches: &ArgMatches) -> Result<Vec<Account>, String> {
     let indexed = |name| {
         let values = matches.get_many::<String>(name).unwrap_or_default();
         matches.indices_of(name).unwrap_or_default().zip(values)
     };
     indexed("password")
         .map(|(index, password)| {
-            let named = indexed("user").take_while(|(at, _)| *at < index).last();
-            let user = named.map_or(DEFAULT_USER, |(_, user)| user.as_str());
+            let last_user = indexed("user").take_while(|(at, _)| *at < index).last();
+            let user = last_user.map_or(DEFAULT_USER, |(_, user)| user.as_str());
             if user.contains(':') {
                 return Err("--user must not contain a colon".to_owned());
             }
@@ -194,9 +194,9 @@ fn accounts(matches: &ArgMatches) -> Result<Vec<Account>, String> {
 }
 
 /// Parses the name of a protocol version.
-pub fn protocol(name: &str) -> Result<ProtocolVersion, String> {
-    let named = |protocol: &ProtocolVersion| protocol.identifier().eq_ignore_ascii_case(name);
-    let version = ProtocolVersion::ALL.into_iter().find(named);
+pub(crate) fn parse_protocol(name: &str) -> Result<ProtocolVersion, String> {
+    let has_name = |protocol: &ProtocolVersion| protocol.identifier().eq_ignore_ascii_case(name);
+    let version = ProtocolVersion::ALL.into_iter().find(has_name);
     version.ok_or_else(|| format!("the protocol must be nxsm or nxel, not `{name}`"))
 }
 
@@ -214,14 +214,14 @@ fn listen(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Parses a duration such as `15m` into nanoseconds. The units are ns, us, ms, s, m and h.
-pub fn duration_nanos(text: &str) -> Result<i64, String> {
-    let complaint = || {
+pub(crate) fn parse_duration_nanos(text: &str) -> Result<i64, String> {
+    let error = || {
         format!("`{text}` is not a duration; use an integer and ns, us, ms, s, m or h, such as 15m")
     };
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at_checked(digits).ok_or_else(complaint)?;
-    let nanos = parse_duration(number, unit).ok_or_else(complaint)?;
-    i64::try_from(nanos).map_err(|_| complaint())
+    let (number, unit) = text.split_at_checked(digits).ok_or_else(error)?;
+    let nanos = parse_duration(number, unit).ok_or_else(error)?;
+    i64::try_from(nanos).map_err(|_| error())
 }
 
 #[cfg(test)]
@@ -262,13 +262,13 @@ mod tests {
 
     #[test]
     fn protocol_per_node() {
-        let forms = |arguments: &[&str]| run(arguments).unwrap().nodes;
+        let protocols = |arguments: &[&str]| run(arguments).unwrap().nodes;
         assert_eq!(
-            forms(&["--nodes", "3", "--protocol", "nxel"]),
+            protocols(&["--nodes", "3", "--protocol", "nxel"]),
             [ProtocolVersion::Nxel; 3]
         );
         assert_eq!(
-            forms(&["--protocol", "NXSM,nxel,nxel", "--nodes", "3"]),
+            protocols(&["--protocol", "NXSM,nxel,nxel", "--nodes", "3"]),
             [
                 ProtocolVersion::Nxsm,
                 ProtocolVersion::Nxel,
@@ -300,11 +300,11 @@ mod tests {
 
     #[test]
     fn parses_duration_units() {
-        assert_eq!(duration_nanos("5ns"), Ok(5));
-        assert_eq!(duration_nanos("2us"), Ok(2_000));
-        assert_eq!(duration_nanos("3ms"), Ok(3_000_000));
-        assert_eq!(duration_nanos("1s"), Ok(1_000_000_000));
-        assert_eq!(duration_nanos("15m"), Ok(900_000_000_000));
-        assert_eq!(duration_nanos("1h"), Ok(3_600_000_000_000));
+        assert_eq!(parse_duration_nanos("5ns"), Ok(5));
+        assert_eq!(parse_duration_nanos("2us"), Ok(2_000));
+        assert_eq!(parse_duration_nanos("3ms"), Ok(3_000_000));
+        assert_eq!(parse_duration_nanos("1s"), Ok(1_000_000_000));
+        assert_eq!(parse_duration_nanos("15m"), Ok(900_000_000_000));
+        assert_eq!(parse_duration_nanos("1h"), Ok(3_600_000_000_000));
     }
 }

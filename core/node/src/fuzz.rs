@@ -19,7 +19,7 @@ use crate::start;
 use crate::transport::outbox::Finish;
 
 /// Checks that valid scripts survive printing and reparsing, and that error spans are in range.
-pub fn language(text: &str) {
+pub fn check_parser(text: &str) {
     for (end, _) in text.char_indices() {
         if end > 200 {
             break;
@@ -35,9 +35,9 @@ pub fn language(text: &str) {
         Ok(script) => {
             for located in script {
                 let printed = located.statement.to_string();
-                let again = parse_script(&printed)
+                let reparsed = parse_script(&printed)
                     .unwrap_or_else(|error| panic!("{printed:?} does not reparse: {error}"));
-                let printed_again: Vec<String> = again
+                let printed_again: Vec<String> = reparsed
                     .iter()
                     .map(|located| located.statement.to_string())
                     .collect();
@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// Injects the fault that `how` selects.
-    pub fn disturb(&self, how: u8) {
+    pub fn inject_fault(&self, how: u8) {
         let finish = |last, finish| self.cluster.finish(&Scope::default(), last, &finish);
         match how % 10 {
             0 | 1 => {

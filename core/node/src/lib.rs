@@ -2,6 +2,8 @@
 //!
 //! It is a library so that the fuzz targets can use it.
 
+#![forbid(unsafe_code)]
+
 mod archive;
 mod cluster;
 mod config;
@@ -54,16 +56,16 @@ pub fn main() -> ExitCode {
         .worker_threads(1)
         .enable_all()
         .build();
-    let served = match runtime {
+    let result = match runtime {
         Ok(runtime) => {
-            let served = runtime.block_on(serve(options));
+            let result = runtime.block_on(serve(options));
             // The thread that blocks on standard input must not keep the process alive.
             runtime.shutdown_background();
-            served
+            result
         }
         Err(error) => Err(format!("cannot start the runtime: {error}")),
     };
-    match served {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             eprintln!("nervix-loopback: {message}");

@@ -133,7 +133,7 @@ pub struct Dialect {
 
 impl Dialect {
     /// Returns the dialect with the default limits.
-    pub fn of(protocol: ProtocolVersion) -> Self {
+    pub fn new(protocol: ProtocolVersion) -> Self {
         Self {
             protocol,
             limits: Limits::default(),

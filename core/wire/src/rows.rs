@@ -217,12 +217,12 @@ fn columns(fields: &[RowField]) -> Vec<Column<'_>> {
         .iter()
         .map(|field| Column {
             field,
-            kind: kind_of(&field.field_type),
+            kind: field_kind(&field.field_type),
         })
         .collect()
 }
 
-fn kind_of(field_type: &FieldType) -> Kind {
+fn field_kind(field_type: &FieldType) -> Kind {
     match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => match scalar.scalar {
             ScalarType::U8 => Kind::U8Cell,
@@ -340,7 +340,7 @@ fn check_elements(
         }
         FieldTypeShape::ScalarFieldType(_) => return Ok(()),
     };
-    let kind = kind_of(element);
+    let kind = field_kind(element);
     for index in 0..list.len() {
         let cell = list
             .raw(index)

@@ -937,7 +937,8 @@ types! {
         diagnostics: Vec<Diagnostic> = 10,
     }
 
-    /// `statements` is empty for a single statement. `transaction` is the session's own, even if another was inspected. `wasm_state` is JSON.
+    /// `statements` is empty for a single statement. `transaction` is the session's own, even if
+    /// another was inspected. `wasm_state` is JSON.
     #[derive(Eq, Hash)]
     table CommandOutcome {
         execution_reference: String = 4,
@@ -1427,7 +1428,8 @@ types! {
         body: ReplyBody = 6,
     }
 
-    /// One or several statements. The expectations apply to the open transaction; absent differs from position 0.
+    /// One or several statements. The expectations apply to the open transaction; absent differs
+    /// from position 0.
     #[derive(Eq, Hash)]
     table CommandRequest {
         query: String = 4,

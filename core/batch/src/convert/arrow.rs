@@ -15,7 +15,7 @@ use nervix_wire::types::{RowField, RowSchema};
 
 use super::column::ColumnBuilder;
 use super::names::Matcher;
-use super::number::place_point;
+use super::number::insert_decimal_point;
 use super::options::Format;
 use super::time::{DAY_NS, SECOND_NS};
 use super::value::{Value, UNSUPPORTED};
@@ -58,11 +58,11 @@ impl<'a> Conversion<'a> {
             if let Some(reason) = refusal(column) {
                 return Err(DataError::in_column(&field.name, reason));
             }
-            let found = column.data_type();
-            if !options.cast && !same_values(found, &data_type(&field.field_type)?) {
+            let actual = column.data_type();
+            if !options.cast && !same_values(actual, &data_type(&field.field_type)?) {
                 let expected = type_name(&field.field_type);
                 let reason =
-                    format!("expected {expected}: got {found}; convert it or pass cast=True");
+                    format!("expected {expected}: got {actual}; convert it or pass cast=True");
                 return Err(DataError::in_column(&field.name, reason));
             }
         }
@@ -99,10 +99,10 @@ impl<'a> Conversion<'a> {
         let mut columns = Vec::with_capacity(self.positions.len());
         let sources = self.positions.iter().zip(&self.defaults);
         for (field, (position, default)) in self.schema.fields.iter().zip(sources) {
-            let whole = position
+            let copied = position
                 .filter(|_| copy)
                 .and_then(|position| whole_column(field, chunks, position, self.options));
-            if let Some(column) = whole {
+            if let Some(column) = copied {
                 columns.push(column);
                 continue;
             }
@@ -169,10 +169,10 @@ fn whole_column(
     position: usize,
     options: &Options,
 ) -> Option<ArrayData> {
-    let wanted = data_type(&field.field_type).ok()?;
+    let expected = data_type(&field.field_type).ok()?;
     let first = child(chunks.first()?, position)?;
-    let scale = match (first.data_type(), &wanted) {
-        (given, _) if same_type(given, &wanted) => None,
+    let scale = match (first.data_type(), &expected) {
+        (given, _) if same_type(given, &expected) => None,
         (DataType::Timestamp(unit, zone), DataType::Timestamp(..))
             if zone.is_some() || options.timezone.is_none() =>
         {
@@ -199,18 +199,18 @@ fn whole_column(
     for value in &mut values {
         *value = value.checked_mul(scale)?;
     }
-    let scaled = ArrayData::builder(wanted)
+    let scaled = ArrayData::builder(expected)
         .len(column.len())
         .nulls(column.nulls().cloned());
     scaled.add_buffer(values.into()).build().ok()
 }
 
 /// Whether two types differ only in layout or encoding.
-fn same_values(given: &DataType, wanted: &DataType) -> bool {
+fn same_values(given: &DataType, expected: &DataType) -> bool {
     use DataType as T;
-    match (given, wanted) {
-        (T::Dictionary(_, values), _) => same_values(values, wanted),
-        (T::RunEndEncoded(_, values), _) => same_values(values.data_type(), wanted),
+    match (given, expected) {
+        (T::Dictionary(_, values), _) => same_values(values, expected),
+        (T::RunEndEncoded(_, values), _) => same_values(values.data_type(), expected),
         (
             T::List(one) | T::LargeList(one) | T::ListView(one) | T::LargeListView(one),
             T::List(other),
@@ -222,7 +222,7 @@ fn same_values(given: &DataType, wanted: &DataType) -> bool {
         (T::Timestamp(TimeUnit::Nanosecond, Some(zone)), T::Timestamp(..)) => {
             UTC_NAMES.contains(&&**zone)
         }
-        _ => given == wanted,
+        _ => given == expected,
     }
 }
 
@@ -431,7 +431,7 @@ fn integers<N: ArrowNativeType + Into<i128>>(array: &dyn Array) -> Reader<'_> {
 
 fn decimals<N: ArrowNativeType + ToString>(array: &dyn Array, scale: i8) -> Reader<'_> {
     primitives(array, move |value: N| {
-        Value::Decimal(place_point(&value.to_string(), scale).into())
+        Value::Decimal(insert_decimal_point(&value.to_string(), scale).into())
     })
 }
 

@@ -51,12 +51,12 @@ impl<'a> ColumnBuilder<'a> {
     /// Appends a CSV cell. Quotes tell a string from a null; for other types they do not matter.
     #[inline]
     pub(super) fn push_cell(&mut self, text: &str, quoted: bool) -> Result<(), DataError> {
-        let marked = self.options.is_null_value(text);
+        let is_null_marker = self.options.is_null_value(text);
         let null = match self.level.scalar {
             Some(ScalarType::String | ScalarType::Bytes) => {
-                marked && !quoted && (self.field.nullable || !text.is_empty())
+                is_null_marker && !quoted && (self.field.nullable || !text.is_empty())
             }
-            _ => marked || text.is_empty(),
+            _ => is_null_marker || text.is_empty(),
         };
         self.push(&if null {
             Value::Null

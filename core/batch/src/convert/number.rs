@@ -145,7 +145,7 @@ pub(super) fn decimal_to_float<F: Float>(text: &str) -> Converted<F> {
 }
 
 /// Spells an Arrow decimal, given the digits of its unscaled integer.
-pub(super) fn place_point(unscaled: &str, scale: i8) -> String {
+pub(super) fn insert_decimal_point(unscaled: &str, scale: i8) -> String {
     let places = usize::from(scale.unsigned_abs());
     if scale <= 0 {
         return unscaled.to_owned() + &"0".repeat(if unscaled == "0" { 0 } else { places });

@@ -116,8 +116,9 @@ fn read(block: &[u8], options: &Options, sink: &mut dyn RowSink) -> Result<Consu
 
 /// Counts LF, CR LF and lone CR.
 fn count_lines(text: &[u8]) -> usize {
-    let lone = memchr::memchr_iter(b'\r', text).filter(|at| text.get(at + 1) != Some(&b'\n'));
-    memchr::memchr_iter(b'\n', text).count() + lone.count()
+    let bare_returns =
+        memchr::memchr_iter(b'\r', text).filter(|at| text.get(at + 1) != Some(&b'\n'));
+    memchr::memchr_iter(b'\n', text).count() + bare_returns.count()
 }
 
 struct BlockReader<'a> {

@@ -108,7 +108,7 @@ pub(super) fn parse_timestamp(text: &str) -> Option<(i128, bool)> {
 pub(super) fn localize(ns: i128, zone: Option<&TimeZone>) -> Converted<i128> {
     let Some(zone) = zone else { return Ok(ns) };
     let at = UtcDateTime::from_total_nanoseconds(ns).map_err(|_| OUT_OF_RANGE)?;
-    let found = DateTime::find(
+    let candidates = DateTime::find(
         at.year(),
         at.month(),
         at.month_day(),
@@ -118,7 +118,7 @@ pub(super) fn localize(ns: i128, zone: Option<&TimeZone>) -> Converted<i128> {
         at.nanoseconds(),
         zone.as_ref(),
     );
-    let unique = found.map_err(|_| OUT_OF_RANGE)?.unique();
+    let unique = candidates.map_err(|_| OUT_OF_RANGE)?.unique();
     let reason = "a clock change skips or repeats this local time; add its UTC offset";
     Ok(unique.ok_or(reason)?.total_nanoseconds())
 }

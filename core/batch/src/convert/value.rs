@@ -170,10 +170,10 @@ pub(super) fn decode_hex(text: &str) -> Converted<Vec<u8>> {
 
 pub(super) fn parse_bool(text: &str) -> Converted<bool> {
     let text = text.trim_ascii();
-    let among = |words: [&str; 5]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
-    if among(["true", "t", "yes", "y", "1"]) {
+    let is_one_of = |words: [&str; 5]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+    if is_one_of(["true", "t", "yes", "y", "1"]) {
         Ok(true)
-    } else if among(["false", "f", "no", "n", "0"]) {
+    } else if is_one_of(["false", "f", "no", "n", "0"]) {
         Ok(false)
     } else {
         Err("the text is neither true nor false")

@@ -161,7 +161,7 @@ impl<I: Iterator<Item = u16>> FlattenBytes for I {
 
 // rule: B-13
 #[test]
-fn a_batch_reads_level_by_level() {
+fn batch_reads_level_by_level() {
     let batch = sample();
     assert_eq!(batch.rows(), 3);
     assert_eq!(batch.cells(0, 0).unwrap(), 3);

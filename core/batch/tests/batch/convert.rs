@@ -31,7 +31,7 @@ proptest! {
 
     // rule: P-3
     #[test]
-    fn written_text_reads_back_as_a_valid_stream(seed: u64) {
+    fn text_round_trips(seed: u64) {
         let (batch, options) = (any_batch(seed), Options::parse(r#"{"format":"jsonl"}"#).unwrap());
         let text = to_json(&batch, &options);
         let (read, _) = read_text(batch.schema(), text.as_bytes(), &options).unwrap();
@@ -40,7 +40,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_causes_a_panic(seed: u64, text in r#"[-+0-9eE.:TPSZé,"\[\]\r\n]{0,40}"#) {
+    fn arbitrary_text_never_panics(seed: u64, text in r#"[-+0-9eE.:TPSZé,"\[\]\r\n]{0,40}"#) {
         let (batch, options) = (any_batch(seed), Options::parse(r#"{"epoch_unit":"s"}"#).unwrap());
         let mut schema = (**batch.schema()).clone();
         schema.fields.truncate(1);

@@ -208,7 +208,7 @@ fn schema_must_match() {
 
 // rule: P-3
 #[test]
-fn a_stream_holds_one_batch() {
+fn stream_holds_one_batch() {
     let array = || -> ArrayRef { Arc::new(Int32Array::from(vec![1])) };
     let schema = || Schema::new(vec![Field::new("a", DataType::Int32, false)]);
     let wanted = || vec![field("a", scalar(ScalarType::I32))];
@@ -224,7 +224,7 @@ fn a_stream_holds_one_batch() {
 
 // rule: P-3, R-4
 #[test]
-fn a_required_column_has_no_null() {
+fn required_column_has_no_null() {
     let array: ArrayRef = Arc::new(Int32Array::from(vec![Some(1), Some(2), None, None]));
     let wanted = schema(vec![field("a", scalar(ScalarType::I32))]);
     let message =

@@ -167,7 +167,7 @@ fn utf8_is_required_only_for_values() {
 
 // rule: EC-3
 #[test]
-fn offsets_that_decrease_or_lead_outside_are_refused() {
+fn rejects_invalid_offsets() {
     let schema = schema(vec![field("a", scalar(ScalarType::Bytes))]);
     let mut builder = Builder::new(Arc::clone(&schema), 3).unwrap();
     builder

@@ -7,14 +7,14 @@ use nervix_wire::types::{FieldType, FieldTypeShape, RowSchema, ScalarType};
 
 use super::{field, fixed, list, nullable, scalar, schema};
 
-pub struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -22,12 +22,12 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    pub fn below(&mut self, end: u64) -> u64 {
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }
 }
 
-pub const SCALARS: [ScalarType; 14] = [
+pub(crate) const SCALARS: [ScalarType; 14] = [
     ScalarType::U8,
     ScalarType::I8,
     ScalarType::U16,
@@ -55,7 +55,7 @@ fn field_type(random: &mut Random) -> FieldType {
     found
 }
 
-pub fn any_schema(random: &mut Random) -> Arc<RowSchema> {
+pub(crate) fn any_schema(random: &mut Random) -> Arc<RowSchema> {
     let fields = (0..1 + random.below(4)).map(|index| {
         let found = field(&format!("f{index}"), field_type(random));
         match random.below(2) {
@@ -79,7 +79,7 @@ fn offsets(random: &mut Random, cells: usize) -> Vec<u64> {
 const LETTERS: [&str; 6] = ["a", "\0", "é", "漢", "🦀", ""];
 
 /// Fills a builder with random values of its schema.
-pub fn fill(random: &mut Random, builder: &mut Builder, schema: &RowSchema, rows: usize) {
+pub(crate) fn fill(random: &mut Random, builder: &mut Builder, schema: &RowSchema, rows: usize) {
     for (column, field) in schema.fields.iter().enumerate() {
         if field.nullable && random.below(4) > 0 {
             let states: Vec<u8> = (0..rows).map(|_| 1 + (random.below(3) / 2) as u8).collect();
@@ -133,7 +133,7 @@ pub fn fill(random: &mut Random, builder: &mut Builder, schema: &RowSchema, rows
     }
 }
 
-pub fn any_batch(seed: u64) -> Batch {
+pub(crate) fn any_batch(seed: u64) -> Batch {
     let mut random = Random::new(seed);
     let schema = any_schema(&mut random);
     let rows = random.below(12) as usize;

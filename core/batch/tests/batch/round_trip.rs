@@ -13,7 +13,7 @@ use super::random::{any_batch, fill, Random, SCALARS};
 use super::{field, fixed, list, nullable, scalar, schema, snapshot};
 
 /// Decodes a stream with arrow-rs.
-pub fn arrow(stream: &[u8]) -> Option<StructArray> {
+pub(crate) fn arrow(stream: &[u8]) -> Option<StructArray> {
     let mut reader = StreamReader::try_new(stream, None).ok()?;
     let batch: RecordBatch = reader.next()?.ok()?;
     reader.next().is_none().then(|| StructArray::from(batch))

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::SendStream;
-use nervix_engine::{ArchiveEnd, ArchiveStep, Cause, Origin, ARCHIVE_REQUEST};
+use nervix_engine::{ArchiveEnd, ArchiveStep, Cause, Origin, ARCHIVE_REQUEST_ID};
 use nervix_wire::types::{
     BackupArchiveSummary, BackupDownloadPart, BackupDownloadRequest, Fingerprint, RestoreChunk,
     RestoreMessage, RestorePart, RestoreStart, UploadChunk, UploadMessage, UploadPart, UploadStart,
@@ -35,7 +35,7 @@ const MAX_ATTEMPTS: u32 = 4;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-enum Failed {
+enum TransferError {
     Lost(Cause),
     /// The server refused the call without effect and announced new limits.
     Limits(Limits),
@@ -43,19 +43,19 @@ enum Failed {
     Local(String),
 }
 
-impl From<Cause> for Failed {
+impl From<Cause> for TransferError {
     fn from(cause: Cause) -> Self {
         Self::Lost(cause)
     }
 }
 
-impl From<Violation> for Failed {
+impl From<Violation> for TransferError {
     fn from(violation: Violation) -> Self {
         Self::Lost(Cause::Violation(violation.to_string()))
     }
 }
 
-impl From<EncodeError> for Failed {
+impl From<EncodeError> for TransferError {
     fn from(error: EncodeError) -> Self {
         Self::Local(format!("the statement cannot be sent: {error}"))
     }
@@ -71,35 +71,35 @@ pub(super) async fn run(
 ) -> ArchiveEnd {
     for _ in 0..MAX_ATTEMPTS {
         // Whether the server may have received the entire archive.
-        let mut whole = false;
+        let mut fully_sent = false;
         let result = attempt(
             transfer,
             local_file,
             (step, dialect),
             config.clone(),
             timeouts,
-            &mut whole,
+            &mut fully_sent,
         )
         .await;
         return match result {
             Ok(end) => end,
-            Err(Failed::Local(reason)) => ArchiveEnd::Failed(reason),
+            Err(TransferError::Local(reason)) => ArchiveEnd::Failed(reason),
             // The call had no effect, so it is safe to retry (F-10).
-            Err(Failed::Limits(limits)) => {
+            Err(TransferError::Limits(limits)) => {
                 dialect.limits = limits;
                 continue;
             }
-            Err(Failed::Lost(cause)) => ArchiveEnd::Lost {
+            Err(TransferError::Lost(cause)) => ArchiveEnd::Lost {
                 cause,
-                moved: transfer.moved(),
-                whole,
+                transferred_bytes: transfer.transferred_bytes(),
+                fully_sent,
             },
         };
     }
     ArchiveEnd::Lost {
         cause: Cause::Lost("the server keeps changing its limits".to_owned()),
-        moved: transfer.moved(),
-        whole: false,
+        transferred_bytes: transfer.transferred_bytes(),
+        fully_sent: false,
     }
 }
 
@@ -109,8 +109,8 @@ async fn attempt(
     (step, dialect): (&ArchiveStep, Dialect),
     config: ConnectConfig,
     timeouts: ArchiveTimeouts,
-    whole: &mut bool,
-) -> Result<ArchiveEnd, Failed> {
+    fully_sent: &mut bool,
+) -> Result<ArchiveEnd, TransferError> {
     let offered = (dialect.protocol != ProtocolVersion::Nxsm).then_some(dialect.limits);
     let chunk_size = |preferred: usize| preferred.min(dialect.limits.frame / 2);
     match (step, &mut *local_file) {
@@ -124,7 +124,7 @@ async fn attempt(
             LocalFile::Source(source),
         ) => {
             let start = UploadStart {
-                request_id: ARCHIVE_REQUEST,
+                request_id: ARCHIVE_REQUEST_ID,
                 domain: domain.clone(),
                 resource: resource.clone(),
                 upload_identity: identity.to_string(),
@@ -136,7 +136,7 @@ async fn attempt(
             let mut call = Call::open(origin, config, UPLOAD, offered, timeouts).await?;
             call.send(start, false).await?;
             let size = chunk_size(UPLOAD_CHUNK_BYTES);
-            call.send_archive(transfer, source, size, chunk, whole)
+            call.send_archive(transfer, source, size, chunk, fully_sent)
                 .await?;
             let reply = call.reply(timeouts.reply).await?;
             Ok(ArchiveEnd::Uploaded(nervix_wire::decode_upload_reply(
@@ -152,7 +152,7 @@ async fn attempt(
             LocalFile::Source(source),
         ) => {
             let start = RestoreStart {
-                request_id: ARCHIVE_REQUEST,
+                request_id: ARCHIVE_REQUEST_ID,
                 execution_reference: reference.to_string(),
                 statement: statement.clone(),
                 total_bytes: source.size,
@@ -166,7 +166,7 @@ async fn attempt(
             let mut call = Call::open(origin, config, RESTORE, offered, timeouts).await?;
             call.send(start, false).await?;
             let size = chunk_size(RESTORE_CHUNK_BYTES);
-            call.send_archive(transfer, source, size, chunk, whole)
+            call.send_archive(transfer, source, size, chunk, fully_sent)
                 .await?;
             let reply = call.reply(timeouts.reply).await?;
             let reply = nervix_wire::decode_restore_reply(&reply)?;
@@ -181,7 +181,7 @@ async fn attempt(
             LocalFile::Target { file, .. },
         ) => {
             // Reserve space first, because the server may serve the archive only once.
-            reserve(file.as_file_mut(), summary.total_bytes).map_err(unwritable)?;
+            reserve(file.as_file_mut(), summary.total_bytes).map_err(write_error)?;
             let request = nervix_wire::encode_backup_request(&BackupDownloadRequest {
                 execution_reference: reference.to_string(),
             })?;
@@ -190,7 +190,7 @@ async fn attempt(
             call.receive_archive(transfer, local_file, summary).await
         }
         (ArchiveStep::Download { .. }, LocalFile::Persisted) => Ok(ArchiveEnd::Done),
-        _ => Err(Failed::Local(
+        _ => Err(TransferError::Local(
             "internal client error: the archive was not prepared".to_owned(),
         )),
     }
@@ -277,12 +277,12 @@ impl Call {
     }
 
     /// Waits for the reply to an upload or a restore.
-    async fn reply(&mut self, frame_timeout: Duration) -> Result<Frame, Failed> {
+    async fn reply(&mut self, frame_timeout: Duration) -> Result<Frame, TransferError> {
         self.next(frame_timeout)
             .await
             .map_err(|cause| match self.reader.changed_limits() {
-                Some(limits) => Failed::Limits(limits),
-                None => Failed::Lost(cause),
+                Some(limits) => TransferError::Limits(limits),
+                None => TransferError::Lost(cause),
             })
     }
 
@@ -313,27 +313,30 @@ impl Call {
         source: &mut Source,
         size: usize,
         chunk: impl Fn(Bytes) -> Result<Vec<u8>, EncodeError>,
-        whole: &mut bool,
-    ) -> Result<(), Failed> {
-        let changed = || Failed::Local("the archive changed while it was sent".to_owned());
+        fully_sent: &mut bool,
+    ) -> Result<(), TransferError> {
+        let changed = || TransferError::Local("the archive changed while it was sent".to_owned());
         transfer.reset_progress(source.size);
         source.file.rewind().map_err(|_| changed())?;
         let mut hasher = blake3::Hasher::new();
-        let mut left = source.size;
-        while left > 0 {
-            let length = usize::try_from(left).map_or(size, |left| left.min(size));
+        let mut remaining = source.size;
+        while remaining > 0 {
+            let length = usize::try_from(remaining).map_or(size, |remaining| remaining.min(size));
             let mut bytes = vec![0; length];
             source.file.read_exact(&mut bytes).map_err(|_| changed())?;
             hasher.update(&bytes);
-            left = left.saturating_sub(length as u64);
+            remaining = remaining.saturating_sub(length as u64);
             // Without the last chunk, the server cannot apply a modified archive (RP-2).
-            if left == 0 && *hasher.finalize().as_bytes() != source.digest {
+            if remaining == 0 && *hasher.finalize().as_bytes() != source.digest {
                 return Err(changed());
             }
-            if !self.send(chunk(Bytes::from(bytes))?, left == 0).await? {
+            if !self
+                .send(chunk(Bytes::from(bytes))?, remaining == 0)
+                .await?
+            {
                 break;
             }
-            *whole = left == 0;
+            *fully_sent = remaining == 0;
             transfer.add_progress(length);
         }
         Ok(())
@@ -345,8 +348,8 @@ impl Call {
         transfer: &Transfer,
         local_file: &mut LocalFile,
         summary: &BackupArchiveSummary,
-    ) -> Result<ArchiveEnd, Failed> {
-        let violation = |message: &'static str| Failed::from(Violation::new("A-3", message));
+    ) -> Result<ArchiveEnd, TransferError> {
+        let violation = |message: &'static str| TransferError::from(Violation::new("A-3", message));
         let mut hasher: Option<blake3::Hasher> = None;
         loop {
             let frame = self.next(self.frame_timeout).await?;
@@ -368,7 +371,7 @@ impl Call {
                     if hasher.count() > summary.total_bytes {
                         return Err(violation("an archive that exceeds its announced size"));
                     }
-                    file.write_all(&chunk.bytes).map_err(unwritable)?;
+                    file.write_all(&chunk.bytes).map_err(write_error)?;
                     transfer.add_progress(chunk.bytes.len());
                 }
                 (BackupDownloadPart::BackupArchiveComplete, Some(hasher)) => {
@@ -376,7 +379,7 @@ impl Call {
                     if hasher.count() != summary.total_bytes || digest != summary.digest.bytes {
                         return Err(violation("an archive with the wrong size or digest"));
                     }
-                    local_file.persist().map_err(Failed::Local)?;
+                    local_file.persist().map_err(TransferError::Local)?;
                     return Ok(ArchiveEnd::Done);
                 }
                 (BackupDownloadPart::BackupDownloadFailed(refusal), _) => {
@@ -397,6 +400,6 @@ impl Call {
     }
 }
 
-fn unwritable(error: io::Error) -> Failed {
-    Failed::Local(format!("the archive cannot be written: {error}"))
+fn write_error(error: io::Error) -> TransferError {
+    TransferError::Local(format!("the archive cannot be written: {error}"))
 }

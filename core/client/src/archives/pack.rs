@@ -31,20 +31,20 @@ fn add(
     name: &Path,
     abort: &AbortSignal,
 ) -> Result<(), String> {
-    let unreadable = |error| format!("{} cannot be read: {error}", directory.display());
+    let read_error = |error| format!("{} cannot be read: {error}", directory.display());
     let mut names = fs::read_dir(directory)
         .and_then(|entries| {
             entries
                 .map(|entry| Ok(entry?.file_name()))
                 .collect::<io::Result<Vec<_>>>()
         })
-        .map_err(unreadable)?;
+        .map_err(read_error)?;
     names.sort_by(|a, b| a.as_encoded_bytes().cmp(b.as_encoded_bytes()));
     for entry in names {
         abort.check()?;
         let (path, name) = (directory.join(&entry), name.join(&entry));
-        let unreadable = |error| format!("{} cannot be read: {error}", path.display());
-        let kind = fs::symlink_metadata(&path).map_err(unreadable)?.file_type();
+        let read_error = |error| format!("{} cannot be read: {error}", path.display());
+        let kind = fs::symlink_metadata(&path).map_err(read_error)?.file_type();
         let mut header = Header::new_ustar();
         header.set_mtime(0);
         header.set_uid(0);
@@ -58,20 +58,20 @@ fn add(
                 .map_err(write_error)?;
             add(tar, &path, &name, abort)?;
         } else if kind.is_file() {
-            let file = File::open(&path).map_err(unreadable)?;
-            let size = file.metadata().map_err(unreadable)?.len();
+            let file = File::open(&path).map_err(read_error)?;
+            let size = file.metadata().map_err(read_error)?.len();
             header.set_entry_type(EntryType::Regular);
             header.set_mode(0o644);
             header.set_size(size);
             let mut reader = ExactReader {
                 file: BufReader::with_capacity(1 << 20, file),
-                left: size,
-                problem: None,
+                remaining: size,
+                error: None,
                 abort,
             };
             let added = tar.append_data(&mut header, &name, &mut reader);
-            if let Some(problem) = reader.problem {
-                return Err(format!("{} {problem}", path.display()));
+            if let Some(reason) = reader.error {
+                return Err(format!("{} {reason}", path.display()));
             }
             added.map_err(write_error)?;
         } else {
@@ -99,26 +99,26 @@ fn write_error(error: io::Error) -> String {
 /// Reads exactly the size recorded in the tar header, or fails.
 struct ExactReader<'a> {
     file: BufReader<File>,
-    left: u64,
-    problem: Option<String>,
+    remaining: u64,
+    error: Option<String>,
     abort: &'a AbortSignal,
 }
 
 impl Read for ExactReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.abort.check().and_then(|()| {
-            let read = (&mut self.file).take(self.left).read(buffer);
+            let read = (&mut self.file).take(self.remaining).read(buffer);
             read.map_err(|error| format!("cannot be read: {error}"))
         });
-        let problem = match read {
-            Ok(0) if self.left > 0 => "became shorter while it was packed".to_owned(),
+        let reason = match read {
+            Ok(0) if self.remaining > 0 => "became shorter while it was packed".to_owned(),
             Ok(read) => {
-                self.left = self.left.saturating_sub(read as u64);
+                self.remaining = self.remaining.saturating_sub(read as u64);
                 return Ok(read);
             }
-            Err(problem) => problem,
+            Err(reason) => reason,
         };
-        self.problem = Some(problem);
+        self.error = Some(reason);
         Err(io::Error::other("incomplete file"))
     }
 }
@@ -178,7 +178,7 @@ mod tests {
 
     // rule: U-1
     #[test]
-    fn rejects_links_special_files_and_missing_directories() {
+    fn rejects_unsupported_paths() {
         let tree = tree();
         std::os::unix::fs::symlink("b.txt", tree.path().join("linked")).unwrap();
         let reason = pack(tree.path(), &AbortSignal::default()).err().unwrap();

@@ -19,30 +19,30 @@ use nervix_wire::{decode_client, encode_server, Frame};
 use crate::server::{completed, endpoints, leads, message};
 
 /// An upper bound for any wait.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-pub const DATA: u8 = 0;
-pub const HEADERS: u8 = 1;
-pub const PRIORITY: u8 = 2;
-pub const RST_STREAM: u8 = 3;
-pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
-pub const PING: u8 = 6;
-pub const GOAWAY: u8 = 7;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
+pub(crate) const DATA: u8 = 0;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const PRIORITY: u8 = 2;
+pub(crate) const RST_STREAM: u8 = 3;
+pub(crate) const SETTINGS: u8 = 4;
+pub(crate) const PUSH_PROMISE: u8 = 5;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
 
-pub const ACK: u8 = 1;
-pub const END_STREAM: u8 = 1;
-pub const END_HEADERS: u8 = 4;
-pub const PADDED: u8 = 8;
+pub(crate) const ACK: u8 = 1;
+pub(crate) const END_STREAM: u8 = 1;
+pub(crate) const END_HEADERS: u8 = 4;
+pub(crate) const PADDED: u8 = 8;
 
 /// The only stream that a client opens.
-pub const STREAM: u32 = 1;
+pub(crate) const STREAM: u32 = 1;
 
 /// Encodes an HTTP/2 frame.
-pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     let mut bytes = length[1..].to_vec();
     bytes.extend([kind, flags]);
@@ -52,7 +52,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a header block using only HPACK literals.
-pub fn fields(fields: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn fields(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in fields {
         block.push(0);
@@ -64,7 +64,7 @@ pub fn fields(fields: &[(&str, &str)]) -> Vec<u8> {
     block
 }
 
-pub fn settings(settings: &[(u16, u32)]) -> Vec<u8> {
+pub(crate) fn settings(settings: &[(u16, u32)]) -> Vec<u8> {
     let mut payload = Vec::new();
     for (name, value) in settings {
         payload.extend(name.to_be_bytes());
@@ -73,31 +73,31 @@ pub fn settings(settings: &[(u16, u32)]) -> Vec<u8> {
     frame(SETTINGS, 0, 0, &payload)
 }
 
-pub fn reset(code: u32) -> Vec<u8> {
+pub(crate) fn reset(code: u32) -> Vec<u8> {
     frame(RST_STREAM, 0, STREAM, &code.to_be_bytes())
 }
 
-pub fn go_away(last: u32, code: u32) -> Vec<u8> {
+pub(crate) fn go_away(last: u32, code: u32) -> Vec<u8> {
     let payload = [last.to_be_bytes(), code.to_be_bytes()].concat();
     frame(GOAWAY, 0, 0, &payload)
 }
 
-pub fn window_update(stream: u32, by: u32) -> Vec<u8> {
+pub(crate) fn window_update(stream: u32, by: u32) -> Vec<u8> {
     frame(WINDOW_UPDATE, 0, stream, &by.to_be_bytes())
 }
 
 /// Encodes response headers that leave the stream open.
-pub fn answer_headers() -> Vec<u8> {
+pub(crate) fn answer_headers() -> Vec<u8> {
     let block = fields(&[(":status", "200"), ("content-type", "application/grpc")]);
     frame(HEADERS, END_HEADERS, STREAM, &block)
 }
 
-pub fn trailers(status: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn trailers(status: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, END_HEADERS | END_STREAM, STREAM, &fields(status))
 }
 
 /// The server side of one connection.
-pub struct Conn {
+pub(crate) struct Conn {
     /// The zero-based index of this connection.
     pub number: usize,
     socket: TcpStream,
@@ -107,12 +107,12 @@ pub struct Conn {
 
 impl Conn {
     /// Sends bytes, ignoring a disconnected client.
-    pub fn send(&mut self, bytes: &[u8]) {
+    pub(crate) fn send(&mut self, bytes: &[u8]) {
         let _ = self.socket.write_all(bytes);
     }
 
     /// Returns whether the write succeeded.
-    pub fn try_send(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn try_send(&mut self, bytes: &[u8]) -> bool {
         self.socket
             .write_all(bytes)
             .map_err(|error| assert_disconnected(&error))
@@ -120,7 +120,7 @@ impl Conn {
     }
 
     /// Waits for acknowledgements of settings or pings.
-    pub fn acknowledged(&mut self, times: usize) -> bool {
+    pub(crate) fn acknowledged(&mut self, times: usize) -> bool {
         let mut left = times;
         while left > 0 {
             match self.frame() {
@@ -146,11 +146,11 @@ impl Conn {
     }
 
     /// Performs the HTTP/2 handshake with large windows.
-    pub fn greet(&mut self) -> bool {
+    pub(crate) fn greet(&mut self) -> bool {
         self.greet_with(&settings(&[(4, 1 << 24)]))
     }
 
-    pub fn greet_with(&mut self, settings: &[u8]) -> bool {
+    pub(crate) fn greet_with(&mut self, settings: &[u8]) -> bool {
         if self.receive(PREFACE.len()).as_deref() != Some(PREFACE) {
             return false;
         }
@@ -160,7 +160,7 @@ impl Conn {
     }
 
     /// Waits for the client's request.
-    pub fn request(&mut self) -> bool {
+    pub(crate) fn request(&mut self) -> bool {
         loop {
             match self.frame() {
                 Some((HEADERS, ..)) => return true,
@@ -172,13 +172,13 @@ impl Conn {
     }
 
     /// Sends the response headers and announces the leader.
-    pub fn lead(&mut self) {
+    pub(crate) fn lead(&mut self) {
         self.send(&answer_headers());
         self.data(&leads());
     }
 
     /// Runs `greet`, `request` and `lead`.
-    pub fn open(&mut self) -> bool {
+    pub(crate) fn open(&mut self) -> bool {
         let opened = self.greet() && self.request();
         if opened {
             self.lead();
@@ -186,14 +186,14 @@ impl Conn {
         opened
     }
 
-    pub fn data(&mut self, bytes: &[u8]) {
+    pub(crate) fn data(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(16384) {
             self.send(&frame(DATA, 0, STREAM, piece));
         }
     }
 
     /// Reads the next message, or `None` once the stream or connection closes.
-    pub fn next(&mut self) -> Option<ClientMessage> {
+    pub(crate) fn next(&mut self) -> Option<ClientMessage> {
         loop {
             if self.buffer.len() >= 5 {
                 let length = u32::from_be_bytes(self.buffer[1..5].try_into().unwrap()) as usize;
@@ -219,14 +219,14 @@ impl Conn {
         }
     }
 
-    pub fn reply(&mut self, request_id: u64, body: ReplyBody) {
+    pub(crate) fn reply(&mut self, request_id: u64, body: ReplyBody) {
         let body = ServerBody::Reply(Reply { request_id, body });
         let frame = encode_server(&ServerMessage { body }).unwrap();
         self.data(&message(&frame));
     }
 
     /// Sends the normal reply to a request, if it has one.
-    pub fn answer(&mut self, received: &ClientMessage) {
+    pub(crate) fn answer(&mut self, received: &ClientMessage) {
         let body = match &received.request {
             ClientRequest::CommandRequest(command) => {
                 Some(completed(&command.execution_reference, String::new()))
@@ -244,14 +244,14 @@ impl Conn {
     }
 
     /// Serves requests until the client disconnects.
-    pub fn serve(&mut self) {
+    pub(crate) fn serve(&mut self) {
         while let Some(received) = self.next() {
             self.answer(&received);
         }
     }
 
     /// Discards input until the client disconnects.
-    pub fn drain(&mut self) {
+    pub(crate) fn drain(&mut self) {
         let mut bytes = vec![0; 65536];
         while self.socket.read(&mut bytes).unwrap_or_else(|error| {
             assert_disconnected(&error);
@@ -261,13 +261,13 @@ impl Conn {
     }
 
     /// Closes the write side and waits for the client to disconnect.
-    pub fn half_close(&mut self) {
+    pub(crate) fn half_close(&mut self) {
         let _ = self.socket.shutdown(Shutdown::Write);
         self.drain();
     }
 
     /// Stops reading until the flag is set.
-    pub fn stall(&mut self, until: &AtomicBool) {
+    pub(crate) fn stall(&mut self, until: &AtomicBool) {
         let started = Instant::now();
         while !until.load(Ordering::SeqCst) {
             assert!(started.elapsed() < TIMEOUT, "timed out while stalling");
@@ -283,7 +283,7 @@ fn assert_disconnected(error: &std::io::Error) {
 }
 
 /// A server that runs a script for each connection.
-pub struct Peer {
+pub(crate) struct Peer {
     pub origin: Origin,
     seen: Arc<Mutex<Vec<(usize, ClientMessage)>>>,
     connections: Arc<AtomicUsize>,
@@ -292,7 +292,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub fn start(script: impl Fn(&mut Conn) + Send + Sync + 'static) -> Self {
+    pub(crate) fn start(script: impl Fn(&mut Conn) + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -319,7 +319,7 @@ impl Peer {
     }
 
     /// Runs a script on the first connection and serves later ones normally.
-    pub fn once(script: impl Fn(&mut Conn) + Send + Sync + 'static) -> Self {
+    pub(crate) fn once(script: impl Fn(&mut Conn) + Send + Sync + 'static) -> Self {
         Self::start(move |conn| {
             if conn.number == 0 {
                 script(conn);
@@ -329,12 +329,12 @@ impl Peer {
         })
     }
 
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
     }
 
     /// Returns the connection index and reference of each command received.
-    pub fn commands(&self) -> Vec<(usize, String)> {
+    pub(crate) fn commands(&self) -> Vec<(usize, String)> {
         let seen = self.seen.lock().unwrap();
         let commands = seen.iter().filter_map(|(number, message)| {
             let ClientRequest::CommandRequest(command) = &message.request else {

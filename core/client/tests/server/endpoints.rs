@@ -7,14 +7,14 @@ use bytes::Bytes;
 use nervix_wire::types::*;
 
 /// The row count of every test batch.
-pub const ROWS: u32 = 2;
+pub(crate) const ROWS: u32 = 2;
 
 thread_local! {
     static QUEUE: RefCell<VecDeque<Bytes>> = const { RefCell::new(VecDeque::new()) };
 }
 
 /// Returns the reply to an endpoint request. A read gets none if the queue is empty.
-pub fn answer(request: &ClientRequest) -> Option<ReplyBody> {
+pub(crate) fn answer(request: &ClientRequest) -> Option<ReplyBody> {
     let message = String::new();
     Some(match request {
         ClientRequest::OpenIngestorRequest(asked) if asked.ingestor == "refused" => {

@@ -1,6 +1,6 @@
 //! A single-threaded HTTP/2 test server with configurable behaviour.
 
-pub mod endpoints;
+pub(crate) mod endpoints;
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{channel, Receiver, Sender};
@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// How the server handles one exchange.
 #[derive(Clone)]
-pub enum Behaviour {
+pub(crate) enum Behaviour {
     /// Acts as the leader and replies to commands. See `answer` for special queries.
     Lead,
     /// Responds with only a gRPC status.
@@ -40,7 +40,7 @@ pub enum Behaviour {
 
 /// An event observed by the server.
 #[derive(Debug)]
-pub enum ServerEvent {
+pub(crate) enum ServerEvent {
     Opened(Request<()>),
     Message(ClientMessage),
     Reset(Reason),
@@ -50,19 +50,19 @@ pub enum ServerEvent {
     Lost,
 }
 
-pub struct Server {
+pub(crate) struct Server {
     pub origin: Origin,
     seen: Receiver<ServerEvent>,
 }
 
 impl Server {
     /// Serves until the process exits, with one behaviour per exchange. The last one repeats.
-    pub fn start(behaviours: Vec<Behaviour>) -> Self {
+    pub(crate) fn start(behaviours: Vec<Behaviour>) -> Self {
         Self::start_with(behaviours, None)
     }
 
     /// Like `start`, with optional TLS.
-    pub fn start_with(behaviours: Vec<Behaviour>, tls: Option<Arc<ServerConfig>>) -> Self {
+    pub(crate) fn start_with(behaviours: Vec<Behaviour>, tls: Option<Arc<ServerConfig>>) -> Self {
         let secure = tls.is_some();
         let (sender, seen) = channel();
         let (port, bound) = channel();
@@ -110,20 +110,20 @@ impl Server {
     }
 
     /// Waits for the next event.
-    pub fn next(&self) -> ServerEvent {
+    pub(crate) fn next(&self) -> ServerEvent {
         self.seen
             .recv_timeout(Duration::from_secs(20))
             .expect("timed out waiting for a server event")
     }
 
-    pub fn opened(&self) -> Request<()> {
+    pub(crate) fn opened(&self) -> Request<()> {
         match self.next() {
             ServerEvent::Opened(request) => request,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn command(&self) -> nervix_wire::types::CommandRequest {
+    pub(crate) fn command(&self) -> nervix_wire::types::CommandRequest {
         match self.next() {
             ServerEvent::Message(ClientMessage {
                 request: ClientRequest::CommandRequest(command),
@@ -134,12 +134,12 @@ impl Server {
     }
 
     /// Drains the unread events.
-    pub fn rest(&self) -> Vec<ServerEvent> {
+    pub(crate) fn rest(&self) -> Vec<ServerEvent> {
         self.seen.try_iter().collect()
     }
 }
 
-pub fn message(frame: &[u8]) -> Bytes {
+pub(crate) fn message(frame: &[u8]) -> Bytes {
     let mut bytes = vec![0];
     bytes.extend(u32::try_from(frame.len()).unwrap().to_be_bytes());
     bytes.extend(frame);
@@ -293,7 +293,7 @@ fn answer(request_id: u64, query: &str, reference: &str, sending: &mut Option<Se
 }
 
 /// Builds a successful command reply.
-pub fn completed(reference: &str, message: String) -> ReplyBody {
+pub(crate) fn completed(reference: &str, message: String) -> ReplyBody {
     ReplyBody::CommandOutcome(CommandOutcome::plain(
         reference,
         CommandDisposition::CommandCompleted(CommandCompleted {
@@ -304,7 +304,7 @@ pub fn completed(reference: &str, message: String) -> ReplyBody {
 }
 
 /// Encodes the initial leadership announcement.
-pub fn leads() -> Bytes {
+pub(crate) fn leads() -> Bytes {
     let leadership = Leadership::LeaderIsServingNode(LeaderIsServingNode {
         node: "one".to_owned(),
     });

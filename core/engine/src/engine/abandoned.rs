@@ -6,7 +6,7 @@ use crate::execution::Execution;
 use crate::statement::{route, Route};
 
 /// The call id of a cleanup command, whose result has no recipient.
-pub(super) const CLEANUP: CallId = CallId(u64::MAX - 1);
+pub(super) const CLEANUP_CALL: CallId = CallId(u64::MAX - 1);
 
 impl Engine {
     pub(super) fn undo_abandoned_opens(&mut self, now: Now) {
@@ -39,7 +39,7 @@ impl Engine {
         }
     }
 
-    /// Returns false if it is too early.
+    /// Undoes an abandoned subscribe or attach. Returns false if that is not possible yet.
     fn try_undo_open(&mut self, now: Now, id: ExecutionId) -> bool {
         let Some(open) = self.executions.get_mut(&id) else {
             return true;
@@ -51,8 +51,8 @@ impl Engine {
         open.reported = true;
         let is_detach = route(&open.query, false) == Route::DetachClock;
         if !is_detach && route(&open.query, false) != Route::AttachClock {
-            if let Some(subscription) = self.subs.opened_by(&open.query) {
-                self.subs.close(subscription);
+            if let Some(subscription) = self.subscriptions.opened_by(&open.query) {
+                self.subscriptions.close(subscription);
             }
             return true;
         }
@@ -66,7 +66,7 @@ impl Engine {
         if has_successor
             || !domain
                 .as_ref()
-                .is_some_and(|name| self.clocks.has_at_most(name, own_readers))
+                .is_some_and(|name| self.clocks.has_at_most_readers(name, own_readers))
         {
             return true;
         }
@@ -77,7 +77,7 @@ impl Engine {
             return false;
         }
         let detach = self.add(Execution::new("DETACH DOMAIN CLOCK;", domain, reference));
-        self.runs.push_back(self.run(now, CLEANUP, detach));
+        self.runs.push_back(self.run(now, CLEANUP_CALL, detach));
         self.clock_detaching(detach, true);
         self.release(detach);
         true

@@ -20,7 +20,7 @@ use crate::origin::Origin;
 use crate::statement::{backup_file, Route, TransactionEffect};
 
 /// The request id of an upload or restore, whose RPC carries a single request.
-pub const ARCHIVE_REQUEST: u64 = 1;
+pub const ARCHIVE_REQUEST_ID: u64 = 1;
 
 impl Engine {
     /// Returns the local work required before the command can be sent.
@@ -67,7 +67,7 @@ impl Engine {
     }
 
     /// Starts a transfer with the current server. Does nothing while connecting.
-    pub(super) fn begin_call(
+    pub(super) fn start_transfer(
         &mut self,
         execution: ExecutionId,
         step: impl FnOnce(Origin) -> ArchiveStep,
@@ -110,13 +110,13 @@ impl Engine {
         self.extend_deadline(now, execution, self.config.retry_timeout);
     }
 
-    /// Fetches the archive of a backup that completed; false for any other command.
+    /// Downloads the archive of a completed backup. Returns false for any other command.
     pub(super) fn download(&mut self, execution: ExecutionId) -> bool {
         if self.pending_backup(execution).is_none() {
             return false;
         }
         if let Some(step) = self.download_from(execution) {
-            self.begin_call(execution, step);
+            self.start_transfer(execution, step);
         }
         true
     }
@@ -134,7 +134,7 @@ impl Engine {
     /// Downloads from the server that holds the archive, without moving the session.
     fn download_from_holder(&mut self, now: Now, execution: ExecutionId, holder: &LeaderEndpoints) {
         let origin = holder.grpc_uri.as_deref();
-        let origin = origin.and_then(|uri| self.servers.follow(uri).ok());
+        let origin = origin.and_then(|uri| self.servers.parse_redirect(uri).ok());
         match (origin, self.download_from(execution)) {
             (Some(origin), Some(step)) => self.begin_step(execution, step(origin)),
             _ => {
@@ -161,16 +161,18 @@ impl Engine {
             ArchiveEnd::Failed(reason) => self.on_local_failure(execution, &reason),
             ArchiveEnd::Uploaded(reply) => self.on_uploaded(now, execution, reply),
             ArchiveEnd::Restored(reply) => self.on_restored(now, execution, *reply),
-            ArchiveEnd::Refused(refusal) => self.download_refused(now, execution, &refusal),
+            ArchiveEnd::Refused(refusal) => self.on_download_refused(now, execution, &refusal),
             ArchiveEnd::StoredElsewhere(holder) => {
                 self.download_from_holder(now, execution, &holder)
             }
-            ArchiveEnd::Redirected(redirect) => self.archive_redirected(now, execution, &redirect),
+            ArchiveEnd::Redirected(redirect) => {
+                self.on_archive_redirected(now, execution, &redirect)
+            }
             ArchiveEnd::Lost {
                 cause,
-                moved,
-                whole,
-            } => self.archive_lost(now, execution, cause, moved, whole),
+                transferred_bytes,
+                fully_sent,
+            } => self.on_archive_lost(now, execution, cause, transferred_bytes, fully_sent),
         }
     }
 
@@ -200,7 +202,7 @@ impl Engine {
             return;
         };
         let error = if entry.in_doubt {
-            self.unknown_error(execution, ErrorKind::Uncertain, reason)
+            self.unknown_outcome_error(execution, ErrorKind::Uncertain, reason)
         } else {
             let message = match self.pending_backup(execution) {
                 Some(_) => {
@@ -216,7 +218,7 @@ impl Engine {
         self.fail_runs(execution, &error);
     }
 
-    /// Acts on the reply to an upload (U-3, U-4).
+    /// Handles the reply to an upload (U-3, U-4).
     fn on_uploaded(&mut self, now: Now, execution: ExecutionId, reply: UploadReply) {
         let Some(entry) = self.executions.get(&execution) else {
             return;
@@ -259,7 +261,8 @@ impl Engine {
                 // An earlier attempt may still have succeeded.
                 if in_doubt && failed.failure != UploadFailure::InstallationFailed {
                     let reason = format!("the server refused another attempt: {}", reply.message);
-                    let error = self.unknown_error(execution, ErrorKind::Uncertain, &reason);
+                    let error =
+                        self.unknown_outcome_error(execution, ErrorKind::Uncertain, &reason);
                     self.fail_runs(execution, &error);
                     return;
                 }
@@ -278,21 +281,21 @@ impl Engine {
                 self.report_provisional(execution, outcome);
             }
             UploadDisposition::LeaderRedirect(redirect) => {
-                self.archive_redirected(now, execution, &redirect);
+                self.on_archive_redirected(now, execution, &redirect);
             }
         }
     }
 
-    /// Acts on the reply to a restore (RP-3, RP-4).
+    /// Handles the reply to a restore (RP-3, RP-4).
     fn on_restored(&mut self, now: Now, execution: ExecutionId, reply: RestoreReply) {
         let Some(entry) = self.executions.get(&execution) else {
             return;
         };
-        let refused = matches!(
+        let is_refused = matches!(
             reply.disposition,
             RestoreDisposition::RestoreUploadFailed(_)
         );
-        if !matches_request(reply.request_id, refused) {
+        if !matches_request(reply.request_id, is_refused) {
             self.on_archive_violation(now, execution, "RP-3", "the reply to another restore");
             return;
         }
@@ -320,7 +323,8 @@ impl Engine {
                 let reason = format!("{}{hint}", truncate_message(failed.message));
                 if entry.in_doubt {
                     let reason = format!("the server refused another attempt: {reason}");
-                    let error = self.unknown_error(execution, ErrorKind::Uncertain, &reason);
+                    let error =
+                        self.unknown_outcome_error(execution, ErrorKind::Uncertain, &reason);
                     self.fail_runs(execution, &error);
                     return;
                 }
@@ -333,8 +337,8 @@ impl Engine {
         }
     }
 
-    /// Acts on the refusal of a download.
-    fn download_refused(
+    /// Handles the refusal of a download.
+    fn on_download_refused(
         &mut self,
         now: Now,
         execution: ExecutionId,
@@ -363,8 +367,16 @@ impl Engine {
         self.fail_runs(execution, &error);
     }
 
-    fn archive_redirected(&mut self, now: Now, execution: ExecutionId, redirect: &LeaderRedirect) {
-        let target = redirect.leader.as_ref().map(|leader| self.learn(leader));
+    fn on_archive_redirected(
+        &mut self,
+        now: Now,
+        execution: ExecutionId,
+        redirect: &LeaderRedirect,
+    ) {
+        let target = redirect
+            .leader
+            .as_ref()
+            .map(|leader| self.learn_leader(leader));
         if let Some(entry) = self.executions.get_mut(&execution) {
             let text = "no leader accepted the archive".to_owned();
             entry.cause = Some((ErrorKind::Transport, text));
@@ -385,43 +397,43 @@ impl Engine {
         detail: &'static str,
     ) {
         let cause = Cause::Violation(Violation::new(rule, detail).to_string());
-        self.archive_lost(now, execution, cause, 0, true);
+        self.on_archive_lost(now, execution, cause, 0, true);
     }
 
     /// Handles a transfer that ended without a reply. Retries start from the first byte (U-5, A-6,
     /// RP-5).
-    fn archive_lost(
+    fn on_archive_lost(
         &mut self,
         now: Now,
         execution: ExecutionId,
         cause: Cause,
-        moved: u64,
-        whole: bool,
+        transferred_bytes: u64,
+        fully_sent: bool,
     ) {
         let text = describe(&cause);
-        let fetching = self.pending_backup(execution).is_some();
+        let is_download = self.pending_backup(execution).is_some();
         let Some(entry) = self.executions.get_mut(&execution) else {
             return;
         };
         entry.written |= !matches!(cause, Cause::Unreachable(_));
-        entry.in_doubt |= whole && !fetching;
+        entry.in_doubt |= fully_sent && !is_download;
         entry.cause = Some((ErrorKind::Transport, text.clone()));
         let archive = entry.archive.get_or_insert_default();
         // Extend the deadline if this attempt transferred more than any earlier one.
-        let progressed = moved > archive.moved;
-        archive.moved = archive.moved.max(moved);
+        let progressed = transferred_bytes > archive.max_transferred_bytes;
+        archive.max_transferred_bytes = archive.max_transferred_bytes.max(transferred_bytes);
         match cause {
             Cause::Status {
                 code: OUT_OF_RANGE | INTERNAL,
                 ..
             } => {
-                let error = self.unknown_error(execution, ErrorKind::Transport, &text);
+                let error = self.unknown_outcome_error(execution, ErrorKind::Transport, &text);
                 self.fail_runs(execution, &error);
             }
             Cause::Status {
                 code: UNAUTHENTICATED,
                 ..
-            } => self.refused_credentials(&text),
+            } => self.on_credentials_refused(&text),
             _ => {
                 if progressed {
                     self.extend_deadline(now, execution, self.config.retry_timeout);
@@ -466,6 +478,6 @@ impl Engine {
 pub(super) const FETCH_HINT: &str = "execute the same execution again to fetch it";
 
 /// Checks a reply's request id. A refusal may omit it if the server has not read the request yet.
-fn matches_request(request: Option<u64>, refused: bool) -> bool {
-    request.map_or(refused, |id| id == ARCHIVE_REQUEST)
+fn matches_request(request: Option<u64>, is_refused: bool) -> bool {
+    request.map_or(is_refused, |id| id == ARCHIVE_REQUEST_ID)
 }

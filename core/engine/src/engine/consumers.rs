@@ -10,18 +10,18 @@ use nervix_wire::types::{
 use nervix_wire::Violation;
 
 use super::endpoint::{
-    reopen_error, AttachState, AttachmentId, Consumer, Endpoint, Settling, Side,
+    reopen_error, AttachState, AttachmentId, Consumer, Endpoint, PendingSettlement, Side,
 };
 use super::{describe_rejection, is_busy, is_too_large, Engine};
 use crate::api::{
     CallId, CallResult, ConnId, Decision, Delivery, EndpointId, Error, ErrorKind, Now, Settlement,
 };
-use crate::exchange::{PendingRequest, Unsent};
-use crate::servers::{Backoff, RETRY};
+use crate::exchange::{PendingRequest, SendError};
+use crate::servers::{Backoff, RETRY_BACKOFF};
 
 impl Engine {
     pub(super) fn next_delivery(&mut self, now: Now, call: CallId, id: EndpointId) {
-        let error = match self.endpoints.all.get_mut(&id) {
+        let error = match self.endpoints.by_id.get_mut(&id) {
             None => Error::new(ErrorKind::Closed, "the consumer was closed"),
             Some(endpoint) => match (&mut endpoint.side, endpoint.attach_state) {
                 (_, AttachState::Closed | AttachState::Closing { .. }) => {
@@ -49,7 +49,7 @@ impl Engine {
     }
 
     fn consumer(&mut self, id: EndpointId) -> Option<&mut Consumer> {
-        match &mut self.endpoints.all.get_mut(&id)?.side {
+        match &mut self.endpoints.by_id.get_mut(&id)?.side {
             Side::Consumer(consumer) => Some(consumer),
             Side::Producer(_) => None,
         }
@@ -71,13 +71,13 @@ impl Engine {
         delivery: &Delivery,
         decision: Decision,
     ) {
-        let wire = AttachmentId {
+        let attachment = AttachmentId {
             conn: delivery.conn,
-            id: delivery.wire,
+            id: delivery.consumer_id,
         };
-        let settling = Settling {
+        let settling = PendingSettlement {
             endpoint: delivery.consumer,
-            wire,
+            attachment,
             reference: delivery.reference,
             decision,
             deadline: now.mono.saturating_add(self.config.retry_timeout),
@@ -88,22 +88,26 @@ impl Engine {
         self.endpoints.settles.insert(call, settling);
     }
 
-    pub(super) fn read_reply(
+    pub(super) fn on_read_reply(
         &mut self,
         now: Now,
         conn: ConnId,
         id: EndpointId,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
+        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
             return Ok(());
         };
-        let wire = endpoint.wire().filter(|wire| wire.conn == conn);
+        let attachment = endpoint
+            .attachment_id()
+            .filter(|attachment| attachment.conn == conn);
         let attached = matches!(endpoint.attach_state, AttachState::Attached(_));
         let Side::Consumer(consumer) = &mut endpoint.side else {
             return Ok(());
         };
-        let Some(wire) = wire else { return Ok(()) };
+        let Some(attachment) = attachment else {
+            return Ok(());
+        };
         consumer.reading = false;
         match body {
             ReplyBody::ReadEmitterBatchOutcome(outcome) => match outcome.disposition {
@@ -111,8 +115,8 @@ impl Engine {
                     consumer.backoff.reset();
                     let delivery = Delivery {
                         consumer: id,
-                        conn: wire.conn,
-                        wire: wire.id,
+                        conn: attachment.conn,
+                        consumer_id: attachment.id,
                         identity: batch.identity,
                         reference: batch.reference,
                         source_relay: Arc::from(batch.source_relay.as_str()),
@@ -126,7 +130,7 @@ impl Engine {
                         None => consumer.ready = Some(delivery),
                     }
                 }
-                // Closing revokes it.
+                // Closing the consumer revokes the delivery.
                 ReadEmitterDisposition::EmitterBatchReceived(_) => {}
                 ReadEmitterDisposition::EmitterConsumerEnded if attached => {
                     self.on_detached(now, id, "the server ended the consumer's attachment", false);
@@ -134,7 +138,7 @@ impl Engine {
                 ReadEmitterDisposition::EmitterConsumerEnded => {}
             },
             ReplyBody::RequestRejected(rejected) if is_busy(&rejected) => {
-                let wait = consumer.backoff.next(RETRY, &mut self.jitter);
+                let wait = consumer.backoff.next(RETRY_BACKOFF, &mut self.jitter);
                 consumer.due = now.mono.saturating_add(wait);
             }
             ReplyBody::RequestRejected(rejected) => {
@@ -142,7 +146,7 @@ impl Engine {
                 if consumer.waiting.is_empty() {
                     // A prefetch has no caller to notify. Retry later; a waiting call then gets the
                     // error.
-                    let wait = consumer.backoff.next(RETRY, &mut self.jitter);
+                    let wait = consumer.backoff.next(RETRY_BACKOFF, &mut self.jitter);
                     consumer.due = now.mono.saturating_add(wait);
                 }
                 for call in std::mem::take(&mut consumer.waiting) {
@@ -155,7 +159,7 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn settle_reply(
+    pub(super) fn on_settle_reply(
         &mut self,
         now: Now,
         call: CallId,
@@ -169,7 +173,7 @@ impl Engine {
                 if let Some(settling) = self.endpoints.settles.get_mut(&call) {
                     settling.due = now
                         .mono
-                        .saturating_add(settling.backoff.next(RETRY, &mut self.jitter));
+                        .saturating_add(settling.backoff.next(RETRY_BACKOFF, &mut self.jitter));
                     settling.in_flight = false;
                 }
                 return Ok(());
@@ -205,14 +209,14 @@ impl Engine {
     /// Delivers a buffered batch, or sends a read if one is needed (EC-2).
     pub(super) fn read(&mut self, now: Now, id: EndpointId) {
         let Some(Endpoint {
-            attach_state: AttachState::Attached(wire),
+            attach_state: AttachState::Attached(attachment),
             side: Side::Consumer(consumer),
             ..
-        }) = self.endpoints.all.get_mut(&id)
+        }) = self.endpoints.by_id.get_mut(&id)
         else {
             return;
         };
-        let wire = *wire;
+        let attachment = *attachment;
         if !consumer.waiting.is_empty() {
             if let Some(delivery) = consumer.ready.take() {
                 if let Some(call) = consumer.waiting.pop_front() {
@@ -224,15 +228,16 @@ impl Engine {
         if !consumer.needs_delivery() || consumer.reading || consumer.due > now.mono {
             return;
         }
-        let request =
-            ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest { consumer: wire.id });
+        let request = ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest {
+            consumer: attachment.id,
+        });
         if self
-            .send(now, wire.conn, PendingRequest::Read(id), request)
+            .send(now, attachment.conn, PendingRequest::Read(id), request)
             .is_ok()
         {
             if let Some(Side::Consumer(consumer)) = self
                 .endpoints
-                .all
+                .by_id
                 .get_mut(&id)
                 .map(|endpoint| &mut endpoint.side)
             {
@@ -254,12 +259,12 @@ impl Engine {
             let Some(settling) = self.endpoints.settles.get(&call) else {
                 continue;
             };
-            let wire = settling.wire;
+            let attachment = settling.attachment;
             let attached = self
                 .endpoints
-                .all
+                .by_id
                 .get(&settling.endpoint)
-                .is_some_and(|endpoint| endpoint.attach_state == AttachState::Attached(wire));
+                .is_some_and(|endpoint| endpoint.attach_state == AttachState::Attached(attachment));
             if !attached {
                 self.endpoints.settles.remove(&call);
                 let message = "the attachment that delivered it has ended, so nothing was sent: \
@@ -273,19 +278,19 @@ impl Engine {
                 Decision::Reject(reason) => (EmitterBatchDecision::Reject, reason.clone()),
             };
             let request = ClientRequest::SettleEmitterBatchRequest(SettleEmitterBatchRequest {
-                consumer: wire.id,
+                consumer: attachment.id,
                 reference: settling.reference,
                 decision,
                 reason,
             });
-            match self.send(now, wire.conn, PendingRequest::Settle(call), request) {
+            match self.send(now, attachment.conn, PendingRequest::Settle(call), request) {
                 Ok(()) => {
                     if let Some(settling) = self.endpoints.settles.get_mut(&call) {
                         settling.in_flight = true;
                     }
                 }
-                Err(Unsent::Full) => return,
-                Err(Unsent::Refused(refusal)) => {
+                Err(SendError::Full) => return,
+                Err(SendError::Refused(refusal)) => {
                     self.endpoints.settles.remove(&call);
                     self.finish(
                         call,

@@ -10,7 +10,7 @@ use nervix_wire::types::{
 use super::commands::Progress;
 use super::Engine;
 use crate::api::{CallId, CallResult, Cause, ConnId, Error, ErrorKind, ExecutionId, Now};
-use crate::exchange::{PendingRequest, Unsent};
+use crate::exchange::{PendingRequest, SendError};
 use crate::restoration::RestorationCause;
 use crate::subscriptions::SubscriptionState;
 
@@ -36,7 +36,7 @@ impl Engine {
         self.send_lookups(now);
         self.drive_endpoints(now);
         self.probe(now);
-        self.replace_spent(now);
+        self.close_exhausted(now);
         self.deliver();
         self.close_retired();
         self.connect_if_needed(now);
@@ -52,7 +52,7 @@ impl Engine {
             let cause = Cause::Unreachable(format!(
                 "the server did not report a leader within {seconds} s"
             ));
-            self.attempt_failed(now, cause, true);
+            self.on_attempt_failed(now, cause, true);
         }
         if let Some(connect) = self.connect.take_if(|connect| connect.deadline <= now.mono) {
             let pending = self.attempt.as_ref();
@@ -69,13 +69,13 @@ impl Engine {
             .values()
             .filter(|exchange| {
                 exchange
-                    .oldest()
+                    .oldest_sent_at()
                     .is_some_and(|sent| sent.saturating_add(timeout) <= now.mono)
             })
             .map(|exchange| exchange.conn)
             .collect();
         for conn in silent {
-            self.unanswered_restorations(now, conn);
+            self.expire_restorations(now, conn);
             let cause =
                 Cause::Lost("the server did not answer within the request timeout".to_owned());
             self.on_exchange_lost(now, conn, cause, true);
@@ -118,7 +118,7 @@ impl Engine {
                 ErrorKind::Connect | ErrorKind::Protocol => kind,
                 _ => ErrorKind::Transport,
             };
-            let error = self.unknown_error(execution, kind, &text);
+            let error = self.unknown_outcome_error(execution, kind, &text);
             self.runs.retain(|run| run.call != call);
             self.finish(call, Err(error));
             self.forget_if_released(execution);
@@ -149,7 +149,7 @@ impl Engine {
     }
 
     /// Treats unanswered restorations as refused, so they are retried with backoff (S-7, K-5).
-    pub(super) fn unanswered_restorations(&mut self, now: Now, conn: ConnId) {
+    pub(super) fn expire_restorations(&mut self, now: Now, conn: ConnId) {
         let Some(exchange) = self.exchanges.get(&conn) else {
             return;
         };
@@ -160,10 +160,15 @@ impl Engine {
             );
             match pending {
                 PendingRequest::Reopen(sub) => {
-                    self.subs
-                        .reopening_refused(sub, now.mono, &mut self.jitter, cause, message);
+                    self.subscriptions.on_reopen_refused(
+                        sub,
+                        now.mono,
+                        &mut self.jitter,
+                        cause,
+                        message,
+                    );
                 }
-                PendingRequest::Reattach(domain) => self.clocks.reattach_refused(
+                PendingRequest::Reattach(domain) => self.clocks.on_reattach_refused(
                     &domain,
                     conn,
                     now.mono,
@@ -171,7 +176,7 @@ impl Engine {
                     cause,
                     message,
                 ),
-                PendingRequest::Restore(endpoint, _) => self.restoration_refused(now, endpoint),
+                PendingRequest::Restore(endpoint, _) => self.on_restoration_refused(now, endpoint),
                 _ => {}
             }
         }
@@ -202,11 +207,11 @@ impl Engine {
             {
                 return false;
             }
-            self.clocks.attaching(&domain, conn);
+            self.clocks.set_attaching(&domain, conn);
         }
-        for sub in self.subs.due(now.mono) {
+        for sub in self.subscriptions.due(now.mono) {
             let Some(entry) = self
-                .subs
+                .subscriptions
                 .get(sub)
                 .filter(|entry| !self.is_opening(&entry.name))
             else {
@@ -224,12 +229,13 @@ impl Engine {
             {
                 return false;
             }
-            self.subs.move_to(sub, SubscriptionState::Reopening);
+            self.subscriptions
+                .move_to(sub, SubscriptionState::Reopening);
         }
-        for sub in self.subs.to_drop(now.mono) {
+        for sub in self.subscriptions.due_for_deletion(now.mono) {
             // If sent after a subscribe for the same name, this would delete the new subscription.
             let Some(entry) = self
-                .subs
+                .subscriptions
                 .get(sub)
                 .filter(|entry| !self.is_opening(&entry.name) && !self.is_deleting(sub))
             else {
@@ -244,7 +250,7 @@ impl Engine {
             {
                 return false;
             }
-            self.subs.move_to(sub, SubscriptionState::Dropping);
+            self.subscriptions.move_to(sub, SubscriptionState::Dropping);
         }
         true
     }
@@ -268,8 +274,8 @@ impl Engine {
                         lookup.in_flight = Some(conn);
                     }
                 }
-                Err(Unsent::Full) => return,
-                Err(Unsent::Refused(refusal)) => {
+                Err(SendError::Full) => return,
+                Err(SendError::Refused(refusal)) => {
                     self.lookups.remove(&call);
                     let message = format!("the text cannot be sent: {refusal}");
                     self.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
@@ -280,7 +286,7 @@ impl Engine {
 
     /// Returns whether the session expects unsolicited frames.
     pub(super) fn awaits_unsolicited(&self) -> bool {
-        !self.readers.is_empty() || self.subs.any_restorable() || self.clocks.any()
+        !self.readers.is_empty() || self.subscriptions.any_restorable() || self.clocks.any()
     }
 
     /// Returns whether the exchange has work that no request timeout covers, and so needs probing.
@@ -289,7 +295,7 @@ impl Engine {
     /// endpoint known to be interrupted is restored first.
     pub(super) fn needs_probing(&self, conn: ConnId) -> bool {
         (self.current == Some(conn) && self.awaits_unsolicited())
-            || self.endpoints.any_on(conn)
+            || self.endpoints.any_attached_on(conn)
             || self.exchanges.get(&conn).is_some_and(|exchange| {
                 // A batch outlives the attachment that it was sent on.
                 exchange.in_flight().any(|pending| {
@@ -331,30 +337,30 @@ impl Engine {
     }
 
     /// Closes exchanges that ran out of request ids, forcing a reconnect (C-1).
-    fn replace_spent(&mut self, now: Now) {
-        let spent: Vec<ConnId> = self
+    fn close_exhausted(&mut self, now: Now) {
+        let exhausted: Vec<ConnId> = self
             .exchanges
             .values()
             .filter(|exchange| exchange.is_exhausted())
             .map(|exchange| exchange.conn)
             .collect();
-        for conn in spent {
+        for conn in exhausted {
             let cause = Cause::Lost("the session ran out of request identities".to_owned());
             self.on_exchange_lost(now, conn, cause, true);
         }
     }
 
     /// Returns whether any pending call needs a connection.
-    pub(super) fn any_call_waits(&self) -> bool {
+    pub(super) fn has_waiting_call(&self) -> bool {
         !self.runs.is_empty()
             || !self.lookups.is_empty()
             || !self.readers.is_empty()
-            || self.endpoints.any_call_waits()
+            || self.endpoints.has_waiting_call()
     }
 
     pub(super) fn wants_session(&self) -> bool {
         self.connect.is_some()
-            || self.any_call_waits()
+            || self.has_waiting_call()
             || self.awaits_unsolicited()
             || self.endpoints.any_interrupted()
     }

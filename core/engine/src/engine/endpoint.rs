@@ -25,7 +25,7 @@ pub(super) enum AttachState {
     Attached(AttachmentId),
     /// The close request was sent, or will be at `due`.
     Closing {
-        wire: AttachmentId,
+        attachment: AttachmentId,
         sent: bool,
         due: u64,
     },
@@ -45,10 +45,10 @@ pub(super) struct Endpoint {
     pub(super) contract: Arc<Contract>,
     pub(super) attach_state: AttachState,
     /// The time of the latest attach.
-    pub(super) since: u64,
+    pub(super) attached_at: u64,
     pub(super) backoff: Backoff,
     /// Pending close calls.
-    pub(super) closes: Vec<CallId>,
+    pub(super) close_calls: Vec<CallId>,
     /// The host freed its handle.
     pub(super) freed: bool,
     pub(super) side: Side,
@@ -62,7 +62,7 @@ pub(super) enum Side {
 
 /// A pending open call.
 #[derive(Debug)]
-pub(super) struct Opening {
+pub(super) struct PendingOpen {
     pub(super) role: Role,
     pub(super) request: OpenRequest,
     pub(super) deadline: u64,
@@ -75,9 +75,9 @@ pub(super) struct Opening {
 #[derive(Debug, Default)]
 pub(super) struct Endpoints {
     pub(super) next: u64,
-    pub(super) all: BTreeMap<EndpointId, Endpoint>,
-    pub(super) opens: BTreeMap<CallId, Opening>,
-    pub(super) settles: BTreeMap<CallId, Settling>,
+    pub(super) by_id: BTreeMap<EndpointId, Endpoint>,
+    pub(super) opens: BTreeMap<CallId, PendingOpen>,
+    pub(super) settles: BTreeMap<CallId, PendingSettlement>,
     /// Orphaned attachments to close, each with its earliest send time.
     pub(super) releases: Vec<(AttachmentId, Role, u64)>,
     /// Backoff for releases that the server rejected as busy.
@@ -86,27 +86,29 @@ pub(super) struct Endpoints {
 
 impl Endpoints {
     /// Returns whether any endpoint is attached to this exchange.
-    pub(super) fn any_on(&self, conn: ConnId) -> bool {
-        self.all
-            .values()
-            .any(|endpoint| endpoint.wire().is_some_and(|wire| wire.conn == conn))
+    pub(super) fn any_attached_on(&self, conn: ConnId) -> bool {
+        self.by_id.values().any(|endpoint| {
+            endpoint
+                .attachment_id()
+                .is_some_and(|attachment| attachment.conn == conn)
+        })
     }
 
     /// Returns whether a call is waiting for an endpoint to be opened or restored.
-    pub(super) fn any_call_waits(&self) -> bool {
-        !self.opens.is_empty() || self.all.values().any(Endpoint::is_waited_for)
+    pub(super) fn has_waiting_call(&self) -> bool {
+        !self.opens.is_empty() || self.by_id.values().any(Endpoint::has_waiter)
     }
 
     pub(super) fn any_interrupted(&self) -> bool {
-        self.all
+        self.by_id
             .values()
             .any(|endpoint| matches!(endpoint.attach_state, AttachState::Interrupted { .. }))
     }
 
-    pub(super) fn find(&self, wire: AttachmentId) -> Option<EndpointId> {
-        self.all
+    pub(super) fn find(&self, attachment: AttachmentId) -> Option<EndpointId> {
+        self.by_id
             .iter()
-            .find(|(_, endpoint)| endpoint.wire() == Some(wire))
+            .find(|(_, endpoint)| endpoint.attachment_id() == Some(attachment))
             .map(|(id, _)| *id)
     }
 
@@ -126,7 +128,7 @@ impl Endpoints {
                 .map(|entry| entry.due),
         );
         due.extend(self.releases.iter().map(|(_, _, at)| *at));
-        for endpoint in self.all.values() {
+        for endpoint in self.by_id.values() {
             if let (AttachState::Interrupted { due: at }, true) = (endpoint.attach_state, open) {
                 due.push(at);
             }
@@ -148,19 +150,19 @@ impl Endpoints {
         due.into_iter().min()
     }
 
-    /// The earliest deadline of a call that has one.
+    /// Returns the earliest deadline among the pending calls.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         let opens = self.opens.values().map(|open| open.deadline);
-        let settles = self.settles.values().map(|entry| entry.deadline);
+        let settlements = self.settles.values().map(|entry| entry.deadline);
         let submits = self
-            .all
+            .by_id
             .values()
             .filter(|endpoint| !matches!(endpoint.attach_state, AttachState::Attached(_)))
             .filter_map(|endpoint| match &endpoint.side {
                 Side::Producer(producer) => producer.next_deadline(),
                 Side::Consumer(_) => None,
             });
-        opens.chain(settles).chain(submits).min()
+        opens.chain(settlements).chain(submits).min()
     }
 }
 
@@ -169,7 +171,7 @@ impl Endpoint {
         role: Role,
         request: OpenRequest,
         contract: Contract,
-        wire: AttachmentId,
+        attachment: AttachmentId,
         admission: ProducerAdmission,
         since: u64,
     ) -> Self {
@@ -180,18 +182,20 @@ impl Endpoint {
         Self {
             request,
             contract: Arc::new(contract),
-            attach_state: AttachState::Attached(wire),
-            since,
+            attach_state: AttachState::Attached(attachment),
+            attached_at: since,
             backoff: Backoff::default(),
-            closes: Vec::new(),
+            close_calls: Vec::new(),
             freed: false,
             side,
         }
     }
 
-    pub(super) fn wire(&self) -> Option<AttachmentId> {
+    pub(super) fn attachment_id(&self) -> Option<AttachmentId> {
         match self.attach_state {
-            AttachState::Attached(wire) | AttachState::Closing { wire, .. } => Some(wire),
+            AttachState::Attached(attachment) | AttachState::Closing { attachment, .. } => {
+                Some(attachment)
+            }
             _ => None,
         }
     }
@@ -203,8 +207,8 @@ impl Endpoint {
         }
     }
 
-    /// Whether a call waits until an interrupted endpoint is attached again.
-    pub(super) fn is_waited_for(&self) -> bool {
+    /// Returns whether a call is waiting for this endpoint to be restored.
+    pub(super) fn has_waiter(&self) -> bool {
         let waiting = match &self.side {
             Side::Producer(producer) => !producer.submits.is_empty(),
             Side::Consumer(consumer) => !consumer.waiting.is_empty(),
@@ -252,7 +256,7 @@ pub(super) struct Producer {
     pub(super) submits: VecDeque<Submit>,
     pub(super) rejoins: Vec<(CallId, u64)>,
     /// Results not yet added to the session's statistics.
-    pub(super) ended: Vec<SubmissionResult>,
+    pub(super) uncounted_results: Vec<SubmissionResult>,
 }
 
 #[derive(Debug)]
@@ -293,7 +297,7 @@ impl Producer {
             held_bytes: 0,
             submits: VecDeque::new(),
             rejoins: Vec::new(),
-            ended: Vec::new(),
+            uncounted_results: Vec::new(),
         }
     }
 
@@ -302,14 +306,14 @@ impl Producer {
         if self.admission != ProducerAdmission::Open {
             return None;
         }
-        let dues = self
+        let retry_times = self
             .submissions
             .values()
             .filter_map(|entry| match entry.state {
                 SendState::Queued { due } if due > 0 => Some(due),
                 _ => None,
             });
-        dues.min()
+        retry_times.min()
     }
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
@@ -394,7 +398,7 @@ impl Producer {
         if matches!(entry.state, SendState::Resolved(_)) {
             return Vec::new();
         }
-        self.ended.push(outcome.result);
+        self.uncounted_results.push(outcome.result);
         let (waiting, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.rejoins)
             .into_iter()
             .partition(|(_, wanted)| *wanted == submission);
@@ -436,9 +440,9 @@ pub(super) struct Consumer {
 
 /// A pending settle call.
 #[derive(Debug)]
-pub(super) struct Settling {
+pub(super) struct PendingSettlement {
     pub(super) endpoint: EndpointId,
-    pub(super) wire: AttachmentId,
+    pub(super) attachment: AttachmentId,
     pub(super) reference: [u8; 16],
     pub(super) decision: Decision,
     pub(super) deadline: u64,
@@ -470,7 +474,7 @@ impl Consumer {
     }
 }
 
-pub(super) fn unknown(cause: Uncertainty, message: &str) -> SubmissionOutcome {
+pub(super) fn unknown_outcome(cause: Uncertainty, message: &str) -> SubmissionOutcome {
     SubmissionOutcome {
         result: SubmissionResult::OutcomeUnknown(cause),
         message: message.to_owned(),

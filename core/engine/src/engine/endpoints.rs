@@ -9,15 +9,17 @@ use nervix_wire::types::{
 };
 use nervix_wire::Violation;
 
-use super::endpoint::{reopen_error, unknown, AttachState, AttachmentId, Endpoint, Opening, Side};
+use super::endpoint::{
+    reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, PendingOpen, Side,
+};
 use super::{describe_rejection, is_busy, is_too_large, Engine, MIN_STABLE_NS};
 use crate::api::{
     truncate_message, CallId, CallResult, ConnId, EndpointId, EndpointState, Error, ErrorKind, Now,
     Role, Uncertainty,
 };
 use crate::contract::{Contract, OpenRefusal, OpenRequest, ReopenReason};
-use crate::exchange::{PendingRequest, Unsent};
-use crate::servers::{Backoff, BACKGROUND, RETRY};
+use crate::exchange::{PendingRequest, SendError};
+use crate::servers::{Backoff, BACKGROUND_BACKOFF, RETRY_BACKOFF};
 
 impl Engine {
     // ---- calls
@@ -45,7 +47,7 @@ impl Engine {
         let backoff = Backoff::default();
         self.endpoints.opens.insert(
             call,
-            Opening {
+            PendingOpen {
                 role,
                 request,
                 deadline,
@@ -59,7 +61,7 @@ impl Engine {
 
     /// Stops an endpoint's traffic and, when it is attached, asks the server to release it.
     pub(super) fn close_endpoint(&mut self, call: Option<CallId>, id: EndpointId) {
-        let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
+        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
             if let Some(call) = call {
                 self.finish(call, Ok(CallResult::Closed));
             }
@@ -71,16 +73,16 @@ impl Engine {
             Role::Consumer => "the consumer was closed",
         };
         match endpoint.attach_state {
-            AttachState::Attached(wire) => {
+            AttachState::Attached(attachment) => {
                 endpoint.attach_state = AttachState::Closing {
-                    wire,
+                    attachment,
                     sent: false,
                     due: 0,
                 };
                 endpoint.backoff.reset();
-                endpoint.closes.extend(call);
+                endpoint.close_calls.extend(call);
             }
-            AttachState::Closing { .. } => endpoint.closes.extend(call),
+            AttachState::Closing { .. } => endpoint.close_calls.extend(call),
             // If a restoration is in flight, its attachment is released when the reply arrives.
             _ => {
                 endpoint.attach_state = AttachState::Closed;
@@ -89,7 +91,7 @@ impl Engine {
                 }
             }
         }
-        self.refuse_waiting(id, &Error::new(ErrorKind::Closed, message), message);
+        self.fail_waiting_calls(id, &Error::new(ErrorKind::Closed, message), message);
         self.forget_endpoint(id);
     }
 
@@ -114,9 +116,9 @@ impl Engine {
         if self.stop_settlement(call, kind, reason) {
             return true;
         }
-        for endpoint in self.endpoints.all.values_mut() {
-            if let Some(index) = endpoint.closes.iter().position(|other| *other == call) {
-                endpoint.closes.swap_remove(index);
+        for endpoint in self.endpoints.by_id.values_mut() {
+            if let Some(index) = endpoint.close_calls.iter().position(|other| *other == call) {
+                endpoint.close_calls.swap_remove(index);
                 let message =
                     format!("{reason}: the endpoint will finish closing in the background");
                 self.finish(call, Err(Error::new(kind, message)));
@@ -139,21 +141,21 @@ impl Engine {
     /// Returns the contract established at open, or `None` for an unknown endpoint.
     pub fn endpoint_contract(&self, id: EndpointId) -> Option<Arc<Contract>> {
         self.endpoints
-            .all
+            .by_id
             .get(&id)
             .map(|endpoint| Arc::clone(&endpoint.contract))
     }
 
     pub fn endpoint_state(&self, id: EndpointId) -> EndpointState {
         self.endpoints
-            .all
+            .by_id
             .get(&id)
             .map_or(EndpointState::Closed, Endpoint::state)
     }
 
     /// Returns why the endpoint must be reopened, and the server's refusal if there was one.
     pub fn reopen_reason(&self, id: EndpointId) -> Option<(ReopenReason, Option<OpenRefusal>)> {
-        match self.endpoints.all.get(&id)?.attach_state {
+        match self.endpoints.by_id.get(&id)?.attach_state {
             AttachState::ReopenRequired(reason, refusal) => Some((reason, refusal)),
             _ => None,
         }
@@ -167,34 +169,36 @@ impl Engine {
 
     // ---- replies
 
-    pub(super) fn endpoint_reply(
+    pub(super) fn on_endpoint_reply(
         &mut self,
         now: Now,
-        wire: AttachmentId,
+        attachment: AttachmentId,
         pending: PendingRequest,
         body: ReplyBody,
     ) -> Result<(), Violation> {
         match (pending, body) {
             (PendingRequest::Open(call, role), body) => {
-                self.open_reply(now, wire, call, role, body)?
+                self.on_open_reply(now, attachment, call, role, body)?
             }
             (PendingRequest::Restore(id, role), body) => {
-                self.restore_reply(now, wire, id, role, body)?
+                self.on_restore_reply(now, attachment, id, role, body)?
             }
             (PendingRequest::Submit(id, submission), body) => {
-                self.submit_reply(now, id, submission, body)?
+                self.on_submit_reply(now, id, submission, body)?
             }
-            (PendingRequest::Read(id), body) => self.read_reply(now, wire.conn, id, body)?,
-            (PendingRequest::Settle(call), body) => self.settle_reply(now, call, body)?,
+            (PendingRequest::Read(id), body) => {
+                self.on_read_reply(now, attachment.conn, id, body)?
+            }
+            (PendingRequest::Settle(call), body) => self.on_settle_reply(now, call, body)?,
             // A busy server has not released the attachment, so retry (C-6).
             (PendingRequest::Close(id, _), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
             {
-                if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
-                    if let AttachState::Closing { wire, .. } = endpoint.attach_state {
-                        let wait = endpoint.backoff.next(RETRY, &mut self.jitter);
+                if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
+                    if let AttachState::Closing { attachment, .. } = endpoint.attach_state {
+                        let wait = endpoint.backoff.next(RETRY_BACKOFF, &mut self.jitter);
                         endpoint.attach_state = AttachState::Closing {
-                            wire,
+                            attachment,
                             sent: false,
                             due: now.mono.saturating_add(wait),
                         };
@@ -204,9 +208,12 @@ impl Engine {
             (PendingRequest::Release(id, role), ReplyBody::RequestRejected(rejected))
                 if is_busy(&rejected) =>
             {
-                let wait = self.endpoints.release_backoff.next(RETRY, &mut self.jitter);
+                let wait = self
+                    .endpoints
+                    .release_backoff
+                    .next(RETRY_BACKOFF, &mut self.jitter);
                 let attachment = AttachmentId {
-                    conn: wire.conn,
+                    conn: attachment.conn,
                     id,
                 };
                 self.endpoints
@@ -268,38 +275,44 @@ impl Engine {
         })
     }
 
-    fn open_reply(
+    fn on_open_reply(
         &mut self,
         now: Now,
-        wire: AttachmentId,
+        attachment: AttachmentId,
         call: CallId,
         role: Role,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let opened = Self::parse_open_reply(role, body)?;
+        let reply = Self::parse_open_reply(role, body)?;
         if let (OpenReply::Accepted(contract, _), Some(open)) =
-            (&opened, self.endpoints.opens.get(&call))
+            (&reply, self.endpoints.opens.get(&call))
         {
             contract.validate(&open.request)?;
         }
         // Release an attachment that no caller will receive (C-9).
         let waiting = self.endpoints.opens.remove(&call);
-        let orphaned = waiting.is_none() && matches!(opened, OpenReply::Accepted(..));
-        if orphaned || opened.may_have_opened() {
-            self.release_orphan(now, wire, role);
+        let orphaned = waiting.is_none() && matches!(reply, OpenReply::Accepted(..));
+        if orphaned || reply.may_have_opened() {
+            self.release_orphan(now, attachment, role);
         }
         let Some(mut open) = waiting else {
             return Ok(());
         };
-        match opened {
+        match reply {
             OpenReply::Accepted(contract, admission) => {
                 let id = EndpointId(self.endpoints.next);
                 self.endpoints.next = self.endpoints.next.saturating_add(1);
-                let endpoint =
-                    Endpoint::new(role, open.request, contract, wire, admission, now.mono);
+                let endpoint = Endpoint::new(
+                    role,
+                    open.request,
+                    contract,
+                    attachment,
+                    admission,
+                    now.mono,
+                );
                 let contract = Arc::clone(&endpoint.contract);
                 // Register it first, so that the server's next frame finds it (P-2).
-                self.endpoints.all.insert(id, endpoint);
+                self.endpoints.by_id.insert(id, endpoint);
                 self.finish(call, Ok(CallResult::Endpoint(id, contract)));
             }
             OpenReply::Refused(refusal, message) => {
@@ -317,7 +330,7 @@ impl Engine {
             OpenReply::Rejected(rejected) if is_busy(&rejected) => {
                 open.due = now
                     .mono
-                    .saturating_add(open.backoff.next(RETRY, &mut self.jitter));
+                    .saturating_add(open.backoff.next(RETRY_BACKOFF, &mut self.jitter));
                 open.in_flight = None;
                 self.endpoints.opens.insert(call, open);
             }
@@ -343,45 +356,46 @@ impl Engine {
         Ok(())
     }
 
-    fn restore_reply(
+    fn on_restore_reply(
         &mut self,
         now: Now,
-        wire: AttachmentId,
+        attachment: AttachmentId,
         id: EndpointId,
         role: Role,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let opened = Self::parse_open_reply(role, body)?;
-        let wanted = self
-            .endpoints
-            .all
-            .get_mut(&id)
-            .filter(|endpoint| endpoint.attach_state == AttachState::Restoring(wire.conn));
-        let Some(endpoint) = wanted else {
+        let reply = Self::parse_open_reply(role, body)?;
+        let restoring =
+            self.endpoints.by_id.get_mut(&id).filter(|endpoint| {
+                endpoint.attach_state == AttachState::Restoring(attachment.conn)
+            });
+        let Some(endpoint) = restoring else {
             // The endpoint was closed during the restoration (P-8, EC-6).
-            if opened.may_have_opened() || matches!(opened, OpenReply::Accepted(..)) {
-                self.release_orphan(now, wire, role);
+            if reply.may_have_opened() || matches!(reply, OpenReply::Accepted(..)) {
+                self.release_orphan(now, attachment, role);
             }
             return Ok(());
         };
-        let may_have_opened = opened.may_have_opened();
-        match opened {
-            OpenReply::Accepted(contract, admission) => match endpoint.contract.drift(&contract) {
-                None => {
-                    endpoint.attach_state = AttachState::Attached(wire);
-                    endpoint.since = now.mono;
-                    if let Side::Producer(producer) = &mut endpoint.side {
-                        producer.admission = admission;
+        let may_have_opened = reply.may_have_opened();
+        match reply {
+            OpenReply::Accepted(contract, admission) => {
+                match endpoint.contract.detect_change(&contract) {
+                    None => {
+                        endpoint.attach_state = AttachState::Attached(attachment);
+                        endpoint.attached_at = now.mono;
+                        if let Side::Producer(producer) = &mut endpoint.side {
+                            producer.admission = admission;
+                        }
+                        let request = &endpoint.request;
+                        let name = format!("{}.{}", request.domain, request.endpoint);
+                        self.log.info(format!("reopened {name}"));
                     }
-                    let request = &endpoint.request;
-                    let name = format!("{}.{}", request.domain, request.endpoint);
-                    self.log.info(format!("reopened {name}"));
+                    Some(reason) => {
+                        self.require_reopen(id, reason, None);
+                        self.release_orphan(now, attachment, role);
+                    }
                 }
-                Some(reason) => {
-                    self.require_reopen(id, reason, None);
-                    self.release_orphan(now, wire, role);
-                }
-            },
+            }
             OpenReply::Refused(refusal, _) if !refusal.is_temporary() => {
                 let (reason, refusal) = refusal.reopen_reason();
                 self.require_reopen(id, reason, refusal);
@@ -391,20 +405,20 @@ impl Engine {
                 self.require_reopen(id, ReopenReason::ProtocolViolated, None);
             }
             OpenReply::Refused(..) | OpenReply::Rejected(_) | OpenReply::Cancelled(_) => {
-                self.restoration_refused(now, id);
+                self.on_restoration_refused(now, id);
             }
         }
         if may_have_opened {
-            self.release_orphan(now, wire, role);
+            self.release_orphan(now, attachment, role);
         }
         Ok(())
     }
 
     /// Schedules another restoration attempt with backoff.
-    pub(super) fn restoration_refused(&mut self, now: Now, id: EndpointId) {
-        if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
+    pub(super) fn on_restoration_refused(&mut self, now: Now, id: EndpointId) {
+        if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
             if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
-                let wait = endpoint.backoff.next(BACKGROUND, &mut self.jitter);
+                let wait = endpoint.backoff.next(BACKGROUND_BACKOFF, &mut self.jitter);
                 endpoint.attach_state = AttachState::Interrupted {
                     due: now.mono.saturating_add(wait),
                 };
@@ -413,7 +427,7 @@ impl Engine {
     }
 
     /// Handles an endpoint request whose exchange was lost before the reply.
-    pub(super) fn endpoint_unanswered(
+    pub(super) fn on_endpoint_request_lost(
         &mut self,
         now: Now,
         pending: PendingRequest,
@@ -434,7 +448,7 @@ impl Engine {
                 self.endpoints.settles.remove(&call).map(|_| (call, error))
             }
             PendingRequest::Restore(id, _) => {
-                if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
+                if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
                     if matches!(endpoint.attach_state, AttachState::Restoring(_)) {
                         endpoint.attach_state = AttachState::Interrupted { due: now.mono };
                     }
@@ -442,7 +456,7 @@ impl Engine {
                 None
             }
             PendingRequest::Submit(id, submission) => {
-                let outcome = unknown(Uncertainty::SessionLost, text);
+                let outcome = unknown_outcome(Uncertainty::SessionLost, text);
                 self.resolve_in_flight(id, submission, outcome);
                 None
             }
@@ -454,21 +468,25 @@ impl Engine {
     }
 
     /// Ends every attachment on a lost exchange (P-8, EC-5).
-    pub(super) fn endpoints_lost(&mut self, now: Now, conn: ConnId, text: &str) {
+    pub(super) fn detach_endpoints(&mut self, now: Now, conn: ConnId, text: &str) {
         let lost: Vec<EndpointId> = self
             .endpoints
-            .all
+            .by_id
             .iter()
-            .filter(|(_, endpoint)| endpoint.wire().is_some_and(|wire| wire.conn == conn))
+            .filter(|(_, endpoint)| {
+                endpoint
+                    .attachment_id()
+                    .is_some_and(|attachment| attachment.conn == conn)
+            })
             .map(|(id, _)| *id)
             .collect();
         for id in lost {
             self.resolve_unsent(id, text);
             let closing = self
                 .endpoints
-                .all
+                .by_id
                 .get(&id)
-                .is_some_and(|one| matches!(one.attach_state, AttachState::Closing { .. }));
+                .is_some_and(|entry| matches!(entry.attach_state, AttachState::Closing { .. }));
             if closing {
                 self.on_released(id);
             } else {
@@ -486,15 +504,15 @@ impl Engine {
         reason: &str,
         session_lost: bool,
     ) {
-        let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
+        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
             return;
         };
-        let short_lived = now.mono.saturating_sub(endpoint.since) < MIN_STABLE_NS;
+        let short_lived = now.mono.saturating_sub(endpoint.attached_at) < MIN_STABLE_NS;
         if !short_lived {
             endpoint.backoff.reset();
         }
         let wait = if short_lived && !session_lost {
-            endpoint.backoff.next(RETRY, &mut self.jitter)
+            endpoint.backoff.next(RETRY_BACKOFF, &mut self.jitter)
         } else {
             0
         };
@@ -530,11 +548,11 @@ impl Engine {
         reason: ReopenReason,
         refusal: Option<OpenRefusal>,
     ) {
-        if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
+        if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::ReopenRequired(reason, refusal);
         }
         let error = reopen_error(reason, refusal);
-        self.refuse_waiting(id, &error, &error.message);
+        self.fail_waiting_calls(id, &error, &error.message);
         self.forget_endpoint(id);
     }
 
@@ -546,9 +564,9 @@ impl Engine {
 
     /// Marks the endpoint closed and completes its close calls.
     pub(super) fn on_released(&mut self, id: EndpointId) {
-        if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
+        if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
             endpoint.attach_state = AttachState::Closed;
-            for call in std::mem::take(&mut endpoint.closes) {
+            for call in std::mem::take(&mut endpoint.close_calls) {
                 self.finish(call, Ok(CallResult::Closed));
             }
         }
@@ -556,12 +574,12 @@ impl Engine {
     }
 
     /// Fails an endpoint's waiting calls and unsent batches.
-    pub(super) fn refuse_waiting(&mut self, id: EndpointId, error: &Error, message: &str) {
+    pub(super) fn fail_waiting_calls(&mut self, id: EndpointId, error: &Error, message: &str) {
         let mut calls = Vec::new();
         let mut resolved = Vec::new();
         match self
             .endpoints
-            .all
+            .by_id
             .get_mut(&id)
             .map(|endpoint| &mut endpoint.side)
         {
@@ -588,11 +606,11 @@ impl Engine {
                     AttachState::Closed | AttachState::ReopenRequired(..)
                 )
         };
-        if self.endpoints.all.get(&id).is_some_and(is_finished) {
+        if self.endpoints.by_id.get(&id).is_some_and(is_finished) {
             if let Some(Endpoint {
                 side: Side::Producer(producer),
                 ..
-            }) = self.endpoints.all.remove(&id)
+            }) = self.endpoints.by_id.remove(&id)
             {
                 for (call, _) in producer.rejoins {
                     self.finish(
@@ -605,24 +623,24 @@ impl Engine {
     }
 
     /// Queues a close request for an orphaned attachment.
-    fn release_orphan(&mut self, now: Now, wire: AttachmentId, role: Role) {
-        self.endpoints.releases.push((wire, role, 0));
+    fn release_orphan(&mut self, now: Now, attachment: AttachmentId, role: Role) {
+        self.endpoints.releases.push((attachment, role, 0));
         self.send_releases(now);
     }
 
     fn send_releases(&mut self, now: Now) {
-        for (wire, role, due) in std::mem::take(&mut self.endpoints.releases) {
-            let waits = due > now.mono || {
-                let request = close_request(role, wire.id);
-                let pending = PendingRequest::Release(wire.id, role);
+        for (attachment, role, due) in std::mem::take(&mut self.endpoints.releases) {
+            let must_retry = due > now.mono || {
+                let request = close_request(role, attachment.id);
+                let pending = PendingRequest::Release(attachment.id, role);
                 matches!(
-                    self.send(now, wire.conn, pending, request),
-                    Err(Unsent::Full)
+                    self.send(now, attachment.conn, pending, request),
+                    Err(SendError::Full)
                 )
             };
             // Attachments on a lost exchange need no release.
-            if waits && self.exchanges.contains_key(&wire.conn) {
-                self.endpoints.releases.push((wire, role, due));
+            if must_retry && self.exchanges.contains_key(&attachment.conn) {
+                self.endpoints.releases.push((attachment, role, due));
             }
         }
     }
@@ -649,7 +667,7 @@ impl Engine {
         }
         self.expire_settlements(now);
         let mut expired = Vec::new();
-        for endpoint in self.endpoints.all.values_mut() {
+        for endpoint in self.endpoints.by_id.values_mut() {
             match (&mut endpoint.side, endpoint.attach_state) {
                 (_, AttachState::Attached(_)) | (Side::Consumer(_), _) => {}
                 (Side::Producer(producer), _) => expired.extend(producer.expire(now.mono)),
@@ -662,7 +680,7 @@ impl Engine {
         }
     }
 
-    /// Opens endpoints: those that were interrupted, and then new ones.
+    /// Restores interrupted endpoints, then opens new ones.
     pub(super) fn open_endpoints(&mut self, now: Now) -> bool {
         let Some(conn) = self.current else {
             return false;
@@ -672,7 +690,7 @@ impl Engine {
         }
         let restorable: Vec<EndpointId> = self
             .endpoints
-            .all
+            .by_id
             .iter()
             .filter(|(_, endpoint)| {
                 matches!(endpoint.attach_state, AttachState::Interrupted { due } if due <= now.mono)
@@ -680,7 +698,7 @@ impl Engine {
             .map(|(id, _)| *id)
             .collect();
         for id in restorable {
-            let Some(endpoint) = self.endpoints.all.get(&id) else {
+            let Some(endpoint) = self.endpoints.by_id.get(&id) else {
                 continue;
             };
             let role = endpoint.role();
@@ -691,7 +709,7 @@ impl Engine {
             {
                 return false;
             }
-            if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
+            if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
                 endpoint.attach_state = AttachState::Restoring(conn);
             }
         }
@@ -714,8 +732,8 @@ impl Engine {
                         open.in_flight = Some(conn);
                     }
                 }
-                Err(Unsent::Full) => return false,
-                Err(Unsent::Refused(refusal)) => {
+                Err(SendError::Full) => return false,
+                Err(SendError::Refused(refusal)) => {
                     self.endpoints.opens.remove(&call);
                     let message = format!("the expected fields cannot be sent: {refusal}");
                     self.finish(call, Err(Error::new(ErrorKind::InvalidArgument, message)));
@@ -727,7 +745,7 @@ impl Engine {
 
     pub(super) fn drive_endpoints(&mut self, now: Now) {
         self.send_releases(now);
-        for id in self.endpoints.all.keys().copied().collect::<Vec<_>>() {
+        for id in self.endpoints.by_id.keys().copied().collect::<Vec<_>>() {
             self.admit(id);
             self.send_batches(now, id);
             self.read(now, id);
@@ -737,11 +755,11 @@ impl Engine {
     }
 
     fn send_close(&mut self, now: Now, id: EndpointId) {
-        let Some(endpoint) = self.endpoints.all.get(&id) else {
+        let Some(endpoint) = self.endpoints.by_id.get(&id) else {
             return;
         };
         let AttachState::Closing {
-            wire,
+            attachment,
             sent: false,
             due,
         } = endpoint.attach_state
@@ -752,12 +770,12 @@ impl Engine {
             return;
         }
         let role = endpoint.role();
-        let request = close_request(role, wire.id);
+        let request = close_request(role, attachment.id);
         let pending = PendingRequest::Close(id, role);
-        if self.send(now, wire.conn, pending, request).is_ok() {
-            if let Some(endpoint) = self.endpoints.all.get_mut(&id) {
+        if self.send(now, attachment.conn, pending, request).is_ok() {
+            if let Some(endpoint) = self.endpoints.by_id.get_mut(&id) {
                 endpoint.attach_state = AttachState::Closing {
-                    wire,
+                    attachment,
                     sent: true,
                     due,
                 };
@@ -766,7 +784,7 @@ impl Engine {
     }
 
     pub(super) fn close_every_endpoint(&mut self, reason: &str) {
-        for id in self.endpoints.all.keys().copied().collect::<Vec<_>>() {
+        for id in self.endpoints.by_id.keys().copied().collect::<Vec<_>>() {
             self.resolve_all(id, Uncertainty::SessionLost, reason);
             self.on_closed(id);
         }
@@ -776,7 +794,7 @@ impl Engine {
     pub(super) fn fail_endpoint_calls(&mut self, error: &Error) {
         let mut calls: Vec<CallId> = Vec::new();
         calls.extend(std::mem::take(&mut self.endpoints.opens).into_keys());
-        for endpoint in self.endpoints.all.values_mut() {
+        for endpoint in self.endpoints.by_id.values_mut() {
             calls.extend(match &mut endpoint.side {
                 Side::Producer(producer) => producer.drain(),
                 Side::Consumer(consumer) => consumer.refuse(),

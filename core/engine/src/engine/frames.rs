@@ -43,7 +43,7 @@ impl Engine {
         if let Err(violation) = result {
             let cause = Cause::Violation(violation.to_string());
             if attempt {
-                self.attempt_failed(now, cause, true);
+                self.on_attempt_failed(now, cause, true);
             } else {
                 self.on_exchange_lost(now, conn, cause, true);
             }
@@ -64,7 +64,7 @@ impl Engine {
             }
             ServerBody::SessionEnding(ending) => {
                 let cause = self.on_ending(&ending.reason);
-                self.attempt_failed(now, cause, true);
+                self.on_attempt_failed(now, cause, true);
             }
             _ => {}
         }
@@ -85,16 +85,17 @@ impl Engine {
             }
             // Clocks and endpoints may still be attached to a retired exchange.
             ServerBody::DomainClockObserved(observed) => {
-                self.clocks.observed(&observed.domain, conn, observed.clock)
+                self.clocks
+                    .on_observed(&observed.domain, conn, observed.clock)
             }
-            ServerBody::DomainClockTicked(ticked) => self.clocks.ticked(conn, &ticked),
+            ServerBody::DomainClockTicked(ticked) => self.clocks.on_tick(conn, &ticked),
             ServerBody::DomainClockAttachmentEnded(ended) => {
                 if self.clocks.is_attached_on(&ended.domain, conn) {
-                    self.clocks.ended(&ended.domain, ended.reason);
+                    self.clocks.on_ended(&ended.domain, ended.reason);
                 }
             }
             ServerBody::ProducerAdmissionChanged(changed) => {
-                self.admission_changed(
+                self.on_admission_changed(
                     AttachmentId {
                         conn,
                         id: changed.producer,
@@ -103,7 +104,7 @@ impl Engine {
                 );
             }
             ServerBody::ProducerEnded(ended) => {
-                self.producer_ended(
+                self.on_producer_ended(
                     now,
                     AttachmentId {
                         conn,
@@ -119,24 +120,24 @@ impl Engine {
                 self.on_leadership(now, &observed.leadership)
             }
             ServerBody::SubscriptionRows(rows) => {
-                let Some(id) = self.subs.by_handle(&rows.subscription) else {
+                let Some(id) = self.subscriptions.by_handle(&rows.subscription) else {
                     return Ok(());
                 };
-                let Some(sub) = self.subs.get(id) else {
+                let Some(sub) = self.subscriptions.get(id) else {
                     return Ok(());
                 };
                 if !sub.accepts_events() {
                     let rows = u64::try_from(rows.row_count()).unwrap_or(u64::MAX);
-                    self.subs.missed(id, rows);
+                    self.subscriptions.count_missed_rows(id, rows);
                     return Ok(());
                 }
                 let rows = rows.check(Arc::clone(&sub.schema))?;
                 let bytes = rows.held_bytes();
-                self.subs.push(id, EventKind::Rows(rows), bytes);
+                self.subscriptions.push(id, EventKind::Rows(rows), bytes);
             }
             ServerBody::SubscriptionDeliveryLost(lost) => {
-                if let Some(id) = self.subs.by_handle(&lost.subscription) {
-                    self.subs.push(
+                if let Some(id) = self.subscriptions.by_handle(&lost.subscription) {
+                    self.subscriptions.push(
                         id,
                         EventKind::DeliveryLost {
                             rows: lost.dropped_rows,
@@ -146,19 +147,19 @@ impl Engine {
                 }
             }
             ServerBody::SubscriptionRowsSkipped(skipped) => {
-                if let Some(id) = self.subs.by_handle(&skipped.subscription) {
+                if let Some(id) = self.subscriptions.by_handle(&skipped.subscription) {
                     let bytes = skipped.message.len();
                     let kind = EventKind::RowsSkipped {
                         rows: skipped.skipped_rows,
                         cause: skipped.cause,
                         message: skipped.message,
                     };
-                    self.subs.push(id, kind, bytes);
+                    self.subscriptions.push(id, kind, bytes);
                 }
             }
             ServerBody::SubscriptionEnded(ended) => {
-                if let Some(id) = self.subs.by_handle(&ended.subscription) {
-                    self.subs.ended(
+                if let Some(id) = self.subscriptions.by_handle(&ended.subscription) {
+                    self.subscriptions.on_ended(
                         id,
                         EventKind::Ended {
                             reason: ended.reason,
@@ -178,7 +179,7 @@ impl Engine {
         let is_leader = match leadership {
             Leadership::LeaderIsRemote(remote) => {
                 // An unusable address is reported when a command is redirected to it.
-                let _ = self.learn(&remote.leader);
+                let _ = self.learn_leader(&remote.leader);
                 false
             }
             Leadership::LeaderIsServingNode(_) => true,
@@ -195,13 +196,13 @@ impl Engine {
         }
     }
 
-    /// Remembers where the leader is; the error says why it cannot be followed (T-2).
-    pub(super) fn learn(&mut self, leader: &LeaderEndpoints) -> Result<Origin, String> {
+    /// Records the leader's address. Fails if it is missing or unsafe to follow (T-2).
+    pub(super) fn learn_leader(&mut self, leader: &LeaderEndpoints) -> Result<Origin, String> {
         let origin = leader
             .grpc_uri
             .as_deref()
             .ok_or_else(|| "the leader has no address".to_owned())
-            .and_then(|uri| self.servers.follow(uri))
+            .and_then(|uri| self.servers.parse_redirect(uri))
             .map_err(|reason| {
                 let reason = truncate_message(reason);
                 format!("the leader that the server named cannot be followed: {reason}")
@@ -215,7 +216,7 @@ impl Engine {
             SessionEndReason::ServerShuttingDown => "the server is shutting down".to_owned(),
             SessionEndReason::LeaderRedirect(redirect) => {
                 if let Some(leader) = &redirect.leader {
-                    let _ = self.learn(leader);
+                    let _ = self.learn_leader(leader);
                 }
                 "the server ended the session because it is not the leader".to_owned()
             }

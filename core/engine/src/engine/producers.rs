@@ -10,8 +10,8 @@ use nervix_wire::types::{
 use nervix_wire::Violation;
 
 use super::endpoint::{
-    not_admitted, reopen_error, unknown, AttachState, AttachmentId, Endpoint, Producer, SendState,
-    Side, Submission, Submit,
+    not_admitted, reopen_error, unknown_outcome, AttachState, AttachmentId, Endpoint, Producer,
+    SendState, Side, Submission, Submit,
 };
 use super::{describe_rejection, is_busy, is_too_large, Engine};
 use crate::api::{
@@ -19,13 +19,13 @@ use crate::api::{
     SubmissionResult, Uncertainty,
 };
 use crate::contract::ReopenReason;
-use crate::exchange::{PendingRequest, Unsent};
+use crate::exchange::{PendingRequest, SendError};
 
 impl Engine {
     pub(super) fn submit(&mut self, now: Now, call: CallId, id: EndpointId, batch: Bytes) {
         let deadline = now.mono.saturating_add(self.config.retry_timeout);
         let bytes = u64::try_from(batch.len()).unwrap_or(u64::MAX);
-        let error = match self.endpoints.all.get_mut(&id) {
+        let error = match self.endpoints.by_id.get_mut(&id) {
             None => Error::new(ErrorKind::Closed, "the producer was closed"),
             Some(endpoint) => match (&mut endpoint.side, endpoint.attach_state) {
                 (_, AttachState::ReopenRequired(reason, refusal)) => reopen_error(reason, refusal),
@@ -60,7 +60,7 @@ impl Engine {
     pub(super) fn rejoin(&mut self, call: CallId, id: EndpointId, submission: u64) {
         if let Some(Side::Producer(producer)) = self
             .endpoints
-            .all
+            .by_id
             .get_mut(&id)
             .map(|endpoint| &mut endpoint.side)
         {
@@ -90,7 +90,7 @@ impl Engine {
 
     /// Returns the admission state. A detached producer is suspended.
     pub fn admission(&self, id: EndpointId) -> ProducerAdmission {
-        match self.endpoints.all.get(&id) {
+        match self.endpoints.by_id.get(&id) {
             Some(Endpoint {
                 attach_state: AttachState::Attached(_),
                 side: Side::Producer(producer),
@@ -102,7 +102,7 @@ impl Engine {
 
     /// Returns `(id, is_resolved)` for each submission whose outcome has not been taken, in order.
     pub fn pending(&self, id: EndpointId) -> Vec<(u64, bool)> {
-        match self.endpoints.all.get(&id).map(|endpoint| &endpoint.side) {
+        match self.endpoints.by_id.get(&id).map(|endpoint| &endpoint.side) {
             Some(Side::Producer(producer)) => producer
                 .submissions
                 .iter()
@@ -123,7 +123,7 @@ impl Engine {
     ) -> Option<Option<SubmissionOutcome>> {
         let released = match self
             .endpoints
-            .all
+            .by_id
             .get_mut(&id)
             .map(|endpoint| &mut endpoint.side)
         {
@@ -147,14 +147,14 @@ impl Engine {
         released
     }
 
-    pub(super) fn submit_reply(
+    pub(super) fn on_submit_reply(
         &mut self,
         now: Now,
         id: EndpointId,
         submission: u64,
         body: ReplyBody,
     ) -> Result<(), Violation> {
-        let Some(endpoint) = self.endpoints.all.get_mut(&id) else {
+        let Some(endpoint) = self.endpoints.by_id.get_mut(&id) else {
             return Ok(());
         };
         let (attach_state, contract) = (endpoint.attach_state, Arc::clone(&endpoint.contract));
@@ -164,8 +164,8 @@ impl Engine {
         let Some(entry) = producer.submissions.get_mut(&submission) else {
             return Ok(());
         };
-        let open = matches!(entry.state, SendState::InFlight(wire)
-            if attach_state == AttachState::Attached(wire));
+        let open = matches!(entry.state, SendState::InFlight(attachment)
+            if attach_state == AttachState::Attached(attachment));
         let (result, message, retryable) = match body {
             ReplyBody::SubmissionOutcome(outcome) => {
                 let (result, retryable) = match outcome.disposition {
@@ -245,13 +245,17 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn admission_changed(&mut self, wire: AttachmentId, admission: ProducerAdmission) {
-        let Some(id) = self.endpoints.find(wire) else {
+    pub(super) fn on_admission_changed(
+        &mut self,
+        attachment: AttachmentId,
+        admission: ProducerAdmission,
+    ) {
+        let Some(id) = self.endpoints.find(attachment) else {
             return;
         };
         if let Some(Side::Producer(producer)) = self
             .endpoints
-            .all
+            .by_id
             .get_mut(&id)
             .map(|endpoint| &mut endpoint.side)
         {
@@ -259,18 +263,18 @@ impl Engine {
         }
     }
 
-    pub(super) fn producer_ended(
+    pub(super) fn on_producer_ended(
         &mut self,
         now: Now,
-        wire: AttachmentId,
+        attachment: AttachmentId,
         reason: ProducerEndReason,
         message: &str,
     ) {
-        let Some(id) = self.endpoints.find(wire) else {
+        let Some(id) = self.endpoints.find(attachment) else {
             return;
         };
         let closing =
-            self.endpoints.all.get(&id).is_some_and(|endpoint| {
+            self.endpoints.by_id.get(&id).is_some_and(|endpoint| {
                 matches!(endpoint.attach_state, AttachState::Closing { .. })
             });
         // Batches already in flight still get replies.
@@ -307,7 +311,7 @@ impl Engine {
     ) {
         let Some(Side::Producer(producer)) = self
             .endpoints
-            .all
+            .by_id
             .get_mut(&id)
             .map(|endpoint| &mut endpoint.side)
         else {
@@ -332,7 +336,7 @@ impl Engine {
                 SendState::Queued { .. } => {
                     Some(not_admitted(SubmissionRefusal::ProducerEnded, message))
                 }
-                SendState::InFlight(_) => Some(unknown(cause, message)),
+                SendState::InFlight(_) => Some(unknown_outcome(cause, message)),
                 SendState::Resolved(_) => None,
             });
             self.report_outcomes(resolved);
@@ -340,7 +344,7 @@ impl Engine {
     }
 
     fn producer(&mut self, id: EndpointId) -> Option<&mut Producer> {
-        match &mut self.endpoints.all.get_mut(&id)?.side {
+        match &mut self.endpoints.by_id.get_mut(&id)?.side {
             Side::Producer(producer) => Some(producer),
             Side::Consumer(_) => None,
         }
@@ -352,13 +356,13 @@ impl Engine {
         }
     }
 
-    /// Gives credit to the batches that wait for it, in order (P-4).
+    /// Assigns credit to waiting batches, in order (P-4).
     pub(super) fn admit(&mut self, id: EndpointId) {
         let ended = self
             .producer(id)
-            .map(|producer| std::mem::take(&mut producer.ended));
+            .map(|producer| std::mem::take(&mut producer.uncounted_results));
         for result in ended.into_iter().flatten() {
-            self.log.counts.batch(result);
+            self.log.counts.count_batch(result);
         }
         let mut admitted = Vec::new();
         if let Some(Endpoint {
@@ -366,7 +370,7 @@ impl Engine {
             side: Side::Producer(producer),
             contract,
             ..
-        }) = self.endpoints.all.get_mut(&id)
+        }) = self.endpoints.by_id.get_mut(&id)
         {
             while let Some(submit) = producer.submits.front() {
                 let bytes = u64::try_from(submit.batch.len()).unwrap_or(u64::MAX);
@@ -400,17 +404,17 @@ impl Engine {
 
     pub(super) fn send_batches(&mut self, now: Now, id: EndpointId) {
         let Some(Endpoint {
-            attach_state: AttachState::Attached(wire),
+            attach_state: AttachState::Attached(attachment),
             side: Side::Producer(producer),
             ..
-        }) = self.endpoints.all.get(&id)
+        }) = self.endpoints.by_id.get(&id)
         else {
             return;
         };
         if producer.admission != ProducerAdmission::Open {
             return;
         }
-        let wire = *wire;
+        let attachment = *attachment;
         let ready: Vec<(u64, Bytes)> = producer
             .submissions
             .iter()
@@ -421,18 +425,18 @@ impl Engine {
             .collect();
         for (submission, batch) in ready {
             let request = ClientRequest::SubmitBatchRequest(SubmitBatchRequest {
-                producer: wire.id,
+                producer: attachment.id,
                 batch,
             });
             let sent = self.send(
                 now,
-                wire.conn,
+                attachment.conn,
                 PendingRequest::Submit(id, submission),
                 request,
             );
             let Some(Side::Producer(producer)) = self
                 .endpoints
-                .all
+                .by_id
                 .get_mut(&id)
                 .map(|endpoint| &mut endpoint.side)
             else {
@@ -441,11 +445,11 @@ impl Engine {
             match sent {
                 Ok(()) => {
                     if let Some(entry) = producer.submissions.get_mut(&submission) {
-                        entry.state = SendState::InFlight(wire);
+                        entry.state = SendState::InFlight(attachment);
                     }
                 }
-                Err(Unsent::Full) => return,
-                Err(Unsent::Refused(refusal)) => {
+                Err(SendError::Full) => return,
+                Err(SendError::Refused(refusal)) => {
                     let outcome =
                         not_admitted(SubmissionRefusal::BatchTooLarge, &refusal.to_string());
                     for (call, outcome) in producer.resolve(submission, outcome) {

@@ -8,7 +8,7 @@ use crate::projection::DomainClock;
 /// Sleeps recheck the time at this interval, because the system clock can jump.
 const CLOCK_POLL_INTERVAL_NS: u64 = 1_000_000_000;
 
-/// A call that waits.
+/// A call waiting for an event or a domain time.
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) call: CallId,
@@ -31,7 +31,7 @@ pub(super) struct Sleep {
     center: i64,
     /// The clock has been available during this sleep. Until then, wait for a lost clock to be
     /// restored.
-    begun: bool,
+    clock_was_available: bool,
     /// When to recheck the time.
     due: Option<u64>,
 }
@@ -41,7 +41,7 @@ impl Sleep {
         Self {
             clock,
             center,
-            begun: false,
+            clock_was_available: false,
             due: None,
         }
     }
@@ -58,19 +58,23 @@ impl Reader {
 
 impl Engine {
     /// Adds a dedicated reader to a subscription. Returns `None` if it has ended.
-    pub fn hold_subscription(&mut self, name: &str, generation: u64) -> Option<SubscriptionId> {
-        self.subs.hold(name, generation)
+    pub fn add_subscription_reader(
+        &mut self,
+        name: &str,
+        generation: u64,
+    ) -> Option<SubscriptionId> {
+        self.subscriptions.add_reader(name, generation)
     }
 
     /// Removes a dedicated reader. The subscription stays open.
-    pub fn release_subscription(&mut self, now: Now, subscription: SubscriptionId) {
-        self.subs.release(subscription);
+    pub fn remove_subscription_reader(&mut self, now: Now, subscription: SubscriptionId) {
+        self.subscriptions.remove_reader(subscription);
         self.drive(now);
     }
 
     /// Takes the next event of a subscription if it has arrived.
-    pub fn arrived_event(&mut self, now: Now, subscription: SubscriptionId) -> Option<Event> {
-        let Next::Event(event) = self.subs.take(Some(subscription)) else {
+    pub fn try_next_event(&mut self, now: Now, subscription: SubscriptionId) -> Option<Event> {
+        let Next::Event(event) = self.subscriptions.take(Some(subscription)) else {
             return None;
         };
         self.log.count_event(&event);
@@ -80,19 +84,19 @@ impl Engine {
 
     /// Closes a subscription locally now, and on the server once no transaction prevents it.
     pub fn close_subscription(&mut self, now: Now, subscription: SubscriptionId) {
-        self.subs.close(subscription);
+        self.subscriptions.close(subscription);
         self.drive(now);
     }
 
     /// Adds a dedicated reader to a domain's clock. Returns `None` if it is not attached.
-    pub fn hold_clock(&mut self, domain: &str) -> Option<ClockId> {
+    pub fn add_clock_reader(&mut self, domain: &str) -> Option<ClockId> {
         self.cancel_abandoned_detaches(domain);
-        self.clocks.hold(domain)
+        self.clocks.add_reader(domain)
     }
 
     /// Removes a dedicated reader. The clock stays attached.
-    pub fn release_clock(&mut self, now: Now, clock: ClockId) {
-        self.clocks.release(clock);
+    pub fn remove_clock_reader(&mut self, now: Now, clock: ClockId) {
+        self.clocks.remove_reader(clock);
         self.drive(now);
     }
 
@@ -125,7 +129,9 @@ impl Engine {
     pub(super) fn deliver(&mut self) {
         for mut reader in std::mem::take(&mut self.readers) {
             let result = match &mut reader.target {
-                WaitTarget::Event(id) => to_call_result(self.subs.take(*id), CallResult::Event),
+                WaitTarget::Event(id) => {
+                    to_call_result(self.subscriptions.take(*id), CallResult::Event)
+                }
                 WaitTarget::ClockEvent(id) => {
                     to_call_result(self.clocks.take(*id), CallResult::ClockEvent)
                 }
@@ -144,9 +150,11 @@ impl Engine {
             return Some(Ok(CallResult::Slept(false)));
         };
         if self.clocks.is_lost(&sleep.clock.domain) {
-            return sleep.begun.then_some(Ok(CallResult::Slept(false)));
+            return sleep
+                .clock_was_available
+                .then_some(Ok(CallResult::Slept(false)));
         }
-        sleep.begun = true;
+        sleep.clock_was_available = true;
         if current.clock != sleep.clock.clock {
             return Some(Ok(CallResult::Slept(false)));
         }

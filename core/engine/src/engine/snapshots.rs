@@ -5,7 +5,7 @@ use nervix_wire::types::{ClientRequest, DomainSelection, DomainSnapshotObserved}
 use super::Engine;
 use crate::api::{CallId, CallResult, Error, ErrorKind, Now};
 
-/// Asking again covers a connection that is lost between the reply and the snapshot.
+/// The request is repeated in case the connection is lost between the reply and the snapshot.
 const RESELECT_AFTER_NS: u64 = 1_000_000_000;
 
 impl Engine {

@@ -4,28 +4,28 @@ use nervix_wire::types::*;
 use nervix_wire::{encode_rows, encode_server};
 
 /// Rejections after which a request must not be resent unchanged (C-8).
-pub const DEFECTS: [RequestRejection; 4] = [
+pub(crate) const DEFECTS: [RequestRejection; 4] = [
     RequestRejection::InvalidRequest,
     RequestRejection::UnsupportedRequest,
     RequestRejection::UnsupportedValue,
     RequestRejection::DuplicateRequestId,
 ];
 
-pub fn server(body: ServerBody) -> Vec<u8> {
+pub(crate) fn server(body: ServerBody) -> Vec<u8> {
     encode_server(&ServerMessage { body }).unwrap()
 }
 
-pub fn reply(request_id: u64, body: ReplyBody) -> Vec<u8> {
+pub(crate) fn reply(request_id: u64, body: ReplyBody) -> Vec<u8> {
     server(ServerBody::Reply(Reply { request_id, body }))
 }
 
-pub fn reply_message(request_id: u64, body: ReplyBody) -> ServerMessage {
+pub(crate) fn reply_message(request_id: u64, body: ReplyBody) -> ServerMessage {
     ServerMessage {
         body: ServerBody::Reply(Reply { request_id, body }),
     }
 }
 
-pub fn endpoints(node: &str, uri: Option<&str>) -> LeaderEndpoints {
+pub(crate) fn endpoints(node: &str, uri: Option<&str>) -> LeaderEndpoints {
     LeaderEndpoints {
         node: node.into(),
         grpc_uri: uri.map(Into::into),
@@ -33,23 +33,23 @@ pub fn endpoints(node: &str, uri: Option<&str>) -> LeaderEndpoints {
     }
 }
 
-pub fn leadership(leadership: Leadership) -> Vec<u8> {
+pub(crate) fn leadership(leadership: Leadership) -> Vec<u8> {
     server(ServerBody::LeadershipObserved(LeadershipObserved {
         leadership,
     }))
 }
 
-pub fn leads_itself() -> Leadership {
+pub(crate) fn leads_itself() -> Leadership {
     Leadership::LeaderIsServingNode(LeaderIsServingNode { node: "n".into() })
 }
 
-pub fn led_by(uri: &str) -> Leadership {
+pub(crate) fn led_by(uri: &str) -> Leadership {
     Leadership::LeaderIsRemote(LeaderIsRemote {
         leader: endpoints("other", Some(uri)),
     })
 }
 
-pub fn domain_info(name: &str) -> DomainInfo {
+pub(crate) fn domain_info(name: &str) -> DomainInfo {
     DomainInfo {
         domain: name.into(),
         status: DomainStatus::Running,
@@ -58,7 +58,7 @@ pub fn domain_info(name: &str) -> DomainInfo {
     }
 }
 
-pub fn domains(names: &[&str]) -> ServerMessage {
+pub(crate) fn domains(names: &[&str]) -> ServerMessage {
     ServerMessage {
         body: ServerBody::DomainsObserved(DomainsObserved {
             domains: names.iter().map(|name| domain_info(name)).collect(),
@@ -66,7 +66,7 @@ pub fn domains(names: &[&str]) -> ServerMessage {
     }
 }
 
-pub fn notice(message: &str) -> Vec<u8> {
+pub(crate) fn notice(message: &str) -> Vec<u8> {
     server(ServerBody::ServerNotice(ServerNotice {
         level: NoticeLevel::Info,
         message: message.into(),
@@ -75,11 +75,11 @@ pub fn notice(message: &str) -> Vec<u8> {
     }))
 }
 
-pub fn ending(reason: SessionEndReason) -> Vec<u8> {
+pub(crate) fn ending(reason: SessionEndReason) -> Vec<u8> {
     server(ServerBody::SessionEnding(SessionEnding { reason }))
 }
 
-pub fn outcome(
+pub(crate) fn outcome(
     reference: &str,
     origin: OutcomeOrigin,
     disposition: CommandDisposition,
@@ -91,7 +91,7 @@ pub fn outcome(
     })
 }
 
-pub fn completed(reference: &str) -> ReplyBody {
+pub(crate) fn completed(reference: &str) -> ReplyBody {
     outcome(
         reference,
         OutcomeOrigin::Executed,
@@ -102,7 +102,7 @@ pub fn completed(reference: &str) -> ReplyBody {
     )
 }
 
-pub fn redirect(reference: &str, leader: Option<LeaderEndpoints>) -> ReplyBody {
+pub(crate) fn redirect(reference: &str, leader: Option<LeaderEndpoints>) -> ReplyBody {
     outcome(
         reference,
         OutcomeOrigin::Executed,
@@ -111,7 +111,7 @@ pub fn redirect(reference: &str, leader: Option<LeaderEndpoints>) -> ReplyBody {
     )
 }
 
-pub fn unknown(reference: &str) -> ReplyBody {
+pub(crate) fn unknown(reference: &str) -> ReplyBody {
     outcome(
         reference,
         OutcomeOrigin::Executed,
@@ -122,7 +122,7 @@ pub fn unknown(reference: &str) -> ReplyBody {
     )
 }
 
-pub fn rejected(rejection: RequestRejection) -> ReplyBody {
+pub(crate) fn rejected(rejection: RequestRejection) -> ReplyBody {
     ReplyBody::RequestRejected(RequestRejected {
         rejection,
         field: None,
@@ -130,18 +130,18 @@ pub fn rejected(rejection: RequestRejection) -> ReplyBody {
     })
 }
 
-pub fn cancelled(stage: CancellationStage) -> ReplyBody {
+pub(crate) fn cancelled(stage: CancellationStage) -> ReplyBody {
     ReplyBody::RequestCancelled(RequestCancelled { stage })
 }
 
-pub fn cancel_outcome(target_request_id: u64, state: CancelState) -> ReplyBody {
+pub(crate) fn cancel_outcome(target_request_id: u64, state: CancelState) -> ReplyBody {
     ReplyBody::CancelOutcome(CancelOutcome {
         target_request_id,
         state,
     })
 }
 
-pub fn suggestions(values: &[&str]) -> ReplyBody {
+pub(crate) fn suggestions(values: &[&str]) -> ReplyBody {
     ReplyBody::SuggestOutcome(SuggestOutcome {
         status: SuggestionStatus::Ready,
         suggestions: values
@@ -160,20 +160,20 @@ pub fn suggestions(values: &[&str]) -> ReplyBody {
     })
 }
 
-pub fn domain_list(names: &[&str]) -> ReplyBody {
+pub(crate) fn domain_list(names: &[&str]) -> ReplyBody {
     ReplyBody::DomainList(DomainList {
         domains: names.iter().map(|name| domain_info(name)).collect(),
     })
 }
 
-pub fn handle(name: &str, generation: u64) -> SubscriptionHandle {
+pub(crate) fn handle(name: &str, generation: u64) -> SubscriptionHandle {
     SubscriptionHandle {
         name: name.into(),
         generation,
     }
 }
 
-pub fn scalar(name: &str, scalar: ScalarType) -> RowField {
+pub(crate) fn scalar(name: &str, scalar: ScalarType) -> RowField {
     RowField {
         name: name.into(),
         field_type: FieldType {
@@ -185,7 +185,7 @@ pub fn scalar(name: &str, scalar: ScalarType) -> RowField {
 }
 
 /// A schema of two numbers: a stream id and a row offset.
-pub fn numbers() -> RowSchema {
+pub(crate) fn numbers() -> RowSchema {
     RowSchema {
         fields: vec![
             scalar("stream", ScalarType::U64),
@@ -195,7 +195,7 @@ pub fn numbers() -> RowSchema {
     }
 }
 
-pub fn opened(name: &str, generation: u64, schema: RowSchema) -> ReplyBody {
+pub(crate) fn opened(name: &str, generation: u64, schema: RowSchema) -> ReplyBody {
     ReplyBody::SubscribeOutcome(SubscribeOutcome {
         disposition: SubscribeDisposition::SubscriptionOpened(SubscriptionOpened {
             subscription: handle(name, generation),
@@ -209,7 +209,7 @@ pub fn opened(name: &str, generation: u64, schema: RowSchema) -> ReplyBody {
     })
 }
 
-pub fn not_opened(message: &str) -> ReplyBody {
+pub(crate) fn not_opened(message: &str) -> ReplyBody {
     ReplyBody::SubscribeOutcome(SubscribeOutcome {
         disposition: SubscribeDisposition::RequestFailed,
         message: message.into(),
@@ -220,7 +220,7 @@ pub fn not_opened(message: &str) -> ReplyBody {
     })
 }
 
-pub fn deleted(name: &str, generation: u64) -> ReplyBody {
+pub(crate) fn deleted(name: &str, generation: u64) -> ReplyBody {
     ReplyBody::UnsubscribeOutcome(UnsubscribeOutcome {
         disposition: UnsubscribeDisposition::SubscriptionDeleted(SubscriptionDeleted {
             subscription: handle(name, generation),
@@ -230,7 +230,7 @@ pub fn deleted(name: &str, generation: u64) -> ReplyBody {
     })
 }
 
-pub fn not_deleted(message: &str) -> ReplyBody {
+pub(crate) fn not_deleted(message: &str) -> ReplyBody {
     ReplyBody::UnsubscribeOutcome(UnsubscribeOutcome {
         disposition: UnsubscribeDisposition::RequestFailed,
         message: message.into(),
@@ -238,12 +238,17 @@ pub fn not_deleted(message: &str) -> ReplyBody {
     })
 }
 
-pub fn number(value: u64) -> CellValue {
+pub(crate) fn number(value: u64) -> CellValue {
     CellValue::U64Cell(U64Cell { value })
 }
 
 /// Rows of [`numbers`].
-pub fn rows(name: &str, generation: u64, stream: u64, offsets: std::ops::Range<u64>) -> Vec<u8> {
+pub(crate) fn rows(
+    name: &str,
+    generation: u64,
+    stream: u64,
+    offsets: std::ops::Range<u64>,
+) -> Vec<u8> {
     let rows: Vec<_> = offsets
         .map(|offset| vec![number(stream), number(offset)])
         .collect();
@@ -256,7 +261,7 @@ pub fn rows(name: &str, generation: u64, stream: u64, offsets: std::ops::Range<u
     .unwrap()
 }
 
-pub fn delivery_lost(name: &str, generation: u64, dropped_rows: u64) -> Vec<u8> {
+pub(crate) fn delivery_lost(name: &str, generation: u64, dropped_rows: u64) -> Vec<u8> {
     server(ServerBody::SubscriptionDeliveryLost(
         SubscriptionDeliveryLost {
             subscription: handle(name, generation),
@@ -265,7 +270,7 @@ pub fn delivery_lost(name: &str, generation: u64, dropped_rows: u64) -> Vec<u8> 
     ))
 }
 
-pub fn rows_skipped(name: &str, generation: u64, skipped_rows: u64) -> Vec<u8> {
+pub(crate) fn rows_skipped(name: &str, generation: u64, skipped_rows: u64) -> Vec<u8> {
     server(ServerBody::SubscriptionRowsSkipped(
         SubscriptionRowsSkipped {
             subscription: handle(name, generation),
@@ -276,7 +281,7 @@ pub fn rows_skipped(name: &str, generation: u64, skipped_rows: u64) -> Vec<u8> {
     ))
 }
 
-pub fn ended(name: &str, generation: u64, reason: SubscriptionEndReason) -> Vec<u8> {
+pub(crate) fn ended(name: &str, generation: u64, reason: SubscriptionEndReason) -> Vec<u8> {
     server(ServerBody::SubscriptionEnded(SubscriptionEnded {
         subscription: handle(name, generation),
         reason,
@@ -287,7 +292,7 @@ pub fn ended(name: &str, generation: u64, reason: SubscriptionEndReason) -> Vec<
 // ---- clocks
 
 /// A paced clock with a period of one second and a rate of 1.
-pub fn paced() -> DomainClockObservedState {
+pub(crate) fn paced() -> DomainClockObservedState {
     DomainClockObservedState::PacedDomainClock(PacedDomainClock {
         period_nanos: 1_000_000_000,
         skew_nanos: 0,
@@ -297,7 +302,7 @@ pub fn paced() -> DomainClockObservedState {
     })
 }
 
-pub fn clock(generation: u64, state: DomainClockObservedState) -> DomainClockObservation {
+pub(crate) fn clock(generation: u64, state: DomainClockObservedState) -> DomainClockObservation {
     DomainClockObservation { generation, state }
 }
 
@@ -308,7 +313,7 @@ fn attach_outcome(disposition: DomainClockAttachDisposition, message: &str) -> R
     })
 }
 
-pub fn clock_attached(domain: &str, clock: DomainClockObservation) -> ReplyBody {
+pub(crate) fn clock_attached(domain: &str, clock: DomainClockObservation) -> ReplyBody {
     attach_outcome(
         DomainClockAttachDisposition::DomainClockAttached(DomainClockAttached {
             domain: domain.into(),
@@ -318,7 +323,7 @@ pub fn clock_attached(domain: &str, clock: DomainClockObservation) -> ReplyBody 
     )
 }
 
-pub fn clock_already_attached(domain: &str) -> ReplyBody {
+pub(crate) fn clock_already_attached(domain: &str) -> ReplyBody {
     attach_outcome(
         DomainClockAttachDisposition::DomainClockAlreadyAttached(DomainClockAlreadyAttached {
             domain: domain.into(),
@@ -327,7 +332,7 @@ pub fn clock_already_attached(domain: &str) -> ReplyBody {
     )
 }
 
-pub fn clock_domain_not_found(domain: &str) -> ReplyBody {
+pub(crate) fn clock_domain_not_found(domain: &str) -> ReplyBody {
     attach_outcome(
         DomainClockAttachDisposition::DomainNotFound(DomainNotFound {
             domain: domain.into(),
@@ -336,7 +341,7 @@ pub fn clock_domain_not_found(domain: &str) -> ReplyBody {
     )
 }
 
-pub fn clock_attach_failed(message: &str) -> ReplyBody {
+pub(crate) fn clock_attach_failed(message: &str) -> ReplyBody {
     attach_outcome(DomainClockAttachDisposition::RequestFailed, message)
 }
 
@@ -347,7 +352,7 @@ fn detach_outcome(disposition: DomainClockDetachDisposition, message: &str) -> R
     })
 }
 
-pub fn clock_detached(domain: &str) -> ReplyBody {
+pub(crate) fn clock_detached(domain: &str) -> ReplyBody {
     detach_outcome(
         DomainClockDetachDisposition::DomainClockDetached(DomainClockDetached {
             domain: domain.into(),
@@ -356,7 +361,7 @@ pub fn clock_detached(domain: &str) -> ReplyBody {
     )
 }
 
-pub fn clock_not_attached(domain: &str) -> ReplyBody {
+pub(crate) fn clock_not_attached(domain: &str) -> ReplyBody {
     detach_outcome(
         DomainClockDetachDisposition::DomainClockNotAttached(DomainClockNotAttached {
             domain: domain.into(),
@@ -365,11 +370,11 @@ pub fn clock_not_attached(domain: &str) -> ReplyBody {
     )
 }
 
-pub fn clock_detach_failed(message: &str) -> ReplyBody {
+pub(crate) fn clock_detach_failed(message: &str) -> ReplyBody {
     detach_outcome(DomainClockDetachDisposition::RequestFailed, message)
 }
 
-pub fn clock_observed(domain: &str, clock: DomainClockObservation) -> Vec<u8> {
+pub(crate) fn clock_observed(domain: &str, clock: DomainClockObservation) -> Vec<u8> {
     server(ServerBody::DomainClockObserved(DomainClockObserved {
         domain: domain.into(),
         clock,
@@ -377,7 +382,7 @@ pub fn clock_observed(domain: &str, clock: DomainClockObservation) -> Vec<u8> {
 }
 
 /// A tick of [`paced`]: its boundary follows from its id.
-pub fn clock_ticked(domain: &str, generation: u64, id: u64) -> Vec<u8> {
+pub(crate) fn clock_ticked(domain: &str, generation: u64, id: u64) -> Vec<u8> {
     let boundary = (id as i64 - 1).wrapping_mul(1_000_000_000);
     server(ServerBody::DomainClockTicked(DomainClockTicked {
         domain: domain.into(),
@@ -389,7 +394,7 @@ pub fn clock_ticked(domain: &str, generation: u64, id: u64) -> Vec<u8> {
     }))
 }
 
-pub fn clock_ended(domain: &str) -> Vec<u8> {
+pub(crate) fn clock_ended(domain: &str) -> Vec<u8> {
     server(ServerBody::DomainClockAttachmentEnded(
         DomainClockAttachmentEnded {
             domain: domain.into(),
@@ -401,7 +406,7 @@ pub fn clock_ended(domain: &str) -> Vec<u8> {
 // ---- producers
 
 /// An ingestor of [`numbers`] that grants two batches and 1000 bytes, with a 100 to 400 ms backoff.
-pub fn ingestor(domain: &str, name: &str) -> ProducerOpened {
+pub(crate) fn ingestor(domain: &str, name: &str) -> ProducerOpened {
     ProducerOpened {
         domain: domain.into(),
         ingestor: name.into(),
@@ -421,21 +426,21 @@ pub fn ingestor(domain: &str, name: &str) -> ProducerOpened {
     }
 }
 
-pub fn producer_opened(opened: ProducerOpened) -> ReplyBody {
+pub(crate) fn producer_opened(opened: ProducerOpened) -> ReplyBody {
     ReplyBody::OpenIngestorOutcome(OpenIngestorOutcome {
         disposition: OpenIngestorDisposition::ProducerOpened(opened),
         message: "opened".into(),
     })
 }
 
-pub fn producer_refused(refusal: ProducerRefusal) -> ReplyBody {
+pub(crate) fn producer_refused(refusal: ProducerRefusal) -> ReplyBody {
     ReplyBody::OpenIngestorOutcome(OpenIngestorOutcome {
         disposition: OpenIngestorDisposition::ProducerRefused(ProducerRefused { refusal }),
         message: "refused".into(),
     })
 }
 
-pub fn admission(producer: u64, admission: ProducerAdmission) -> Vec<u8> {
+pub(crate) fn admission(producer: u64, admission: ProducerAdmission) -> Vec<u8> {
     server(ServerBody::ProducerAdmissionChanged(
         ProducerAdmissionChanged {
             producer,
@@ -444,7 +449,7 @@ pub fn admission(producer: u64, admission: ProducerAdmission) -> Vec<u8> {
     ))
 }
 
-pub fn producer_ended(producer: u64, reason: ProducerEndReason) -> Vec<u8> {
+pub(crate) fn producer_ended(producer: u64, reason: ProducerEndReason) -> Vec<u8> {
     server(ServerBody::ProducerEnded(ProducerEnded {
         producer,
         reason,
@@ -459,39 +464,39 @@ fn submission(disposition: SubmissionDisposition, message: &str) -> ReplyBody {
     })
 }
 
-pub fn batch_completed() -> ReplyBody {
+pub(crate) fn batch_completed() -> ReplyBody {
     submission(SubmissionDisposition::SubmissionCompleted, "")
 }
 
-pub fn batch_refused(refusal: SubmissionRefusal) -> ReplyBody {
+pub(crate) fn batch_refused(refusal: SubmissionRefusal) -> ReplyBody {
     submission(
         SubmissionDisposition::SubmissionNotAdmitted(SubmissionNotAdmitted { refusal }),
         "not admitted",
     )
 }
 
-pub fn batch_failed(failure: ProcessingFailure) -> ReplyBody {
+pub(crate) fn batch_failed(failure: ProcessingFailure) -> ReplyBody {
     submission(
         SubmissionDisposition::SubmissionFailed(SubmissionFailed { failure }),
         "failed",
     )
 }
 
-pub fn batch_unknown(cause: OutcomeUncertainty) -> ReplyBody {
+pub(crate) fn batch_unknown(cause: OutcomeUncertainty) -> ReplyBody {
     submission(
         SubmissionDisposition::SubmissionOutcomeUnknown(SubmissionOutcomeUnknown { cause }),
         "unknown",
     )
 }
 
-pub fn producer_closed() -> ReplyBody {
+pub(crate) fn producer_closed() -> ReplyBody {
     ReplyBody::CloseIngestorOutcome(CloseIngestorOutcome {
         disposition: CloseIngestorDisposition::ProducerClosed,
         message: "closed".into(),
     })
 }
 
-pub fn producer_not_open() -> ReplyBody {
+pub(crate) fn producer_not_open() -> ReplyBody {
     ReplyBody::CloseIngestorOutcome(CloseIngestorOutcome {
         disposition: CloseIngestorDisposition::ProducerNotOpen,
         message: "not open".into(),
@@ -501,7 +506,7 @@ pub fn producer_not_open() -> ReplyBody {
 // ---- consumers
 
 /// An emitter of [`numbers`].
-pub fn emitter(domain: &str, name: &str) -> EmitterOpened {
+pub(crate) fn emitter(domain: &str, name: &str) -> EmitterOpened {
     EmitterOpened {
         domain: domain.into(),
         emitter: name.into(),
@@ -519,14 +524,14 @@ pub fn emitter(domain: &str, name: &str) -> EmitterOpened {
     }
 }
 
-pub fn consumer_opened(opened: EmitterOpened) -> ReplyBody {
+pub(crate) fn consumer_opened(opened: EmitterOpened) -> ReplyBody {
     ReplyBody::OpenEmitterOutcome(OpenEmitterOutcome {
         disposition: OpenEmitterDisposition::EmitterOpened(opened),
         message: "opened".into(),
     })
 }
 
-pub fn consumer_refused(refusal: EmitterOpenRefusal) -> ReplyBody {
+pub(crate) fn consumer_refused(refusal: EmitterOpenRefusal) -> ReplyBody {
     ReplyBody::OpenEmitterOutcome(OpenEmitterOutcome {
         disposition: OpenEmitterDisposition::EmitterRefused(EmitterRefused { refusal }),
         message: "refused".into(),
@@ -534,7 +539,7 @@ pub fn consumer_refused(refusal: EmitterOpenRefusal) -> ReplyBody {
 }
 
 /// A delivery whose identity and reference are derived from the given numbers.
-pub fn delivery(identity: u64, reference: u64) -> ReplyBody {
+pub(crate) fn delivery(identity: u64, reference: u64) -> ReplyBody {
     ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
         disposition: ReadEmitterDisposition::EmitterBatchReceived(EmitterBatchReceived {
             identity: sixteen(identity),
@@ -549,45 +554,49 @@ pub fn delivery(identity: u64, reference: u64) -> ReplyBody {
     })
 }
 
-pub fn consumer_ended() -> ReplyBody {
+pub(crate) fn consumer_ended() -> ReplyBody {
     ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
         disposition: ReadEmitterDisposition::EmitterConsumerEnded,
         message: "ended".into(),
     })
 }
 
-pub fn settled(disposition: EmitterSettlement) -> ReplyBody {
+pub(crate) fn settled(disposition: EmitterSettlement) -> ReplyBody {
     ReplyBody::SettleEmitterBatchOutcome(SettleEmitterBatchOutcome {
         disposition,
         message: "settled".into(),
     })
 }
 
-pub fn consumer_closed(disposition: EmitterCloseDisposition) -> ReplyBody {
+pub(crate) fn consumer_closed(disposition: EmitterCloseDisposition) -> ReplyBody {
     ReplyBody::CloseEmitterOutcome(CloseEmitterOutcome {
         disposition,
         message: "closed".into(),
     })
 }
 
-pub fn sixteen(number: u64) -> [u8; 16] {
+pub(crate) fn sixteen(number: u64) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
     bytes
 }
 
 /// A distinct opaque batch for each number.
-pub fn content(number: u64) -> bytes::Bytes {
+pub(crate) fn content(number: u64) -> bytes::Bytes {
     format!("batch {number}").into_bytes().into()
 }
 
 // ---- transactions
 
-pub fn transaction(id: &str, accepted: u64) -> TransactionStatus {
+pub(crate) fn transaction(id: &str, accepted: u64) -> TransactionStatus {
     transaction_in(id, TransactionState::TransactionOpen, accepted)
 }
 
-pub fn transaction_in(id: &str, state: TransactionState, accepted: u64) -> TransactionStatus {
+pub(crate) fn transaction_in(
+    id: &str,
+    state: TransactionState,
+    accepted: u64,
+) -> TransactionStatus {
     TransactionStatus {
         transaction_id: id.into(),
         domain: "d".into(),
@@ -597,7 +606,7 @@ pub fn transaction_in(id: &str, state: TransactionState, accepted: u64) -> Trans
     }
 }
 
-pub fn preview(id: &str, position: u64, basis: u8) -> TransactionPreviewIdentity {
+pub(crate) fn preview(id: &str, position: u64, basis: u8) -> TransactionPreviewIdentity {
     TransactionPreviewIdentity {
         transaction_id: id.into(),
         position,
@@ -606,7 +615,7 @@ pub fn preview(id: &str, position: u64, basis: u8) -> TransactionPreviewIdentity
 }
 
 /// A command's outcome that reports the transaction its session holds.
-pub fn bound(mut body: ReplyBody, status: TransactionStatus) -> ReplyBody {
+pub(crate) fn bound(mut body: ReplyBody, status: TransactionStatus) -> ReplyBody {
     if let ReplyBody::CommandOutcome(outcome) = &mut body {
         outcome.transaction = Some(status);
     }
@@ -614,7 +623,7 @@ pub fn bound(mut body: ReplyBody, status: TransactionStatus) -> ReplyBody {
 }
 
 /// An append's outcome: accepted as this operation, with the preview after it.
-pub fn appended(reference: &str, id: &str, accepted: u64, basis: u8) -> ReplyBody {
+pub(crate) fn appended(reference: &str, id: &str, accepted: u64, basis: u8) -> ReplyBody {
     let mut body = bound(completed(reference), transaction(id, accepted));
     if let ReplyBody::CommandOutcome(outcome) = &mut body {
         outcome.transaction_admission = Some(TransactionOperationAdmission {
@@ -626,7 +635,7 @@ pub fn appended(reference: &str, id: &str, accepted: u64, basis: u8) -> ReplyBod
 }
 
 /// A reply to DESCRIBE TRANSACTION, with a preview at `position`.
-pub fn inspected(
+pub(crate) fn inspected(
     reference: &str,
     status: TransactionStatus,
     position: u64,
@@ -650,7 +659,7 @@ pub fn inspected(
     body
 }
 
-pub fn command_failed(reference: &str, message: &str) -> ReplyBody {
+pub(crate) fn command_failed(reference: &str, message: &str) -> ReplyBody {
     outcome(
         reference,
         OutcomeOrigin::Executed,
@@ -659,7 +668,7 @@ pub fn command_failed(reference: &str, message: &str) -> ReplyBody {
     )
 }
 
-pub fn detached(reference: &str, id: &str) -> ReplyBody {
+pub(crate) fn detached(reference: &str, id: &str) -> ReplyBody {
     outcome(
         reference,
         OutcomeOrigin::Executed,
@@ -678,23 +687,23 @@ fn attached_as(disposition: AttachDisposition) -> ReplyBody {
     })
 }
 
-pub fn transaction_attached(transaction: TransactionStatus) -> ReplyBody {
+pub(crate) fn transaction_attached(transaction: TransactionStatus) -> ReplyBody {
     attached_as(AttachDisposition::TransactionAttached(
         TransactionAttached { transaction },
     ))
 }
 
-pub fn transaction_finished(transaction: TransactionStatus) -> ReplyBody {
+pub(crate) fn transaction_finished(transaction: TransactionStatus) -> ReplyBody {
     attached_as(AttachDisposition::TransactionAlreadyFinished(
         TransactionAlreadyFinished { transaction },
     ))
 }
 
-pub fn transaction_attach_failed() -> ReplyBody {
+pub(crate) fn transaction_attach_failed() -> ReplyBody {
     attached_as(AttachDisposition::RequestFailed)
 }
 
-pub fn transaction_attach_redirect(uri: Option<&str>) -> ReplyBody {
+pub(crate) fn transaction_attach_redirect(uri: Option<&str>) -> ReplyBody {
     attached_as(AttachDisposition::LeaderRedirect(LeaderRedirect {
         leader: uri.map(|uri| endpoints("leader", Some(uri))),
     }))

@@ -12,7 +12,7 @@ use super::SEC;
 const MAX_OPENS_PER_SECOND: usize = 60;
 
 #[derive(Debug, Default)]
-pub struct ConnState {
+pub(crate) struct ConnState {
     pub origin: String,
     /// The engine received a frame on this connection.
     pub spoke: bool,
@@ -39,13 +39,13 @@ pub struct ConnState {
 
 /// Which parts of a command its host chose.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct ExplicitParts {
+pub(crate) struct ExplicitParts {
     pub position: bool,
     pub preview: bool,
 }
 
 #[derive(Debug, Default)]
-pub struct Invariants {
+pub(crate) struct Invariants {
     pub conns: BTreeMap<ConnId, ConnState>,
     /// The first request sent for each reference (E-2).
     commands: HashMap<String, CommandRequest>,
@@ -76,7 +76,7 @@ pub struct Invariants {
 }
 
 /// The name in `CREATE SUBSCRIPTION name …`.
-pub fn subscription_name(statement: &str) -> String {
+pub(crate) fn subscription_name(statement: &str) -> String {
     let mut words = statement.split_whitespace();
     assert_eq!(words.next(), Some("CREATE"), "{statement}");
     assert_eq!(words.next(), Some("SUBSCRIPTION"), "{statement}");
@@ -84,7 +84,7 @@ pub fn subscription_name(statement: &str) -> String {
 }
 
 /// The first word of a statement.
-pub fn verb(query: &str) -> String {
+pub(crate) fn verb(query: &str) -> String {
     let word: String = query
         .trim_start()
         .chars()
@@ -119,7 +119,7 @@ impl ConnState {
 
 impl Invariants {
     /// Records an output and returns its decoded message, if any.
-    pub fn output(&mut self, now: u64, output: &Output) -> Option<ClientMessage> {
+    pub(crate) fn output(&mut self, now: u64, output: &Output) -> Option<ClientMessage> {
         match output {
             Output::Open { conn, origin } => {
                 let watched = ConnState {
@@ -288,7 +288,7 @@ impl Invariants {
     }
 
     /// Records an input before the engine receives it.
-    pub fn input(&mut self, input: &Input) {
+    pub(crate) fn input(&mut self, input: &Input) {
         match input {
             Input::Frame { conn, frame } => {
                 let Some(watched) = self.conns.get_mut(conn) else {
@@ -453,7 +453,7 @@ impl Invariants {
     }
 
     /// The host no longer wants this clock, or the server ended it.
-    pub fn disowned_clock(&mut self, domain: &str) {
+    pub(crate) fn disowned_clock(&mut self, domain: &str) {
         self.kept_clocks.remove(domain);
         for watched in self.conns.values_mut() {
             watched.owed_clocks.remove(domain);
@@ -461,7 +461,7 @@ impl Invariants {
     }
 
     /// The host no longer wants this subscription, or the server ended it.
-    pub fn disowned(&mut self, name: &str) {
+    pub(crate) fn disowned(&mut self, name: &str) {
         self.kept.remove(name);
         for watched in self.conns.values_mut() {
             watched.owed.remove(name);
@@ -469,7 +469,7 @@ impl Invariants {
     }
 
     /// Returns whether a detach of this clock is in flight on a live connection.
-    pub fn is_detaching(&self, domain: &str) -> bool {
+    pub(crate) fn is_detaching(&self, domain: &str) -> bool {
         self.conns.values().any(|watched| {
             !watched.over
                 && watched.flights.values().any(|flight| {
@@ -480,13 +480,13 @@ impl Invariants {
     }
 
     /// Returns the request sent for a reference, if any.
-    pub fn sent_command(&self, reference: &str) -> Option<&CommandRequest> {
+    pub(crate) fn sent_command(&self, reference: &str) -> Option<&CommandRequest> {
         self.commands.get(reference)
     }
 }
 
 /// E-1: a UUIDv7 in its usual spelling.
-pub fn assert_uuid_v7(reference: &str) {
+pub(crate) fn assert_uuid_v7(reference: &str) {
     let bytes = reference.as_bytes();
     assert_eq!(bytes.len(), 36, "{reference}");
     for (index, byte) in bytes.iter().enumerate() {

@@ -50,7 +50,7 @@ fn postponed_detach_yields_to_new_reader() {
         let (detach, _) = harness.prepare("DETACH DOMAIN CLOCK;");
         harness.abandon(detach);
         if has_new_reader {
-            harness.engine.hold_clock("d").unwrap();
+            harness.engine.add_clock_reader("d").unwrap();
         }
         harness.complete(conn, call, &reference);
         assert_eq!(harness.all_sent(conn).len(), usize::from(!has_new_reader));

@@ -2,7 +2,7 @@
 
 use nervix_engine::{
     ArchiveEnd, ArchiveStep, Call, CallId, Cause, ConnId, Disposition, ErrorKind, ExecutionId,
-    Input, Local, Stop, ARCHIVE_REQUEST,
+    Input, Local, Stop, ARCHIVE_REQUEST_ID,
 };
 use nervix_wire::types::*;
 
@@ -56,11 +56,11 @@ impl Harness {
     }
 }
 
-fn lost(whole: bool, moved: u64) -> ArchiveEnd {
+fn lost(fully_sent: bool, transferred_bytes: u64) -> ArchiveEnd {
     ArchiveEnd::Lost {
         cause: Cause::Lost("reset".into()),
-        moved,
-        whole,
+        transferred_bytes,
+        fully_sent,
     }
 }
 
@@ -164,7 +164,7 @@ fn upload_packs_then_sends() {
     assert_eq!((domain.as_str(), resource.as_str()), ("d", "r"));
     assert_eq!(*identity, *reference);
     harness.pass(2 * ARCHIVE_TIMEOUT);
-    let reply = upload_reply(Some(ARCHIVE_REQUEST), installed(&reference));
+    let reply = upload_reply(Some(ARCHIVE_REQUEST_ID), installed(&reference));
     harness.ends(step, reply);
     let outcome = harness.outcome(call);
     assert_eq!(outcome.disposition, Disposition::Completed);
@@ -222,14 +222,14 @@ fn mismatched_upload_reply_is_rejected() {
     for reply in [
         upload_reply(Some(2), installed(&reference)),
         upload_reply(None, installed(&reference)),
-        upload_reply(Some(ARCHIVE_REQUEST), installed("another")),
+        upload_reply(Some(ARCHIVE_REQUEST_ID), installed("another")),
     ] {
         let (step, _) = harness.next_step();
         harness.ends(step, reply);
         assert!(harness.is_waiting(call));
     }
     let (step, _) = harness.next_step();
-    let reply = upload_reply(Some(ARCHIVE_REQUEST), installed(&reference));
+    let reply = upload_reply(Some(ARCHIVE_REQUEST_ID), installed(&reference));
     harness.ends(step, reply);
     assert_eq!(harness.outcome(call).uploaded, Some(3));
 }
@@ -241,7 +241,7 @@ fn refused_upload_is_not_retried() {
         let (mut harness, _) = Harness::connected();
         let (call, execution, reference) = harness.ready(UPLOAD);
         let (step, _) = harness.step();
-        let reply = upload_reply(Some(ARCHIVE_REQUEST), upload_failed(*failure));
+        let reply = upload_reply(Some(ARCHIVE_REQUEST_ID), upload_failed(*failure));
         harness.ends(step, reply);
         assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
         let call = harness.call(Call::Execute(execution));
@@ -249,7 +249,7 @@ fn refused_upload_is_not_retried() {
             // The installation may have completed without confirmation.
             let (step, _) = harness.step();
             let known = installed(&reference);
-            harness.ends(step, upload_reply(Some(ARCHIVE_REQUEST), known));
+            harness.ends(step, upload_reply(Some(ARCHIVE_REQUEST_ID), known));
             assert_eq!(harness.outcome(call).uploaded, Some(3));
             continue;
         }
@@ -287,12 +287,12 @@ fn archives_follow_leader() {
         let (step, _) = harness.step();
         let end = match query {
             UPLOAD => upload_reply(
-                Some(ARCHIVE_REQUEST),
+                Some(ARCHIVE_REQUEST_ID),
                 UploadDisposition::LeaderRedirect(to_leader()),
             ),
             BACKUP => ArchiveEnd::Redirected(to_leader()),
             _ => restored(
-                Some(ARCHIVE_REQUEST),
+                Some(ARCHIVE_REQUEST_ID),
                 redirect(&reference, to_leader().leader),
             ),
         };
@@ -420,17 +420,23 @@ fn restore_follows_disposition() {
     let (mut harness, _) = Harness::connected();
     let (call, _, reference) = harness.ready(RESTORE);
     let (step, first) = harness.step();
-    harness.ends(step, restored(Some(ARCHIVE_REQUEST), unknown(&reference)));
+    harness.ends(
+        step,
+        restored(Some(ARCHIVE_REQUEST_ID), unknown(&reference)),
+    );
     for other in [
         restored(Some(2), completed(&reference)),
-        restored(Some(ARCHIVE_REQUEST), completed("another")),
+        restored(Some(ARCHIVE_REQUEST_ID), completed("another")),
     ] {
         let (step, next_step) = harness.next_step();
         assert_eq!(first, next_step);
         harness.ends(step, other);
     }
     let (step, _) = harness.next_step();
-    harness.ends(step, restored(Some(ARCHIVE_REQUEST), completed(&reference)));
+    harness.ends(
+        step,
+        restored(Some(ARCHIVE_REQUEST_ID), completed(&reference)),
+    );
     assert_eq!(harness.outcome(call).disposition, Disposition::Completed);
 }
 
@@ -438,14 +444,14 @@ fn restore_follows_disposition() {
 #[test]
 fn refused_restore_is_uncertain_after_full_attempt() {
     for failure in RestoreUploadFailure::ALL {
-        for whole in [false, true] {
+        for fully_sent in [false, true] {
             let (mut harness, _) = Harness::connected();
             let (call, ..) = harness.ready(RESTORE);
             let (step, _) = harness.step();
-            harness.ends(step, lost(whole, 4));
+            harness.ends(step, lost(fully_sent, 4));
             let (step, _) = harness.next_step();
             harness.ends(step, restore_failed(*failure));
-            if whole {
+            if fully_sent {
                 harness.fails(call, ErrorKind::Uncertain);
             } else {
                 assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
@@ -457,14 +463,14 @@ fn refused_restore_is_uncertain_after_full_attempt() {
 // rule: RP-2, RP-5
 #[test]
 fn changed_file_is_uncertain_after_full_attempt() {
-    for (whole, kind) in [
+    for (fully_sent, kind) in [
         (false, ErrorKind::InvalidArgument),
         (true, ErrorKind::Uncertain),
     ] {
         let (mut harness, _) = Harness::connected();
         let (call, ..) = harness.ready(RESTORE);
         let (step, _) = harness.step();
-        harness.ends(step, lost(whole, 4));
+        harness.ends(step, lost(fully_sent, 4));
         let (step, _) = harness.next_step();
         harness.ends(step, ArchiveEnd::Failed("the archive changed".into()));
         harness.fails(call, kind);
@@ -476,10 +482,10 @@ fn changed_file_is_uncertain_after_full_attempt() {
 fn progress_extends_retry_timeout() {
     let (mut harness, _) = Harness::connected();
     let (call, ..) = harness.ready(RESTORE);
-    for moved in 1..9 {
+    for transferred_bytes in 1..9 {
         let (step, _) = harness.next_step();
         harness.pass(ARCHIVE_TIMEOUT);
-        harness.ends(step, lost(false, moved));
+        harness.ends(step, lost(false, transferred_bytes));
         assert!(harness.is_waiting(call), "the transfer made progress");
     }
     let began = harness.now;
@@ -506,8 +512,8 @@ fn malformed_archive_is_not_resent() {
                     code: 13,
                     message: "no".into(),
                 },
-                moved: 1,
-                whole: false,
+                transferred_bytes: 1,
+                fully_sent: false,
             },
         );
         harness.fails(call, ErrorKind::Uncertain);

@@ -20,14 +20,14 @@ fn following() -> (Harness, ConnId) {
     (harness, conn)
 }
 
-fn tick_of(event: &ClockEvent) -> (u64, u64) {
+fn expect_tick(event: &ClockEvent) -> (u64, u64) {
     match &event.kind {
         ClockEventKind::Tick { generation, tick } => (*generation, tick.id),
         other => panic!("{other:?}"),
     }
 }
 
-fn state_of(event: &ClockEvent) -> &DomainClockObservation {
+fn expect_state(event: &ClockEvent) -> &DomainClockObservation {
     match &event.kind {
         ClockEventKind::State(clock) => clock,
         other => panic!("{other:?}"),
@@ -160,7 +160,7 @@ fn duplicate_attach_fails() {
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
     assert!(harness.engine.domain_clock("d").is_some(), "still followed");
     harness.frame(conn, clock_ticked("d", 7, 1));
-    assert_eq!(tick_of(&harness.clock_event()), (7, 1));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 1));
 }
 
 // rule: K-1, K-3
@@ -192,7 +192,7 @@ fn failed_detach_keeps_clock() {
     harness.reply(conn, id, clock_detach_failed("no"));
     assert_eq!(harness.outcome(call).disposition, Disposition::Failed);
     harness.frame(conn, clock_ticked("d", 7, 1));
-    assert_eq!(tick_of(&harness.clock_event()), (7, 1));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 1));
     let (conn, _) = reconnect(&mut harness, conn);
     assert_eq!(harness.clock_attach(conn).1, "d");
 }
@@ -231,7 +231,7 @@ fn detach_cancelled_after_admission_succeeds() {
         assert_eq!(harness.engine.domain_clock("d").is_some(), follows);
         if follows {
             harness.frame(conn, clock_ticked("d", 7, 1));
-            assert_eq!(tick_of(&harness.clock_event()), (7, 1));
+            assert_eq!(expect_tick(&harness.clock_event()), (7, 1));
         } else {
             assert_forgotten(&mut harness, conn);
         }
@@ -357,8 +357,8 @@ fn tick_waits_for_its_generation() {
         "it waited for its clock"
     );
     harness.frame(conn, clock_ticked("d", 8, 5));
-    assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
-    assert_eq!(tick_of(&harness.clock_event()), (8, 5));
+    assert_eq!(*expect_state(&harness.clock_event()), clock(8, paced()));
+    assert_eq!(expect_tick(&harness.clock_event()), (8, 5));
     // And none of the generation before it.
     harness.frame(conn, clock_ticked("d", 7, 100));
     harness.no_clock_event();
@@ -383,7 +383,7 @@ fn no_events_after_end() {
     // Until a new attach, which follows the domain afresh.
     harness.follow(conn, "d", clock(1, paced()));
     harness.frame(conn, clock_ticked("d", 1, 1));
-    assert_eq!(tick_of(&harness.clock_event()), (1, 1));
+    assert_eq!(expect_tick(&harness.clock_event()), (1, 1));
 }
 
 // rule: K-2, K-5
@@ -402,14 +402,14 @@ fn states_and_ticks_are_coalesced_to_newest() {
     for id in 1..50 {
         harness.frame(conn, clock_ticked("d", 7, id));
     }
-    assert_eq!(tick_of(&harness.clock_event()), (7, 49));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 49));
     harness.no_clock_event();
     for generation in 8..20 {
         harness.frame(conn, clock_observed("d", clock(generation, paced())));
         harness.frame(conn, clock_ticked("d", generation, generation));
     }
-    assert_eq!(*state_of(&harness.clock_event()), clock(19, paced()));
-    assert_eq!(tick_of(&harness.clock_event()), (19, 19));
+    assert_eq!(*expect_state(&harness.clock_event()), clock(19, paced()));
+    assert_eq!(expect_tick(&harness.clock_event()), (19, 19));
     harness.no_clock_event();
 }
 
@@ -418,7 +418,7 @@ fn states_and_ticks_are_coalesced_to_newest() {
 fn stale_tick_is_ignored() {
     let (mut harness, conn) = following();
     harness.frame(conn, clock_ticked("d", 7, 10));
-    assert_eq!(tick_of(&harness.clock_event()), (7, 10));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 10));
     for id in [10, 9, 1] {
         harness.frame(conn, clock_ticked("d", 7, id));
     }
@@ -426,7 +426,7 @@ fn stale_tick_is_ignored() {
     assert_eq!(current_tick_id(&harness), Some(10));
     harness.frame(conn, clock_ticked("d", 7, 13));
     harness.frame(conn, clock_ticked("d", 7, 12));
-    assert_eq!(tick_of(&harness.clock_event()), (7, 13));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 13));
     harness.no_clock_event();
 }
 
@@ -448,7 +448,7 @@ fn new_state_discards_older_events() {
             assert_eq!(read.tick, None);
         }
         let events = harness.clock_events();
-        assert_eq!(*state_of(events.last().unwrap()), state);
+        assert_eq!(*expect_state(events.last().unwrap()), state);
         let read = harness.engine.domain_clock("d").unwrap();
         assert_eq!((read.clock, read.tick), (state, None));
     }
@@ -462,7 +462,7 @@ fn same_generation_state_keeps_tick() {
     harness.clock_event();
     harness.frame(conn, clock_observed("d", clock(7, paced())));
     for event in harness.clock_events() {
-        state_of(&event);
+        expect_state(&event);
     }
     assert_eq!(current_tick_id(&harness), Some(10));
     harness.frame(conn, clock_ticked("d", 7, 10));
@@ -500,7 +500,7 @@ fn ids_and_timestamps_keep_full_range() {
     }));
     harness.frame(conn, frame);
     assert_eq!(
-        *state_of(&harness.clock_event()),
+        *expect_state(&harness.clock_event()),
         clock(u64::MAX, extreme.clone())
     );
     let tick = Tick {
@@ -581,20 +581,20 @@ fn reconnect_reports_gap_then_state() {
     harness.reply(conn, id, clock_attached("d", clock(7, paced())));
     let event = read(&mut harness, reader);
     assert_eq!(
-        *state_of(&event),
+        *expect_state(&event),
         clock(7, paced()),
         "reported even if unchanged"
     );
     assert_eq!(current_tick_id(&harness), None);
     // The frontier starts anew.
     harness.frame(conn, clock_ticked("d", 7, 3));
-    assert_eq!(tick_of(&harness.clock_event()), (7, 3));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 3));
     harness.no_clock_event();
 }
 
 // rule: K-5, D-5
 #[test]
-fn clocks_are_attached_before_subscriptions_and_commands() {
+fn restores_clocks_first() {
     let (mut harness, conn) = following();
     harness.subscription(conn, "s", 1);
     let (call, ..) = harness.execute("USE e;");
@@ -649,9 +649,12 @@ fn already_attached_keeps_attachment() {
         "with that session's later events"
     );
     harness.frame(conn, clock_observed("d", clock(8, paced())));
-    assert_eq!(*state_of(&read(&mut harness, reader)), clock(8, paced()));
+    assert_eq!(
+        *expect_state(&read(&mut harness, reader)),
+        clock(8, paced())
+    );
     harness.frame(conn, clock_ticked("d", 8, 1));
-    assert_eq!(tick_of(&harness.clock_event()), (8, 1));
+    assert_eq!(expect_tick(&harness.clock_event()), (8, 1));
 }
 
 // rule: K-5
@@ -742,7 +745,7 @@ fn unanswered_restoration_ends_its_session() {
     for _ in 0..3 {
         let event = read(&mut harness, reader);
         if matches!(event.kind, ClockEventKind::State(_)) {
-            assert_eq!(*state_of(&event), clock(8, paced()));
+            assert_eq!(*expect_state(&event), clock(8, paced()));
             return;
         }
         assert!(matches!(
@@ -771,7 +774,7 @@ fn redirect_moves_clock_without_gap() {
     let (id, _) = harness.clock_attach(next);
     // The retired connection still delivers events.
     harness.frame(conn, clock_ticked("d", 7, 11));
-    assert_eq!(tick_of(&harness.clock_event()), (7, 11));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 11));
     harness.reply(next, id, clock_attached("d", clock(7, paced())));
     assert_eq!(
         current_tick_id(&harness),
@@ -781,10 +784,14 @@ fn redirect_moves_clock_without_gap() {
     harness.frame(next, clock_ticked("d", 7, 11));
     harness.frame(next, clock_ticked("d", 7, 5));
     for event in harness.clock_events() {
-        assert_eq!(*state_of(&event), clock(7, paced()), "no gap, no old tick");
+        assert_eq!(
+            *expect_state(&event),
+            clock(7, paced()),
+            "no gap, no old tick"
+        );
     }
     harness.frame(next, clock_ticked("d", 7, 12));
-    assert_eq!(tick_of(&harness.clock_event()), (7, 12));
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 12));
     // The retired connection is now ignored.
     harness.frame(conn, clock_observed("d", clock(30, paced())));
     harness.frame(conn, clock_ticked("d", 30, 40));
@@ -815,7 +822,7 @@ fn change_during_redirect_is_reported() {
         harness.reply(next, id, clock_attached("d", state.clone()));
         let events = harness.clock_events();
         assert_eq!(events.len(), 1, "{events:?}");
-        assert_eq!(*state_of(&events[0]), state);
+        assert_eq!(*expect_state(&events[0]), state);
         assert_eq!(current_tick_id(&harness), None);
     }
 }
@@ -834,7 +841,7 @@ fn stale_reattach_reply_is_ignored() {
         let (id, _) = harness.clock_attach(next);
         // This state overtakes the older reply on the other connection.
         harness.frame(conn, clock_observed("d", state.clone()));
-        assert_eq!(*state_of(&harness.clock_event()), state);
+        assert_eq!(*expect_state(&harness.clock_event()), state);
         harness.reply(next, id, clock_attached("d", clock(7, paced())));
         harness.frame(next, clock_ticked("d", 7, 10));
         harness.no_clock_event();
@@ -842,13 +849,13 @@ fn stale_reattach_reply_is_ignored() {
         assert_eq!(current_tick_id(&harness), None);
         harness.frame(next, clock_observed("d", state.clone()));
         for event in harness.clock_events() {
-            assert_eq!(*state_of(&event), state);
+            assert_eq!(*expect_state(&event), state);
         }
         // Later events come from the new connection.
         harness.frame(next, clock_observed("d", clock(9, paced())));
         harness.frame(next, clock_ticked("d", 9, 1));
-        assert_eq!(*state_of(&harness.clock_event()), clock(9, paced()));
-        assert_eq!(tick_of(&harness.clock_event()), (9, 1));
+        assert_eq!(*expect_state(&harness.clock_event()), clock(9, paced()));
+        assert_eq!(expect_tick(&harness.clock_event()), (9, 1));
     }
 }
 
@@ -962,7 +969,7 @@ fn stopped_attach_is_recovered() {
             let read = harness.engine.domain_clock("d").unwrap();
             assert_eq!(read.clock, clock(7, paced()), "the session follows it");
             harness.frame(conn, clock_ticked("d", 7, 1));
-            assert_eq!(tick_of(&harness.clock_event()), (7, 1));
+            assert_eq!(expect_tick(&harness.clock_event()), (7, 1));
         }
     }
 }
@@ -980,7 +987,7 @@ fn clocks_of_two_domains_do_not_mix() {
     let mut seen: Vec<_> = harness
         .clock_events()
         .iter()
-        .map(|event| (event.domain.to_string(), tick_of(event)))
+        .map(|event| (event.domain.to_string(), expect_tick(event)))
         .collect();
     seen.sort();
     assert_eq!(seen, [("d".to_owned(), (7, 11)), ("e".to_owned(), (3, 10))]);
@@ -993,7 +1000,7 @@ fn clocks_of_two_domains_do_not_mix() {
     harness.frame(conn, clock_ticked("e", 3, 11));
     harness.frame(conn, clock_ticked("d", 7, 12));
     let event = harness.clock_event();
-    assert_eq!((&*event.domain, tick_of(&event)), ("d", (7, 12)));
+    assert_eq!((&*event.domain, expect_tick(&event)), ("d", (7, 12)));
     harness.no_clock_event();
 }
 
@@ -1005,7 +1012,7 @@ fn reader_waits_without_attachments() {
     assert!(harness.is_waiting(reader));
     harness.follow(conn, "d", clock(7, paced()));
     harness.frame(conn, clock_ticked("d", 7, 1));
-    assert_eq!(tick_of(&read(&mut harness, reader)), (7, 1));
+    assert_eq!(expect_tick(&read(&mut harness, reader)), (7, 1));
     let reader = harness.call(Call::NextClockEvent);
     harness.shut_down();
     harness.fails(reader, ErrorKind::Closed);
@@ -1027,8 +1034,8 @@ fn gaps_are_coalesced() {
     }
     let events = harness.clock_events();
     assert_eq!(events[0].kind, ClockEventKind::Interrupted);
-    assert_eq!(*state_of(&events[1]), clock(17, paced()));
-    assert_eq!(tick_of(&events[2]), (17, 1));
+    assert_eq!(*expect_state(&events[1]), clock(17, paced()));
+    assert_eq!(expect_tick(&events[2]), (17, 1));
     assert_eq!(events.len(), 3, "{events:?}");
 }
 
@@ -1484,8 +1491,8 @@ fn abandoned_attach_reports_state() {
     harness.fails(call, ErrorKind::Cancelled);
     harness.reply(conn, attach_id, clock_attached("d", clock(8, paced())));
     harness.frame(conn, clock_ticked("d", 8, 3));
-    assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
-    assert_eq!(tick_of(&harness.clock_event()), (8, 3));
+    assert_eq!(*expect_state(&harness.clock_event()), clock(8, paced()));
+    assert_eq!(expect_tick(&harness.clock_event()), (8, 3));
 }
 
 // rule: B-9, B-11, K-5
@@ -1505,8 +1512,8 @@ fn abandoned_attach_reports_restored_state() {
     ));
     harness.reply(conn, attach_id, clock_attached("d", clock(8, paced())));
     harness.frame(conn, clock_ticked("d", 8, 3));
-    assert_eq!(*state_of(&harness.clock_event()), clock(8, paced()));
-    assert_eq!(tick_of(&harness.clock_event()), (8, 3));
+    assert_eq!(*expect_state(&harness.clock_event()), clock(8, paced()));
+    assert_eq!(expect_tick(&harness.clock_event()), (8, 3));
 }
 
 // rule: K-1, K-5, D-1
@@ -1539,12 +1546,12 @@ fn late_attach_reply_on_retired_exchange_is_ignored() {
         harness.no_clock_event();
         // The first session holds it until the third one does.
         harness.frame(first, clock_ticked("d", 7, 11));
-        assert_eq!(tick_of(&harness.clock_event()), (7, 11), "{late:?}");
+        assert_eq!(expect_tick(&harness.clock_event()), (7, 11), "{late:?}");
         harness.reply(third, attach, clock_attached("d", clock(7, paced())));
         assert_eq!(current_tick_id(&harness), Some(11), "{late:?}");
         harness.no_clock_event();
         harness.frame(third, clock_ticked("d", 7, 12));
-        assert_eq!(tick_of(&harness.clock_event()), (7, 12), "{late:?}");
+        assert_eq!(expect_tick(&harness.clock_event()), (7, 12), "{late:?}");
         assert!(harness.is_reset(first) && harness.is_reset(second));
         harness.pass(5 * SEC);
         harness.complete(third, call, &reference);
@@ -1643,13 +1650,13 @@ fn other_domain_does_not_wait_for_retired_exchange() {
     harness.outcome(call);
     harness.follow(next, "e", clock(1, paced()));
     harness.frame(next, clock_ticked("e", 1, 1));
-    assert_eq!(tick_of(&harness.clock_event()), (1, 1));
+    assert_eq!(expect_tick(&harness.clock_event()), (1, 1));
 }
 
 // ---- dedicated readers
 
 fn next(harness: &mut Harness, clock_in_state: ClockId) -> Option<CallResult> {
-    let call = harness.call(Call::NextClockEventOf(clock_in_state));
+    let call = harness.call(Call::NextDomainClockEvent(clock_in_state));
     if harness.is_waiting(call) {
         harness.stop(call, Stop::Deadline);
         harness.fails(call, ErrorKind::Deadline);
@@ -1664,22 +1671,22 @@ fn dedicated_reader_is_exclusive() {
     let (mut harness, conn) = following();
     harness.execute("USE e;");
     harness.follow(conn, "e", clock(3, paced()));
-    assert!(harness.engine.hold_clock("nowhere").is_none());
-    let own = harness.engine.hold_clock("d").unwrap();
+    assert!(harness.engine.add_clock_reader("nowhere").is_none());
+    let own = harness.engine.add_clock_reader("d").unwrap();
     for tick in 1..=3 {
         harness.frame(conn, clock_ticked("d", 7, tick));
         harness.frame(conn, clock_ticked("e", 3, tick));
     }
     let others = harness.clock_events();
     assert_eq!(others.len(), 1, "{others:?}");
-    assert_eq!((&*others[0].domain, tick_of(&others[0])), ("e", (3, 3)));
+    assert_eq!((&*others[0].domain, expect_tick(&others[0])), ("e", (3, 3)));
     let newest = next(&mut harness, own);
-    assert!(matches!(newest, Some(CallResult::ClockEvent(event)) if tick_of(&event) == (7, 3)));
+    assert!(matches!(newest, Some(CallResult::ClockEvent(event)) if expect_tick(&event) == (7, 3)));
     assert!(next(&mut harness, own).is_none());
     // After the release, events go to session-wide readers.
     harness.frame(conn, clock_ticked("d", 7, 4));
-    harness.engine.release_clock(harness.time(), own);
-    assert_eq!(tick_of(&harness.clock_event()), (7, 4));
+    harness.engine.remove_clock_reader(harness.time(), own);
+    assert_eq!(expect_tick(&harness.clock_event()), (7, 4));
 }
 
 // rule: K-2, K-3
@@ -1687,7 +1694,7 @@ fn dedicated_reader_is_exclusive() {
 fn reader_ends_with_attachment() {
     for detached in [false, true] {
         let (mut harness, conn) = following();
-        let own = harness.engine.hold_clock("d").unwrap();
+        let own = harness.engine.add_clock_reader("d").unwrap();
         harness.frame(conn, clock_ticked("d", 7, 1));
         if detached {
             let (detach, ..) = harness.execute(DETACH);
@@ -1714,7 +1721,7 @@ fn reader_ends_with_attachment() {
             next(&mut harness, own),
             Some(CallResult::EndOfStream)
         ));
-        assert_eq!(tick_of(&harness.clock_event()), (8, 1));
+        assert_eq!(expect_tick(&harness.clock_event()), (8, 1));
     }
 }
 

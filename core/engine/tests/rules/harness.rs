@@ -16,11 +16,11 @@ use crate::common::frames::*;
 use crate::common::invariants::Invariants;
 use crate::common::{Rng, EPOCH, MS, SEC};
 
-pub const REQUEST_TIMEOUT: u64 = 10 * SEC;
-pub const RETRY_TIMEOUT: u64 = 40 * SEC;
-pub const ARCHIVE_TIMEOUT: u64 = 600 * SEC;
+pub(crate) const REQUEST_TIMEOUT: u64 = 10 * SEC;
+pub(crate) const RETRY_TIMEOUT: u64 = 40 * SEC;
+pub(crate) const ARCHIVE_TIMEOUT: u64 = 600 * SEC;
 
-pub struct Harness {
+pub(crate) struct Harness {
     pub engine: Engine,
     pub now: u64,
     pub watch: Invariants,
@@ -36,25 +36,25 @@ pub struct Harness {
 }
 
 impl Harness {
-    pub fn new(seeds: &[&str]) -> Self {
+    pub(crate) fn new(seeds: &[&str]) -> Self {
         Self::with(seeds, Some("d"))
     }
 
-    pub fn with(seeds: &[&str], domain: Option<&str>) -> Self {
+    pub(crate) fn with(seeds: &[&str], domain: Option<&str>) -> Self {
         Self::build(seeds, domain, RETRY_TIMEOUT, 1)
     }
 
-    pub fn with_retry_timeout(retry_timeout: u64) -> Self {
+    pub(crate) fn with_retry_timeout(retry_timeout: u64) -> Self {
         Self::build(&["http://a:1"], Some("d"), retry_timeout, 1)
     }
 
     /// Creates a harness with its own jitter seed.
-    pub fn with_seed(seed: u64) -> Self {
+    pub(crate) fn with_seed(seed: u64) -> Self {
         Self::build(&["http://a:1"], Some("d"), RETRY_TIMEOUT, seed)
     }
 
     /// Creates a connected harness with a small event buffer.
-    pub fn with_buffer_limit(bytes: usize) -> (Self, ConnId) {
+    pub(crate) fn with_buffer_limit(bytes: usize) -> (Self, ConnId) {
         let config = Self::config(&["http://a:1"], Some("d"), RETRY_TIMEOUT, 1);
         let limits = Limits {
             subscription: bytes,
@@ -99,13 +99,13 @@ impl Harness {
     }
 
     /// An engine with a session on a server that leads.
-    pub fn connected() -> (Self, ConnId) {
+    pub(crate) fn connected() -> (Self, ConnId) {
         let mut harness = Self::new(&["http://a:1"]);
         let conn = harness.connect();
         (harness, conn)
     }
 
-    pub fn connect(&mut self) -> ConnId {
+    pub(crate) fn connect(&mut self) -> ConnId {
         let call = self.call(Call::Connect);
         let (conn, _) = self.opened();
         self.greet(conn);
@@ -113,7 +113,7 @@ impl Harness {
         conn
     }
 
-    pub fn time(&self) -> Now {
+    pub(crate) fn time(&self) -> Now {
         Now {
             mono: self.now,
             unix_millis: EPOCH + self.now / MS,
@@ -121,7 +121,7 @@ impl Harness {
     }
 
     fn pump(&mut self) {
-        while let Some(output) = self.engine.output() {
+        while let Some(output) = self.engine.poll_output() {
             let message = self.watch.output(self.now, &output);
             self.trace(&output, message.as_ref());
             match output {
@@ -160,7 +160,7 @@ impl Harness {
 
     // ---- the host
 
-    pub fn call(&mut self, request: Call) -> CallId {
+    pub(crate) fn call(&mut self, request: Call) -> CallId {
         let call = CallId(self.next_call);
         self.next_call += 1;
         self.engine.call(self.time(), call, request);
@@ -168,14 +168,18 @@ impl Harness {
         call
     }
 
-    pub fn prepare(&mut self, query: &str) -> (ExecutionId, String) {
+    pub(crate) fn prepare(&mut self, query: &str) -> (ExecutionId, String) {
         let entropy = self.rng.entropy();
         let (id, reference) = self.engine.prepare(self.time(), query, entropy);
         self.pump();
         (id, reference.to_string())
     }
 
-    pub fn prepare_with(&mut self, query: &str, options: PrepareOptions) -> (ExecutionId, String) {
+    pub(crate) fn prepare_with(
+        &mut self,
+        query: &str,
+        options: PrepareOptions,
+    ) -> (ExecutionId, String) {
         let entropy = self.rng.entropy();
         let now = self.time();
         let (id, reference) = self
@@ -185,12 +189,12 @@ impl Harness {
         (id, reference.to_string())
     }
 
-    pub fn execute(&mut self, query: &str) -> (CallId, ExecutionId, String) {
+    pub(crate) fn execute(&mut self, query: &str) -> (CallId, ExecutionId, String) {
         let (execution, reference) = self.prepare(query);
         (self.call(Call::Execute(execution)), execution, reference)
     }
 
-    pub fn suggest(&mut self, input: &str) -> CallId {
+    pub(crate) fn suggest(&mut self, input: &str) -> CallId {
         self.call(Call::Suggest {
             input: input.into(),
             cursor: input.len() as u32,
@@ -199,61 +203,61 @@ impl Harness {
         })
     }
 
-    pub fn stop(&mut self, call: CallId, reason: Stop) {
+    pub(crate) fn stop(&mut self, call: CallId, reason: Stop) {
         self.engine.stop(self.time(), call, reason);
         self.pump();
     }
 
-    pub fn release_subscription(&mut self, id: SubscriptionId) {
-        self.engine.release_subscription(self.time(), id);
+    pub(crate) fn release_subscription(&mut self, id: SubscriptionId) {
+        self.engine.remove_subscription_reader(self.time(), id);
         self.pump();
     }
 
-    pub fn close_subscription(&mut self, id: SubscriptionId) {
+    pub(crate) fn close_subscription(&mut self, id: SubscriptionId) {
         self.engine.close_subscription(self.time(), id);
         self.pump();
     }
 
-    pub fn abandon(&mut self, begin: ExecutionId) {
+    pub(crate) fn abandon(&mut self, begin: ExecutionId) {
         let entropy = self.rng.entropy();
         self.engine.abandon(self.time(), begin, entropy);
         self.pump();
     }
 
-    pub fn shut_down(&mut self) {
+    pub(crate) fn shut_down(&mut self) {
         self.engine.shut_down();
         self.pump();
     }
 
-    pub fn is_waiting(&self, call: CallId) -> bool {
+    pub(crate) fn is_waiting(&self, call: CallId) -> bool {
         !self.results.contains_key(&call)
     }
 
-    pub fn result(&mut self, call: CallId) -> Result<CallResult, Error> {
+    pub(crate) fn result(&mut self, call: CallId) -> Result<CallResult, Error> {
         self.results
             .remove(&call)
             .unwrap_or_else(|| panic!("{call:?} is still waiting"))
     }
 
-    pub fn outcome(&mut self, call: CallId) -> Arc<Outcome> {
+    pub(crate) fn outcome(&mut self, call: CallId) -> Arc<Outcome> {
         match self.result(call) {
             Ok(CallResult::Outcome(outcome)) => outcome,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn error(&mut self, call: CallId) -> Error {
+    pub(crate) fn error(&mut self, call: CallId) -> Error {
         self.result(call).expect_err("a failure")
     }
 
-    pub fn fails(&mut self, call: CallId, kind: ErrorKind) -> Error {
+    pub(crate) fn fails(&mut self, call: CallId, kind: ErrorKind) -> Error {
         let error = self.error(call);
         assert_eq!(error.kind, kind, "{error:?}");
         error
     }
 
     /// Returns the next event, which must be ready.
-    pub fn event(&mut self) -> Event {
+    pub(crate) fn event(&mut self) -> Event {
         let call = self.call(Call::NextEvent);
         match self.result(call) {
             Ok(CallResult::Event(event)) => event,
@@ -261,7 +265,7 @@ impl Harness {
         }
     }
 
-    pub fn no_event(&mut self) {
+    pub(crate) fn no_event(&mut self) {
         let call = self.call(Call::NextEvent);
         assert!(self.is_waiting(call), "{:?}", self.results.get(&call));
         self.stop(call, Stop::Cancelled);
@@ -269,7 +273,7 @@ impl Harness {
     }
 
     /// Drains the ready events.
-    pub fn events(&mut self) -> Vec<Event> {
+    pub(crate) fn events(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         loop {
             let call = self.call(Call::NextEvent);
@@ -288,43 +292,43 @@ impl Harness {
     // ---- the network
 
     /// The next connection the engine asked for.
-    pub fn opened(&mut self) -> (ConnId, String) {
+    pub(crate) fn opened(&mut self) -> (ConnId, String) {
         self.opens.pop_front().expect("no connection is asked for")
     }
 
-    pub fn opens_nothing(&mut self) {
+    pub(crate) fn opens_nothing(&mut self) {
         assert!(self.opens.is_empty(), "{:?}", self.opens);
     }
 
-    pub fn will_open(&self) -> bool {
+    pub(crate) fn will_open(&self) -> bool {
         !self.opens.is_empty()
     }
 
     /// Lets time pass until the engine asks for a connection.
-    pub fn reopened(&mut self) -> (ConnId, String) {
+    pub(crate) fn reopened(&mut self) -> (ConnId, String) {
         self.reopens().expect("no connection, and no wake-up")
     }
 
     /// Like [`Harness::reopened`], but returns `None` if the engine is idle.
-    pub fn reopens(&mut self) -> Option<(ConnId, String)> {
+    pub(crate) fn reopens(&mut self) -> Option<(ConnId, String)> {
         for _ in 0..1000 {
             if self.will_open() {
                 return Some(self.opened());
             }
-            let at = self.engine.wakeup()?;
+            let at = self.engine.next_wakeup()?;
             self.pass_to(at.max(self.now));
         }
         panic!("no connection within 1000 wake-ups");
     }
 
     /// Like [`Harness::reopened`], followed by a greeting from the leader.
-    pub fn reconnected(&mut self) -> ConnId {
+    pub(crate) fn reconnected(&mut self) -> ConnId {
         let (conn, _) = self.reopened();
         self.greet(conn);
         conn
     }
 
-    pub fn frame(&mut self, conn: ConnId, frame: impl AsRef<[u8]>) {
+    pub(crate) fn frame(&mut self, conn: ConnId, frame: impl AsRef<[u8]>) {
         let input = Input::Frame {
             conn,
             frame: Frame::copy_from(frame.as_ref()),
@@ -334,48 +338,48 @@ impl Harness {
         self.pump();
     }
 
-    pub fn reply(&mut self, conn: ConnId, id: u64, body: ReplyBody) {
+    pub(crate) fn reply(&mut self, conn: ConnId, id: u64, body: ReplyBody) {
         self.frame(conn, reply(id, body));
     }
 
-    pub fn greet(&mut self, conn: ConnId) {
+    pub(crate) fn greet(&mut self, conn: ConnId) {
         self.greet_as(conn, leads_itself());
     }
 
-    pub fn greet_as(&mut self, conn: ConnId, who: Leadership) {
+    pub(crate) fn greet_as(&mut self, conn: ConnId, who: Leadership) {
         self.frame(conn, leadership(who));
         self.frame(conn, encode_server(&domains(&["d"])).unwrap());
     }
 
-    pub fn close(&mut self, conn: ConnId, cause: Cause) {
+    pub(crate) fn close(&mut self, conn: ConnId, cause: Cause) {
         let input = Input::Closed { conn, cause };
         self.watch.input(&input);
         self.engine.input(self.time(), input);
         self.pump();
     }
 
-    pub fn lose(&mut self, conn: ConnId) {
+    pub(crate) fn lose(&mut self, conn: ConnId) {
         self.close(conn, Cause::Lost("reset by peer".into()));
     }
 
     /// The next message the engine sent on a connection.
-    pub fn sent(&mut self, conn: ConnId) -> ClientMessage {
+    pub(crate) fn sent(&mut self, conn: ConnId) -> ClientMessage {
         self.sent
             .get_mut(&conn)
             .and_then(VecDeque::pop_front)
             .expect("nothing was sent")
     }
 
-    pub fn all_sent(&mut self, conn: ConnId) -> Vec<ClientMessage> {
+    pub(crate) fn all_sent(&mut self, conn: ConnId) -> Vec<ClientMessage> {
         self.sent.remove(&conn).unwrap_or_default().into()
     }
 
-    pub fn sends_nothing(&mut self, conn: ConnId) {
+    pub(crate) fn sends_nothing(&mut self, conn: ConnId) {
         let sent = self.all_sent(conn);
         assert!(sent.is_empty(), "{sent:?}");
     }
 
-    pub fn command(&mut self, conn: ConnId) -> (u64, CommandRequest) {
+    pub(crate) fn command(&mut self, conn: ConnId) -> (u64, CommandRequest) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::CommandRequest(command) => (message.request_id, command),
@@ -383,7 +387,7 @@ impl Harness {
         }
     }
 
-    pub fn subscribe(&mut self, conn: ConnId) -> (u64, SubscribeRequest) {
+    pub(crate) fn subscribe(&mut self, conn: ConnId) -> (u64, SubscribeRequest) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::SubscribeRequest(subscribe) => (message.request_id, subscribe),
@@ -391,7 +395,7 @@ impl Harness {
         }
     }
 
-    pub fn unsubscribe(&mut self, conn: ConnId) -> (u64, String) {
+    pub(crate) fn unsubscribe(&mut self, conn: ConnId) -> (u64, String) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::UnsubscribeRequest(request) => {
@@ -401,16 +405,21 @@ impl Harness {
         }
     }
 
-    pub fn is_reset(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_reset(&self, conn: ConnId) -> bool {
         self.watch.conns[&conn].reset
     }
 
     /// Opens a subscription of [`numbers`] rows.
-    pub fn subscription(&mut self, conn: ConnId, name: &str, generation: u64) -> ExecutionId {
-        self.subscription_of(conn, name, generation, numbers())
+    pub(crate) fn subscription(
+        &mut self,
+        conn: ConnId,
+        name: &str,
+        generation: u64,
+    ) -> ExecutionId {
+        self.subscription_with(conn, name, generation, numbers())
     }
 
-    pub fn subscription_of(
+    pub(crate) fn subscription_with(
         &mut self,
         conn: ConnId,
         name: &str,
@@ -430,7 +439,7 @@ impl Harness {
 
     // ---- clocks
 
-    pub fn clock_attach(&mut self, conn: ConnId) -> (u64, String) {
+    pub(crate) fn clock_attach(&mut self, conn: ConnId) -> (u64, String) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::AttachDomainClockRequest(attach) => (message.request_id, attach.domain),
@@ -438,7 +447,7 @@ impl Harness {
         }
     }
 
-    pub fn clock_detach(&mut self, conn: ConnId) -> (u64, String) {
+    pub(crate) fn clock_detach(&mut self, conn: ConnId) -> (u64, String) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::DetachDomainClockRequest(detach) => (message.request_id, detach.domain),
@@ -447,7 +456,7 @@ impl Harness {
     }
 
     /// Follows the clock of the selected domain.
-    pub fn follow(&mut self, conn: ConnId, domain: &str, clock: DomainClockObservation) {
+    pub(crate) fn follow(&mut self, conn: ConnId, domain: &str, clock: DomainClockObservation) {
         let (call, ..) = self.execute("ATTACH DOMAIN CLOCK;");
         let (id, requested) = self.clock_attach(conn);
         assert_eq!(requested, domain);
@@ -455,7 +464,7 @@ impl Harness {
         self.outcome(call);
     }
 
-    pub fn clock_event(&mut self) -> ClockEvent {
+    pub(crate) fn clock_event(&mut self) -> ClockEvent {
         let call = self.call(Call::NextClockEvent);
         match self.result(call) {
             Ok(CallResult::ClockEvent(event)) => event,
@@ -463,13 +472,13 @@ impl Harness {
         }
     }
 
-    pub fn no_clock_event(&mut self) {
+    pub(crate) fn no_clock_event(&mut self) {
         let events = self.clock_events();
         assert!(events.is_empty(), "{events:?}");
     }
 
     /// Drains the ready clock events.
-    pub fn clock_events(&mut self) -> Vec<ClockEvent> {
+    pub(crate) fn clock_events(&mut self) -> Vec<ClockEvent> {
         let mut events = Vec::new();
         loop {
             let call = self.call(Call::NextClockEvent);
@@ -487,7 +496,7 @@ impl Harness {
 
     // ---- producers and consumers
 
-    pub fn wanted(endpoint: &str) -> OpenRequest {
+    pub(crate) fn wanted(endpoint: &str) -> OpenRequest {
         OpenRequest {
             domain: "d".into(),
             endpoint: endpoint.into(),
@@ -497,18 +506,18 @@ impl Harness {
         }
     }
 
-    pub fn open(&mut self, role: Role, endpoint: &str) -> CallId {
+    pub(crate) fn open(&mut self, role: Role, endpoint: &str) -> CallId {
         self.call(Call::Open(role, Self::wanted(endpoint)))
     }
 
-    pub fn endpoint(&mut self, call: CallId) -> EndpointId {
+    pub(crate) fn endpoint(&mut self, call: CallId) -> EndpointId {
         match self.result(call) {
             Ok(CallResult::Endpoint(id, _)) => id,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn open_ingestor(&mut self, conn: ConnId) -> (u64, OpenIngestorRequest) {
+    pub(crate) fn open_ingestor(&mut self, conn: ConnId) -> (u64, OpenIngestorRequest) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::OpenIngestorRequest(open) => (message.request_id, open),
@@ -516,7 +525,7 @@ impl Harness {
         }
     }
 
-    pub fn open_emitter(&mut self, conn: ConnId) -> (u64, OpenEmitterRequest) {
+    pub(crate) fn open_emitter(&mut self, conn: ConnId) -> (u64, OpenEmitterRequest) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::OpenEmitterRequest(open) => (message.request_id, open),
@@ -525,18 +534,22 @@ impl Harness {
     }
 
     /// A producer and its identity on the connection.
-    pub fn producer(&mut self, conn: ConnId) -> (EndpointId, u64) {
-        self.producer_of(conn, ingestor("d", "i"))
+    pub(crate) fn producer(&mut self, conn: ConnId) -> (EndpointId, u64) {
+        self.producer_with(conn, ingestor("d", "i"))
     }
 
-    pub fn producer_of(&mut self, conn: ConnId, opened: ProducerOpened) -> (EndpointId, u64) {
+    pub(crate) fn producer_with(
+        &mut self,
+        conn: ConnId,
+        opened: ProducerOpened,
+    ) -> (EndpointId, u64) {
         let call = self.open(Role::Producer, "i");
         let (wire, _) = self.open_ingestor(conn);
         self.reply(conn, wire, producer_opened(opened));
         (self.endpoint(call), wire)
     }
 
-    pub fn consumer(&mut self, conn: ConnId) -> (EndpointId, u64) {
+    pub(crate) fn consumer(&mut self, conn: ConnId) -> (EndpointId, u64) {
         let call = self.open(Role::Consumer, "e");
         let (wire, _) = self.open_emitter(conn);
         self.reply(conn, wire, consumer_opened(emitter("d", "e")));
@@ -544,12 +557,12 @@ impl Harness {
     }
 
     /// Submits a batch, which must get credit immediately.
-    pub fn submit(&mut self, producer: EndpointId, number: u64) -> u64 {
+    pub(crate) fn submit(&mut self, producer: EndpointId, number: u64) -> u64 {
         let call = self.call(Call::Submit(producer, content(number)));
         self.submitted(call)
     }
 
-    pub fn submitted(&mut self, call: CallId) -> u64 {
+    pub(crate) fn submitted(&mut self, call: CallId) -> u64 {
         match self.result(call) {
             Ok(CallResult::Submitted(submission)) => submission,
             other => panic!("{other:?}"),
@@ -557,7 +570,7 @@ impl Harness {
     }
 
     /// The next batch that was sent: its request, its producer and its bytes.
-    pub fn batch(&mut self, conn: ConnId) -> (u64, u64, bytes::Bytes) {
+    pub(crate) fn batch(&mut self, conn: ConnId) -> (u64, u64, bytes::Bytes) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::SubmitBatchRequest(batch) => {
@@ -568,19 +581,19 @@ impl Harness {
     }
 
     /// Returns a submission's outcome, which must be ready.
-    pub fn rejoin(&mut self, producer: EndpointId, submission: u64) -> SubmissionOutcome {
+    pub(crate) fn rejoin(&mut self, producer: EndpointId, submission: u64) -> SubmissionOutcome {
         let call = self.call(Call::Rejoin(producer, submission));
         self.submission(call)
     }
 
-    pub fn submission(&mut self, call: CallId) -> SubmissionOutcome {
+    pub(crate) fn submission(&mut self, call: CallId) -> SubmissionOutcome {
         match self.result(call) {
             Ok(CallResult::Submission(outcome)) => outcome,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn read(&mut self, conn: ConnId) -> (u64, u64) {
+    pub(crate) fn read(&mut self, conn: ConnId) -> (u64, u64) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::ReadEmitterBatchRequest(read) => (message.request_id, read.consumer),
@@ -588,7 +601,7 @@ impl Harness {
         }
     }
 
-    pub fn delivery(&mut self, call: CallId) -> Delivery {
+    pub(crate) fn delivery(&mut self, call: CallId) -> Delivery {
         match self.result(call) {
             Ok(CallResult::Delivery(delivery)) => delivery,
             other => panic!("{other:?}"),
@@ -596,7 +609,7 @@ impl Harness {
     }
 
     /// Reads an attempt that the server has ready.
-    pub fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         conn: ConnId,
         consumer: EndpointId,
@@ -609,11 +622,11 @@ impl Harness {
         self.delivery(call)
     }
 
-    pub fn settle(&mut self, delivery: &Delivery, decision: Decision) -> CallId {
+    pub(crate) fn settle(&mut self, delivery: &Delivery, decision: Decision) -> CallId {
         self.call(Call::Settle(delivery.clone(), decision))
     }
 
-    pub fn settlement(&mut self, conn: ConnId) -> (u64, SettleEmitterBatchRequest) {
+    pub(crate) fn settlement(&mut self, conn: ConnId) -> (u64, SettleEmitterBatchRequest) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::SettleEmitterBatchRequest(settle) => (message.request_id, settle),
@@ -621,7 +634,7 @@ impl Harness {
         }
     }
 
-    pub fn settled(&mut self, call: CallId) -> Settlement {
+    pub(crate) fn settled(&mut self, call: CallId) -> Settlement {
         match self.result(call) {
             Ok(CallResult::Settled(settlement)) => settlement,
             other => panic!("{other:?}"),
@@ -631,7 +644,7 @@ impl Harness {
     // ---- transactions
 
     /// Begins a transaction.
-    pub fn begin(&mut self, conn: ConnId, id: &str) {
+    pub(crate) fn begin(&mut self, conn: ConnId, id: &str) {
         let (call, _, reference) = self.execute("BEGIN;");
         let (request, _) = self.command(conn);
         self.reply(
@@ -643,7 +656,7 @@ impl Harness {
     }
 
     /// Appends a statement; the request that carried it.
-    pub fn append(&mut self, conn: ConnId, id: &str, accepted: u64) -> CommandRequest {
+    pub(crate) fn append(&mut self, conn: ConnId, id: &str, accepted: u64) -> CommandRequest {
         let (call, _, reference) = self.execute("CREATE SCHEMA a (b I64);");
         let (request, command) = self.command(conn);
         self.reply(conn, request, appended(&reference, id, accepted, 1));
@@ -651,7 +664,7 @@ impl Harness {
         command
     }
 
-    pub fn transaction_attach(&mut self, conn: ConnId) -> (u64, String) {
+    pub(crate) fn transaction_attach(&mut self, conn: ConnId) -> (u64, String) {
         let message = self.sent(conn);
         match message.request {
             ClientRequest::AttachTransactionRequest(attach) => {
@@ -665,7 +678,7 @@ impl Harness {
 
     /// Runs a command and redirects it to `uri`. Returns the new connection, the call and its
     /// reference.
-    pub fn redirected(&mut self, conn: ConnId, uri: &str) -> (ConnId, CallId, String) {
+    pub(crate) fn redirected(&mut self, conn: ConnId, uri: &str) -> (ConnId, CallId, String) {
         let (call, _, reference) = self.execute("CREATE SCHEMA a (b I64);");
         let (id, _) = self.command(conn);
         let leader = Some(endpoints("n", Some(uri)));
@@ -677,7 +690,7 @@ impl Harness {
     }
 
     /// Completes the command that is the next message on a connection.
-    pub fn complete(&mut self, conn: ConnId, call: CallId, reference: &str) {
+    pub(crate) fn complete(&mut self, conn: ConnId, call: CallId, reference: &str) {
         let (id, command) = self.command(conn);
         assert_eq!(command.execution_reference, reference);
         self.reply(conn, id, completed(reference));
@@ -688,11 +701,11 @@ impl Harness {
 
     fn pass_to(&mut self, to: u64) {
         let mut idle = 0;
-        while let Some(at) = self.engine.wakeup().filter(|at| *at <= to) {
+        while let Some(at) = self.engine.next_wakeup().filter(|at| *at <= to) {
             self.now = self.now.max(at);
             self.engine.wake(self.time());
             self.pump();
-            if self.engine.wakeup().is_some_and(|at| at <= self.now) {
+            if self.engine.next_wakeup().is_some_and(|at| at <= self.now) {
                 idle += 1;
                 assert!(idle < 10, "a wake-up that stays due");
             } else {
@@ -705,7 +718,7 @@ impl Harness {
     }
 
     /// Advances time while answering probes. Returns all other requests sent.
-    pub fn quiet(&mut self, conn: ConnId, time: u64) -> Vec<ClientMessage> {
+    pub(crate) fn quiet(&mut self, conn: ConnId, time: u64) -> Vec<ClientMessage> {
         let end = self.now + time;
         let mut rest = Vec::new();
         loop {
@@ -724,7 +737,7 @@ impl Harness {
     }
 
     /// Advances time, firing each timer on schedule.
-    pub fn pass(&mut self, time: u64) {
+    pub(crate) fn pass(&mut self, time: u64) {
         self.pass_to(self.now + time);
     }
 }

@@ -224,7 +224,7 @@ fn initially_suspended_producer_waits() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.admission = ProducerAdmission::Suspended;
-    let (producer, wire) = harness.producer_of(conn, opened);
+    let (producer, wire) = harness.producer_with(conn, opened);
     harness.submit(producer, 1);
     harness.pass(SEC);
     harness.sends_nothing(conn);
@@ -274,7 +274,7 @@ fn oversized_batch_is_not_sent() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.max_batch_bytes = 500;
-    let (producer, _) = harness.producer_of(conn, opened);
+    let (producer, _) = harness.producer_with(conn, opened);
     for length in [0, 501, 5000] {
         let call = harness.call(Call::Submit(producer, vec![1; length].into()));
         harness.fails(call, ErrorKind::InvalidArgument);
@@ -351,7 +351,7 @@ fn byte_credit_is_enforced() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 100;
-    let (producer, _) = harness.producer_of(conn, opened);
+    let (producer, _) = harness.producer_with(conn, opened);
     let mut submissions = Vec::new();
     for _ in 0..2 {
         let call = harness.call(Call::Submit(producer, vec![7; 400].into()));
@@ -551,7 +551,7 @@ fn retried_batch_keeps_credit() {
 
 // rule: P-6, SM-5
 #[test]
-fn nothing_new_is_sent_while_admission_is_suspended() {
+fn suspension_pauses_sending() {
     let (mut harness, conn, producer, wire) = producing();
     let first = harness.submit(producer, 1);
     let (request, ..) = harness.batch(conn);
@@ -874,7 +874,7 @@ fn loss_leaves_sent_batches_unknown() {
     let (mut harness, conn) = Harness::connected();
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 10;
-    let (producer, wire) = harness.producer_of(conn, opened.clone());
+    let (producer, wire) = harness.producer_with(conn, opened.clone());
     let sent = harness.submit(producer, 1);
     let busy = harness.submit(producer, 2);
     harness.batch(conn);
@@ -1330,7 +1330,7 @@ fn batches_ignore_in_flight_limit() {
     let mut opened = ingestor("d", "i");
     opened.granted_batches = 60;
     opened.granted_bytes = 10_000;
-    let (producer, _) = harness.producer_of(conn, opened);
+    let (producer, _) = harness.producer_with(conn, opened);
     for number in 0..60 {
         harness.submit(producer, number);
     }

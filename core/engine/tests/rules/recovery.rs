@@ -156,7 +156,7 @@ fn ten_minutes(harness: &mut Harness, mut node: impl FnMut(&mut Harness, ConnId)
             attempts += 1;
             node(harness, conn);
         }
-        match harness.engine.wakeup() {
+        match harness.engine.next_wakeup() {
             Some(at) if at < end => harness.pass(at.saturating_sub(harness.now)),
             _ => return attempts,
         }
@@ -636,7 +636,7 @@ fn calls_time_out_without_server() {
     // Only the producer wants the session back.
     harness.engine.free_endpoint(harness.time(), producer);
     harness.opens_nothing();
-    assert_eq!(harness.engine.wakeup(), None, "nothing is left to do");
+    assert_eq!(harness.engine.next_wakeup(), None, "nothing is left to do");
 }
 
 // rule: D-6, D-5, F-8, E-3

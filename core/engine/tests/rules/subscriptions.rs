@@ -197,7 +197,7 @@ fn ended_subscription_is_not_reopened() {
         // Subscribing again opens a new generation with the current schema.
         let mut changed = numbers();
         changed.fields.pop();
-        harness.subscription_of(conn, "s", 9, changed);
+        harness.subscription_with(conn, "s", 9, changed);
         let row = [vec![number(1)]];
         harness.frame(
             conn,
@@ -744,7 +744,7 @@ fn big(name: &str, generation: u64, bytes: usize) -> Vec<u8> {
 #[test]
 fn subscription_buffers_32_mib() {
     let (mut harness, conn) = Harness::connected();
-    harness.subscription_of(conn, "s", 1, wide());
+    harness.subscription_with(conn, "s", 1, wide());
     let nearly = (4 << 20) - 4096;
     for _ in 0..8 {
         harness.frame(conn, big("s", 1, nearly));
@@ -761,7 +761,7 @@ fn subscription_buffers_32_mib() {
 #[test]
 fn reading_makes_room() {
     let (mut harness, conn) = Harness::connected();
-    harness.subscription_of(conn, "s", 1, wide());
+    harness.subscription_with(conn, "s", 1, wide());
     let nearly = (4 << 20) - 4096;
     for _ in 0..20 {
         harness.frame(conn, big("s", 1, nearly));
@@ -782,7 +782,7 @@ fn session_limit_evicts_largest_buffer() {
     let (mut harness, conn) = Harness::connected();
     let names: Vec<String> = (0..10).map(|index| format!("s{index}")).collect();
     for (index, name) in names.iter().enumerate() {
-        harness.subscription_of(conn, name, index as u64 + 1, wide());
+        harness.subscription_with(conn, name, index as u64 + 1, wide());
     }
     // s0 holds most, 7.5 MiB; the others 6 MiB each.
     let half = 1 << 19;
@@ -817,7 +817,7 @@ fn session_limit_is_never_exceeded() {
     let nearly = (4 << 20) - 4096;
     for index in 0..40u64 {
         let name = format!("s{index}");
-        harness.subscription_of(conn, &name, index + 1, wide());
+        harness.subscription_with(conn, &name, index + 1, wide());
         harness.frame(conn, big(&name, index + 1, nearly));
         for message in harness.all_sent(conn) {
             harness.reply(conn, message.request_id, deleted("whichever", 1));
@@ -1002,7 +1002,12 @@ fn reader_triggers_reconnect() {
 /// Opens a subscription with a dedicated reader.
 fn dedicated_reader(harness: &mut Harness, conn: ConnId, name: &str, generation: u64) -> Call {
     harness.subscription(conn, name, generation);
-    Call::NextEventOf(harness.engine.hold_subscription(name, generation).unwrap())
+    Call::NextSubscriptionEvent(
+        harness
+            .engine
+            .add_subscription_reader(name, generation)
+            .unwrap(),
+    )
 }
 
 /// Polls a reader without waiting.
@@ -1023,9 +1028,9 @@ fn poll_event(harness: &mut Harness, of: &Call) -> Event {
     }
 }
 
-fn id_of(of: &Call) -> SubscriptionId {
+fn subscription_id(of: &Call) -> SubscriptionId {
     match of {
-        Call::NextEventOf(id) => *id,
+        Call::NextSubscriptionEvent(id) => *id,
         other => panic!("{other:?}"),
     }
 }
@@ -1063,7 +1068,7 @@ fn dedicated_reader_is_exclusive() {
     harness.frame(conn, rows("s", 1, 1, 2..3));
     let reader = harness.call(Call::NextEvent);
     assert!(harness.is_waiting(reader));
-    harness.release_subscription(id_of(&s));
+    harness.release_subscription(subscription_id(&s));
     assert!(
         matches!(harness.result(reader), Ok(CallResult::Event(event)) if offsets(&event) == [2])
     );
@@ -1171,7 +1176,7 @@ fn close_is_immediate_locally() {
         harness.frame(conn, rows("s", 1, 1, 0..1));
         poll_event(&mut harness, &s);
         let reader = harness.call(s.clone());
-        harness.close_subscription(id_of(&s));
+        harness.close_subscription(subscription_id(&s));
         assert!(matches!(
             harness.result(reader),
             Ok(CallResult::EndOfStream)
@@ -1197,7 +1202,7 @@ fn close_is_immediate_locally() {
         } else {
             harness.reply(conn, id, deleted("s", 1));
             harness.subscription(conn, "s", 2);
-            harness.close_subscription(id_of(&s));
+            harness.close_subscription(subscription_id(&s));
             harness.sends_nothing(conn);
         }
         harness.no_event();
@@ -1213,7 +1218,7 @@ fn close_during_reopen() {
         harness.lose(conn);
         let conn = harness.reconnected();
         let (reopening, _) = harness.subscribe(conn);
-        harness.close_subscription(id_of(&s));
+        harness.close_subscription(subscription_id(&s));
         harness.sends_nothing(conn);
         if opens {
             harness.reply(conn, reopening, opened("s", 2, numbers()));
@@ -1349,7 +1354,7 @@ fn invalid_rows_are_violation() {
     ];
     for (name, branched, key, row) in bad {
         let (mut harness, conn) = Harness::connected();
-        harness.subscription_of(conn, "s", 1, varied(branched));
+        harness.subscription_with(conn, "s", 1, varied(branched));
         let frame = encode_rows(
             &handle("s", 1),
             &nervix_wire::Dialect::default(),
@@ -1368,7 +1373,7 @@ fn invalid_rows_are_violation() {
     }
     for branched in [false, true] {
         let (mut harness, conn) = Harness::connected();
-        harness.subscription_of(conn, "s", 1, varied(branched));
+        harness.subscription_with(conn, "s", 1, varied(branched));
         let key = branched.then_some(&key[..]);
         harness.frame(
             conn,
@@ -1393,7 +1398,7 @@ fn invalid_rows_are_violation() {
 #[test]
 fn stale_rows_are_not_validated() {
     let (mut harness, conn) = Harness::connected();
-    harness.subscription_of(conn, "s", 2, varied(false));
+    harness.subscription_with(conn, "s", 2, varied(false));
     // Of an earlier generation, which had another schema.
     harness.frame(conn, rows("s", 1, 1, 0..1));
     assert!(!harness.is_reset(conn));

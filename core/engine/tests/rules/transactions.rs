@@ -1937,7 +1937,10 @@ fn reverted(harness: &mut Harness, conn: ConnId) -> String {
 #[test]
 fn abandoned_transaction_is_reverted_first() {
     let (mut harness, conn, begin) = begun();
-    assert_eq!(harness.engine.standing(begin), TransactionBinding::Bound);
+    assert_eq!(
+        harness.engine.transaction_binding(begin),
+        TransactionBinding::Bound
+    );
     let (append, _, appending) = harness.execute(CREATE);
     let (id, _) = harness.command(conn);
     harness.abandon(begin);
@@ -1952,7 +1955,10 @@ fn abandoned_transaction_is_reverted_first() {
     assert_eq!(command.expected_transaction_position, None);
     harness.reply(conn, id, completed(&reference));
     harness.outcome(call);
-    assert_eq!(harness.engine.standing(begin), TransactionBinding::Unbound);
+    assert_eq!(
+        harness.engine.transaction_binding(begin),
+        TransactionBinding::Unbound
+    );
 }
 
 // rule: L-1, X-1
@@ -2151,9 +2157,15 @@ fn ended_transaction_is_lost_until_abandoned() {
         bound(command_failed(reference, "it expired"), expired)
     });
     assert_eq!(outcome.disposition, Disposition::Failed);
-    assert_eq!(harness.engine.standing(begin), TransactionBinding::Lost);
+    assert_eq!(
+        harness.engine.transaction_binding(begin),
+        TransactionBinding::Lost
+    );
     harness.abandon(begin);
-    assert_eq!(harness.engine.standing(begin), TransactionBinding::Unbound);
+    assert_eq!(
+        harness.engine.transaction_binding(begin),
+        TransactionBinding::Unbound
+    );
     let (command, _) = run(&mut harness, conn, CREATE, completed);
     assert_eq!(command.expected_transaction_position, None);
 }

@@ -10,11 +10,11 @@ use crate::common::frames::*;
 use crate::common::{Rng, MS};
 use crate::world::{SimEvent, World};
 
-pub const DOMAINS: [&str; 2] = ["d0", "d1"];
+pub(crate) const DOMAINS: [&str; 2] = ["d0", "d1"];
 
 /// The clock of one domain.
 #[derive(Debug, Clone)]
-pub struct Clock {
+pub(crate) struct Clock {
     pub exists: bool,
     pub generation: u64,
     pub running: bool,
@@ -24,7 +24,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    pub fn all() -> BTreeMap<String, Clock> {
+    pub(crate) fn all() -> BTreeMap<String, Clock> {
         DOMAINS
             .iter()
             .map(|domain| {
@@ -66,7 +66,7 @@ fn is_paced(observation: &DomainClockObservation) -> bool {
 }
 
 impl Cluster {
-    pub fn attach_clock(
+    pub(crate) fn attach_clock(
         &mut self,
         rng: &mut Rng,
         odds: &FaultRates,
@@ -88,7 +88,7 @@ impl Cluster {
         Answer::now(clock_attached(domain, clock.observation()))
     }
 
-    pub fn detach_clock(
+    pub(crate) fn detach_clock(
         &mut self,
         rng: &mut Rng,
         odds: &FaultRates,
@@ -109,7 +109,7 @@ impl Cluster {
 
 /// The host's view of a domain clock.
 #[derive(Debug, Default)]
-pub struct Known {
+pub(crate) struct Known {
     /// The clock that ticks are checked against.
     clock: Option<DomainClockObservation>,
     /// The newest tick of that generation.
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    pub fn tick(&mut self, domain: &str) {
+    pub(crate) fn tick(&mut self, domain: &str) {
         let clock = self.cluster.clocks.get_mut(domain).unwrap();
         if !(clock.exists && clock.running && clock.paced) {
             return;
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// The newest of a clock that a session has just attached.
-    pub fn first_tick(&mut self, conn: ConnId, domain: &str) {
+    pub(crate) fn first_tick(&mut self, conn: ConnId, domain: &str) {
         let clock = &self.cluster.clocks[domain];
         if clock.running && clock.paced && clock.tick > 0 && self.rng.chance(70.0) {
             let frame = clock_ticked(domain, clock.generation, clock.tick);
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    pub fn set_running(&mut self, domain: &str, running: bool) {
+    pub(crate) fn set_running(&mut self, domain: &str, running: bool) {
         let paced = self.rng.chance(85.0);
         let clock = self.cluster.clocks.get_mut(domain).unwrap();
         if clock.running == running || !clock.exists {
@@ -175,7 +175,7 @@ impl World {
         }
     }
 
-    pub fn move_clocks(&mut self) {
+    pub(crate) fn move_clocks(&mut self) {
         let wait = self.rng.within(20 * MS, 400 * MS);
         self.at(self.now + wait, SimEvent::Clocks);
         if self.calm {
@@ -212,7 +212,7 @@ impl World {
     }
 
     /// The host's attach is done: it reads the clock before it uses a tick (B-11).
-    pub fn attached(&mut self, domain: &str) {
+    pub(crate) fn attached(&mut self, domain: &str) {
         let read = self
             .engine
             .domain_clock(domain)
@@ -230,7 +230,7 @@ impl World {
         }
     }
 
-    pub fn clock_event(&mut self, event: ClockEvent) {
+    pub(crate) fn clock_event(&mut self, event: ClockEvent) {
         self.counts.clock_events += 1;
         let domain = event.domain.to_string();
         let read = self.engine.domain_clock(&domain);
@@ -314,7 +314,7 @@ impl World {
     }
 
     /// Checks, after faults stop, that client and server agree on attachments and ticks arrive.
-    pub fn settle_clocks(&mut self) {
+    pub(crate) fn settle_clocks(&mut self) {
         let attached_domains: Vec<String> = self
             .cluster
             .sessions

@@ -14,7 +14,7 @@ use crate::transactions::Transaction;
 
 /// How often the model misbehaves, in percent.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct FaultRates {
+pub(crate) struct FaultRates {
     /// A reply never comes.
     pub silent: f64,
     /// An admitted command is answered with OutcomeUnknown.
@@ -29,7 +29,7 @@ pub struct FaultRates {
     pub parts: f64,
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub up: bool,
     /// Accepts requests but never replies.
     pub mute: bool,
@@ -39,7 +39,7 @@ pub struct Node {
 
 /// The record of an admitted command.
 #[derive(Debug)]
-pub struct Record {
+pub(crate) struct Record {
     pub request: CommandRequest,
     pub effects: u32,
     pub body: ReplyBody,
@@ -49,21 +49,21 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn outcome(&self) -> &CommandOutcome {
+    pub(crate) fn outcome(&self) -> &CommandOutcome {
         match &self.body {
             ReplyBody::CommandOutcome(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn failed(&self) -> bool {
+    pub(crate) fn failed(&self) -> bool {
         self.outcome().disposition == CommandDisposition::RequestFailed
     }
 }
 
 /// One generation of a subscription on one session.
 #[derive(Debug)]
-pub struct Stream {
+pub(crate) struct Stream {
     pub name: String,
     pub generation: u64,
     pub conn: ConnId,
@@ -75,7 +75,7 @@ pub struct Stream {
 }
 
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     pub node: usize,
     /// The stream of each name; an ended one stays until its name is used again.
     pub subs: BTreeMap<String, usize>,
@@ -96,7 +96,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(node: usize, now: u64) -> Self {
+    pub(crate) fn new(node: usize, now: u64) -> Self {
         Self {
             node,
             subs: BTreeMap::new(),
@@ -112,7 +112,7 @@ impl Session {
     }
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub nodes: Vec<Node>,
     pub leader: Option<usize>,
     pub records: HashMap<String, Record>,
@@ -129,13 +129,13 @@ pub struct Cluster {
 }
 
 /// A reply and its timing.
-pub struct Answer {
+pub(crate) struct Answer {
     pub body: Option<ReplyBody>,
     pub delay: u64,
 }
 
 impl Answer {
-    pub fn now(body: ReplyBody) -> Self {
+    pub(crate) fn now(body: ReplyBody) -> Self {
         Self {
             body: Some(body),
             delay: 0,
@@ -143,12 +143,12 @@ impl Answer {
     }
 }
 
-pub fn uri(node: usize) -> String {
+pub(crate) fn uri(node: usize) -> String {
     format!("http://n{node}:{}", 1000 + node)
 }
 
 impl Cluster {
-    pub fn new(nodes: usize) -> Self {
+    pub(crate) fn new(nodes: usize) -> Self {
         Self {
             nodes: (0..nodes)
                 .map(|_| Node {
@@ -170,7 +170,7 @@ impl Cluster {
         }
     }
 
-    pub fn leadership(&self, node: usize) -> Leadership {
+    pub(crate) fn leadership(&self, node: usize) -> Leadership {
         match self.nodes[node].view {
             None => Leadership::LeaderUnknown,
             Some(leader) if leader == node => leads_itself(),
@@ -178,12 +178,12 @@ impl Cluster {
         }
     }
 
-    pub fn leads(&self, node: usize) -> bool {
+    pub(crate) fn leads(&self, node: usize) -> bool {
         self.leader == Some(node) && self.nodes[node].view == Some(node)
     }
 
     /// Serves one request that a session received.
-    pub fn serve(
+    pub(crate) fn serve(
         &mut self,
         rng: &mut Rng,
         odds: &FaultRates,
@@ -271,7 +271,7 @@ impl Cluster {
     }
 
     /// Returns a stream's next frame.
-    pub fn publish(&mut self, rng: &mut Rng, stream: usize) -> Option<Vec<u8>> {
+    pub(crate) fn publish(&mut self, rng: &mut Rng, stream: usize) -> Option<Vec<u8>> {
         let entry = &mut self.streams[stream];
         if entry.ended {
             return None;

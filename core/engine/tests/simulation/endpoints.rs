@@ -11,12 +11,12 @@ use crate::common::frames::*;
 use crate::common::MS;
 use crate::world::{SimEvent, World};
 
-pub const BACKOFF: u64 = 50 * MS;
-pub const MAX_BACKOFF: u64 = 200 * MS;
+pub(crate) const BACKOFF: u64 = 50 * MS;
+pub(crate) const MAX_BACKOFF: u64 = 200 * MS;
 
 /// One producer or consumer on one session, under the identity of its open.
 #[derive(Debug)]
-pub struct Attachment {
+pub(crate) struct Attachment {
     pub name: String,
     pub side: Side,
     /// The close that waits for the last outcome.
@@ -24,7 +24,7 @@ pub struct Attachment {
 }
 
 #[derive(Debug)]
-pub enum Side {
+pub(crate) enum Side {
     Producer {
         admission: ProducerAdmission,
         batches: u32,
@@ -42,14 +42,14 @@ pub enum Side {
 
 /// The server's record of one batch payload.
 #[derive(Debug, Default)]
-pub struct Content {
+pub(crate) struct Content {
     /// The number of times it was admitted.
     pub admitted: u32,
     pub completed: u32,
 }
 
 #[derive(Debug, Default)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     /// How often each endpoint was altered.
     versions: BTreeMap<String, u8>,
     pub contents: HashMap<Bytes, Content>,
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Releases a lost session's endpoints and requeues their unsettled deliveries.
-    pub fn release_endpoints(&mut self, conn: ConnId) {
+    pub(crate) fn release_endpoints(&mut self, conn: ConnId) {
         let Some(session) = self.sessions.get_mut(&conn) else {
             return;
         };
@@ -111,7 +111,12 @@ impl World {
     }
 
     /// Serves an endpoint request. Returns false for any other request.
-    pub fn serve_endpoint(&mut self, conn: ConnId, id: u64, request: &ClientRequest) -> bool {
+    pub(crate) fn serve_endpoint(
+        &mut self,
+        conn: ConnId,
+        id: u64,
+        request: &ClientRequest,
+    ) -> bool {
         match request {
             ClientRequest::OpenIngestorRequest(open) => {
                 let refusal = self.refusal();
@@ -321,7 +326,7 @@ impl World {
     }
 
     /// A batch has its outcome, unless its producer ended before.
-    pub fn outcome_of_batch(&mut self, conn: ConnId, wire: u64, id: u64, body: ReplyBody) {
+    pub(crate) fn outcome_of_batch(&mut self, conn: ConnId, wire: u64, id: u64, body: ReplyBody) {
         if let Some(Attachment {
             side: Side::Producer { outstanding, .. },
             ..
@@ -351,13 +356,13 @@ impl World {
     }
 
     /// A node may still process a batch after the session is lost.
-    pub fn late_batch(&mut self, conn: ConnId, submit: &SubmitBatchRequest) {
+    pub(crate) fn late_batch(&mut self, conn: ConnId, submit: &SubmitBatchRequest) {
         if self.attachment(conn, submit.producer).is_some() {
             self.admit(&submit.batch, false);
         }
     }
 
-    pub fn settle_batch(
+    pub(crate) fn settle_batch(
         &mut self,
         conn: ConnId,
         settle: &SettleEmitterBatchRequest,
@@ -412,7 +417,7 @@ impl World {
     }
 
     /// Delivers to the reads that are parked.
-    pub fn serve_reads(&mut self, name: &str) {
+    pub(crate) fn serve_reads(&mut self, name: &str) {
         let mut answers = Vec::new();
         for (conn, session) in &mut self.cluster.sessions {
             for (wire, attachment) in &mut session.endpoints {
@@ -468,7 +473,7 @@ impl World {
         }
     }
 
-    pub fn open_admissions(&mut self) {
+    pub(crate) fn open_admissions(&mut self) {
         for (conn, wire, is_open) in self.producers() {
             if !is_open {
                 self.toggle(conn, wire);
@@ -531,11 +536,11 @@ impl World {
     }
 
     /// The domain was stopped.
-    pub fn end_all_endpoints(&mut self) {
+    pub(crate) fn end_all_endpoints(&mut self) {
         self.end_where(ProducerEndReason::DomainStopped, |_| true);
     }
 
-    pub fn move_endpoints(&mut self) {
+    pub(crate) fn move_endpoints(&mut self) {
         let wait = self.rng.within(20 * MS, 300 * MS);
         self.at(self.now + wait, SimEvent::Endpoints);
         if self.calm {

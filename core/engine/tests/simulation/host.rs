@@ -56,7 +56,7 @@ struct Waiting {
 }
 
 #[derive(Debug, Clone)]
-pub enum Action {
+pub(crate) enum Action {
     Connect,
     Execute(usize),
     Reader,
@@ -112,7 +112,7 @@ struct Name {
 }
 
 #[derive(Default)]
-pub struct Host {
+pub(crate) struct Host {
     prepared: Vec<Prepared>,
     calls: BTreeMap<CallId, Waiting>,
     next_call: u64,
@@ -127,16 +127,16 @@ pub struct Host {
 }
 
 impl World {
-    pub fn waits(&self, call: CallId) -> bool {
+    pub(crate) fn waits(&self, call: CallId) -> bool {
         self.host.calls.contains_key(&call)
     }
 
-    pub fn any_waiting(&self, which: impl Fn(&Action) -> bool) -> bool {
+    pub(crate) fn any_waiting(&self, which: impl Fn(&Action) -> bool) -> bool {
         self.host.calls.values().any(|call| which(&call.action))
     }
 
     /// Whether a call for the same is waiting.
-    pub fn is_waiting(&self, action: &Action) -> bool {
+    pub(crate) fn is_waiting(&self, action: &Action) -> bool {
         self.any_waiting(|other| match (other, action) {
             (Action::Open(_, one), Action::Open(_, two)) => one == two,
             (Action::Rejoin(one, first), Action::Rejoin(two, second)) => {
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Returns whether an attach of this clock may be in flight.
-    pub fn runs_attach(&self, domain: &str) -> bool {
+    pub(crate) fn runs_attach(&self, domain: &str) -> bool {
         self.host.prepared.iter().any(|prepared| {
             prepared.outcome.is_none()
                 && (prepared.running > 0 || prepared.uncertain)
@@ -157,14 +157,14 @@ impl World {
     }
 
     /// Returns whether a detach of this clock may be in flight.
-    pub fn wants_detach(&self, domain: &str) -> bool {
+    pub(crate) fn wants_detach(&self, domain: &str) -> bool {
         self.host.prepared.iter().any(|prepared| {
             prepared.outcome.is_none()
                 && matches!(&prepared.kind, Kind::DetachClock(other) if other == domain)
         })
     }
 
-    pub fn start(&mut self, action: Action) -> CallId {
+    pub(crate) fn start(&mut self, action: Action) -> CallId {
         let call = CallId(self.host.next_call);
         self.host.next_call += 1;
         self.counts.calls += 1;
@@ -193,7 +193,7 @@ impl World {
                 Call::Execute(prepared.id)
             }
             Action::Reader => Call::NextEvent,
-            Action::ReaderOf(_, id) => Call::NextEventOf(id),
+            Action::ReaderOf(_, id) => Call::NextSubscriptionEvent(id),
             Action::ClockReader => Call::NextClockEvent,
             Action::Suggest(input) => Call::Suggest {
                 cursor: input.len() as u32,
@@ -208,7 +208,7 @@ impl World {
         call
     }
 
-    pub fn connect(&mut self) {
+    pub(crate) fn connect(&mut self) {
         for name in NAMES {
             self.host.names.insert(name.into(), Name::default());
         }
@@ -291,7 +291,7 @@ impl World {
     }
 
     /// Performs a random action.
-    pub fn act(&mut self) {
+    pub(crate) fn act(&mut self) {
         if !self.host.connected {
             return;
         }
@@ -402,7 +402,7 @@ impl World {
             }
             let tracked = self.host.names.get_mut(name).unwrap();
             if tracked.kept {
-                tracked.own = self.engine.hold_subscription(name, tracked.first);
+                tracked.own = self.engine.add_subscription_reader(name, tracked.first);
                 // One that overflowed is opened again for it.
                 tracked.overflowed = false;
             }
@@ -449,17 +449,18 @@ impl World {
     }
 
     /// Whether the host abandoned this transaction.
-    pub fn is_abandoned(&self, transaction: &str) -> bool {
+    pub(crate) fn is_abandoned(&self, transaction: &str) -> bool {
         self.host.prepared.iter().any(|begin| {
             let record = self.cluster.records.get(&*begin.reference);
-            begin.abandoned && record.is_some_and(|one| one.begun.as_deref() == Some(transaction))
+            begin.abandoned
+                && record.is_some_and(|other| other.begun.as_deref() == Some(transaction))
         })
     }
 
     /// A second COMMIT or REVERT aliases one whose outcome is unknown (E-3).
     fn adopt(&mut self, index: usize, reference: Option<&str>) {
         let prepared = &self.host.prepared[index];
-        let Some(reference) = reference.filter(|one| **one != *prepared.reference) else {
+        let Some(reference) = reference.filter(|other| **other != *prepared.reference) else {
             return;
         };
         let sent = &self.watch.sent_command(reference).unwrap().query;
@@ -511,7 +512,7 @@ impl World {
     }
 
     /// Checks a completed call.
-    pub fn done(&mut self, call: CallId, result: Result<CallResult, Error>) {
+    pub(crate) fn done(&mut self, call: CallId, result: Result<CallResult, Error>) {
         self.note(|| match &result {
             Ok(CallResult::Event(event)) => {
                 let action = format!("{:?}", event.kind);
@@ -734,7 +735,7 @@ impl World {
                 assert_eq!(*opened.name, *name);
                 assert_eq!(*opened.schema, crate::common::frames::numbers());
                 let stream = self.cluster.by_generation[&(name.clone(), opened.generation)];
-                let order = self.order_of(stream);
+                let order = self.stream_order(stream);
                 let going = self.open_of(&name, true);
                 let tracked = self.host.names.get_mut(&name).unwrap();
                 if first && order > tracked.dead_before {
@@ -824,7 +825,7 @@ impl World {
         }
     }
 
-    fn order_of(&self, stream: usize) -> u64 {
+    fn stream_order(&self, stream: usize) -> u64 {
         let stream = &self.cluster.streams[stream];
         self.order[&(stream.conn, stream.request_id)]
     }
@@ -837,7 +838,7 @@ impl World {
             .by_generation
             .get(&(name.clone(), event.generation))
             .copied();
-        let order = stream.map(|stream| self.order_of(stream));
+        let order = stream.map(|stream| self.stream_order(stream));
         let tracked = self.host.names.get_mut(&name).unwrap();
         assert!(!tracked.deleted, "{event:?} after the deletion (S-6)");
         assert!(
@@ -930,7 +931,7 @@ impl World {
     }
 
     /// Without faults, reads every event that comes within a time.
-    pub fn read_for(&mut self, time: u64) {
+    pub(crate) fn read_for(&mut self, time: u64) {
         let end = self.now + time;
         while self.now < end {
             while self.readers() < 1 {
@@ -984,7 +985,7 @@ impl World {
     }
 
     /// Checks, after faults stop, that all work completes and all resources are restored.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let enough = 2 * self.request_timeout + self.retry_timeout + 15 * SEC;
         if !self.host.connected {
             // A failed connect leaves no session to check.
@@ -1111,6 +1112,6 @@ impl World {
         );
         let open = self.watch.conns.values().filter(|conn| !conn.over).count();
         assert_eq!(open, 0, "the end leaves connections open");
-        assert_eq!(self.engine.wakeup(), None, "the end leaves a wake-up");
+        assert_eq!(self.engine.next_wakeup(), None, "the end leaves a wake-up");
     }
 }

@@ -9,7 +9,7 @@ use crate::common::invariants::verb;
 use crate::common::Rng;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Holder {
+pub(crate) enum Holder {
     Unbound,
     Session(ConnId),
     /// Another client took it over.
@@ -17,7 +17,7 @@ pub enum Holder {
 }
 
 #[derive(Debug)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     pub id: String,
     pub domain: String,
     pub state: TransactionState,
@@ -28,11 +28,11 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.state == TransactionState::TransactionOpen
     }
 
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.is_open() && matches!(self.holder, Holder::Session(_))
     }
 
@@ -80,7 +80,7 @@ impl Cluster {
         }
     }
 
-    pub fn unbind(&mut self, conn: ConnId) {
+    pub(crate) fn unbind(&mut self, conn: ConnId) {
         for transaction in self.transactions.values_mut() {
             if transaction.holder == Holder::Session(conn) {
                 transaction.holder = Holder::Unbound;
@@ -109,17 +109,20 @@ impl Cluster {
     }
 
     /// Expires the transactions that no session holds.
-    pub fn expire_transactions(&mut self) {
+    pub(crate) fn expire_transactions(&mut self) {
         let forgotten = self.transactions.values();
-        let forgotten = forgotten.filter(|one| one.is_open() && one.holder == Holder::Unbound);
-        let forgotten: Vec<String> = forgotten.map(|one| one.id.clone()).collect();
+        let forgotten = forgotten
+            .filter(|transaction| transaction.is_open() && transaction.holder == Holder::Unbound);
+        let forgotten: Vec<String> = forgotten
+            .map(|transaction| transaction.id.clone())
+            .collect();
         for id in forgotten {
             self.finish(&id, TransactionState::TransactionExpired);
         }
     }
 
     /// Injects a random transaction fault.
-    pub fn disturb_transaction(&mut self, rng: &mut Rng) {
+    pub(crate) fn disturb_transaction(&mut self, rng: &mut Rng) {
         let open: Vec<String> = self
             .transactions
             .values()
@@ -150,7 +153,7 @@ impl Cluster {
         }
     }
 
-    pub fn attach_transaction(
+    pub(crate) fn attach_transaction(
         &mut self,
         rng: &mut Rng,
         odds: &FaultRates,
@@ -175,7 +178,7 @@ impl Cluster {
     }
 
     /// Serves a command.
-    pub fn command(
+    pub(crate) fn command(
         &mut self,
         rng: &mut Rng,
         odds: &FaultRates,

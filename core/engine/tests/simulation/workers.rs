@@ -15,7 +15,7 @@ use crate::endpoints::BACKOFF;
 use crate::host::Action;
 use crate::world::World;
 
-pub struct Handle {
+pub(crate) struct Handle {
     id: EndpointId,
     role: Role,
     name: String,
@@ -50,7 +50,7 @@ struct Sent {
 }
 
 #[derive(Default)]
-pub struct Workers {
+pub(crate) struct Workers {
     pub handles: Vec<Handle>,
     sent: HashMap<Bytes, Sent>,
     requests: HashMap<(ConnId, u64), Bytes>,
@@ -66,7 +66,7 @@ fn number(bytes: &[u8; 16]) -> u64 {
     u64::from_le_bytes(bytes[..8].try_into().unwrap())
 }
 
-fn result_of(disposition: &SubmissionDisposition) -> SubmissionResult {
+fn to_result(disposition: &SubmissionDisposition) -> SubmissionResult {
     match disposition {
         SubmissionDisposition::SubmissionNotAdmitted(not) => {
             SubmissionResult::NotAdmitted(not.refusal)
@@ -95,7 +95,7 @@ fn is_sent_again(disposition: &SubmissionDisposition) -> bool {
 
 impl World {
     /// Records an endpoint request and checks P-5 and P-6.
-    pub fn endpoint_sent(&mut self, conn: ConnId, id: u64, request: &ClientRequest) {
+    pub(crate) fn endpoint_sent(&mut self, conn: ConnId, id: u64, request: &ClientRequest) {
         let now = self.now;
         let workers = &mut self.workers;
         match request {
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Records an endpoint message sent to the engine.
-    pub fn endpoint_received(&mut self, conn: ConnId, message: &ServerMessage) {
+    pub(crate) fn endpoint_received(&mut self, conn: ConnId, message: &ServerMessage) {
         let now = self.now;
         let workers = &mut self.workers;
         match &message.body {
@@ -189,7 +189,7 @@ impl World {
     }
 
     /// Performs a random endpoint action.
-    pub fn work(&mut self) {
+    pub(crate) fn work(&mut self) {
         let producers = self.live(Role::Producer);
         let consumers = self.live(Role::Consumer);
         match self.rng.within(0, 100) {
@@ -220,7 +220,7 @@ impl World {
                 let candidates: Vec<(usize, u64)> = (0..self.workers.handles.len())
                     .flat_map(|handle| {
                         let submissions = &self.workers.handles[handle].submissions;
-                        submissions.keys().map(move |one| (handle, *one))
+                        submissions.keys().map(move |id| (handle, *id))
                     })
                     .collect();
                 if !candidates.is_empty() {
@@ -323,7 +323,7 @@ impl World {
         ));
     }
 
-    pub fn endpoint_call(&mut self, action: &Action) -> Call {
+    pub(crate) fn endpoint_call(&mut self, action: &Action) -> Call {
         let id = |handle: &usize| self.workers.handles[*handle].id;
         match action {
             Action::Open(role, name) => Call::Open(
@@ -350,7 +350,7 @@ impl World {
         }
     }
 
-    pub fn endpoint_done(
+    pub(crate) fn endpoint_done(
         &mut self,
         action: Action,
         result: Result<CallResult, Error>,
@@ -503,13 +503,13 @@ impl World {
             SubmissionResult::NotAdmitted(SubmissionRefusal::ProducerEnded) => assert!(
                 !flying
                     && last.is_none_or(|last| {
-                        is_sent_again(last) || result_of(last) == outcome.result
+                        is_sent_again(last) || to_result(last) == outcome.result
                     }),
                 "not admitted, though {sent:?}"
             ),
             result => {
                 assert!(!flying, "{result:?} before the server said so");
-                assert_eq!(last.map(result_of), Some(result), "{sent:?}");
+                assert_eq!(last.map(to_result), Some(result), "{sent:?}");
             }
         }
         let content = self.cluster.endpoints.contents.get(batch);
@@ -532,7 +532,7 @@ impl World {
     }
 
     /// Checks, after faults stop, that no outcome, credit or delivery was lost.
-    pub fn settle_endpoints(&mut self) {
+    pub(crate) fn settle_endpoints(&mut self) {
         self.open_admissions();
         self.wait_until("the end of submits and settlements", |world| {
             !world.any_waiting(|action| {
@@ -601,7 +601,7 @@ impl World {
         loop {
             let mut all = Vec::new();
             for (at, handle) in self.workers.handles.iter().enumerate() {
-                all.extend(handle.submissions.keys().map(|one| (at, *one)));
+                all.extend(handle.submissions.keys().map(|id| (at, *id)));
             }
             let submits = self.any_waiting(|action| matches!(action, Action::Submit(..)));
             if all.is_empty() && !submits {

@@ -18,7 +18,7 @@ const KEPT_LINES: usize = 3000;
 
 /// Counts of the events that a run exercised.
 #[derive(Debug, Default, Clone)]
-pub struct Stats {
+pub(crate) struct Stats {
     pub simulated_seconds: u64,
     pub connections: u64,
     pub frames_to_nodes: u64,
@@ -53,7 +53,7 @@ pub struct Stats {
 }
 
 impl Stats {
-    pub fn add(&mut self, other: &Stats) {
+    pub(crate) fn add(&mut self, other: &Stats) {
         self.simulated_seconds += other.simulated_seconds;
         self.connections += other.connections;
         self.frames_to_nodes += other.frames_to_nodes;
@@ -90,13 +90,13 @@ impl Stats {
 
 /// The features that a run uses besides commands and subscriptions.
 #[derive(Debug, Clone, Copy)]
-pub struct Mix {
+pub(crate) struct Mix {
     pub clocks: bool,
     pub endpoints: bool,
     pub transactions: bool,
 }
 
-pub enum SimEvent {
+pub(crate) enum SimEvent {
     Greet(ConnId),
     ToNode(ConnId, Vec<u8>),
     ToEngine(ConnId, Vec<u8>),
@@ -134,7 +134,7 @@ struct Link {
     finished: bool,
 }
 
-pub struct World {
+pub(crate) struct World {
     verbose: bool,
     pub trace: VecDeque<String>,
     pub rng: Rng,
@@ -165,7 +165,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, verbose: bool) -> Self {
+    pub(crate) fn new(seed: u64, verbose: bool) -> Self {
         let mut rng = Rng(seed.wrapping_mul(0x5851_F42D_4C95_7F2D) ^ 0x1405_7B7E_F767_814F);
         let nodes = rng.within(1, 4) as usize;
         let mut seeds: Vec<usize> = (0..nodes).filter(|_| rng.chance(50.0)).collect();
@@ -233,14 +233,14 @@ impl World {
         }
     }
 
-    pub fn time(&self) -> Now {
+    pub(crate) fn time(&self) -> Now {
         Now {
             mono: self.now,
             unix_millis: EPOCH + self.now / MS,
         }
     }
 
-    pub fn note(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
         if !self.verbose {
             return;
         }
@@ -251,12 +251,12 @@ impl World {
         self.trace.push_back(line);
     }
 
-    pub fn at(&mut self, time: u64, scheduled: SimEvent) {
+    pub(crate) fn at(&mut self, time: u64, scheduled: SimEvent) {
         self.sequence += 1;
         self.agenda.insert((time, self.sequence), scheduled);
     }
 
-    pub fn run(&mut self) -> Stats {
+    pub(crate) fn run(&mut self) -> Stats {
         let span = self.rng.within(10, 60) * SEC;
         self.connect();
         self.at(self.now, SimEvent::Publish);
@@ -287,7 +287,7 @@ impl World {
     }
 
     /// Runs all events due up to `end`.
-    pub fn until(&mut self, end: u64) {
+    pub(crate) fn until(&mut self, end: u64) {
         while let Some((&(time, sequence), _)) = self.agenda.first_key_value() {
             if time > end {
                 break;
@@ -338,15 +338,15 @@ impl World {
                 self.wake_at = None;
                 self.engine.wake(self.time());
                 self.pump();
-                let due = self.engine.wakeup().is_some_and(|at| at <= self.now);
+                let due = self.engine.next_wakeup().is_some_and(|at| at <= self.now);
                 assert!(!due, "woken in vain: a wake-up that stays due");
             }
         }
     }
 
     /// Handles the engine's outputs. Call this after every engine call.
-    pub fn pump(&mut self) {
-        while let Some(output) = self.engine.output() {
+    pub(crate) fn pump(&mut self) {
+        while let Some(output) = self.engine.poll_output() {
             let message = self.watch.output(self.now, &output);
             match output {
                 Output::Open { conn, origin } => self.open(conn, &origin.to_string()),
@@ -403,7 +403,7 @@ impl World {
                 output => panic!("no command has an archive: {output:?}"),
             }
         }
-        let Some(wake) = self.engine.wakeup() else {
+        let Some(wake) = self.engine.next_wakeup() else {
             return;
         };
         // Timers are late more often than not.
@@ -485,7 +485,7 @@ impl World {
     }
 
     /// A node sends a frame.
-    pub fn put(&mut self, conn: ConnId, frame: Vec<u8>) {
+    pub(crate) fn put(&mut self, conn: ConnId, frame: Vec<u8>) {
         let delay = self.delay();
         let Some(link) = self.links.get_mut(&conn) else {
             return;
@@ -638,7 +638,7 @@ impl World {
         if self.serve_endpoint(conn, id, &request) {
             return;
         }
-        session_of(&mut self.cluster, conn)
+        session_mut(&mut self.cluster, conn)
             .serving
             .insert(id, false);
         let attaches = match &request {
@@ -655,7 +655,7 @@ impl World {
                 outcome.disposition,
                 DomainClockAttachDisposition::DomainClockAttached(_)
             ) {
-                session_of(&mut self.cluster, conn)
+                session_mut(&mut self.cluster, conn)
                     .attaching
                     .insert(id, domain);
             }
@@ -686,7 +686,7 @@ impl World {
         };
         let is_opening = matches!(&body, ReplyBody::SubscribeOutcome(outcome)
             if matches!(outcome.disposition, SubscribeDisposition::SubscriptionOpened(_)));
-        let attached = session_of(&mut self.cluster, conn).attaching.remove(&id);
+        let attached = session_mut(&mut self.cluster, conn).attaching.remove(&id);
         let name = match &body {
             ReplyBody::SubscribeOutcome(SubscribeOutcome {
                 disposition: SubscribeDisposition::SubscriptionOpened(opened),
@@ -731,7 +731,7 @@ impl World {
     }
 
     /// The network loses a connection.
-    pub fn cut(&mut self, conn: ConnId) {
+    pub(crate) fn cut(&mut self, conn: ConnId) {
         let delay = self.delay();
         let Some(link) = self.links.get_mut(&conn) else {
             return;
@@ -941,7 +941,7 @@ impl World {
     }
 }
 
-fn session_of(cluster: &mut Cluster, conn: ConnId) -> &mut Session {
+fn session_mut(cluster: &mut Cluster, conn: ConnId) -> &mut Session {
     cluster.sessions.get_mut(&conn).unwrap()
 }
 

@@ -19,18 +19,18 @@ pub(crate) fn watch_forks() {
     // SAFETY: the handler only increments a counter, which is async-signal-safe. If registration
     // fails for lack of memory, forks go undetected.
     unsafe {
-        libc::pthread_atfork(None, None, Some(in_child));
+        libc::pthread_atfork(None, None, Some(on_fork_child));
     }
 }
 
-extern "C" fn in_child() {
-    nervix_client::fork::forked();
+extern "C" fn on_fork_child() {
+    nervix_client::fork::on_fork();
 }
 
 /// Starts the runtime threads with signals blocked, so that host handlers run on host threads.
 pub(crate) fn start() -> FfiResult {
     // Synchronous faults must be handled by the thread that caused them.
-    const FAULTS: [libc::c_int; 5] = [
+    const FAULT_SIGNALS: [libc::c_int; 5] = [
         libc::SIGSEGV,
         libc::SIGBUS,
         libc::SIGFPE,
@@ -42,7 +42,7 @@ pub(crate) fn start() -> FfiResult {
     // new threads inherit it.
     let changed = unsafe {
         libc::sigfillset(blocked.as_mut_ptr());
-        for fault in FAULTS {
+        for fault in FAULT_SIGNALS {
             libc::sigdelset(blocked.as_mut_ptr(), fault);
         }
         libc::pthread_sigmask(libc::SIG_BLOCK, blocked.as_ptr(), before.as_mut_ptr()) == 0

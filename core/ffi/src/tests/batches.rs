@@ -682,7 +682,7 @@ fn refusal_error_kinds() {
         (Refusal::Stream("a".into()), PROTOCOL),
     ] {
         assert_eq!(
-            take(run_fallible(|| Err(refused(refusal)))),
+            take(run_fallible(|| Err(batch_error(refusal)))),
             (number, "a".to_owned())
         );
     }

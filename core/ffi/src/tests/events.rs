@@ -518,7 +518,7 @@ proptest! {
 }
 
 #[test]
-fn a_null_fixed_list_is_a_state() {
+fn null_fixed_list_is_a_state() {
     let of_lists = schema(vec![nullable("a", fixed(scalar(ScalarType::U8), 2))]);
     let event = Owned::rows(
         of_lists,

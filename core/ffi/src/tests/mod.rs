@@ -90,7 +90,7 @@ fn every_free_accepts_null() {
 }
 
 #[test]
-fn a_panic_becomes_an_error() {
+fn panic_becomes_an_error() {
     let (kind, message) = take(crate::arguments::run_fallible(|| panic!("two\nlines")));
     assert_eq!(kind, PROTOCOL);
     assert!(message.contains("two lines"), "{message}");

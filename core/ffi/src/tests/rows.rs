@@ -107,7 +107,7 @@ pub(crate) fn checked(
         generation: 3,
     };
     // Only nxel supports every type.
-    let protocol = Dialect::of(ProtocolVersion::Nxel);
+    let protocol = Dialect::new(ProtocolVersion::Nxel);
     let frame =
         Frame::copy_from(&encode_rows(&handle, &protocol, key, rows).unwrap()).in_dialect(protocol);
     match decode_server(&frame).unwrap().body {

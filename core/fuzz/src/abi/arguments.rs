@@ -8,10 +8,10 @@ use arrow_array::Array;
 use nervix_wire::types::RowSchema;
 
 use super::memory::{Memory, Pair, Stream};
-use super::promises::Argument;
+use super::postconditions::Argument;
 use super::table::Object;
 use super::{Function, Harness, Override, Overrides, Param, TrackedHandle, MAY_PANIC};
-use crate::given;
+use crate::generators;
 
 pub const STATEMENTS: &[&str] = &[
     "SHOW CLUSTER STATUS",
@@ -46,7 +46,7 @@ const CA_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/abi/ca.pem");
 #[derive(Default)]
 pub struct Arguments {
     pub passed: Vec<u64>,
-    pub given: Vec<Argument>,
+    pub values: Vec<Argument>,
     /// An argument is invalid, so the call must fail.
     pub refused: bool,
     /// The calling thread drives a runtime.
@@ -59,7 +59,7 @@ impl Arguments {
     /// The number given for a parameter.
     pub fn number(&self, function: &Function, name: &str) -> Option<u64> {
         let at = function.takes.iter().position(|(one, _)| *one == name)?;
-        match self.given.get(at) {
+        match self.values.get(at) {
             Some(Argument::Number(number)) => Some(*number),
             _ => None,
         }
@@ -68,7 +68,7 @@ impl Arguments {
     /// The bytes given for a parameter.
     pub fn bytes(&self, function: &Function, name: &str) -> Option<&[u8]> {
         let at = function.takes.iter().position(|(one, _)| *one == name)?;
-        match self.given.get(at) {
+        match self.values.get(at) {
             Some(Argument::Read(memory)) => Some(memory.value()),
             _ => None,
         }
@@ -92,13 +92,13 @@ impl Harness<'_> {
                 unreachable!("a free function takes a handle");
             };
             let here = |tracked: &TrackedHandle| tracked.object == *object && !tracked.lent;
-            let found: Vec<usize> = (0..self.tracked.len())
+            let candidates: Vec<usize> = (0..self.tracked.len())
                 .filter(|at| here(&self.tracked[*at]))
                 .collect();
-            if found.is_empty() || u.ratio(1, 10)? {
+            if candidates.is_empty() || u.ratio(1, 10)? {
                 (function.call)(&[0]);
             } else {
-                self.release(*u.choose(&found)?);
+                self.release(*u.choose(&candidates)?);
                 super::count_call(function, true, true);
             }
             return Ok(true);
@@ -146,7 +146,7 @@ impl Harness<'_> {
             .takes
             .iter()
             .position(|(_, takes)| matches!(takes, Param::Handle(Object::Cancel)));
-        let Some(Argument::Handle(_, address)) = at.and_then(|at| arguments.given.get(at)) else {
+        let Some(Argument::Handle(_, address)) = at.and_then(|at| arguments.values.get(at)) else {
             return Ok(None);
         };
         let address = *address;
@@ -174,7 +174,7 @@ impl Harness<'_> {
         }
     }
 
-    fn sometimes(&self, u: &mut Unstructured<'_>, one_in: u8) -> Result<bool> {
+    fn one_in(&self, u: &mut Unstructured<'_>, one_in: u8) -> Result<bool> {
         Ok(self.randomize && u.ratio(1, one_in)?)
     }
 
@@ -186,14 +186,14 @@ impl Harness<'_> {
         preset: Option<&Override<'_>>,
         arguments: &mut Arguments,
     ) -> Result<()> {
-        let odd = usize::from(self.sometimes(u, 8)?);
+        let misalignment = usize::from(self.one_in(u, 8)?);
         let output = |harness: &Self, u: &mut Unstructured<'_>, width| -> Result<Memory> {
-            Ok(match harness.sometimes(u, 30)? {
+            Ok(match harness.one_in(u, 30)? {
                 true => Memory::null(),
-                false => Memory::output(width, odd),
+                false => Memory::output(width, misalignment),
             })
         };
-        let given = match takes {
+        let argument = match takes {
             Param::Handle(object) => {
                 let address = self.handle(u, function, *object)?;
                 arguments.complete &= address != 0
@@ -209,7 +209,7 @@ impl Harness<'_> {
                 let handles = handles?;
                 arguments.complete &= handles.iter().all(|handle| *handle != 0);
                 let bytes: Vec<u8> = handles.iter().flat_map(|one| one.to_ne_bytes()).collect();
-                let mut memory = Memory::holding(&bytes, odd);
+                let mut memory = Memory::with_bytes(&bytes, misalignment);
                 arguments.passed.extend([memory.address(), count]);
                 Argument::Read(memory)
             }
@@ -224,9 +224,10 @@ impl Harness<'_> {
                     Some(Override::Text(text)) => Some(text.to_vec()),
                     _ => self.text(u, function, name, arguments)?,
                 };
-                let mut text = text.map_or_else(Memory::null, |text| Memory::holding(&text, odd));
+                let mut text =
+                    text.map_or_else(Memory::null, |text| Memory::with_bytes(&text, misalignment));
                 let mut length = text.value().len() as u64;
-                if self.sometimes(u, 40)? {
+                if self.one_in(u, 40)? {
                     arguments.refused = true;
                     length = u64::MAX - u64::from(u.arbitrary::<u8>()?);
                 }
@@ -238,8 +239,8 @@ impl Harness<'_> {
                     Some(Override::Text(text)) => text.to_vec(),
                     _ => self.content(u, function, name, *width, arguments)?,
                 };
-                let mut memory = Memory::holding(&bytes, odd);
-                if self.sometimes(u, 40)? {
+                let mut memory = Memory::with_bytes(&bytes, misalignment);
+                if self.one_in(u, 40)? {
                     memory = Memory::null();
                 }
                 arguments
@@ -249,8 +250,8 @@ impl Harness<'_> {
             }
             Param::Fill(width) => {
                 let count = self.capacity(u, function, name, arguments)?;
-                let mut memory = Memory::output(count * width, odd);
-                if self.sometimes(u, 20)? {
+                let mut memory = Memory::output(count * width, misalignment);
+                if self.one_in(u, 20)? {
                     memory = Memory::null();
                 }
                 arguments.passed.extend([memory.address(), count as u64]);
@@ -273,8 +274,9 @@ impl Harness<'_> {
             }
             Param::Optional => {
                 let mut memory = Memory::null();
-                if self.sometimes(u, 2)? {
-                    memory = Memory::holding(&u.int_in_range(0..=3_u64)?.to_ne_bytes(), odd);
+                if self.one_in(u, 2)? {
+                    memory =
+                        Memory::with_bytes(&u.int_in_range(0..=3_u64)?.to_ne_bytes(), misalignment);
                 }
                 arguments.passed.push(memory.address());
                 Argument::Read(memory)
@@ -284,10 +286,10 @@ impl Harness<'_> {
                 arguments.passed.push(output.address());
                 Argument::Output(output)
             }
-            Param::PlaceOf(values) => {
+            Param::OutEnum(values) => {
                 let mut output = output(self, u, 4)?;
                 arguments.passed.push(output.address());
-                Argument::PlaceOf(values, output)
+                Argument::OutEnum(values, output)
             }
             Param::Pending => {
                 let capacity = self.one(u, &[4, 0, 1, 100])?;
@@ -303,14 +305,14 @@ impl Harness<'_> {
             // The schema comes first and brings its array.
             Param::ArrowSchema => {
                 let mut pair = Pair::empty();
-                let without = self.sometimes(u, 8)?;
+                let without = self.one_in(u, 8)?;
                 arguments
                     .passed
                     .push(if without { 0 } else { pair.schema() });
                 Argument::Arrow(pair, !without)
             }
             Param::ArrowArray => {
-                let Some(Argument::Arrow(pair, _)) = arguments.given.last_mut() else {
+                let Some(Argument::Arrow(pair, _)) = arguments.values.last_mut() else {
                     unreachable!("a schema comes before its array");
                 };
                 let without = self.randomize && u.ratio(1, 30)?;
@@ -326,7 +328,7 @@ impl Harness<'_> {
                 Argument::Stream(stream)
             }
         };
-        arguments.given.push(given);
+        arguments.values.push(argument);
         Ok(())
     }
 
@@ -340,18 +342,18 @@ impl Harness<'_> {
             return self.token(u, function);
         }
         let of = |tracked: &&TrackedHandle| tracked.object == object;
-        let found: Vec<u64> = self
+        let candidates: Vec<u64> = self
             .tracked
             .iter()
             .filter(of)
             .map(|tracked| tracked.address)
             .collect();
-        if found.is_empty() || self.sometimes(u, 15)? {
+        if candidates.is_empty() || self.one_in(u, 15)? {
             return Ok(0);
         }
         match self.randomize && u.arbitrary()? {
-            true => Ok(*u.choose(&found)?),
-            false => Ok(found[found.len() - 1]),
+            true => Ok(*u.choose(&candidates)?),
+            false => Ok(candidates[candidates.len() - 1]),
         }
     }
 
@@ -363,14 +365,14 @@ impl Harness<'_> {
                     && (tracked.ends || !tracked.lent)
                     && !tracked.slices
             };
-            let found: Vec<u64> = self
+            let candidates: Vec<u64> = self
                 .tracked
                 .iter()
                 .filter(own)
                 .map(|tracked| tracked.address)
                 .collect();
-            if !found.is_empty() {
-                return Ok(*u.choose(&found)?);
+            if !candidates.is_empty() {
+                return Ok(*u.choose(&candidates)?);
             }
         }
         let waits = function.name.contains("_next");
@@ -481,13 +483,13 @@ impl Harness<'_> {
             && ["connect", "prepare"]
                 .iter()
                 .any(|fragment| function.name.contains(fragment));
-        if optional && (!self.randomize || u.ratio(2, 3)?) || self.sometimes(u, 20)? {
+        if optional && (!self.randomize || u.ratio(2, 3)?) || self.one_in(u, 20)? {
             return Ok(None);
         }
         let mut text = self.one(u, &some)?;
-        if free && self.sometimes(u, 6)? {
+        if free && self.one_in(u, 6)? {
             match u.arbitrary()? {
-                true => given::damage(u, &mut text)?,
+                true => generators::damage(u, &mut text)?,
                 false => {
                     let length = u.int_in_range(0..=20)?;
                     text = u.bytes(length)?.to_vec();
@@ -504,7 +506,7 @@ impl Harness<'_> {
         name: &str,
         arguments: &Arguments,
     ) -> Result<u64> {
-        if self.sometimes(u, 10)? {
+        if self.one_in(u, 10)? {
             return u.arbitrary();
         }
         Ok(match name {
@@ -548,7 +550,7 @@ impl Harness<'_> {
 
     /// The number of cells that the call's buffers cover.
     fn cells(&self, function: &Function, arguments: &Arguments) -> usize {
-        let Some(Argument::Handle(object, address)) = arguments.given.first() else {
+        let Some(Argument::Handle(object, address)) = arguments.values.first() else {
             return 0;
         };
         let number = |name| arguments.number(function, name);
@@ -592,7 +594,7 @@ impl Harness<'_> {
         arguments: &Arguments,
     ) -> Result<usize> {
         let cells = self.cells(function, arguments);
-        if self.sometimes(u, 6)? {
+        if self.one_in(u, 6)? {
             return u.int_in_range(0..=40);
         }
         Ok(match name {
@@ -616,7 +618,7 @@ impl Harness<'_> {
         arguments: &Arguments,
     ) -> Result<Vec<u8>> {
         let mut cells = self.cells(function, arguments).min(50);
-        if self.sometimes(u, 4)? {
+        if self.one_in(u, 4)? {
             cells = u.int_in_range(0..=6)?;
         }
         Ok(match name {
@@ -624,10 +626,10 @@ impl Harness<'_> {
                 .map(|_| u.int_in_range(1..=2))
                 .collect::<Result<_>>()?,
             "offsets" => {
-                let mut end = u64::from(self.sometimes(u, 30)?);
+                let mut end = u64::from(self.one_in(u, 30)?);
                 let mut all = end.to_ne_bytes().to_vec();
                 for _ in 0..cells {
-                    end = match self.sometimes(u, 30)? {
+                    end = match self.one_in(u, 30)? {
                         true => u.arbitrary()?,
                         false => end.wrapping_add(u.int_in_range(0..=2)?),
                     };
@@ -653,21 +655,21 @@ impl Harness<'_> {
     /// Input for `nxx_batch_from_stream`: the last rows read, a slice, other rows or corrupt data.
     fn pair(&mut self, u: &mut Unstructured<'_>) -> Result<Pair> {
         let mut rows = self.rows.clone();
-        if rows.is_none() || self.sometimes(u, 4)? {
+        if rows.is_none() || self.one_in(u, 4)? {
             let schema = RowSchema {
-                fields: given::fields(u, false)?,
+                fields: generators::fields(u, false)?,
                 branch: None,
             };
-            rows = Some(given::batch(u, &schema.into())?.to_arrow().unwrap());
+            rows = Some(generators::batch(u, &schema.into())?.to_arrow().unwrap());
         }
         let mut rows = rows.unwrap();
-        if self.sometimes(u, 3)? {
+        if self.one_in(u, 3)? {
             let offset = u.int_in_range(0..=rows.len())?;
             let length = u.int_in_range(0..=rows.len() - offset)?;
             rows = rows.slice(offset, length);
         }
         let mut pair = Pair::of(&rows);
-        if self.sometimes(u, 4)? {
+        if self.one_in(u, 4)? {
             pair.corrupt(u)?;
         }
         Ok(pair)

@@ -19,7 +19,7 @@ impl Memory {
         Self { bytes: None, at: 0 }
     }
 
-    pub fn holding(value: &[u8], at: usize) -> Self {
+    pub fn with_bytes(value: &[u8], at: usize) -> Self {
         let mut bytes = Vec::with_capacity(at + value.len());
         bytes.resize(at, UNTOUCHED);
         bytes.extend_from_slice(value);
@@ -31,7 +31,7 @@ impl Memory {
 
     /// Allocates an output buffer.
     pub fn output(length: usize, at: usize) -> Self {
-        Self::holding(&vec![UNTOUCHED; length], at)
+        Self::with_bytes(&vec![UNTOUCHED; length], at)
     }
 
     pub fn is_null(&self) -> bool {

@@ -6,7 +6,7 @@
 
 mod arguments;
 mod memory;
-mod promises;
+mod postconditions;
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -36,7 +36,7 @@ pub enum Returns {
     Nothing,
     /// NULL for success.
     Error,
-    Truth,
+    Bool,
     Number,
     OneOf(&'static [i32]),
     Handle(Object),
@@ -61,7 +61,7 @@ pub enum Param {
     Optional,
     /// An output parameter of this size.
     Output(usize),
-    PlaceOf(&'static [i32]),
+    OutEnum(&'static [i32]),
     /// Two buffers and their one capacity.
     Pending,
     ArrowSchema,
@@ -489,7 +489,7 @@ impl<'n> Harness<'n> {
             }
             4 => {
                 self.step("nx_producer_submit", &[]);
-                self.node.disturb(u.arbitrary()?);
+                self.node.inject_fault(u.arbitrary()?);
                 self.rejoin();
                 self.step("nx_submission_outcome_uncertainty", &[]);
             }
@@ -608,7 +608,7 @@ impl<'n> Harness<'n> {
                 break;
             }
             match u.int_in_range(0..=59)? {
-                0 => self.node.disturb(u.arbitrary()?),
+                0 => self.node.inject_fault(u.arbitrary()?),
                 1..=4 => self.scene(u)?,
                 _ => {
                     let function = self.function(u)?;
@@ -651,7 +651,7 @@ impl<'n> Harness<'n> {
         for tracked in &mut self.tracked {
             let (object, address) = (tracked.object, tracked.address);
             let retain = FUNCTIONS.iter().find(|function| {
-                matches!(function.gives, Returns::Handle(given) if given == object)
+                matches!(function.gives, Returns::Handle(generators) if generators == object)
                     && function.retains()
             });
             if let Some(retain) = retain {

@@ -13,7 +13,7 @@ const END_MARKER_BYTES: u64 = 2 * BLOCK_BYTES;
 const MAX_FILES: usize = 1_000_000;
 
 #[derive(Debug)]
-pub struct Contents {
+pub(crate) struct Contents {
     /// Sorted by path.
     pub entries: Vec<ResourceEntry>,
     pub files: u64,
@@ -21,7 +21,7 @@ pub struct Contents {
 }
 
 /// Validates an archive and lists its entries.
-pub fn read(archive: &Spool) -> Result<Contents, String> {
+pub(crate) fn read(archive: &Spool) -> Result<Contents, String> {
     if !has_end_marker(archive).map_err(|error| error.to_string())? {
         return Err("the archive has no tar end marker".to_owned());
     }
@@ -31,22 +31,22 @@ pub fn read(archive: &Spool) -> Result<Contents, String> {
         files: 0,
         bytes: 0,
     };
-    let unreadable = |error: io::Error| format!("the archive is not a valid tar: {error}");
+    let tar_error = |error: io::Error| format!("the archive is not a valid tar: {error}");
     let mut tar = tar::Archive::new(archive.reader());
-    for entry in tar.entries().map_err(unreadable)? {
-        let mut entry = entry.map_err(unreadable)?;
+    for entry in tar.entries().map_err(tar_error)? {
+        let mut entry = entry.map_err(tar_error)?;
         let path = String::from_utf8(entry.path_bytes().into_owned())
             .map_err(|_| "a name in the archive is not UTF-8".to_owned())?;
         let kind = entry.header().entry_type();
-        let named = entry.header().as_ustar().is_some() || entry.header().as_gnu().is_some();
-        if !named || entry.pax_extensions().map_err(unreadable)?.is_some() {
+        let is_ustar = entry.header().as_ustar().is_some() || entry.header().as_gnu().is_some();
+        if !is_ustar || entry.pax_extensions().map_err(tar_error)?.is_some() {
             return Err(format!("`{path}` is not a plain ustar entry"));
         }
         let content = if kind.is_dir() {
             ResourceEntryContent::ResourceDirectory
         } else if kind.is_file() {
             let mut hasher = blake3::Hasher::new();
-            let size = io::copy(&mut entry, &mut hasher).map_err(unreadable)?;
+            let size = io::copy(&mut entry, &mut hasher).map_err(tar_error)?;
             contents.files += 1;
             contents.bytes = contents.bytes.saturating_add(size);
             ResourceEntryContent::ResourceFile(ResourceFile {

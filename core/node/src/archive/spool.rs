@@ -5,21 +5,21 @@ use std::io::{self, Read, Write};
 
 /// A fully written archive.
 #[derive(Debug)]
-pub struct Spool {
+pub(crate) struct Spool {
     file: File,
     pub bytes: u64,
     pub digest: [u8; 32],
 }
 
 /// An archive that is being written.
-pub struct SpoolWriter {
+pub(crate) struct SpoolWriter {
     file: File,
     pub bytes: u64,
     hasher: blake3::Hasher,
 }
 
 impl SpoolWriter {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         Ok(Self {
             file: tempfile::tempfile()?,
             bytes: 0,
@@ -27,7 +27,7 @@ impl SpoolWriter {
         })
     }
 
-    pub fn finish(self) -> Spool {
+    pub(crate) fn finish(self) -> Spool {
         Spool {
             file: self.file,
             bytes: self.bytes,
@@ -51,7 +51,7 @@ impl Write for SpoolWriter {
 
 impl Spool {
     /// Returns an independent reader for a byte range.
-    pub fn part(&self, at: u64, bytes: u64) -> SpoolReader<'_> {
+    pub(crate) fn part(&self, at: u64, bytes: u64) -> SpoolReader<'_> {
         SpoolReader {
             file: &self.file,
             at,
@@ -59,12 +59,12 @@ impl Spool {
         }
     }
 
-    pub fn reader(&self) -> SpoolReader<'_> {
+    pub(crate) fn reader(&self) -> SpoolReader<'_> {
         self.part(0, self.bytes)
     }
 }
 
-pub struct SpoolReader<'a> {
+pub(crate) struct SpoolReader<'a> {
     file: &'a File,
     at: u64,
     end: u64,
@@ -72,8 +72,8 @@ pub struct SpoolReader<'a> {
 
 impl Read for SpoolReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = usize::try_from(self.end.saturating_sub(self.at)).unwrap_or(usize::MAX);
-        let room = left.min(buffer.len());
+        let remaining = usize::try_from(self.end.saturating_sub(self.at)).unwrap_or(usize::MAX);
+        let room = remaining.min(buffer.len());
         let Some(buffer) = buffer.get_mut(..room) else {
             return Ok(0);
         };

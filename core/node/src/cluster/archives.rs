@@ -12,17 +12,24 @@ use crate::archive::contents;
 use crate::archive::spool::Spool;
 use crate::cluster::executions::is_reference;
 use crate::graph::ResourceVersion;
-use crate::server::archive_calls::upload_failed;
 
 /// The maximum archive size in bytes.
-pub(super) const ARCHIVE_LIMIT: u64 = 4 * 1024 * 1024 * 1024;
+pub(super) const MAX_ARCHIVE_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
 type Uploaded = (UploadDisposition, String);
+
+pub(crate) fn upload_failed(identity: Option<&str>, failure: UploadFailure) -> UploadDisposition {
+    UploadDisposition::UploadFailed(UploadFailed {
+        upload_identity: identity.map(str::to_owned),
+        failure,
+        assigned_version: None,
+    })
+}
 
 /// Returns a refusal if the start frame alone warrants one.
 fn refuse(state: &State, node: usize, start: &UploadStart) -> Option<Uploaded> {
     let identity = start.upload_identity.as_str();
-    let refused =
+    let refusal =
         |failure, message: String| Some((upload_failed(Some(identity), failure), message));
     if state.leader != Some(node) {
         return Some((
@@ -32,29 +39,29 @@ fn refuse(state: &State, node: usize, start: &UploadStart) -> Option<Uploaded> {
     }
     if !is_reference(identity) {
         let message = "an upload identity is 1 to 128 ASCII letters, digits, -, _ and .";
-        return refused(UploadFailure::InvalidStream, message.to_owned());
+        return refusal(UploadFailure::InvalidStream, message.to_owned());
     }
     if !state.world.has_resource(&start.domain, &start.resource) {
         let message = format!(
             "the domain `{}` has no resource `{1}`: run CREATE RESOURCE {1}; first",
             start.domain, start.resource
         );
-        return refused(UploadFailure::ResourceNotDeclared, message);
+        return refusal(UploadFailure::ResourceNotDeclared, message);
     }
-    if start.total_bytes > ARCHIVE_LIMIT {
-        let message = format!("an archive has at most {ARCHIVE_LIMIT} bytes");
-        return refused(UploadFailure::QuotaExceeded, message);
+    if start.total_bytes > MAX_ARCHIVE_BYTES {
+        let message = format!("an archive has at most {MAX_ARCHIVE_BYTES} bytes");
+        return refusal(UploadFailure::QuotaExceeded, message);
     }
     None
 }
 
 impl Cluster {
-    pub fn refuse_upload(&self, node: usize, start: &UploadStart) -> Option<Uploaded> {
+    pub(crate) fn refuse_upload(&self, node: usize, start: &UploadStart) -> Option<Uploaded> {
         refuse(&self.state.lock(), node, start)
     }
 
     /// Installs an archive as its resource's newest version, at most once per upload identity.
-    pub fn install_upload(
+    pub(crate) fn install_upload(
         self: &Arc<Self>,
         node: usize,
         start: &UploadStart,
@@ -70,7 +77,7 @@ impl Cluster {
                 )
             }
         };
-        self.change(|state| {
+        self.update(|state| {
             if let Some(refusal) = refuse(state, node, start) {
                 return refusal;
             }
@@ -81,11 +88,11 @@ impl Cluster {
                     origin,
                 })
             };
-            if let Some((domain, resource, earlier)) = state.world.uploaded(identity) {
-                let same = domain == start.domain
+            if let Some((domain, resource, earlier)) = state.world.find_upload(identity) {
+                let is_retry = domain == start.domain
                     && resource == start.resource
                     && earlier.archive.digest == archive.digest;
-                return if same {
+                return if is_retry {
                     let message = format!("version {} was installed before", earlier.number);
                     (installed(earlier.number, OutcomeOrigin::Recovered), message)
                 } else {

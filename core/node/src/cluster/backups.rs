@@ -12,7 +12,7 @@ use nervix_wire::ProtocolVersion;
 use tokio::task::block_in_place;
 
 use super::transactions::leader_redirect;
-use super::{endpoints, invalid, known, redirect, Cluster, State};
+use super::{endpoints, invalid, recorded_outcome, redirect, Cluster, State};
 use crate::archive::spool::Spool;
 use crate::cluster::executions::{is_reference, Content};
 use crate::cluster::session::Session;
@@ -96,7 +96,7 @@ impl Cluster {
         request: &CommandRequest,
         statement: &Statement,
     ) -> Result<CommandOutcome, RequestRejected> {
-        let _one = self.archiving.lock();
+        let _one = self.archive_lock.lock();
         let reference = request.execution_reference.as_str();
         let content = Content {
             // A retry may name a different file.
@@ -111,7 +111,7 @@ impl Cluster {
             if state.leader != Some(session.node) {
                 return Ok(redirect(&state, reference));
             }
-            let known = known(&mut state, reference, &content)
+            let known = recorded_outcome(&mut state, reference, &content)
                 .map_err(|bad| invalid("execution_reference", bad.0))?;
             if let Some(outcome) = known {
                 return Ok(outcome);
@@ -150,7 +150,7 @@ impl Cluster {
                 }
             }
         };
-        self.counts.executed(reference);
+        self.counts.count_execution(reference);
         let recorded = outcome.clone();
         state.records.record(now, reference, content, recorded);
         Ok(outcome)
@@ -190,7 +190,7 @@ impl Cluster {
             let (domain, revision) = state
                 .world
                 .capture(&name, *resources)
-                .ok_or_else(|| state.world.no_domain(&name))?;
+                .ok_or_else(|| state.world.unknown_domain_message(&name))?;
             summaries.push(summarize(&domain, revision, *cut, now));
             domains.push(domain);
         }
@@ -216,7 +216,7 @@ impl Cluster {
     }
 
     /// Returns the archive for a reference, or the reply that refuses its download.
-    pub fn retained_backup(
+    pub(crate) fn retained_backup(
         &self,
         (node, protocol): (usize, ProtocolVersion),
         user: &str,
@@ -267,7 +267,7 @@ impl Cluster {
     }
 
     /// Moves all retained archives to `node` and returns their count.
-    pub fn move_backups(&self, node: usize) -> usize {
+    pub(crate) fn move_backups(&self, node: usize) -> usize {
         let mut state = self.state.lock();
         for retained in state.backups.values_mut() {
             retained.node = node;
@@ -276,7 +276,7 @@ impl Cluster {
     }
 
     /// Discards an archive after a complete download.
-    pub fn forget_backup(&self, reference: &str) {
+    pub(crate) fn forget_backup(&self, reference: &str) {
         self.state.lock().backups.remove(reference);
     }
 }

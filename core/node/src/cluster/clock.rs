@@ -4,50 +4,50 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// System time plus an adjustable offset, or a frozen time.
 #[derive(Debug, Default)]
-pub struct Clock {
+pub(crate) struct Clock {
     offset: i64,
     frozen_at: Option<i64>,
 }
 
 impl Clock {
-    pub fn new(frozen: bool) -> Self {
+    pub(crate) fn new(frozen: bool) -> Self {
         Self {
             offset: 0,
-            frozen_at: frozen.then(machine_nanos),
+            frozen_at: frozen.then(system_time_nanos),
         }
     }
 
     /// Nanoseconds since the Unix epoch.
-    pub fn now(&self) -> i64 {
+    pub(crate) fn now(&self) -> i64 {
         self.frozen_at
-            .unwrap_or_else(|| machine_nanos().saturating_add(self.offset))
+            .unwrap_or_else(|| system_time_nanos().saturating_add(self.offset))
     }
 
-    pub fn freeze(&mut self) {
+    pub(crate) fn freeze(&mut self) {
         self.frozen_at = Some(self.now());
     }
 
     /// Resumes from the frozen time.
-    pub fn unfreeze(&mut self) {
+    pub(crate) fn unfreeze(&mut self) {
         if let Some(at) = self.frozen_at.take() {
-            self.offset = at.saturating_sub(machine_nanos());
+            self.offset = at.saturating_sub(system_time_nanos());
         }
     }
 
-    pub fn advance(&mut self, nanos: i64) {
+    pub(crate) fn advance(&mut self, nanos: i64) {
         match &mut self.frozen_at {
             Some(at) => *at = at.saturating_add(nanos),
             None => self.offset = self.offset.saturating_add(nanos),
         }
     }
 
-    pub fn is_frozen(&self) -> bool {
+    pub(crate) fn is_frozen(&self) -> bool {
         self.frozen_at.is_some()
     }
 }
 
 /// Returns the system time in nanoseconds since the Unix epoch.
-pub fn machine_nanos() -> i64 {
+pub(crate) fn system_time_nanos() -> i64 {
     match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => i64::try_from(since.as_nanos()).unwrap_or(i64::MAX),
         Err(_) => 0,

@@ -13,20 +13,20 @@ use nervix_wire::types::{
 use super::{check_domain, Cluster, State};
 use crate::cluster::session::Session;
 use crate::graph::Now;
-use crate::transport::outbox::Opens;
+use crate::transport::outbox::LaneId;
 
 impl Cluster {
     /// Attaches a domain's clock. Also returns the lane to open once the reply is written.
-    pub fn attach_clock(
+    pub(crate) fn attach_clock(
         self: &Arc<Self>,
         session: &Session,
         request: &AttachDomainClockRequest,
-    ) -> Result<(DomainClockAttachOutcome, Option<Opens>), RequestRejected> {
+    ) -> Result<(DomainClockAttachOutcome, Option<LaneId>), RequestRejected> {
         check_domain(Some(&request.domain))?;
         let domain = request.domain.clone();
-        Ok(self.change(|state| {
+        Ok(self.update(|state| {
             let Some(clock) = state.world.clock(&domain) else {
-                let message = state.world.no_domain(&domain);
+                let message = state.world.unknown_domain_message(&domain);
                 let disposition =
                     DomainClockAttachDisposition::DomainNotFound(DomainNotFound { domain });
                 return (
@@ -57,7 +57,7 @@ impl Cluster {
                 session.outbox.clock_ticked(tick);
             }
             self.count_followers(state);
-            let opens = Opens::Clock(domain.clone());
+            let opens = LaneId::Clock(domain.clone());
             let outcome = DomainClockAttachOutcome {
                 message: format!("the session follows the clock of `{domain}`"),
                 disposition: DomainClockAttachDisposition::DomainClockAttached(
@@ -68,7 +68,7 @@ impl Cluster {
         }))
     }
 
-    pub fn detach_clock(
+    pub(crate) fn detach_clock(
         self: &Arc<Self>,
         session: &Session,
         request: &DetachDomainClockRequest,
@@ -93,17 +93,17 @@ impl Cluster {
     }
 
     /// Detaches a session from a clock. Returns false if it was not attached.
-    pub fn unfollow(&self, session: &Session, domain: &str) -> bool {
+    pub(crate) fn unfollow(&self, session: &Session, domain: &str) -> bool {
         let mut state = self.state.lock();
-        let followed = state
+        let was_attached = state
             .followers
             .get_mut(domain)
             .is_some_and(|followers| followers.remove(&session.id));
-        if followed {
+        if was_attached {
             session.outbox.close_clock(domain);
             self.count_followers(&mut state);
         }
-        followed
+        was_attached
     }
 
     pub(super) fn forget_clocks(&self, state: &mut State, session: &Session) {
@@ -130,7 +130,7 @@ impl Cluster {
         domain: String,
         clock: Option<DomainClockObservation>,
     ) {
-        for session in state.following(&domain) {
+        for session in state.clock_followers(&domain) {
             match &clock {
                 Some(clock) => session.outbox.clock_changed(&domain, clock.clone()),
                 None => session
@@ -145,23 +145,23 @@ impl Cluster {
     }
 
     pub(super) fn clock_ticked(&self, state: &State, tick: &DomainClockTicked) {
-        for session in state.following(&tick.domain) {
+        for session in state.clock_followers(&tick.domain) {
             session.outbox.clock_ticked(tick.clone());
         }
     }
 
-    pub fn clock_of(&self, domain: &str) -> Option<DomainClockObservation> {
+    pub(crate) fn domain_clock(&self, domain: &str) -> Option<DomainClockObservation> {
         self.state.lock().world.clock(domain)
     }
 
     /// Simulates a lagging node whose clock is not installed. Returns false for an unknown domain.
-    pub fn set_clock_installed(self: &Arc<Self>, domain: &str, installed: bool) -> bool {
-        self.change(|state| state.world.set_clock_installed(domain, installed))
+    pub(crate) fn set_clock_installed(self: &Arc<Self>, domain: &str, installed: bool) -> bool {
+        self.update(|state| state.world.set_clock_installed(domain, installed))
     }
 }
 
 impl State {
-    fn following(&self, domain: &str) -> Vec<Arc<Session>> {
+    fn clock_followers(&self, domain: &str) -> Vec<Arc<Session>> {
         self.followers
             .get(domain)
             .into_iter()

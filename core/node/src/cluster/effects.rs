@@ -17,13 +17,13 @@ const MIN_SLEEP: Duration = Duration::from_millis(1);
 
 impl Cluster {
     /// Mutates the cluster state, then dispatches the resulting effects.
-    pub(super) fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        let done = change(&mut state);
+        let result = change(&mut state);
         self.collect(&mut state);
         drop(state);
         self.dispatch();
-        done
+        result
     }
 
     /// Queues the graph's effects for dispatch after the state is unlocked. Clock effects are sent
@@ -52,22 +52,22 @@ impl Cluster {
 
     /// Dispatches queued effects. Concurrent callers block, which preserves the order.
     fn dispatch(self: &Arc<Self>) {
-        let mut full = Vec::new();
+        let mut overflows = Vec::new();
         {
-            let _telling = self.dispatching.lock();
+            let _telling = self.dispatch_lock.lock();
             loop {
                 let Some(effect) = self.effects.lock().pop_front() else {
                     break;
                 };
                 match effect {
-                    Effect::Rows(delivery) => full.extend(self.dispatch_rows(delivery)),
+                    Effect::Rows(delivery) => overflows.extend(self.dispatch_rows(delivery)),
                     Effect::Logged { error, message } => self.dispatch_error(error, message),
                     other => self.dispatch_endpoint(other),
                 }
             }
         }
-        for (subscription, route, parts) in full {
-            self.hold_back(subscription, route, parts);
+        for (subscription, route, parts) in overflows {
+            self.apply_backpressure(subscription, route, parts);
         }
     }
 
@@ -93,7 +93,7 @@ impl Cluster {
         let generation = route.handle.generation;
         let mut parts = encode_delivery(&route, delivery);
         let mut backlog = route.backlog.lock();
-        if backlog.moving {
+        if backlog.draining {
             backlog.parts.push_back(parts);
             return None;
         }
@@ -101,14 +101,16 @@ impl Cluster {
             match part {
                 RowsPart::Rows(frame, rows) => {
                     if !route.outbox.offer(generation, route.mode, &frame, rows) {
-                        backlog.moving = true;
+                        backlog.draining = true;
                         drop(backlog);
                         let first = std::iter::once(RowsPart::Rows(frame, rows));
                         return Some((subscription, route, Box::new(first.chain(parts))));
                     }
                 }
                 RowsPart::Skipped(cause, rows, message) => {
-                    route.outbox.skipped(generation, cause, rows, message);
+                    route
+                        .outbox
+                        .report_skipped(generation, cause, rows, message);
                 }
             }
         }
@@ -116,10 +118,17 @@ impl Cluster {
     }
 
     /// Applies backpressure to a relay until its BLOCKING subscription's backlog is queued.
-    fn hold_back(self: &Arc<Self>, subscription: SubscriptionId, route: Route, parts: Parts) {
-        self.change(|state| {
+    fn apply_backpressure(
+        self: &Arc<Self>,
+        subscription: SubscriptionId,
+        route: Route,
+        parts: Parts,
+    ) {
+        self.update(|state| {
             let now = Now(state.clock.now());
-            state.world.set_reader_room(now, subscription, false);
+            state
+                .world
+                .set_reader_has_capacity(now, subscription, false);
         });
         let cluster = self.clone();
         tokio::spawn(async move {
@@ -128,11 +137,11 @@ impl Cluster {
                 cluster.deliver_parts(&route, parts).await;
                 let mut backlog = route.backlog.lock();
                 next = backlog.parts.pop_front();
-                backlog.moving = next.is_some();
+                backlog.draining = next.is_some();
             }
-            cluster.change(|state| {
+            cluster.update(|state| {
                 let now = Now(state.clock.now());
-                state.world.set_reader_room(now, subscription, true);
+                state.world.set_reader_has_capacity(now, subscription, true);
             });
         });
     }
@@ -140,8 +149,8 @@ impl Cluster {
     // ---- time
 
     /// Adjusts the clock and processes elapsed deadlines in order. Returns `(now, frozen)`.
-    pub fn with_clock(self: &Arc<Self>, change: impl FnOnce(&mut Clock)) -> (i64, bool) {
-        self.change(|state| {
+    pub(crate) fn with_clock(self: &Arc<Self>, change: impl FnOnce(&mut Clock)) -> (i64, bool) {
+        self.update(|state| {
             let mut at = Now(state.clock.now());
             change(&mut state.clock);
             let end = Now(state.clock.now());
@@ -159,7 +168,7 @@ impl Cluster {
     }
 
     /// Processes the graph's deadlines forever.
-    pub async fn drive(self: Arc<Self>) {
+    pub(crate) async fn drive(self: Arc<Self>) {
         loop {
             let sleep = self.advance();
             let due = async {
@@ -177,7 +186,7 @@ impl Cluster {
 
     /// Processes elapsed deadlines and returns the time until the next one.
     fn advance(self: &Arc<Self>) -> Option<Duration> {
-        self.change(|state| state.world.advance(Now(state.clock.now())));
+        self.update(|state| state.world.advance(Now(state.clock.now())));
         let state = self.state.lock();
         let deadline = state.deadline?;
         let nanos = deadline.0.saturating_sub(state.clock.now());

@@ -13,13 +13,13 @@ use nervix_wire::types::{
     SubmissionNotAdmitted, SubmissionOutcome, SubmissionRefusal, SubmitBatchRequest,
 };
 
-use super::replies::{conclude, ReplyStatus};
+use super::replies::{reply_deferred, ReplyStatus};
 use super::{check_domain, invalid, rejected, Cluster, State};
 use crate::cluster::session::Session;
 use crate::faults::trace::Event;
 use crate::faults::Scope;
 use crate::graph::{ConsumerId, Effect, Now, Opener, ProducerId, Tag};
-use crate::transport::outbox::Opens;
+use crate::transport::outbox::LaneId;
 
 /// The session id and the id of the request that opened the endpoint.
 type Identity = (u64, u64);
@@ -29,7 +29,7 @@ fn hash_batch(batch: &[u8]) -> u64 {
 }
 
 #[derive(Default)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     producers: BTreeMap<ProducerId, Producer>,
     consumers: BTreeMap<ConsumerId, Consumer>,
     producer_names: HashMap<Identity, ProducerId>,
@@ -89,7 +89,7 @@ impl Endpoints {
 }
 
 /// An injected endpoint reply.
-pub enum ForcedAt {
+pub(crate) enum EndpointReply {
     OpenIngestor(ProducerRefusal),
     OpenEmitter(EmitterOpenRefusal),
     Submission(SubmissionDisposition),
@@ -97,13 +97,13 @@ pub enum ForcedAt {
 }
 
 /// An immediate reply, or one deferred until the graph produces it.
-pub enum Answered<Outcome> {
+pub(crate) enum Answered<Outcome> {
     Now(Outcome),
     Later,
 }
 
 impl<Outcome> Answered<Outcome> {
-    pub fn map<Other>(self, map: impl FnOnce(Outcome) -> Other) -> Answered<Other> {
+    pub(crate) fn map<Other>(self, map: impl FnOnce(Outcome) -> Other) -> Answered<Other> {
         match self {
             Self::Now(outcome) => Answered::Now(map(outcome)),
             Self::Later => Answered::Later,
@@ -120,7 +120,7 @@ fn not_admitted(refusal: SubmissionRefusal, message: &str) -> SubmissionOutcome 
     }
 }
 
-fn closed(disposition: CloseIngestorDisposition) -> CloseIngestorOutcome {
+fn close_outcome(disposition: CloseIngestorDisposition) -> CloseIngestorOutcome {
     let message = match disposition {
         CloseIngestorDisposition::ProducerClosed => "the producer is closed",
         CloseIngestorDisposition::ProducerNotOpen => "the session has no such producer",
@@ -163,12 +163,12 @@ fn opener(session: &Session, in_transaction: bool) -> Opener {
 impl Cluster {
     // ---- producers
 
-    pub fn open_ingestor(
+    pub(crate) fn open_ingestor(
         self: &Arc<Self>,
         session: &Arc<Session>,
         request_id: u64,
         request: &OpenIngestorRequest,
-    ) -> Result<(OpenIngestorOutcome, Option<Opens>), RequestRejected> {
+    ) -> Result<(OpenIngestorOutcome, Option<LaneId>), RequestRejected> {
         check_domain(Some(&request.domain))?;
         if request.ingestor.is_empty() {
             return Err(invalid("ingestor", "the ingestor's name is empty"));
@@ -177,7 +177,7 @@ impl Cluster {
         if self.endpoints.lock().producer_names.contains_key(&name) {
             return Err(identity_in_use(request_id));
         }
-        let opened = self.change(|state| {
+        let opened = self.update(|state| {
             let now = Now(state.clock.now());
             let in_transaction = self.is_forbidden(state, session, "OpenIngestorRequest");
             let opener = opener(session, in_transaction);
@@ -208,7 +208,7 @@ impl Cluster {
                     message: format!("a producer of `{}` is open", opened.ingestor),
                     disposition: OpenIngestorDisposition::ProducerOpened(opened),
                 },
-                Some(Opens::Producer(request_id)),
+                Some(LaneId::Producer(request_id)),
             ),
             Err((refusal, message)) => (
                 OpenIngestorOutcome {
@@ -223,13 +223,13 @@ impl Cluster {
     }
 
     /// Counts a batch whose outcome was injected, bypassing the graph.
-    pub fn ignore_batch(&self, batch: &[u8], disposition: &SubmissionDisposition) {
+    pub(crate) fn ignore_batch(&self, batch: &[u8], disposition: &SubmissionDisposition) {
         let content = hash_batch(batch);
         self.counts.batch_received(content, batch.len());
         self.counts.batch_concluded(content, disposition);
     }
 
-    pub fn submit_batch(
+    pub(crate) fn submit_batch(
         self: &Arc<Self>,
         session: &Session,
         request_id: u64,
@@ -237,7 +237,7 @@ impl Cluster {
     ) -> Answered<SubmissionOutcome> {
         let content = hash_batch(&request.batch);
         self.counts.batch_received(content, request.batch.len());
-        let submitted = self.change(|state| {
+        let submitted = self.update(|state| {
             let mut endpoints = self.endpoints.lock();
             let id = endpoints
                 .producer_names
@@ -247,7 +247,7 @@ impl Cluster {
                 producer.outstanding.insert(request_id, content);
             }
             drop(endpoints);
-            self.counts.outstanding(1);
+            self.counts.adjust_outstanding(1);
             let now = Now(state.clock.now());
             state.world.submit(now, id, Tag(request_id), &request.batch);
             Some(())
@@ -265,13 +265,13 @@ impl Cluster {
         }
     }
 
-    pub fn close_ingestor(
+    pub(crate) fn close_ingestor(
         self: &Arc<Self>,
         session: &Session,
         request_id: u64,
         producer: u64,
     ) -> Answered<CloseIngestorOutcome> {
-        let closing = self.change(|state| {
+        let closing = self.update(|state| {
             let id = {
                 let mut endpoints = self.endpoints.lock();
                 let id = endpoints
@@ -296,13 +296,13 @@ impl Cluster {
         });
         match closing {
             Some(()) => Answered::Later,
-            None => Answered::Now(closed(CloseIngestorDisposition::ProducerNotOpen)),
+            None => Answered::Now(close_outcome(CloseIngestorDisposition::ProducerNotOpen)),
         }
     }
 
     // ---- consumers
 
-    pub fn open_emitter(
+    pub(crate) fn open_emitter(
         self: &Arc<Self>,
         session: &Arc<Session>,
         request_id: u64,
@@ -316,7 +316,7 @@ impl Cluster {
         if self.endpoints.lock().consumer_names.contains_key(&name) {
             return Err(identity_in_use(request_id));
         }
-        let opened = self.change(|state| {
+        let opened = self.update(|state| {
             let now = Now(state.clock.now());
             let in_transaction = self.is_forbidden(state, session, "OpenEmitterRequest");
             let opener = opener(session, in_transaction);
@@ -349,13 +349,13 @@ impl Cluster {
         })
     }
 
-    pub fn read_emitter(
+    pub(crate) fn read_emitter(
         self: &Arc<Self>,
         session: &Session,
         request_id: u64,
         consumer: u64,
     ) -> Result<Answered<ReadEmitterBatchOutcome>, RequestRejected> {
-        let parked = self.change(|state| {
+        let parked = self.update(|state| {
             let mut endpoints = self.endpoints.lock();
             let Some(id) = endpoints
                 .consumer_names
@@ -372,7 +372,7 @@ impl Cluster {
                     ));
                 }
                 consumer.reads.push(request_id);
-                self.counts.parked_reads(1);
+                self.counts.adjust_parked_reads(1);
             }
             drop(endpoints);
             let now = Now(state.clock.now());
@@ -387,8 +387,8 @@ impl Cluster {
     }
 
     /// Withdraws a parked read. Returns false if there is none.
-    pub fn withdraw_read(self: &Arc<Self>, session: &Session, request_id: u64) -> bool {
-        self.change(|state| {
+    pub(crate) fn withdraw_read(self: &Arc<Self>, session: &Session, request_id: u64) -> bool {
+        self.update(|state| {
             let mut endpoints = self.endpoints.lock();
             let reading = endpoints.consumers.iter_mut().find(|(_, consumer)| {
                 consumer.session.id == session.id && consumer.reads.contains(&request_id)
@@ -400,17 +400,17 @@ impl Cluster {
                 return false;
             }
             consumer.reads.retain(|read| *read != request_id);
-            self.counts.parked_reads(-1);
+            self.counts.adjust_parked_reads(-1);
             true
         })
     }
 
-    pub fn settle_batch(
+    pub(crate) fn settle_batch(
         self: &Arc<Self>,
         session: &Session,
         request: &SettleEmitterBatchRequest,
     ) -> SettleEmitterBatchOutcome {
-        let (disposition, message) = self.change(|state| {
+        let (disposition, message) = self.update(|state| {
             let name = (session.id, request.consumer);
             let id = self.endpoints.lock().consumer_names.get(&name).copied();
             match id {
@@ -427,7 +427,7 @@ impl Cluster {
                 ),
             }
         });
-        self.journal.note(
+        self.trace.record(
             session.id,
             Event::Settled {
                 reference: request.reference,
@@ -441,12 +441,12 @@ impl Cluster {
         }
     }
 
-    pub fn close_emitter(
+    pub(crate) fn close_emitter(
         self: &Arc<Self>,
         session: &Session,
         consumer: u64,
     ) -> CloseEmitterOutcome {
-        let closed = self.change(|state| {
+        let closed = self.update(|state| {
             let name = (session.id, consumer);
             let id = self.endpoints.lock().consumer_names.get(&name).copied();
             let closed =
@@ -559,21 +559,21 @@ impl Cluster {
             // Count it as delayed up front, so that the producer cannot finish in between.
             producer.delayed += 1;
             let session = producer.session.clone();
-            let seen = match session.forced(request_id) {
+            let reported = match session.injected_reply(request_id) {
                 Some(ReplyBody::SubmissionOutcome(forced)) => forced.disposition,
                 _ => outcome.disposition.clone(),
             };
-            self.counts.batch_concluded(content, &seen);
-            self.counts.outstanding(-1);
+            self.counts.batch_concluded(content, &reported);
+            self.counts.adjust_outstanding(-1);
             if outcome.disposition
                 == not_admitted(SubmissionRefusal::CreditExceeded, "").disposition
             {
-                self.counts.violation("CreditExceeded");
+                self.counts.count_violation("CreditExceeded");
             }
             session
         };
         let body = ReplyBody::SubmissionOutcome(outcome);
-        let sent = conclude(
+        let sent = reply_deferred(
             self,
             &session,
             request_id,
@@ -638,8 +638,8 @@ impl Cluster {
             }
         };
         if let Some(request_id) = closing {
-            let body = ReplyBody::CloseIngestorOutcome(closed(disposition));
-            conclude(
+            let body = ReplyBody::CloseIngestorOutcome(close_outcome(disposition));
+            reply_deferred(
                 self,
                 &session,
                 request_id,
@@ -664,7 +664,7 @@ impl Cluster {
             consumer.reads.retain(|read| *read != request_id);
             let session = consumer.session.clone();
             endpoints.drop_answered(id);
-            self.counts.parked_reads(-1);
+            self.counts.adjust_parked_reads(-1);
             session
         };
         if let ReadEmitterDisposition::EmitterBatchReceived(batch) = &disposition {
@@ -672,10 +672,10 @@ impl Cluster {
                 identity: batch.identity,
                 reference: batch.reference,
             };
-            self.journal.note(session.id, event);
+            self.trace.record(session.id, event);
         }
         let body = ReplyBody::ReadEmitterBatchOutcome(read_outcome(disposition));
-        conclude(
+        reply_deferred(
             self,
             &session,
             request_id,
@@ -697,7 +697,8 @@ impl Cluster {
             .collect();
         for id in producers {
             if let Some(producer) = endpoints.remove_producer(id) {
-                self.counts.outstanding(-delta(producer.outstanding.len()));
+                self.counts
+                    .adjust_outstanding(-delta(producer.outstanding.len()));
                 state.world.abandon_producer(now, id);
             }
         }
@@ -712,7 +713,8 @@ impl Cluster {
                 endpoints
                     .consumer_names
                     .remove(&(session.id, consumer.identity));
-                self.counts.parked_reads(-delta(consumer.reads.len()));
+                self.counts
+                    .adjust_parked_reads(-delta(consumer.reads.len()));
                 state.world.close_consumer(now, id);
             }
         }
@@ -729,13 +731,13 @@ impl Cluster {
     // ---- for tests
 
     /// Suspends or resumes an ingestor's producers. Returns false for an unknown ingestor.
-    pub fn suspend_ingestor(
+    pub(crate) fn suspend_ingestor(
         self: &Arc<Self>,
         domain: &str,
         ingestor: &str,
         suspended: bool,
     ) -> bool {
-        self.change(|state| {
+        self.update(|state| {
             let now = Now(state.clock.now());
             if suspended {
                 state.world.suspend_ingestor(now, domain, ingestor)
@@ -746,13 +748,13 @@ impl Cluster {
     }
 
     /// Ends the producers in scope, optionally filtered by identity, and returns their count.
-    pub fn end_producers(
+    pub(crate) fn end_producers(
         self: &Arc<Self>,
         scope: &Scope,
         identity: Option<u64>,
         reason: ProducerEndReason,
     ) -> usize {
-        self.change(|state| {
+        self.update(|state| {
             let now = Now(state.clock.now());
             let producers: Vec<ProducerId> = self
                 .endpoints
@@ -770,8 +772,8 @@ impl Cluster {
         })
     }
 
-    pub fn end_consumers(self: &Arc<Self>, scope: &Scope, identity: Option<u64>) -> usize {
-        self.change(|state| {
+    pub(crate) fn end_consumers(self: &Arc<Self>, scope: &Scope, identity: Option<u64>) -> usize {
+        self.update(|state| {
             let now = Now(state.clock.now());
             let consumers: Vec<ConsumerId> = self
                 .endpoints
@@ -790,29 +792,34 @@ impl Cluster {
     }
 
     /// Clears injected endpoint replies.
-    pub fn forget_answers(self: &Arc<Self>) {
-        self.change(|state| state.world.forget_forced());
+    pub(crate) fn clear_injected_replies(self: &Arc<Self>) {
+        self.update(|state| state.world.clear_forced());
     }
 
     /// Injects the reply to an endpoint's next request of one kind.
-    pub fn force_at(self: &Arc<Self>, domain: &str, endpoint: &str, forced: &ForcedAt) {
-        self.change(|state| match forced {
-            ForcedAt::OpenIngestor(refusal) => {
+    pub(crate) fn inject_endpoint_reply(
+        self: &Arc<Self>,
+        domain: &str,
+        endpoint: &str,
+        forced: &EndpointReply,
+    ) {
+        self.update(|state| match forced {
+            EndpointReply::OpenIngestor(refusal) => {
                 state
                     .world
                     .force_producer_refusal(domain, endpoint, *refusal);
             }
-            ForcedAt::OpenEmitter(refusal) => {
+            EndpointReply::OpenEmitter(refusal) => {
                 state
                     .world
                     .force_consumer_refusal(domain, endpoint, *refusal);
             }
-            ForcedAt::Submission(disposition) => {
+            EndpointReply::Submission(disposition) => {
                 state
                     .world
                     .force_submission(domain, endpoint, disposition.clone());
             }
-            ForcedAt::Settlement(settlement) => {
+            EndpointReply::Settlement(settlement) => {
                 state.world.force_settlement(domain, endpoint, *settlement);
             }
         });

@@ -9,12 +9,12 @@ use nervix_wire::types::{
 /// How far a client's clock may be ahead of the cluster's.
 const FUTURE_TOLERANCE_MILLIS: i64 = 5 * 60 * 1000;
 /// Insertions between sweeps of expired records.
-const SWEEP_EVERY: usize = 1024;
-const REFERENCE_LIMIT: usize = 128;
+const INSERTS_PER_SWEEP: usize = 1024;
+const MAX_REFERENCE_BYTES: usize = 128;
 
 /// The parts of a command that must be identical in a retry.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Content {
+pub(crate) struct Content {
     pub query: String,
     pub domain: Option<String>,
     pub owner: String,
@@ -40,7 +40,7 @@ impl Content {
 
 /// The result of looking up a reference.
 #[derive(Debug)]
-pub enum Admission {
+pub(crate) enum Admission {
     New,
     Recovered(Box<CommandOutcome>),
     Conflict(ExecutionReferenceConflictKind),
@@ -49,7 +49,7 @@ pub enum Admission {
 
 /// The reason that a reference is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BadReference(pub String);
+pub(crate) struct BadReference(pub String);
 
 #[derive(Debug)]
 struct Record {
@@ -59,7 +59,7 @@ struct Record {
 }
 
 #[derive(Debug)]
-pub struct Records {
+pub(crate) struct Records {
     validity_nanos: i64,
     records: HashMap<String, Record>,
     reclaimed: HashSet<String>,
@@ -67,7 +67,7 @@ pub struct Records {
 }
 
 impl Records {
-    pub fn new(validity_nanos: i64) -> Self {
+    pub(crate) fn new(validity_nanos: i64) -> Self {
         Self {
             validity_nanos,
             records: HashMap::new(),
@@ -78,7 +78,7 @@ impl Records {
 
     /// Looks up a reference. Records age by `now`, the node's clock. A new reference is checked
     /// against `machine_now`, because the client created it from system time.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         now: i64,
         machine_now: i64,
@@ -113,9 +113,15 @@ impl Records {
         Ok(Admission::New)
     }
 
-    pub fn record(&mut self, now: i64, reference: &str, content: Content, outcome: CommandOutcome) {
+    pub(crate) fn record(
+        &mut self,
+        now: i64,
+        reference: &str,
+        content: Content,
+        outcome: CommandOutcome,
+    ) {
         self.added_since_sweep += 1;
-        if self.added_since_sweep >= SWEEP_EVERY {
+        if self.added_since_sweep >= INSERTS_PER_SWEEP {
             self.sweep(now);
         }
         self.records.insert(
@@ -129,7 +135,7 @@ impl Records {
     }
 
     /// Whether a recorded reference has expired.
-    pub fn is_expired(&self, now: i64, reference: &str) -> bool {
+    pub(crate) fn is_expired(&self, now: i64, reference: &str) -> bool {
         self.reclaimed.contains(reference)
             || self
                 .records
@@ -137,12 +143,12 @@ impl Records {
                 .is_some_and(|record| now.saturating_sub(record.recorded_at) > self.validity_nanos)
     }
 
-    pub fn validity_nanos(&self) -> i64 {
+    pub(crate) fn validity_nanos(&self) -> i64 {
         self.validity_nanos
     }
 
     /// Expires a record early. Returns false if there is none.
-    pub fn expire(&mut self, reference: &str) -> bool {
+    pub(crate) fn expire(&mut self, reference: &str) -> bool {
         let existed = self.records.remove(reference).is_some();
         if existed {
             self.reclaimed.insert(reference.to_owned());
@@ -150,7 +156,7 @@ impl Records {
         existed
     }
 
-    pub fn expire_all(&mut self) -> usize {
+    pub(crate) fn expire_all(&mut self) -> usize {
         let count = self.records.len();
         self.reclaimed
             .extend(self.records.drain().map(|(reference, _)| reference));
@@ -172,8 +178,8 @@ impl Records {
 }
 
 /// Whether a reference is well formed.
-pub fn is_reference(reference: &str) -> bool {
-    (1..=REFERENCE_LIMIT).contains(&reference.len())
+pub(crate) fn is_reference(reference: &str) -> bool {
+    (1..=MAX_REFERENCE_BYTES).contains(&reference.len())
         && reference
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))

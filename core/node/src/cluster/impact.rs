@@ -13,7 +13,7 @@ use nervix_wire::types::{
 use crate::cluster::transaction_store::{steps, Operation};
 
 /// Builds the report for `operations`. `committed` is whether they took effect.
-pub fn report(
+pub(crate) fn report(
     domain: &str,
     preview: TransactionPreviewIdentity,
     operations: &[Operation],
@@ -23,7 +23,7 @@ pub fn report(
     let mut reports = Vec::new();
     let mut execution_steps = Vec::new();
     for (first, step) in steps(operations) {
-        let numbered = || (first..).zip(step.iter().map(|each| &each.operation));
+        let numbered = || (first..).zip(step.iter().map(|entry| &entry.operation));
         let last = numbered().last().map_or(first, |(number, _)| number);
         let range = OperationRange { first, last };
         let failure = failure.filter(|failure| failure.failing_operation <= last);
@@ -83,13 +83,17 @@ fn completeness(failure: Option<&TransactionFailed>) -> ImpactCompleteness {
 }
 
 /// Returns the lines of DESCRIBE TRANSACTION that follow the planning basis.
-pub fn describe(operations: &[Operation], only: Option<u64>, committed: bool) -> Vec<String> {
+pub(crate) fn describe(
+    operations: &[Operation],
+    selected: Option<u64>,
+    committed: bool,
+) -> Vec<String> {
     let mut lines = vec!["quiesce level: DYNAMIC\npause: NO_PAUSE".to_owned()];
     let mut step_lines = Vec::new();
     let outcome = if committed { "APPLIED" } else { "UNATTEMPTED" };
     for (first, step) in steps(operations) {
         let last = (first..).take(step.len()).last().unwrap_or(first);
-        if only.is_some_and(|only| !(first..=last).contains(&only)) {
+        if selected.is_some_and(|selected| !(first..=last).contains(&selected)) {
             continue;
         }
         let range = if first == last {
@@ -102,8 +106,8 @@ pub fn describe(operations: &[Operation], only: Option<u64>, committed: bool) ->
         ));
         step_lines.push("  pause: NO_PAUSE".to_owned());
         for (number, operation) in (first..).zip(step) {
-            let (name, subject, change) = words(&operation.operation);
-            if only.is_none_or(|only| only == number) {
+            let (name, subject, change) = describe_operation(&operation.operation);
+            if selected.is_none_or(|selected| selected == number) {
                 lines.push(format!("operation {number}: {name} {subject}"));
                 lines.push(format!("  execution step: {range}"));
                 lines.extend(change.map(|change| {
@@ -119,8 +123,10 @@ pub fn describe(operations: &[Operation], only: Option<u64>, committed: bool) ->
     lines
 }
 
-/// Returns an operation's name, its subject, and what happens to a model, as a report prints them.
-fn words(operation: &TransactionOperation) -> (&'static str, String, Option<&'static str>) {
+/// Returns an operation's name, subject and kind of model change, as printed in a report.
+fn describe_operation(
+    operation: &TransactionOperation,
+) -> (&'static str, String, Option<&'static str>) {
     use TransactionOperation as Op;
     let model = |node: &NodeRef| format!("kind={:?} name={}", node.kind, node.name).to_lowercase();
     match operation {
@@ -144,15 +150,15 @@ fn words(operation: &TransactionOperation) -> (&'static str, String, Option<&'st
 
 /// Returns an operation's effects, which are empty for `None`.
 fn effects(operation: Option<(u64, &TransactionOperation)>) -> ImpactEffects {
-    let nothing = || ImpactTopology {
+    let empty_topology = || ImpactTopology {
         nodes: Vec::new(),
         edges: Vec::new(),
     };
     let mut effects = ImpactEffects {
         changed_configuration: Vec::new(),
         topology: AffectedTopology {
-            before: nothing(),
-            after: nothing(),
+            before: empty_topology(),
+            after: empty_topology(),
         },
         ownership_moves: Vec::new(),
         lifecycle: Vec::new().into(),

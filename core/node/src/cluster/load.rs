@@ -8,7 +8,7 @@ use crate::graph::Disposition;
 use crate::plexus::split;
 
 /// Runs a file's statements in order, honoring USE.
-pub async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
+pub(crate) async fn load(cluster: &Arc<Cluster>, path: &Path) -> Result<(), String> {
     let file = path.to_owned();
     let text = tokio::task::spawn_blocking(move || std::fs::read_to_string(file))
         .await

@@ -1,6 +1,6 @@
 //! State shared by all nodes: the graph, execution records, leadership, sessions and subscriptions.
 
-mod archives;
+pub(crate) mod archives;
 mod backups;
 pub(crate) mod clock;
 mod clocks;
@@ -9,7 +9,7 @@ mod endpoints;
 pub(crate) mod executions;
 pub(crate) mod impact;
 pub(crate) mod load;
-pub mod replies;
+pub(crate) mod replies;
 mod restores;
 pub(crate) mod session;
 pub(crate) mod transaction_store;
@@ -36,7 +36,7 @@ use tokio::sync::Notify;
 
 use self::backups::RetainedBackup;
 use self::endpoints::Endpoints;
-use crate::cluster::clock::{machine_nanos, Clock};
+use crate::cluster::clock::{system_time_nanos, Clock};
 use crate::cluster::executions::{is_reference, Admission, BadReference, Content, Records};
 use crate::cluster::session::Session;
 use crate::cluster::transaction_store::Transactions;
@@ -51,13 +51,13 @@ use crate::graph::{
 use crate::plexus::parse::parse_as;
 use crate::plexus::split;
 use crate::plexus::split::Statement;
-use crate::transport::outbox::{Finish, Flood, Opens, OutFrame, Outbox};
+use crate::transport::outbox::{Finish, Flood, LaneId, OutFrame, Outbox};
 
-pub use self::endpoints::{Answered, ForcedAt};
+pub(crate) use self::endpoints::{Answered, EndpointReply};
 
 /// Retention periods for execution records and idle transactions.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Lifetimes {
+pub(crate) struct Lifetimes {
     pub retry_validity_nanos: i64,
     pub transaction_idle_nanos: i64,
 }
@@ -75,7 +75,7 @@ struct Route {
 #[derive(Default)]
 struct Backlog {
     /// Whether a task is draining the backlog into the lane.
-    moving: bool,
+    draining: bool,
     parts: VecDeque<Parts>,
 }
 
@@ -108,25 +108,25 @@ struct State {
 }
 
 /// Orders the publications of one relay, since a BLOCKING subscription can make one of them wait.
-type Turn = Arc<tokio::sync::Mutex<()>>;
+type PublishLock = Arc<tokio::sync::Mutex<()>>;
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     state: Mutex<State>,
     pub faults: Faults,
     pub counts: Counts,
-    pub journal: Trace,
+    pub trace: Trace,
     /// Whether any credentials are accepted.
-    open: bool,
+    accepts_any_user: bool,
     accounts: Mutex<Vec<Account>>,
     /// Serializes backups and restores, so that a retry waits for the original's outcome.
-    archiving: Mutex<()>,
+    archive_lock: Mutex<()>,
     next_session: AtomicU64,
-    turns: Mutex<HashMap<(String, String), Turn>>,
+    publish_locks: Mutex<HashMap<(String, String), PublishLock>>,
     endpoints: Mutex<Endpoints>,
     /// Effects awaiting dispatch.
     effects: Mutex<VecDeque<Effect>>,
     /// Serializes dispatch to keep effects in order.
-    dispatching: Mutex<()>,
+    dispatch_lock: Mutex<()>,
     /// Wakes the driver when the deadline changes.
     wake: Notify,
     /// Notified on every domain change, for requests that wait for a STOP.
@@ -134,19 +134,19 @@ pub struct Cluster {
 }
 
 /// Rows to publish.
-pub enum Rows<'a> {
+pub(crate) enum Rows<'a> {
     Json(&'a serde_json::Value),
     Ipc(&'a [u8]),
 }
 
 /// The result of a subscribe request.
-pub struct Subscribed {
+pub(crate) struct Subscribed {
     pub outcome: SubscribeOutcome,
     /// The generation whose rows may follow the reply.
-    pub opens: Option<Opens>,
+    pub opens: Option<LaneId>,
 }
 
-pub fn rejected(
+pub(crate) fn rejected(
     rejection: RequestRejection,
     field: Option<&str>,
     message: impl Into<String>,
@@ -164,7 +164,7 @@ fn invalid(field: &str, message: impl Into<String>) -> RequestRejected {
 
 impl Cluster {
     /// Creates a cluster from each node's name, address and protocol. The first node leads.
-    pub fn new(
+    pub(crate) fn new(
         nodes: Vec<(String, String, ProtocolVersion)>,
         accounts: Vec<Account>,
         lifetimes: Lifetimes,
@@ -187,7 +187,7 @@ impl Cluster {
                         name,
                         uri,
                         running: true,
-                        dialect: Dialect::of(protocol),
+                        dialect: Dialect::new(protocol),
                     })
                     .collect(),
                 stopped_leader: None,
@@ -198,15 +198,15 @@ impl Cluster {
             }),
             faults: Faults::default(),
             counts: Counts::default(),
-            journal: Trace::default(),
-            open: accounts.is_empty(),
+            trace: Trace::default(),
+            accepts_any_user: accounts.is_empty(),
             accounts: Mutex::new(accounts),
-            archiving: Mutex::default(),
+            archive_lock: Mutex::default(),
             next_session: AtomicU64::new(1),
-            turns: Mutex::new(HashMap::new()),
+            publish_locks: Mutex::new(HashMap::new()),
             endpoints: Mutex::default(),
             effects: Mutex::default(),
-            dispatching: Mutex::default(),
+            dispatch_lock: Mutex::default(),
             wake: Notify::new(),
             stops: Notify::new(),
         }
@@ -214,8 +214,8 @@ impl Cluster {
 
     /// Returns the user for Basic credentials, or `None` if they are refused. A cluster without
     /// accounts accepts any user.
-    pub fn authenticate(&self, credentials: Option<(String, String)>) -> Option<String> {
-        if self.open {
+    pub(crate) fn authenticate(&self, credentials: Option<(String, String)>) -> Option<String> {
+        if self.accepts_any_user {
             return Some(
                 credentials
                     .map_or_else(|| crate::config::DEFAULT_USER.to_owned(), |(user, _)| user),
@@ -233,7 +233,7 @@ impl Cluster {
     // ---- sessions
 
     /// Admits a session, with LeadershipObserved and DomainsObserved as its first two frames.
-    pub fn open_session(&self, node: usize, user: String, dialect: Dialect) -> Arc<Session> {
+    pub(crate) fn open_session(&self, node: usize, user: String, dialect: Dialect) -> Arc<Session> {
         let id = self.next_session.fetch_add(1, Ordering::Relaxed);
         let session = Arc::new(Session::new(id, node, user, dialect));
         let mut state = self.state.lock();
@@ -245,8 +245,8 @@ impl Cluster {
         session
     }
 
-    pub fn close_session(self: &Arc<Self>, session: &Session, end: SessionEnd) {
-        let closed = self.change(|state| {
+    pub(crate) fn close_session(self: &Arc<Self>, session: &Session, end: SessionEnd) {
+        let closed = self.update(|state| {
             if state.sessions.remove(&session.id).is_none() {
                 return false;
             }
@@ -258,7 +258,7 @@ impl Cluster {
             self.forget_clocks(state, session);
             self.forget_endpoints(state, session);
             let now = state.clock.now();
-            state.transactions.settle(now);
+            state.transactions.sweep(now);
             state
                 .transactions
                 .close(now, session.id, end == SessionEnd::EndStream);
@@ -282,7 +282,7 @@ impl Cluster {
     }
 
     /// Sends a frame to the sessions in scope and returns their count.
-    pub fn broadcast(&self, scope: &Scope, frame: &OutFrame) -> usize {
+    pub(crate) fn broadcast(&self, scope: &Scope, frame: &OutFrame) -> usize {
         let sessions = self.sessions_in(scope);
         for session in &sessions {
             session.outbox.send(frame.clone());
@@ -291,7 +291,7 @@ impl Cluster {
     }
 
     /// Like `broadcast`, but encodes the message in each session's dialect.
-    pub fn broadcast_message(&self, scope: &Scope, body: &ServerBody) -> usize {
+    pub(crate) fn broadcast_message(&self, scope: &Scope, body: &ServerBody) -> usize {
         let sessions = self.sessions_in(scope);
         for session in &sessions {
             session.outbox.send_message(body.clone());
@@ -300,7 +300,11 @@ impl Cluster {
     }
 
     /// Starts or stops flooding a session. Returns the previous flood's `Flood::sent`.
-    pub fn flood(&self, session: u64, flood: Option<Flood>) -> Result<Option<Vec<u64>>, String> {
+    pub(crate) fn flood(
+        &self,
+        session: u64,
+        flood: Option<Flood>,
+    ) -> Result<Option<Vec<u64>>, String> {
         let scope = Scope {
             session: Some(session),
             node: None,
@@ -313,7 +317,12 @@ impl Cluster {
     }
 
     /// Ends the sessions in scope, announcing `last` first, and returns their count.
-    pub fn finish(&self, scope: &Scope, last: Option<SessionEndReason>, finish: &Finish) -> usize {
+    pub(crate) fn finish(
+        &self,
+        scope: &Scope,
+        last: Option<SessionEndReason>,
+        finish: &Finish,
+    ) -> usize {
         let sessions = self.sessions_in(scope);
         for session in &sessions {
             if let Some(reason) = &last {
@@ -331,11 +340,11 @@ impl Cluster {
 
     // ---- nodes and leadership
 
-    pub fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.state.lock().nodes.len()
     }
 
-    pub fn node_named(&self, name: &str) -> Option<usize> {
+    pub(crate) fn find_node(&self, name: &str) -> Option<usize> {
         self.state
             .lock()
             .nodes
@@ -344,27 +353,27 @@ impl Cluster {
     }
 
     /// Returns a node's dialect for new calls.
-    pub fn dialect(&self, node: usize) -> Dialect {
+    pub(crate) fn dialect(&self, node: usize) -> Dialect {
         let state = self.state.lock();
         let node = state.nodes.get(node);
         node.map_or_else(Dialect::default, |node| node.dialect)
     }
 
     /// Open sessions keep their dialect.
-    pub fn set_dialect(&self, node: usize, dialect: Dialect) {
+    pub(crate) fn set_dialect(&self, node: usize, dialect: Dialect) {
         if let Some(node) = self.state.lock().nodes.get_mut(node) {
             node.dialect = dialect;
         }
     }
 
     /// Each node's name, address and whether it runs.
-    pub fn nodes(&self) -> Vec<(String, String, bool)> {
+    pub(crate) fn nodes(&self) -> Vec<(String, String, bool)> {
         let state = self.state.lock();
-        let described = |node: &Node| (node.name.clone(), node.uri.clone(), node.running);
-        state.nodes.iter().map(described).collect()
+        let describe = |node: &Node| (node.name.clone(), node.uri.clone(), node.running);
+        state.nodes.iter().map(describe).collect()
     }
 
-    pub fn leader(&self) -> Option<String> {
+    pub(crate) fn leader(&self) -> Option<String> {
         let state = self.state.lock();
         state
             .leader
@@ -372,13 +381,13 @@ impl Cluster {
             .map(|node| node.name.clone())
     }
 
-    pub fn set_leader(&self, leader: Option<usize>) {
+    pub(crate) fn set_leader(&self, leader: Option<usize>) {
         let mut state = self.state.lock();
         state.stopped_leader = None;
-        self.lead(&mut state, leader);
+        self.assign_leader(&mut state, leader);
     }
 
-    fn lead(&self, state: &mut State, leader: Option<usize>) {
+    fn assign_leader(&self, state: &mut State, leader: Option<usize>) {
         if state.leader == leader {
             return;
         }
@@ -390,7 +399,7 @@ impl Cluster {
     }
 
     /// Marks a node as running or stopped. Stopping the leader leaves the cluster leaderless.
-    pub fn set_running(&self, node: usize, running: bool) {
+    pub(crate) fn set_running(&self, node: usize, running: bool) {
         let mut state = self.state.lock();
         if let Some(entry) = state.nodes.get_mut(node) {
             entry.running = running;
@@ -400,27 +409,27 @@ impl Cluster {
         }
         if !running && state.leader == Some(node) {
             state.stopped_leader = Some(node);
-            self.lead(&mut state, None);
+            self.assign_leader(&mut state, None);
         } else if running && state.leader.is_none() && state.stopped_leader == Some(node) {
             state.stopped_leader = None;
-            self.lead(&mut state, Some(node));
+            self.assign_leader(&mut state, Some(node));
         }
     }
 
     // ---- records
 
-    pub fn expire(&self, reference: &str) -> bool {
+    pub(crate) fn expire(&self, reference: &str) -> bool {
         self.state.lock().records.expire(reference)
     }
 
-    pub fn expire_all(&self) -> usize {
+    pub(crate) fn expire_all(&self) -> usize {
         self.state.lock().records.expire_all()
     }
 
     // ---- requests
 
     /// Validates and executes a `CommandRequest`.
-    pub fn command(
+    pub(crate) fn command(
         self: &Arc<Self>,
         session: &Session,
         request: &CommandRequest,
@@ -436,7 +445,7 @@ impl Cluster {
             return Err(invalid("query", "the query is empty"));
         }
         check_domain(request.domain.as_deref())?;
-        let answer = self.faults.answer(session.fault_site());
+        let answer = self.faults.injected_outcome(session.fault_site());
         let mut outcome = match &answer {
             Some(answer) if !answer.execute => CommandOutcome::plain(
                 reference,
@@ -475,14 +484,14 @@ impl Cluster {
         if let Some((statement, request)) = own_request {
             let message = format!(
                 "`{}` is not a command; a client sends {request} for it",
-                statement.brief()
+                statement.abbreviate()
             );
-            return Ok(misplaced(reference, statement, message));
+            return Ok(refuse_statement(reference, statement, message));
         }
         if let Some(backup) = self.backup(session, request, &statements) {
             return backup;
         }
-        self.change(|state| self.admit_statements(state, session, request, &statements))
+        self.update(|state| self.admit_statements(state, session, request, &statements))
     }
 
     fn admit_statements(
@@ -494,12 +503,14 @@ impl Cluster {
     ) -> Result<CommandOutcome, RequestRejected> {
         let reference = request.execution_reference.as_str();
         let now = state.clock.now();
-        state.transactions.settle(now);
+        state.transactions.sweep(now);
         if let Some(refusal) = self.check_combination(state, session, request, statements) {
             return Ok(refusal);
         }
         if statements.len() <= 1 && World::served_by_any_node(&request.query) {
-            return Ok(self.transact(state, session, request, statements).outcome);
+            return Ok(self
+                .execute_command(state, session, request, statements)
+                .outcome);
         }
         if state.leader != Some(session.node) {
             return Ok(redirect(state, reference));
@@ -511,17 +522,17 @@ impl Cluster {
             position: request.expected_transaction_position,
             preview: request.expected_preview.clone(),
         };
-        let known = known(state, reference, &content)
+        let recorded = recorded_outcome(state, reference, &content)
             .map_err(|bad| invalid("execution_reference", bad.0))?;
-        if let Some(outcome) = known {
+        if let Some(outcome) = recorded {
             if let Some(status) = &outcome.transaction {
                 state
                     .transactions
-                    .remember(session.id, &status.transaction_id);
+                    .bind_detached(session.id, &status.transaction_id);
             }
             return Ok(outcome);
         }
-        let decision = self.transact(state, session, request, statements);
+        let decision = self.execute_command(state, session, request, statements);
         if decision.recorded {
             let outcome = decision.outcome.clone();
             state.records.record(now, reference, content, outcome);
@@ -530,12 +541,12 @@ impl Cluster {
     }
 
     /// Runs a statement without a session, for `--load` and the control endpoint.
-    pub fn run_statement(
+    pub(crate) fn run_statement(
         self: &Arc<Self>,
         domain: Option<&str>,
         statement: &str,
     ) -> StatementResult {
-        self.change(|state| self.run(state, None, domain, statement))
+        self.update(|state| self.run(state, None, domain, statement))
     }
 
     /// Runs a statement under a session's protocol version. Without one, STOP does not drain.
@@ -549,7 +560,7 @@ impl Cluster {
         let mut status = status(state);
         if let Some(protocol) = protocol {
             status.protocol = protocol;
-            status.finishes = protocol != ProtocolVersion::Nxsm;
+            status.drains_on_stop = protocol != ProtocolVersion::Nxsm;
         }
         let now = Now(state.clock.now());
         let result = state.world.execute(now, &status, domain, query);
@@ -557,8 +568,8 @@ impl Cluster {
     }
 
     /// Removes a domain, for tests.
-    pub fn remove_domain(self: &Arc<Self>, domain: &str) -> StatementResult {
-        self.change(|state| {
+    pub(crate) fn remove_domain(self: &Arc<Self>, domain: &str) -> StatementResult {
+        self.update(|state| {
             let result = state.world.remove_domain(domain);
             self.announce(state, Now(state.clock.now()), result)
         })
@@ -590,18 +601,18 @@ impl Cluster {
         self.stops.notify_waiters();
     }
 
-    pub fn domains(&self) -> Vec<DomainInfo> {
+    pub(crate) fn domains(&self) -> Vec<DomainInfo> {
         self.state.lock().world.domains()
     }
 
     /// Waits until a domain has finished stopping or was removed.
-    pub async fn stopped(&self, domain: &str) {
+    pub(crate) async fn wait_until_stopped(&self, domain: &str) {
         loop {
             let stopped = self.stops.notified();
             tokio::pin!(stopped);
             stopped.as_mut().enable();
             let stopping =
-                |it: &DomainInfo| it.domain == domain && it.status == DomainStatus::Stopping;
+                |info: &DomainInfo| info.domain == domain && info.status == DomainStatus::Stopping;
             if !self.domains().iter().any(stopping) {
                 return;
             }
@@ -609,26 +620,29 @@ impl Cluster {
         }
     }
 
-    pub fn has_domain(&self, domain: &str) -> bool {
+    pub(crate) fn has_domain(&self, domain: &str) -> bool {
         self.state.lock().world.has_domain(domain)
     }
 
-    pub fn snapshot(&self, domain: &str) -> Option<nervix_wire::types::DomainSnapshotObserved> {
+    pub(crate) fn snapshot(
+        &self,
+        domain: &str,
+    ) -> Option<nervix_wire::types::DomainSnapshotObserved> {
         let state = self.state.lock();
         state.world.snapshot(domain, Now(state.clock.now()))
     }
 
-    pub fn no_domain(&self, domain: &str) -> String {
-        self.state.lock().world.no_domain(domain)
+    pub(crate) fn no_domain(&self, domain: &str) -> String {
+        self.state.lock().world.unknown_domain_message(domain)
     }
 
     /// Returns a relay's fields in CREATE SCHEMA syntax.
-    pub fn relay_fields(&self, domain: &str, relay: &str) -> Result<String, String> {
+    pub(crate) fn relay_fields(&self, domain: &str, relay: &str) -> Result<String, String> {
         self.state.lock().world.relay_fields(domain, relay)
     }
 
     /// Returns the cluster-wide counts for a console.
-    pub fn observed(&self) -> ClusterObserved {
+    pub(crate) fn observe(&self) -> ClusterObserved {
         let domains = self.domains();
         let running = domains
             .iter()
@@ -641,7 +655,7 @@ impl Cluster {
         }
     }
 
-    pub fn suggest(
+    pub(crate) fn suggest(
         &self,
         session: &Session,
         request: &SuggestRequest,
@@ -661,7 +675,7 @@ impl Cluster {
         let state = self.state.lock();
         let transaction = state.transactions.current(session.id);
         let staged = transaction
-            .and_then(|transaction| transactions::staged(&state, transaction, false).ok());
+            .and_then(|transaction| transactions::apply_to_copy(&state, transaction, false).ok());
         Ok(staged.as_ref().unwrap_or(&state.world).suggest(
             session.outbox.dialect.protocol,
             request.domain.as_deref(),
@@ -672,16 +686,16 @@ impl Cluster {
         ))
     }
 
-    pub fn subscribe(
+    pub(crate) fn subscribe(
         self: &Arc<Self>,
         session: &Session,
         request: &SubscribeRequest,
     ) -> Result<Subscribed, RequestRejected> {
         check_domain(Some(&request.domain))?;
         if let Some((refusal, message)) = self.faults.refused_subscription(session.fault_site()) {
-            return Ok(refused(refusal, message, Vec::new()));
+            return Ok(refuse_subscription(refusal, message, Vec::new()));
         }
-        Ok(self.change(|state| self.open_subscription(state, session, request)))
+        Ok(self.update(|state| self.open_subscription(state, session, request)))
     }
 
     fn open_subscription(
@@ -692,7 +706,7 @@ impl Cluster {
     ) -> Subscribed {
         if let Err(error) = parse_as(&request.statement, session.outbox.dialect.protocol) {
             let failure = crate::graph::Failure::from(error);
-            return refused(
+            return refuse_subscription(
                 SubscriptionRefusal::InvalidStatement,
                 failure.message,
                 failure.diagnostics,
@@ -700,21 +714,21 @@ impl Cluster {
         }
         let opened = match state.world.subscribe(&request.domain, &request.statement) {
             Ok(opened) => opened,
-            Err(it) => return refused(it.refusal, it.message, it.diagnostics),
+            Err(info) => return refuse_subscription(info.refusal, info.message, info.diagnostics),
         };
         let expected = request.expected_schema.as_ref();
         if expected.is_some_and(|expected| *expected != opened.schema) {
             state.world.unsubscribe(opened.id);
-            return refused(
+            return refuse_subscription(
                 SubscriptionRefusal::RelayChanged,
                 format!("the schema of relay `{}` has changed", opened.relay),
                 Vec::new(),
             );
         }
         let live = |id: SubscriptionId| state.routes.contains_key(&id);
-        let Some(generation) = session.take_name(&opened.name, opened.id, live) else {
+        let Some(generation) = session.reserve_name(&opened.name, opened.id, live) else {
             state.world.unsubscribe(opened.id);
-            return refused(
+            return refuse_subscription(
                 SubscriptionRefusal::NameInUse,
                 format!(
                     "the session already holds a subscription named `{}`",
@@ -750,11 +764,11 @@ impl Cluster {
                 }),
                 diagnostics: Vec::new(),
             },
-            opens: Some(Opens::Subscription(generation)),
+            opens: Some(LaneId::Subscription(generation)),
         }
     }
 
-    pub fn unsubscribe(
+    pub(crate) fn unsubscribe(
         self: &Arc<Self>,
         session: &Session,
         name: &str,
@@ -762,7 +776,7 @@ impl Cluster {
         if name.is_empty() {
             return Err(invalid("subscription", "the name is empty"));
         }
-        let released = self.change(|state| {
+        let released = self.update(|state| {
             let (id, generation) = session.release_name(name)?;
             state.world.unsubscribe(id);
             // Resume a relay that the subscription was blocking.
@@ -794,20 +808,20 @@ impl Cluster {
     // ---- rows
 
     /// Publishes one batch and returns once every BLOCKING subscription has room for its share.
-    pub async fn publish(
+    pub(crate) async fn publish(
         self: &Arc<Self>,
         domain: &str,
         relay: &str,
         rows: Rows<'_>,
     ) -> Result<u64, String> {
-        let turn = self
-            .turns
+        let publish_lock = self
+            .publish_locks
             .lock()
             .entry((domain.to_owned(), relay.to_owned()))
             .or_default()
             .clone();
-        let _turn = turn.lock().await;
-        let (published, mut routes) = self.change(|state| {
+        let _turn = publish_lock.lock().await;
+        let (published, mut routes) = self.update(|state| {
             let now = Now(state.clock.now());
             let published: Published = match rows {
                 Rows::Json(value) => state.world.publish_json(now, domain, relay, value)?,
@@ -832,7 +846,7 @@ impl Cluster {
         for (route, delivery) in blocking {
             self.deliver(route, delivery).await;
         }
-        self.counts.published(published.rows);
+        self.counts.count_published(published.rows);
         Ok(published.rows)
     }
 
@@ -846,14 +860,16 @@ impl Cluster {
         for part in parts {
             match part {
                 RowsPart::Rows(frame, rows) => {
-                    let waiting = || self.counts.block();
+                    let waiting = || self.counts.track_blocked();
                     route
                         .outbox
                         .deliver(generation, route.mode, frame, rows, waiting)
                         .await;
                 }
                 RowsPart::Skipped(cause, rows, message) => {
-                    route.outbox.skipped(generation, cause, rows, message);
+                    route
+                        .outbox
+                        .report_skipped(generation, cause, rows, message);
                 }
             }
         }
@@ -896,7 +912,7 @@ fn encode_rows(
         Ok(frame) => return parts.push(RowsPart::Rows(Bytes::from(frame), rows)),
         Err(error) => error,
     };
-    match payload.halves() {
+    match payload.split_in_half() {
         Some(halves) if matches!(error, EncodeError::TooLarge { .. }) => {
             for half in halves {
                 encode_rows(&half, handle, dialect, parts);
@@ -917,7 +933,7 @@ fn check_domain(domain: Option<&str>) -> Result<(), RequestRejected> {
     }
 }
 
-fn refused(
+fn refuse_subscription(
     refusal: SubscriptionRefusal,
     message: String,
     diagnostics: Vec<Diagnostic>,
@@ -933,7 +949,7 @@ fn refused(
 }
 
 /// Builds the outcome for a statement that is not allowed in this request.
-fn misplaced(reference: &str, statement: &Statement<'_>, message: String) -> CommandOutcome {
+fn refuse_statement(reference: &str, statement: &Statement<'_>, message: String) -> CommandOutcome {
     let offset = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
     let span = SourceSpan {
         start: offset(statement.start),
@@ -957,7 +973,7 @@ fn endpoints(node: &Node) -> LeaderEndpoints {
 }
 
 /// Returns the outcome for a recorded, conflicting or expired reference.
-fn known(
+fn recorded_outcome(
     state: &mut State,
     reference: &str,
     content: &Content,
@@ -965,7 +981,7 @@ fn known(
     let now = state.clock.now();
     let admission = state
         .records
-        .admit(now, machine_nanos(), reference, content)?;
+        .admit(now, system_time_nanos(), reference, content)?;
     Ok(Some(match admission {
         Admission::New => return Ok(None),
         Admission::Recovered(mut outcome) => {
@@ -1030,7 +1046,7 @@ fn status(state: &State) -> ClusterStatus {
     };
     ClusterStatus {
         protocol: newest,
-        finishes: false,
+        drains_on_stop: false,
         nodes: state
             .nodes
             .iter()

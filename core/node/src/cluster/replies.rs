@@ -16,20 +16,20 @@ use crate::faults::corrupt;
 use crate::faults::{Split, Waiter, When};
 use crate::transport::compat;
 use crate::transport::frame_names;
-use crate::transport::outbox::{Opens, OutFrame};
+use crate::transport::outbox::{LaneId, OutFrame};
 
 /// The part size for replies above the frame limit.
 const PART_BYTES: usize = 1024 * 1024;
 
 /// A reply and the frames that follow it.
-pub struct Answer {
+pub(crate) struct Answer {
     pub body: ReplyBody,
-    pub opens: Option<Opens>,
+    pub opens: Option<LaneId>,
     pub after: Vec<ServerBody>,
 }
 
 impl Answer {
-    pub fn opening(body: ReplyBody, opens: Option<Opens>) -> Self {
+    pub(crate) fn with_lane(body: ReplyBody, opens: Option<LaneId>) -> Self {
         Self {
             opens,
             ..body.into()
@@ -55,13 +55,13 @@ impl From<RequestRejected> for Answer {
 
 /// Whether a reply was queued or delayed by a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplyStatus {
+pub(crate) enum ReplyStatus {
     Now,
     Delayed,
 }
 
 /// Answers a deferred request. If a fault delays the reply, `on_sent` runs after the delay.
-pub fn conclude(
+pub(crate) fn reply_deferred(
     cluster: &Arc<Cluster>,
     session: &Arc<Session>,
     request_id: u64,
@@ -69,7 +69,7 @@ pub fn conclude(
     body: ReplyBody,
     on_sent: impl FnOnce(&Arc<Cluster>) + Send + 'static,
 ) -> ReplyStatus {
-    let Some(hold) = begin_hold(cluster, session, request_id, When::After, kind) else {
+    let Some(hold) = begin_delay(cluster, session, request_id, When::After, kind) else {
         finish_request(cluster, session, request_id, kind, body.into());
         return ReplyStatus::Now;
     };
@@ -83,7 +83,7 @@ pub fn conclude(
 }
 
 /// Sends the reply, unless the request was cancelled or a fault drops it.
-pub fn finish_request(
+pub(crate) fn finish_request(
     cluster: &Cluster,
     session: &Session,
     request_id: u64,
@@ -102,7 +102,7 @@ pub fn finish_request(
     }
     match answer.opens {
         // Undo a cancelled attach.
-        Some(Opens::Clock(domain)) if cancelled => {
+        Some(LaneId::Clock(domain)) if cancelled => {
             cluster.unfollow(session, &domain);
         }
         // The reply is lost, but the lane still opens.
@@ -112,14 +112,14 @@ pub fn finish_request(
 }
 
 /// An injected delay of a request.
-pub struct Hold {
+pub(crate) struct ActiveDelay {
     waiter: Waiter,
     cancelled: Arc<Notify>,
 }
 
-impl Hold {
-    pub async fn wait(self, cluster: &Cluster) {
-        let _held = cluster.counts.hold();
+impl ActiveDelay {
+    pub(crate) async fn wait(self, cluster: &Cluster) {
+        let _held = cluster.counts.track_delayed();
         tokio::select! {
             () = self.waiter.wait() => {}
             () = self.cancelled.notified() => {}
@@ -128,29 +128,29 @@ impl Hold {
 }
 
 /// Starts an injected delay, if one applies. Cancelling the request ends it early.
-pub fn begin_hold(
+pub(crate) fn begin_delay(
     cluster: &Cluster,
     session: &Session,
     request_id: u64,
     when: When,
     kind: &str,
-) -> Option<Hold> {
+) -> Option<ActiveDelay> {
     // A cancelled request must not consume a delay meant for another.
     let cancelled = session.cancellation(request_id)?;
     let delay = cluster.faults.delay(session.fault_site(), when, kind)?;
-    Some(Hold {
+    Some(ActiveDelay {
         waiter: cluster.faults.waiter(&delay),
         cancelled,
     })
 }
 
-pub fn send_reply(cluster: &Cluster, session: &Session, request_id: u64, answer: Answer) {
+pub(crate) fn send_reply(cluster: &Cluster, session: &Session, request_id: u64, answer: Answer) {
     let kind = frame_names::reply_kind(&answer.body);
     let reply = ServerBody::Reply(Reply {
         request_id,
         body: answer.body,
     });
-    let message = compat::message(reply, &session.outbox.dialect);
+    let message = compat::downgrade_message(reply, &session.outbox.dialect);
     let mut frames = reply_frames(cluster, session, request_id, kind, &message);
     if let Some(last) = frames.last_mut() {
         last.opens = answer.opens;
@@ -281,15 +281,15 @@ mod tests {
     // rule: F-6, F-7
     #[test]
     fn splits_reply_above_frame_limit() {
-        for dialect in ProtocolVersion::ALL.map(Dialect::of) {
+        for dialect in ProtocolVersion::ALL.map(Dialect::new) {
             let message = reply("x".repeat(FRAME_LIMIT));
             let mut reassembler = Reassembler::new(9, dialect);
             let frames = frames(&message, dialect);
             assert!(frames.len() > 1);
-            let mut whole = None;
+            let mut encoded = None;
             for frame in frames {
                 assert_eq!(frame.kind, "TransferPart");
-                assert!(whole.is_none());
+                assert!(encoded.is_none());
                 let frame = Frame::copy_from(&frame.bytes).in_dialect(dialect);
                 let ServerBody::Reply(Reply {
                     body: ReplyBody::TransferPart(part),
@@ -298,9 +298,9 @@ mod tests {
                 else {
                     panic!("no part")
                 };
-                whole = reassembler.push(9, &part).unwrap();
+                encoded = reassembler.push(9, &part).unwrap();
             }
-            assert_eq!(whole, Some(message));
+            assert_eq!(encoded, Some(message));
         }
     }
 

@@ -9,9 +9,9 @@ use nervix_wire::types::{
 };
 use nervix_wire::ProtocolVersion;
 
-use super::archives::ARCHIVE_LIMIT;
+use super::archives::MAX_ARCHIVE_BYTES;
 use super::backups::{completed, number};
-use super::{known, redirect, Cluster, State};
+use super::{recorded_outcome, redirect, Cluster, State};
 use crate::archive::spool::Spool;
 use crate::cluster::executions::{is_reference, Content};
 use crate::cluster::transaction_store::{plan, Operation};
@@ -73,7 +73,7 @@ fn parse_restore(text: &str) -> Result<Statement, String> {
 }
 
 /// Filters and renames the backup's domains to match `scope`. Returns their original names.
-fn narrow(backup: &mut Backup, scope: &RestoreScope) -> Result<Vec<String>, String> {
+fn apply_scope(backup: &mut Backup, scope: &RestoreScope) -> Result<Vec<String>, String> {
     if let RestoreScope::Domain { name, .. } = scope {
         backup.users = None;
         backup.domains.retain(|domain| domain.name == name.text);
@@ -104,7 +104,7 @@ fn narrow(backup: &mut Backup, scope: &RestoreScope) -> Result<Vec<String>, Stri
 fn operations(domain: &DomainBackup) -> Vec<Operation> {
     let operations = domain.models.iter().filter_map(|statement| {
         let TransactionEffect::Operation(operation) =
-            TransactionEffect::of(Some(&domain.name), statement)
+            TransactionEffect::classify(Some(&domain.name), statement)
         else {
             return None;
         };
@@ -119,7 +119,7 @@ fn operations(domain: &DomainBackup) -> Vec<Operation> {
 }
 
 /// Builds the final message, which lists the domains that need a START.
-fn restored(report: &RestoreReport) -> String {
+fn completion_message(report: &RestoreReport) -> String {
     let domains = report.domains.iter();
     let stopped = domains.filter(|domain| domain.status == DomainStatus::Stopped);
     let names: Vec<&str> = stopped.map(|domain| domain.domain.as_str()).collect();
@@ -136,13 +136,13 @@ fn restored(report: &RestoreReport) -> String {
 
 impl Cluster {
     /// Returns a refusal if the start frame alone warrants one.
-    pub fn refuse_restore(
+    pub(crate) fn refuse_restore(
         &self,
         node: usize,
         user: &str,
         start: &RestoreStart,
     ) -> Option<RestoreDisposition> {
-        let refused = |failure, message: String| {
+        let refusal = |failure, message: String| {
             let failed = RestoreUploadFailed { failure, message };
             Some(RestoreDisposition::RestoreUploadFailed(failed))
         };
@@ -150,29 +150,29 @@ impl Cluster {
         let mut state = self.state.lock();
         if !is_reference(reference) {
             let message = "an execution reference is 1 to 128 ASCII letters, digits, -, _ and .";
-            return refused(RestoreUploadFailure::InvalidStream, message.to_owned());
+            return refusal(RestoreUploadFailure::InvalidStream, message.to_owned());
         }
         if state.leader != Some(node) {
             let outcome = redirect(&state, reference);
             return Some(RestoreDisposition::CommandOutcome(outcome));
         }
         if let Err(message) = parse_restore(&start.statement) {
-            return refused(RestoreUploadFailure::InvalidStatement, message);
+            return refusal(RestoreUploadFailure::InvalidStatement, message);
         }
-        match known(&mut state, reference, &execution_content(user, start)) {
+        match recorded_outcome(&mut state, reference, &execution_content(user, start)) {
             Ok(Some(outcome)) => return Some(RestoreDisposition::CommandOutcome(outcome)),
             Ok(None) => {}
-            Err(bad) => return refused(RestoreUploadFailure::InvalidStream, bad.0),
+            Err(bad) => return refusal(RestoreUploadFailure::InvalidStream, bad.0),
         }
-        if start.total_bytes > ARCHIVE_LIMIT {
-            let message = format!("an archive has at most {ARCHIVE_LIMIT} bytes");
-            return refused(RestoreUploadFailure::QuotaExceeded, message);
+        if start.total_bytes > MAX_ARCHIVE_BYTES {
+            let message = format!("an archive has at most {MAX_ARCHIVE_BYTES} bytes");
+            return refusal(RestoreUploadFailure::QuotaExceeded, message);
         }
         None
     }
 
     /// Restores an archive. A fault may fail one step, counted from 1.
-    pub fn restore(
+    pub(crate) fn restore(
         self: &Arc<Self>,
         node: usize,
         user: &str,
@@ -180,25 +180,25 @@ impl Cluster {
         archive: &Spool,
         failing: Option<u64>,
     ) -> RestoreDisposition {
-        let _one = self.archiving.lock();
+        let _one = self.archive_lock.lock();
         // Another call may have restored it meanwhile.
         if let Some(refusal) = self.refuse_restore(node, user, start) {
             return refusal;
         }
         let reference = start.execution_reference.as_str();
         let read = Backup::read(archive);
-        let outcome = self.change(|state| {
-            let done = read.and_then(|backup| {
+        let outcome = self.update(|state| {
+            let result = read.and_then(|backup| {
                 self.restore_backup(state, &start.statement, archive, backup, failing)
             });
-            let (restore, done) = match done {
-                Ok((report, done)) => {
-                    let done = done.map(|()| restored(&report));
-                    (Some(report), done)
+            let (restore, result) = match result {
+                Ok((report, result)) => {
+                    let result = result.map(|()| completion_message(&report));
+                    (Some(report), result)
                 }
                 Err(message) => (None, Err(message)),
             };
-            let (disposition, message) = match done {
+            let (disposition, message) = match result {
                 Ok(message) => (completed(), message),
                 Err(message) => (CommandDisposition::RequestFailed, message),
             };
@@ -212,7 +212,7 @@ impl Cluster {
             state.records.record(now, reference, content, recorded);
             outcome
         });
-        self.counts.executed(reference);
+        self.counts.count_execution(reference);
         RestoreDisposition::CommandOutcome(outcome)
     }
 
@@ -235,7 +235,7 @@ impl Cluster {
         else {
             return Err("expected a RESTORE statement".to_owned());
         };
-        let sources = narrow(&mut backup, &scope)?;
+        let sources = apply_scope(&mut backup, &scope)?;
         let users = backup.users.as_deref().map(Step::Users);
         let steps: Vec<Step<'_>> = users
             .into_iter()
@@ -248,7 +248,7 @@ impl Cluster {
             }))
             .collect();
         let restored_users = backup.users.as_deref().map(|users| {
-            let existing = number(self.existing(users));
+            let existing = number(self.count_existing_users(users));
             let replaced = existing_user == ExistingUser::Replace;
             RestoredUsers {
                 created: number(users.len()).saturating_sub(existing),
@@ -257,37 +257,37 @@ impl Cluster {
             }
         });
         // Apply nothing if any step is known to fail.
-        let refused = steps.iter().enumerate().find_map(|(at, step)| {
-            let obstacle = self.obstacle(state, *step, existing_user)?;
+        let conflict = steps.iter().enumerate().find_map(|(at, step)| {
+            let obstacle = self.find_conflict(state, *step, existing_user)?;
             Some((at, obstacle))
         });
-        let refused_at = refused.as_ref().map(|(at, _)| *at);
-        let mut done = refused.map_or(Ok(()), |(_, message)| Err(message));
+        let refused_at = conflict.as_ref().map(|(at, _)| *at);
+        let mut result = conflict.map_or(Ok(()), |(_, message)| Err(message));
         let mut reports = Vec::new();
         for (at, step) in steps.iter().enumerate() {
             let outcome = if refused_at == Some(at) {
                 RestoreStepOutcome::Failed
-            } else if done.is_err() {
+            } else if result.is_err() {
                 RestoreStepOutcome::NotAttempted
             } else if dry_run {
                 RestoreStepOutcome::Planned
             } else {
-                done = if failing == Some(number(at + 1)) {
+                result = if failing == Some(number(at + 1)) {
                     Err("failure injected by the control endpoint".to_owned())
                 } else {
                     self.apply(state, *step, existing_user)
                 };
-                match done {
+                match result {
                     Ok(()) => RestoreStepOutcome::Applied,
                     Err(_) => RestoreStepOutcome::Failed,
                 }
             };
             reports.push(step.report(outcome));
         }
-        let resumed = resume && done.is_ok();
+        let resumed = resume && result.is_ok();
         if resumed && !dry_run {
             for domain in backup.domains.iter().filter(|domain| domain.running) {
-                done = done.and_then(|()| self.resume(state, domain));
+                result = result.and_then(|()| self.resume(state, domain));
             }
         }
         if !dry_run {
@@ -325,19 +325,26 @@ impl Cluster {
             domains: domains.collect(),
             steps: reports,
         };
-        Ok((report, done))
+        Ok((report, result))
     }
 
-    fn existing(&self, users: &[Account]) -> usize {
+    fn count_existing_users(&self, users: &[Account]) -> usize {
         let accounts = self.accounts.lock();
         let exists = |user: &&Account| accounts.iter().any(|account| account.user == user.user);
         users.iter().filter(exists).count()
     }
 
     /// Returns the reason that a step would fail, checked before any step is applied.
-    fn obstacle(&self, state: &State, step: Step<'_>, existing: ExistingUser) -> Option<String> {
+    fn find_conflict(
+        &self,
+        state: &State,
+        step: Step<'_>,
+        existing: ExistingUser,
+    ) -> Option<String> {
         match step {
-            Step::Users(users) if existing == ExistingUser::Fail && self.existing(users) > 0 => {
+            Step::Users(users)
+                if existing == ExistingUser::Fail && self.count_existing_users(users) > 0 =>
+            {
                 Some("a user of the backup exists: add ON EXISTING USER SKIP or REPLACE".to_owned())
             }
             Step::Create(domain) if state.world.has_domain(&domain.name) => {

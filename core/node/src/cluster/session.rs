@@ -15,10 +15,10 @@ use crate::graph::SubscriptionId;
 use crate::transport::outbox::{Finish, Outbox};
 
 /// The most requests in flight per session.
-pub const IN_FLIGHT_LIMIT: usize = 64;
+pub(crate) const IN_FLIGHT_LIMIT: usize = 64;
 
 #[derive(Debug)]
-pub struct PendingRequest {
+pub(crate) struct PendingRequest {
     pub admitted: bool,
     /// A fault that ends the session after execution, instead of replying.
     pub cut: Option<Finish>,
@@ -34,13 +34,13 @@ pub struct PendingRequest {
 
 /// The schedule of a request's progress reports.
 #[derive(Debug, Clone, Copy)]
-pub struct Progress {
+pub(crate) struct Progress {
     interval: Duration,
     due: Instant,
 }
 
 impl Progress {
-    pub fn every(millis: u64) -> Self {
+    pub(crate) fn with_interval(millis: u64) -> Self {
         let interval = Duration::from_millis(millis).min(MAX_PROGRESS_INTERVAL);
         Self {
             interval,
@@ -53,7 +53,7 @@ impl Progress {
 const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Default)]
-pub struct PendingRequests {
+pub(crate) struct PendingRequests {
     pub open: HashMap<u64, PendingRequest>,
     submissions: usize,
     /// The earliest time that a progress report is due.
@@ -63,7 +63,7 @@ pub struct PendingRequests {
 }
 
 impl PendingRequests {
-    pub fn insert(&mut self, request_id: u64, pending_request: PendingRequest) {
+    pub(crate) fn insert(&mut self, request_id: u64, pending_request: PendingRequest) {
         self.submissions += usize::from(pending_request.submission);
         if let Some(progress) = pending_request.progress {
             if self.next_report.is_none_or(|next| progress.due < next) {
@@ -93,13 +93,13 @@ impl PendingRequests {
         due
     }
 
-    pub fn remove(&mut self, request_id: u64) -> Option<PendingRequest> {
+    pub(crate) fn remove(&mut self, request_id: u64) -> Option<PendingRequest> {
         let pending_request = self.open.remove(&request_id)?;
         self.submissions -= usize::from(pending_request.submission);
         Some(pending_request)
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.open.len() - self.submissions >= IN_FLIGHT_LIMIT
     }
 }
@@ -111,7 +111,7 @@ struct Names {
 }
 
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     pub id: u64,
     pub node: usize,
     pub user: String,
@@ -123,7 +123,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(id: u64, node: usize, user: String, dialect: Dialect) -> Self {
+    pub(crate) fn new(id: u64, node: usize, user: String, dialect: Dialect) -> Self {
         Self {
             id,
             node,
@@ -135,7 +135,7 @@ impl Session {
         }
     }
 
-    pub fn fault_site(&self) -> FaultSite {
+    pub(crate) fn fault_site(&self) -> FaultSite {
         FaultSite {
             session: self.id,
             node: self.node,
@@ -143,7 +143,7 @@ impl Session {
     }
 
     /// Reserves a subscription name and returns its generation, unless the name is in use.
-    pub fn take_name(
+    pub(crate) fn reserve_name(
         &self,
         name: &str,
         id: SubscriptionId,
@@ -160,11 +160,11 @@ impl Session {
         Some(generation)
     }
 
-    pub fn release_name(&self, name: &str) -> Option<(SubscriptionId, u64)> {
+    pub(crate) fn release_name(&self, name: &str) -> Option<(SubscriptionId, u64)> {
         self.names.lock().by_name.remove(name)
     }
 
-    pub fn forget_subscriptions(&self) -> Vec<SubscriptionId> {
+    pub(crate) fn forget_subscriptions(&self) -> Vec<SubscriptionId> {
         self.names
             .lock()
             .by_name
@@ -174,7 +174,7 @@ impl Session {
     }
 
     /// Marks a request as executing. Returns false if it was already cancelled.
-    pub fn admit(&self, request_id: u64) -> bool {
+    pub(crate) fn admit(&self, request_id: u64) -> bool {
         match self.pending_requests.lock().open.get_mut(&request_id) {
             Some(pending_request) => {
                 pending_request.admitted = true;
@@ -185,7 +185,7 @@ impl Session {
     }
 
     /// Waits until progress reports are due and returns their request ids.
-    pub async fn next_reports(&self) -> Vec<u64> {
+    pub(crate) async fn next_reports(&self) -> Vec<u64> {
         loop {
             let (next, rescheduled) = {
                 let pending_requests = self.pending_requests.lock();
@@ -207,11 +207,11 @@ impl Session {
         }
     }
 
-    pub fn take_in_flight(&self, request_id: u64) -> Option<PendingRequest> {
+    pub(crate) fn take_in_flight(&self, request_id: u64) -> Option<PendingRequest> {
         self.pending_requests.lock().remove(request_id)
     }
 
-    pub fn cancellation(&self, request_id: u64) -> Option<Arc<Notify>> {
+    pub(crate) fn cancellation(&self, request_id: u64) -> Option<Arc<Notify>> {
         let pending_requests = self.pending_requests.lock();
         pending_requests
             .open
@@ -220,19 +220,22 @@ impl Session {
     }
 
     /// Returns the injected reply for a request.
-    pub fn forced(&self, request_id: u64) -> Option<ReplyBody> {
+    pub(crate) fn injected_reply(&self, request_id: u64) -> Option<ReplyBody> {
         let pending_requests = self.pending_requests.lock();
         pending_requests.open.get(&request_id)?.forced.clone()
     }
 
-    pub fn force(&self, request_id: u64, body: ReplyBody) {
+    pub(crate) fn force(&self, request_id: u64, body: ReplyBody) {
         if let Some(pending_request) = self.pending_requests.lock().open.get_mut(&request_id) {
             pending_request.forced = Some(body);
         }
     }
 
     /// Returns the faults to apply after a request executes.
-    pub fn post_execution_faults(&self, request_id: u64) -> (Option<LeaderMove>, Option<Finish>) {
+    pub(crate) fn post_execution_faults(
+        &self,
+        request_id: u64,
+    ) -> (Option<LeaderMove>, Option<Finish>) {
         let pending_requests = self.pending_requests.lock();
         pending_requests
             .open

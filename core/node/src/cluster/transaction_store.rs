@@ -13,11 +13,11 @@ use serde_json::{json, Value};
 use crate::cluster::impact::{self, report};
 
 /// The holder after an injected takeover. No real session has this id.
-pub const HIDDEN_SESSION: u64 = 0;
+pub(crate) const HIDDEN_SESSION: u64 = 0;
 
 /// One accepted statement.
 #[derive(Debug, Clone)]
-pub struct Operation {
+pub(crate) struct Operation {
     /// The reference of the command that appended it.
     pub reference: String,
     pub statement: String,
@@ -27,8 +27,9 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Whether it creates, alters or drops a model. Consecutive ones form a run: one step.
-    pub fn changes_model(&self) -> bool {
+    /// Returns whether it creates, alters or drops a model. Consecutive model changes form one
+    /// step.
+    pub(crate) fn changes_model(&self) -> bool {
         matches!(
             self.operation,
             TransactionOperation::CreateConfigurationOperation(_)
@@ -39,7 +40,7 @@ impl Operation {
 }
 
 /// Splits operations into execution steps, each with the number of its first operation.
-pub fn steps(operations: &[Operation]) -> impl Iterator<Item = (u64, &[Operation])> {
+pub(crate) fn steps(operations: &[Operation]) -> impl Iterator<Item = (u64, &[Operation])> {
     let mut next = 1_u64;
     operations
         .chunk_by(|a, b| a.changes_model() && b.changes_model())
@@ -52,7 +53,7 @@ pub fn steps(operations: &[Operation]) -> impl Iterator<Item = (u64, &[Operation
 
 /// The result of planning a transaction against its domain.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// A hash of the domain's state at the time.
     pub basis: [u8; 32],
     /// Why a commit would fail.
@@ -60,7 +61,7 @@ pub struct Plan {
 }
 
 #[derive(Debug)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     pub id: String,
     pub owner: String,
     pub domain: String,
@@ -70,7 +71,7 @@ pub struct Transaction {
     state: TransactionState,
     applied: u64,
     /// The time of the last activity.
-    touched: i64,
+    last_active_at: i64,
     finished_at: Option<i64>,
 }
 
@@ -79,15 +80,15 @@ fn number(count: usize) -> u64 {
 }
 
 impl Transaction {
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.state == TransactionState::TransactionOpen
     }
 
-    pub fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         number(self.operations.len())
     }
 
-    pub fn status(&self) -> TransactionStatus {
+    pub(crate) fn status(&self) -> TransactionStatus {
         TransactionStatus {
             transaction_id: self.id.clone(),
             domain: self.domain.clone(),
@@ -97,7 +98,7 @@ impl Transaction {
         }
     }
 
-    pub fn state_name(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         match self.state {
             TransactionState::TransactionOpen => "OPEN",
             TransactionState::TransactionCommitting => "COMMITTING",
@@ -109,7 +110,7 @@ impl Transaction {
     }
 
     /// Returns the identity of the current preview.
-    pub fn preview(&self) -> TransactionPreviewIdentity {
+    pub(crate) fn preview(&self) -> TransactionPreviewIdentity {
         let mut basis = blake3::Hasher::new();
         basis.update(&self.plan.basis);
         for operation in &self.operations {
@@ -127,20 +128,20 @@ impl Transaction {
     }
 
     /// Returns the latest operation's number and the resulting preview.
-    pub fn admission(&self) -> TransactionOperationAdmission {
+    pub(crate) fn admission(&self) -> TransactionOperationAdmission {
         TransactionOperationAdmission {
             operation: self.position(),
             preview: self.preview(),
         }
     }
 
-    pub fn append(&mut self, now: i64, operation: Operation) {
+    pub(crate) fn append(&mut self, now: i64, operation: Operation) {
         self.operations.push(operation);
-        self.touched = now;
+        self.last_active_at = now;
     }
 
-    pub fn touch(&mut self, now: i64) {
-        self.touched = now;
+    pub(crate) fn touch(&mut self, now: i64) {
+        self.last_active_at = now;
     }
 
     fn finish(&mut self, now: i64, state: TransactionState) {
@@ -148,20 +149,20 @@ impl Transaction {
         self.finished_at = Some(now);
     }
 
-    pub fn commit(&mut self, now: i64) {
+    pub(crate) fn commit(&mut self, now: i64) {
         self.applied = self.position();
         self.finish(now, TransactionState::TransactionCommitted);
     }
 
-    pub fn fail(&mut self, now: i64, failed: TransactionFailed) {
+    pub(crate) fn fail(&mut self, now: i64, failed: TransactionFailed) {
         self.finish(now, TransactionState::TransactionFailed(failed));
     }
 
-    pub fn revert(&mut self, now: i64) {
+    pub(crate) fn revert(&mut self, now: i64) {
         self.finish(now, TransactionState::TransactionReverted);
     }
 
-    pub fn report(&self) -> TransactionImpactReport {
+    pub(crate) fn report(&self) -> TransactionImpactReport {
         let committed = self.state == TransactionState::TransactionCommitted;
         report(
             &self.domain,
@@ -172,7 +173,7 @@ impl Transaction {
         )
     }
 
-    pub fn inspected(&self, operation: Option<u64>) -> TransactionInspected {
+    pub(crate) fn inspect(&self, operation: Option<u64>) -> TransactionInspected {
         TransactionInspected {
             transaction: self.status(),
             operation,
@@ -181,7 +182,7 @@ impl Transaction {
     }
 
     /// Returns the text of DESCRIBE TRANSACTION, for all operations or only one.
-    pub fn describe(&self, only: Option<u64>) -> String {
+    pub(crate) fn describe(&self, only: Option<u64>) -> String {
         let (accepted, applied) = (self.position(), self.applied);
         let pending = accepted.saturating_sub(applied);
         let mut lines = vec![
@@ -205,7 +206,7 @@ impl Transaction {
 }
 
 /// Returns the impact report of uncommitted operations.
-pub fn plan(domain: &str, operations: Vec<Operation>) -> TransactionImpactReport {
+pub(crate) fn plan(domain: &str, operations: Vec<Operation>) -> TransactionImpactReport {
     let planned = Transaction {
         id: String::new(),
         owner: String::new(),
@@ -214,7 +215,7 @@ pub fn plan(domain: &str, operations: Vec<Operation>) -> TransactionImpactReport
         state: TransactionState::TransactionOpen,
         plan: Plan::default(),
         applied: 0,
-        touched: 0,
+        last_active_at: 0,
         finished_at: None,
     };
     planned.report()
@@ -222,7 +223,7 @@ pub fn plan(domain: &str, operations: Vec<Operation>) -> TransactionImpactReport
 
 /// A session's binding to a transaction, which the client may not have learned yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Binding {
+pub(crate) enum Binding {
     Bound(String),
     /// Reported to each command until the session reattaches.
     Detached(String),
@@ -231,7 +232,7 @@ pub enum Binding {
 }
 
 impl Binding {
-    pub fn id(&self) -> &str {
+    pub(crate) fn id(&self) -> &str {
         match self {
             Self::Bound(id) | Self::Detached(id) | Self::TakenOver(id) => id,
         }
@@ -240,14 +241,14 @@ impl Binding {
 
 /// The result of an attach.
 #[derive(Debug)]
-pub enum Attach {
+pub(crate) enum Attach {
     Attached(TransactionStatus),
     Finished(TransactionStatus),
     Refused(String),
 }
 
 #[derive(Debug)]
-pub struct Transactions {
+pub(crate) struct Transactions {
     idle_nanos: i64,
     /// How long a finished transaction is retained.
     retention_nanos: i64,
@@ -257,7 +258,7 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    pub fn new(idle_nanos: i64, retention_nanos: i64) -> Self {
+    pub(crate) fn new(idle_nanos: i64, retention_nanos: i64) -> Self {
         Self {
             idle_nanos,
             retention_nanos,
@@ -268,9 +269,9 @@ impl Transactions {
     }
 
     /// Expires idle transactions and removes old finished ones. Call it before any lookup.
-    pub fn settle(&mut self, now: i64) {
+    pub(crate) fn sweep(&mut self, now: i64) {
         for transaction in self.all.values_mut() {
-            let due = transaction.touched.saturating_add(self.idle_nanos);
+            let due = transaction.last_active_at.saturating_add(self.idle_nanos);
             if transaction.is_open() && due <= now {
                 transaction.finish(due, TransactionState::TransactionExpired);
             }
@@ -283,7 +284,7 @@ impl Transactions {
         });
     }
 
-    pub fn begin(&mut self, now: i64, session: u64, owner: &str, domain: &str) -> String {
+    pub(crate) fn begin(&mut self, now: i64, session: u64, owner: &str, domain: &str) -> String {
         self.newest = self.newest.saturating_add(1);
         let id = format!("transaction-{}", self.newest);
         self.all.insert(
@@ -296,7 +297,7 @@ impl Transactions {
                 state: TransactionState::TransactionOpen,
                 plan: Plan::default(),
                 applied: 0,
-                touched: now,
+                last_active_at: now,
                 finished_at: None,
             },
         );
@@ -304,24 +305,24 @@ impl Transactions {
         id
     }
 
-    pub fn get(&self, id: &str) -> Option<&Transaction> {
+    pub(crate) fn get(&self, id: &str) -> Option<&Transaction> {
         self.all.get(id)
     }
 
-    pub fn get_mut(&mut self, id: &str) -> Option<&mut Transaction> {
+    pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut Transaction> {
         self.all.get_mut(id)
     }
 
-    pub fn binding(&self, session: u64) -> Option<&Binding> {
+    pub(crate) fn binding(&self, session: u64) -> Option<&Binding> {
         self.bindings.get(&session)
     }
 
-    pub fn unbind(&mut self, session: u64) {
+    pub(crate) fn unbind(&mut self, session: u64) {
         self.bindings.remove(&session);
     }
 
     /// The open transaction that a session holds.
-    pub fn current(&self, session: u64) -> Option<&Transaction> {
+    pub(crate) fn current(&self, session: u64) -> Option<&Transaction> {
         match self.bindings.get(&session)? {
             Binding::Bound(id) => self.all.get(id).filter(|transaction| transaction.is_open()),
             Binding::Detached(_) | Binding::TakenOver(_) => None,
@@ -336,7 +337,7 @@ impl Transactions {
     }
 
     /// Attaches a transaction to a session, taking it over if necessary.
-    pub fn attach(&mut self, now: i64, session: u64, owner: &str, id: &str) -> Attach {
+    pub(crate) fn attach(&mut self, now: i64, session: u64, owner: &str, id: &str) -> Attach {
         if let Some(current) = self.current(session).filter(|current| current.id != id) {
             return Attach::Refused(format!("the session holds {} already", current.id));
         }
@@ -359,7 +360,7 @@ impl Transactions {
             self.unbind(session);
             return Attach::Refused(refusal);
         }
-        self.take(session, id);
+        self.take_over(session, id);
         match self.all.get(id) {
             Some(found) => Attach::Attached(found.status()),
             None => Attach::Refused(format!("there is no transaction `{id}`")),
@@ -367,7 +368,7 @@ impl Transactions {
     }
 
     /// Binds a transaction to a session and marks its other bindings as taken over.
-    pub fn take(&mut self, session: u64, id: &str) {
+    pub(crate) fn take_over(&mut self, session: u64, id: &str) {
         for (other, binding) in &mut self.bindings {
             if *other != session && binding.id() == id {
                 *binding = Binding::TakenOver(id.to_owned());
@@ -377,7 +378,7 @@ impl Transactions {
     }
 
     /// Records a detached binding for a session that recovered an earlier session's BEGIN.
-    pub fn remember(&mut self, session: u64, id: &str) {
+    pub(crate) fn bind_detached(&mut self, session: u64, id: &str) {
         let open = self.all.get(id).is_some_and(Transaction::is_open);
         if open && !self.bindings.contains_key(&session) && self.holder(id).is_none() {
             self.bindings
@@ -386,7 +387,7 @@ impl Transactions {
     }
 
     /// Removes a session. A clean close reverts its open transaction.
-    pub fn close(&mut self, now: i64, session: u64, cleanly: bool) {
+    pub(crate) fn close(&mut self, now: i64, session: u64, cleanly: bool) {
         if let Some(Binding::Bound(id)) = self.bindings.remove(&session) {
             if let Some(transaction) = self.all.get_mut(&id) {
                 if cleanly && transaction.is_open() {
@@ -396,7 +397,7 @@ impl Transactions {
         }
     }
 
-    pub fn detach(&mut self, id: &str) -> bool {
+    pub(crate) fn detach(&mut self, id: &str) -> bool {
         let Some(holder) = self.holder(id) else {
             return false;
         };
@@ -406,7 +407,7 @@ impl Transactions {
     }
 
     /// Detaches all transactions, because bindings do not survive a leader change.
-    pub fn detach_all(&mut self) {
+    pub(crate) fn detach_all(&mut self) {
         for binding in self.bindings.values_mut() {
             if let Binding::Bound(id) = binding {
                 *binding = Binding::Detached(id.clone());
@@ -414,7 +415,7 @@ impl Transactions {
         }
     }
 
-    pub fn expire(&mut self, now: i64, id: &str) -> bool {
+    pub(crate) fn expire(&mut self, now: i64, id: &str) -> bool {
         match self.all.get_mut(id) {
             Some(transaction) if transaction.is_open() => {
                 transaction.finish(now, TransactionState::TransactionExpired);
@@ -424,8 +425,11 @@ impl Transactions {
         }
     }
 
-    pub fn only_open(&self) -> Option<String> {
-        let mut open = self.all.values().filter(|it| it.is_open());
+    pub(crate) fn only_open(&self) -> Option<String> {
+        let mut open = self
+            .all
+            .values()
+            .filter(|transaction| transaction.is_open());
         match (open.next(), open.next()) {
             (Some(only), None) => Some(only.id.clone()),
             _ => None,
@@ -433,19 +437,19 @@ impl Transactions {
     }
 
     /// Formats one line per transaction.
-    pub fn show(&self) -> String {
+    pub(crate) fn show(&self) -> String {
         let lines: Vec<String> = self
             .all
             .values()
-            .map(|it| {
+            .map(|transaction| {
                 format!(
                     "{}: domain {}, owner {}, {}, accepted {}, applied {}",
-                    it.id,
-                    it.domain,
-                    it.owner,
-                    it.state_name(),
-                    it.position(),
-                    it.applied
+                    transaction.id,
+                    transaction.domain,
+                    transaction.owner,
+                    transaction.state_name(),
+                    transaction.position(),
+                    transaction.applied
                 )
             })
             .collect();
@@ -453,11 +457,11 @@ impl Transactions {
     }
 
     /// Lists the transactions for the control endpoint.
-    pub fn list(&self) -> Vec<Value> {
+    pub(crate) fn list(&self) -> Vec<Value> {
         self.all
             .values()
-            .map(|it| {
-                let operations: Vec<Value> = it
+            .map(|transaction| {
+                let operations: Vec<Value> = transaction
                     .operations
                     .iter()
                     .map(|operation| {
@@ -470,13 +474,13 @@ impl Transactions {
                     })
                     .collect();
                 json!({
-                    "id": it.id,
-                    "domain": it.domain,
-                    "owner": it.owner,
-                    "state": it.state_name(),
-                    "accepted": it.position(),
-                    "applied": it.applied,
-                    "session": self.holder(&it.id),
+                    "id": transaction.id,
+                    "domain": transaction.domain,
+                    "owner": transaction.owner,
+                    "state": transaction.state_name(),
+                    "accepted": transaction.position(),
+                    "applied": transaction.applied,
+                    "session": self.holder(&transaction.id),
                     "operations": operations,
                 })
             })

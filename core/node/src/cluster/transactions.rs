@@ -13,7 +13,7 @@ use nervix_wire::types::{
 };
 use serde_json::Value;
 
-use super::{endpoints, misplaced, status, Cluster, State};
+use super::{endpoints, refuse_statement, status, Cluster, State};
 use crate::cluster::session::Session;
 use crate::cluster::transaction_store::{
     steps, Attach, Binding, Operation, Plan, Transaction, HIDDEN_SESSION,
@@ -22,7 +22,7 @@ use crate::graph::{
     ClusterStatus, Disposition, Failure, Now, StatementResult, TransactionEffect, World,
 };
 use crate::plexus::parse::parse_as;
-use crate::plexus::split::{words, Statement};
+use crate::plexus::split::{leading_words, Statement};
 use crate::transport::compat;
 
 /// A server's default limits for one transaction.
@@ -111,7 +111,7 @@ struct CommandContext<'a> {
     request: &'a CommandRequest,
     now: i64,
     /// The transaction whose status the outcome carries.
-    concerns: Option<String>,
+    transaction_id: Option<String>,
     /// Whether the expected position was checked or needs no check.
     position_checked: bool,
 }
@@ -163,35 +163,35 @@ impl Cluster {
         };
         let reference = request.execution_reference.as_str();
         let domain = request.domain.as_deref();
-        let apart = statements.iter().find(|statement| {
+        let standalone = statements.iter().find(|statement| {
             matches!(
-                TransactionEffect::of(domain, statement.text),
+                TransactionEffect::classify(domain, statement.text),
                 TransactionEffect::ShowTransactions | TransactionEffect::DescribeTransaction { .. }
             )
         });
-        if let Some(apart) = apart {
+        if let Some(standalone) = standalone {
             let message = format!(
                 "`{}` is sent on its own: send the statements one by one",
-                apart.brief()
+                standalone.abbreviate()
             );
-            return Some(misplaced(reference, apart, message));
+            return Some(refuse_statement(reference, standalone, message));
         }
-        let outside = state.transactions.binding(session.id).is_none()
+        let no_transaction = state.transactions.binding(session.id).is_none()
             && request.expected_transaction_position.is_none()
-            && TransactionEffect::of(domain, first.text) != TransactionEffect::Begin;
-        outside.then(|| {
+            && TransactionEffect::classify(domain, first.text) != TransactionEffect::Begin;
+        no_transaction.then(|| {
             let message = format!(
                 "`{}` is the second statement of {}, which run together only in a \
              transaction: send them one by one, or BEGIN first",
-                second.brief(),
+                second.abbreviate(),
                 statements.len()
             );
-            misplaced(reference, second, message)
+            refuse_statement(reference, second, message)
         })
     }
 
     /// Executes a command that has no recorded outcome.
-    pub(super) fn transact(
+    pub(super) fn execute_command(
         &self,
         state: &mut State,
         session: &Session,
@@ -203,15 +203,18 @@ impl Cluster {
         // Pass a single statement with its surrounding text, so that spans match the query.
         let pieces: Vec<(&str, usize)> = match statements {
             [] | [_] => vec![(request.query.as_str(), 0)],
-            several => several.iter().map(|it| (it.text, it.start)).collect(),
+            several => several
+                .iter()
+                .map(|statement| (statement.text, statement.start))
+                .collect(),
         };
-        let acts: Vec<TransactionEffect> = pieces
+        let effects: Vec<TransactionEffect> = pieces
             .iter()
-            .map(|(text, _)| TransactionEffect::of(domain, text))
+            .map(|(text, _)| TransactionEffect::classify(domain, text))
             .collect();
-        let reads = acts.iter().all(|act| {
+        let reads = effects.iter().all(|effect| {
             matches!(
-                act,
+                effect,
                 TransactionEffect::Read
                     | TransactionEffect::ShowTransactions
                     | TransactionEffect::DescribeTransaction { .. }
@@ -247,7 +250,7 @@ impl Cluster {
             session,
             request,
             now: state.clock.now(),
-            concerns: match state.transactions.binding(session.id) {
+            transaction_id: match state.transactions.binding(session.id) {
                 Some(Binding::Bound(id)) => Some(id.clone()),
                 _ => None,
             },
@@ -256,8 +259,8 @@ impl Cluster {
         let mut reports = Vec::new();
         let mut admission = None;
         let mut last = Step::failed("the query holds no statement");
-        for ((text, start), act) in pieces.iter().zip(acts) {
-            let mut step = self.step(state, &mut context, text, act);
+        for ((text, start), effect) in pieces.iter().zip(effects) {
+            let mut step = self.step(state, &mut context, text, effect);
             step.diagnostics = offset_spans(step.diagnostics, *start);
             admission = step.admission.take().or(admission);
             reports.push(step.report());
@@ -266,14 +269,14 @@ impl Cluster {
                 break;
             }
         }
-        self.counts.executed(reference);
+        self.counts.count_execution(reference);
         let transaction = context
-            .concerns
+            .transaction_id
             .as_deref()
             .and_then(|id| state.transactions.get(id));
-        let over = transaction.is_some_and(|transaction| !transaction.is_open());
+        let is_finished = transaction.is_some_and(|transaction| !transaction.is_open());
         let transaction = transaction.map(|transaction| transaction.status());
-        if over && !reads {
+        if is_finished && !reads {
             state.transactions.unbind(session.id);
         }
         let outcome = CommandOutcome {
@@ -301,9 +304,9 @@ impl Cluster {
         state: &mut State,
         context: &mut CommandContext<'_>,
         text: &str,
-        act: TransactionEffect,
+        effect: TransactionEffect,
     ) -> Step {
-        match act {
+        match effect {
             TransactionEffect::Begin => begin(state, context),
             TransactionEffect::Commit => self.commit(state, context),
             // REVERT is valid at any position.
@@ -323,14 +326,14 @@ impl Cluster {
                 let target = id.as_deref();
                 match inspect(state, context.session, target, operation) {
                     Ok(transaction) => Step {
-                        inspection: Some(transaction.inspected(operation)),
+                        inspection: Some(transaction.inspect(operation)),
                         ..Step::completed(transaction.describe(operation))
                     },
                     Err(rejected) => Step::failed(rejected.message),
                 }
             }
             TransactionEffect::Read if state.transactions.current(context.session.id).is_some() => {
-                not_queued(context, text)
+                refuse_in_transaction(context, text)
             }
             TransactionEffect::Read => self.run_for(state, context, text),
             TransactionEffect::Operation(operation)
@@ -342,16 +345,16 @@ impl Cluster {
             {
                 self.append(state, context, text, operation)
             }
-            TransactionEffect::Operation(_) | TransactionEffect::Apart
+            TransactionEffect::Operation(_) | TransactionEffect::NonTransactional
                 if state.transactions.current(context.session.id).is_some() =>
             {
                 match self.check_position(state, context, PositionCheck::Required) {
-                    Ok(_) => not_queued(context, text),
+                    Ok(_) => refuse_in_transaction(context, text),
                     Err(refusal) => Step::failed(refusal),
                 }
             }
-            TransactionEffect::Operation(_) | TransactionEffect::Apart => {
-                self.outside(state, context, text)
+            TransactionEffect::Operation(_) | TransactionEffect::NonTransactional => {
+                self.run_outside_transaction(state, context, text)
             }
         }
     }
@@ -363,10 +366,15 @@ impl Cluster {
     }
 
     /// Runs a statement outside a transaction.
-    fn outside(&self, state: &mut State, context: &CommandContext<'_>, text: &str) -> Step {
-        if let Some(id) = context.concerns.as_deref() {
-            if let Some(over) = state.transactions.get(id) {
-                return Step::failed(format!("transaction {id} is {}", over.state_name()));
+    fn run_outside_transaction(
+        &self,
+        state: &mut State,
+        context: &CommandContext<'_>,
+        text: &str,
+    ) -> Step {
+        if let Some(id) = context.transaction_id.as_deref() {
+            if let Some(finished) = state.transactions.get(id) {
+                return Step::failed(format!("transaction {id} is {}", finished.state_name()));
             }
         }
         if context.request.expected_transaction_position.is_some() {
@@ -383,17 +391,19 @@ impl Cluster {
         check: PositionCheck,
     ) -> Result<String, String> {
         let Some(current) = state.transactions.current(context.session.id) else {
-            let over = context
-                .concerns
+            let finished = context
+                .transaction_id
                 .as_deref()
                 .and_then(|id| state.transactions.get(id));
-            return Err(match over {
-                Some(over) => format!("transaction {} is {}", over.id, over.state_name()),
+            return Err(match finished {
+                Some(finished) => {
+                    format!("transaction {} is {}", finished.id, finished.state_name())
+                }
                 None => "the session holds no transaction".to_owned(),
             });
         };
         if context.request.domain.as_deref() != Some(current.domain.as_str()) {
-            self.counts.forbidden("domain");
+            self.counts.count_forbidden("domain");
             return Err(format!(
                 "transaction {} belongs to domain `{}`, which its requests must name",
                 current.id, current.domain
@@ -406,7 +416,7 @@ impl Cluster {
             _ if check == PositionCheck::Skip => Ok(current.id.clone()),
             Some(expected) if expected != current.position() => {
                 if check == PositionCheck::Required {
-                    self.counts.forbidden("position");
+                    self.counts.count_forbidden("position");
                 }
                 Err(format!(
                     "transaction {} is at position {}, and the command expects {expected}",
@@ -415,7 +425,7 @@ impl Cluster {
                 ))
             }
             None if check == PositionCheck::Required => {
-                self.counts.forbidden("position");
+                self.counts.count_forbidden("position");
                 Err(format!(
                     "a command that appends to transaction {} must state its position",
                     current.id
@@ -440,7 +450,7 @@ impl Cluster {
             return Step::failed("the session holds no transaction");
         };
         let queued = &transaction.operations;
-        let bytes: usize = queued.iter().map(|each| each.statement.len()).sum();
+        let bytes: usize = queued.iter().map(|entry| entry.statement.len()).sum();
         if queued.len() >= MAX_OPERATIONS || bytes.saturating_add(text.len()) > MAX_TEXT_BYTES {
             return Step::failed(format!(
                 "a transaction holds at most {MAX_OPERATIONS} statements and 1 MiB of text"
@@ -452,7 +462,7 @@ impl Cluster {
             operation,
             protocol: context.session.outbox.dialect.protocol,
         };
-        let mut world = match staged(state, transaction, !operation.changes_model()) {
+        let mut world = match apply_to_copy(state, transaction, !operation.changes_model()) {
             Ok(world) => world,
             Err(failure) => return Step::failed(failure.error),
         };
@@ -510,7 +520,7 @@ impl Cluster {
                     Some(&domain),
                     &operation.statement,
                 );
-                self.counts.applied(&operation.reference);
+                self.counts.count_applied(&operation.reference);
             }
             let _ = state.world.end_run(Now(state.clock.now()), &domain);
         }
@@ -531,29 +541,33 @@ impl Cluster {
         kind: &'static str,
     ) -> bool {
         let now = state.clock.now();
-        state.transactions.settle(now);
+        state.transactions.sweep(now);
         let in_transaction = state.transactions.current(session.id).is_some();
         if in_transaction {
-            self.counts.forbidden(kind);
+            self.counts.count_forbidden(kind);
         }
         in_transaction
     }
 
     /// Returns the refusal message if an open transaction forbids this request.
-    pub fn forbids(&self, session: &Session, kind: &'static str) -> Option<String> {
+    pub(crate) fn transaction_refusal(
+        &self,
+        session: &Session,
+        kind: &'static str,
+    ) -> Option<String> {
         let mut state = self.state.lock();
         self.is_forbidden(&mut state, session, kind)
             .then(|| "the session holds a transaction, so this request is not allowed".into())
     }
 
-    pub fn attach_transaction(
+    pub(crate) fn attach_transaction(
         self: &Arc<Self>,
         session: &Session,
         request: &AttachTransactionRequest,
     ) -> AttachOutcome {
         let mut state = self.state.lock();
         let now = state.clock.now();
-        state.transactions.settle(now);
+        state.transactions.sweep(now);
         let id = request.transaction_id.as_str();
         let (disposition, message) = if state.leader == Some(session.node) {
             let attach = state
@@ -585,14 +599,14 @@ impl Cluster {
         }
     }
 
-    pub fn inspect_transaction(
+    pub(crate) fn inspect_transaction(
         &self,
         session: &Session,
         request: &InspectTransactionRequest,
     ) -> InspectionOutcome {
         let mut state = self.state.lock();
         let now = state.clock.now();
-        state.transactions.settle(now);
+        state.transactions.sweep(now);
         if state.leader != Some(session.node) {
             return InspectionOutcome {
                 disposition: InspectionDisposition::LeaderRedirect(leader_redirect(&state)),
@@ -604,7 +618,7 @@ impl Cluster {
         };
         let disposition = match inspect(&mut state, session, target, request.operation) {
             Ok(transaction) => {
-                let inspected = transaction.inspected(request.operation);
+                let inspected = transaction.inspect(request.operation);
                 InspectionDisposition::TransactionInspected(inspected)
             }
             Err(rejected) => InspectionDisposition::InspectionRejected(rejected),
@@ -614,18 +628,22 @@ impl Cluster {
 
     // ---- fault injection
 
-    pub fn transactions(&self) -> Vec<Value> {
+    pub(crate) fn transactions(&self) -> Vec<Value> {
         let mut state = self.state.lock();
         let now = state.clock.now();
-        state.transactions.settle(now);
+        state.transactions.sweep(now);
         state.transactions.list()
     }
 
     /// Applies a control action to a transaction, by default the only open one.
-    pub fn with_transaction(&self, id: Option<String>, action: &str) -> Result<String, String> {
+    pub(crate) fn apply_transaction_action(
+        &self,
+        id: Option<String>,
+        action: &str,
+    ) -> Result<String, String> {
         let mut state = self.state.lock();
         let now = state.clock.now();
-        state.transactions.settle(now);
+        state.transactions.sweep(now);
         let id = match id {
             Some(id) => id,
             None => state
@@ -633,13 +651,16 @@ impl Cluster {
                 .only_open()
                 .ok_or("there is not exactly one open transaction; give its `id`")?,
         };
-        let open = state.transactions.get(&id).is_some_and(|it| it.is_open());
-        let done = match action {
+        let open = state
+            .transactions
+            .get(&id)
+            .is_some_and(|transaction| transaction.is_open());
+        let succeeded = match action {
             "expire" => state.transactions.expire(now, &id),
             "detach" => state.transactions.detach(&id),
             "take_over" => {
                 if open {
-                    state.transactions.take(HIDDEN_SESSION, &id);
+                    state.transactions.take_over(HIDDEN_SESSION, &id);
                 }
                 open
             }
@@ -649,7 +670,7 @@ impl Cluster {
                 ))
             }
         };
-        if done {
+        if succeeded {
             Ok(id)
         } else {
             Err(format!(
@@ -660,7 +681,7 @@ impl Cluster {
 }
 
 /// Refuses a statement that is not allowed in a transaction.
-fn not_queued(context: &CommandContext<'_>, text: &str) -> Step {
+fn refuse_in_transaction(context: &CommandContext<'_>, text: &str) -> Step {
     if let Err(error) = parse_as(text, context.session.outbox.dialect.protocol) {
         let Failure {
             message,
@@ -671,7 +692,7 @@ fn not_queued(context: &CommandContext<'_>, text: &str) -> Step {
             ..Step::failed(message)
         };
     }
-    let head = match words(text, 1).concat().as_str() {
+    let head = match leading_words(text, 1).concat().as_str() {
         "CREATE" => "CREATE DOMAIN".to_owned(),
         verb => verb.to_owned(),
     };
@@ -696,7 +717,7 @@ fn stage(state: &State, world: &mut World, domain: &str, operation: &Operation) 
 /// Returns a copy of the world with the transaction applied.
 ///
 /// The graph must build after each step; after the last only if `complete` is set.
-pub(super) fn staged(
+pub(super) fn apply_to_copy(
     state: &State,
     transaction: &Transaction,
     complete: bool,
@@ -733,7 +754,7 @@ fn replan<'a>(state: &'a mut State, id: &str) -> Option<&'a mut Transaction> {
         basis: state
             .world
             .planning_basis(&status(state), &transaction.domain),
-        failure: staged(state, transaction, true).err(),
+        failure: apply_to_copy(state, transaction, true).err(),
     };
     let transaction = state.transactions.get_mut(id)?;
     transaction.plan = plan;
@@ -757,7 +778,7 @@ fn begin(state: &mut State, context: &mut CommandContext<'_>) -> Step {
         return Step::failed("a transaction needs a domain, and none is selected");
     };
     if !state.world.has_domain(domain) {
-        return Step::failed(state.world.no_domain(domain));
+        return Step::failed(state.world.unknown_domain_message(domain));
     }
     let id = state.transactions.begin(
         context.now,
@@ -766,7 +787,7 @@ fn begin(state: &mut State, context: &mut CommandContext<'_>) -> Step {
         domain,
     );
     context.position_checked = true;
-    context.concerns = Some(id.clone());
+    context.transaction_id = Some(id.clone());
     Step::completed(format!("transaction {id} is open"))
 }
 

@@ -7,7 +7,7 @@ use serde_json::{json, Value};
 use super::body::find_variant;
 use super::sessions::take_finish;
 use super::{bad_request, Body, Control, Result};
-use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, Moment, When};
+use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, CallTrigger, When};
 use crate::server::archive_calls::{DOWNLOAD, KINDS, RESTORE, UPLOAD};
 
 #[derive(Deserialize)]
@@ -46,10 +46,10 @@ impl Control {
             return bad_request(format!("`{kind}` is not one of {}", KINDS.join(", ")));
         }
         let when = match (fields.frames, fields.bytes, fields.execute) {
-            (Some(frames), None, None) => Moment::Frames(frames),
-            (None, Some(bytes), None) => Moment::Bytes(bytes),
-            (None, None, Some(true)) => Moment::Execution(When::After),
-            (None, None, _) => Moment::Execution(When::Before),
+            (Some(frames), None, None) => CallTrigger::Frames(frames),
+            (None, Some(bytes), None) => CallTrigger::Bytes(bytes),
+            (None, None, Some(true)) => CallTrigger::Execution(When::After),
+            (None, None, _) => CallTrigger::Execution(When::Before),
             _ => return bad_request("give only one of `frames`, `bytes` and `execute`"),
         };
         let effect = match (fields.with, fields.change, fields.failed_step, fields.hold) {
@@ -58,8 +58,8 @@ impl Control {
             }
             (None, Some(name), None, None) => {
                 let changes = match kind.as_str() {
-                    DOWNLOAD => CallChange::OF_DOWNLOADS,
-                    _ => CallChange::OF_REPLIES,
+                    DOWNLOAD => CallChange::FOR_DOWNLOADS,
+                    _ => CallChange::FOR_REPLIES,
                 };
                 CallEffect::Change(find_variant(changes, &name)?)
             }

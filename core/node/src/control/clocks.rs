@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{json, Value};
 
 use super::{bad_request, Body, Control, Result};
-use crate::config::duration_nanos;
+use crate::config::parse_duration_nanos;
 
 const DEFAULT_PERIOD_NANOS: u64 = 100_000_000;
 
@@ -71,7 +71,7 @@ struct PaceFields {
 impl Control {
     pub(super) fn set_clock(&self, body: Body) -> Result<Value> {
         let ClockBody { frozen, advance } = body.parse()?;
-        let advance = advance.as_deref().map_or(Ok(0), duration_nanos)?;
+        let advance = advance.as_deref().map_or(Ok(0), parse_duration_nanos)?;
         let (now, frozen) = self.cluster.with_clock(|clock| {
             match frozen {
                 Some(true) => clock.freeze(),
@@ -98,7 +98,7 @@ impl Control {
             generation,
             frame,
         } = body.take()?;
-        let clock = self.cluster.clock_of(&domain);
+        let clock = self.cluster.domain_clock(&domain);
         let generation = generation.unwrap_or(clock.as_ref().map_or(0, |clock| clock.generation));
         let message = match body.take_variant(&frame)? {
             ClockFrame::Tick(tick) => {

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde_json::{json, Value};
 
 use super::{bad_request, Body, Control, Result};
-use crate::cluster::ForcedAt;
-use crate::faults::replies::{self, pick};
-use crate::faults::Forced;
+use crate::cluster::EndpointReply;
+use crate::faults::replies::{self, lookup};
+use crate::faults::InjectedReply;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,7 +74,7 @@ enum ProducerFrame {
 }
 
 fn parse_end_reason(name: Option<&str>) -> Result<ProducerEndReason> {
-    Ok(pick(name.unwrap_or("OwnerLost"), replies::END_REASONS)?)
+    Ok(lookup(name.unwrap_or("OwnerLost"), replies::END_REASONS)?)
 }
 
 impl Control {
@@ -108,18 +108,18 @@ impl Control {
         let message = fields
             .message
             .unwrap_or_else(|| format!("answered {name} by the control endpoint"));
-        let reply = replies::answer(&kind, &name, fields.domain.clone(), message)?;
+        let reply = replies::build_reply(&kind, &name, fields.domain.clone(), message)?;
         let endpoint = match (fields.ingestor, fields.emitter) {
             (Some(_), Some(_)) => return bad_request("give `ingestor` or `emitter`, not both"),
             (Some(endpoint), None) | (None, Some(endpoint)) => endpoint,
             (None, None) => {
                 let SessionReplyFields { execute } = body.take()?;
-                let effect = Forced {
+                let effect = InjectedReply {
                     body: reply,
                     execute,
                 };
                 let rule = self.parse_rule(body, Some(kind), effect)?;
-                self.cluster.faults.arm_forced(rule);
+                self.cluster.faults.arm_reply(rule);
                 return Ok(json!({}));
             }
         };
@@ -129,26 +129,27 @@ impl Control {
         let EndpointReplyBody { count } = body.parse()?;
         let forced = match reply {
             ReplyBody::OpenIngestorOutcome(_) => {
-                ForcedAt::OpenIngestor(pick(&name, replies::PRODUCER_REFUSALS)?)
+                EndpointReply::OpenIngestor(lookup(&name, replies::PRODUCER_REFUSALS)?)
             }
             ReplyBody::OpenEmitterOutcome(_) => {
-                ForcedAt::OpenEmitter(pick(&name, replies::EMITTER_REFUSALS)?)
+                EndpointReply::OpenEmitter(lookup(&name, replies::EMITTER_REFUSALS)?)
             }
-            ReplyBody::SubmissionOutcome(outcome) => ForcedAt::Submission(outcome.disposition),
+            ReplyBody::SubmissionOutcome(outcome) => EndpointReply::Submission(outcome.disposition),
             ReplyBody::SettleEmitterBatchOutcome(outcome) => {
-                ForcedAt::Settlement(outcome.disposition)
+                EndpointReply::Settlement(outcome.disposition)
             }
             _ => return bad_request(format!("`{kind}` takes no `ingestor` or `emitter`")),
         };
         for _ in 0..count.unwrap_or(1) {
-            self.cluster.force_at(&domain, &endpoint, &forced);
+            self.cluster
+                .inject_endpoint_reply(&domain, &endpoint, &forced);
         }
         Ok(json!({}))
     }
 
     pub(super) fn override_description(&self, mut body: Body) -> Result<Value> {
         let DescriptionFields { kind, change } = body.take()?;
-        let change = pick(&change, replies::CHANGES)?;
+        let change = lookup(&change, replies::CHANGES)?;
         if !matches!(kind.as_str(), "OpenIngestorRequest" | "OpenEmitterRequest") {
             return bad_request(format!(
                 "`kind` must be OpenIngestorRequest or OpenEmitterRequest, not `{kind}`"

@@ -13,7 +13,7 @@ use super::rules::check_frame_kind;
 use super::{bad_request, Body, Control, Result};
 use crate::faults::corrupt::{BadParts, Corruption};
 use crate::faults::metrics::Direction;
-use crate::faults::replies::pick;
+use crate::faults::replies::lookup;
 use crate::faults::{FrameFault, Split};
 use crate::transport::frame_names;
 use crate::transport::outbox::{Flood, OutFrame};
@@ -74,7 +74,7 @@ impl Control {
                 bytes,
                 notices: notices.unwrap_or(false),
             },
-            (None, None, Some(name)) => Split::Bad(pick(&name, BadParts::ALL)?),
+            (None, None, Some(name)) => Split::Bad(lookup(&name, BadParts::ALL)?),
             _ => {
                 return bad_request("give either `bad`, or `bytes` above 0 and optional `notices`")
             }
@@ -93,12 +93,12 @@ impl Control {
         let effect = match defect.as_str() {
             "compressed" => FrameFault::Compressed,
             name => FrameFault::Corrupt(
-                pick(name, Corruption::ALL).map_err(|error| format!("{error}, compressed"))?,
+                lookup(name, Corruption::ALL).map_err(|error| format!("{error}, compressed"))?,
             ),
         };
         check_frame_kind(Direction::Out, kind.as_deref())?;
         let rule = self.parse_rule(body, kind, effect)?;
-        self.cluster.faults.arm_spoil(rule);
+        self.cluster.faults.arm_frame_fault(rule);
         Ok(json!({}))
     }
 

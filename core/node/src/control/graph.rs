@@ -139,6 +139,6 @@ impl Control {
 
     pub(super) fn change_transaction(&self, body: Body) -> Result<Value> {
         let TransactionBody { id, action } = body.parse()?;
-        Ok(json!({ "id": self.cluster.with_transaction(id, &action)? }))
+        Ok(json!({ "id": self.cluster.apply_transaction_action(id, &action)? }))
     }
 }

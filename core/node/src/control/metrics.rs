@@ -36,7 +36,7 @@ impl Control {
                 .parse()
                 .map_err(|_| "`since` must be the number of an entry".to_owned())?,
         };
-        Ok(self.cluster.journal.report(since))
+        Ok(self.cluster.trace.report(since))
     }
 
     pub(super) async fn wait(&self, mut body: Body) -> Result<Value> {

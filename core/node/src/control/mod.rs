@@ -35,15 +35,15 @@ use crate::server::Server;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 const MAX_BODY_BYTES: usize = 256 * 1024 * 1024;
 
-pub struct Control {
+pub(crate) struct Control {
     /// Listeners that are bound but not served yet.
-    pub idle_listeners: parking_lot::Mutex<Vec<crate::server::Bound>>,
+    pub idle_listeners: parking_lot::Mutex<Vec<crate::server::BoundPort>>,
     pub cluster: Arc<Cluster>,
     pub server: Arc<Server>,
 }
 
 /// Serves the endpoint until the process ends.
-pub async fn serve(control: Arc<Control>, listener: TcpListener) {
+pub(crate) async fn serve(control: Arc<Control>, listener: TcpListener) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
     use crate::faults::corrupt::{BadParts, Corruption};
     use crate::faults::CallChange;
-    use crate::transport::limits::Damage;
+    use crate::transport::limits::LimitsDefect;
 
     #[test]
     fn parameters_are_percent_decoded() {
@@ -226,13 +226,13 @@ mod tests {
         let documentation = include_str!("../../README.md");
         let corruptions = Corruption::ALL.iter().map(|(name, _)| *name);
         let parts = BadParts::ALL.iter().map(|(name, _)| *name);
-        let openings = Damage::ALL.iter().map(|(name, _)| *name);
-        for name in corruptions.chain(parts).chain(openings) {
+        let limits_defects = LimitsDefect::ALL.iter().map(|(name, _)| *name);
+        for name in corruptions.chain(parts).chain(limits_defects) {
             assert!(documentation.contains(&format!("`{name}`")), "{name}");
         }
-        for change in CallChange::OF_REPLIES
+        for change in CallChange::FOR_REPLIES
             .iter()
-            .chain(CallChange::OF_DOWNLOADS)
+            .chain(CallChange::FOR_DOWNLOADS)
         {
             assert!(
                 documentation.contains(&format!("`{change:?}`")),

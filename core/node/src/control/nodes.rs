@@ -9,7 +9,7 @@ use super::rules::take_trigger;
 use super::{bad_request, Body, Control, Result};
 use crate::config;
 use crate::faults::LeaderMove;
-use crate::server::Listening;
+use crate::server::ListenMode;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -90,21 +90,24 @@ impl Control {
             protocol,
         } = body.parse()?;
         let node = self.find_node(&node)?;
-        let protocol = protocol.as_deref().map(config::protocol).transpose()?;
+        let protocol = protocol
+            .as_deref()
+            .map(config::parse_protocol)
+            .transpose()?;
         match state {
             NodeState::Stopped if protocol.is_some() => {
                 return bad_request("`protocol` can only be set when a node starts");
             }
             NodeState::Stopped => {
-                self.listen(node, Listening::Stopped).await?;
+                self.listen(node, ListenMode::Stopped).await?;
                 self.cluster.set_running(node, false);
                 self.server.close_connections(node).await;
             }
             NodeState::Running => {
                 if let Some(protocol) = protocol {
-                    self.cluster.set_dialect(node, Dialect::of(protocol));
+                    self.cluster.set_dialect(node, Dialect::new(protocol));
                 }
-                self.listen(node, Listening::Serve).await?;
+                self.listen(node, ListenMode::Serve).await?;
                 self.cluster.set_running(node, true);
             }
         }
@@ -114,9 +117,9 @@ impl Control {
     pub(super) async fn set_accept_mode(&self, body: Body) -> Result<Value> {
         let AcceptBody { mode, node } = body.parse()?;
         let listening = match mode {
-            AcceptMode::Accept => Listening::Serve,
-            AcceptMode::Refuse => Listening::Refuse,
-            AcceptMode::Stall => Listening::Stall,
+            AcceptMode::Accept => ListenMode::Serve,
+            AcceptMode::Refuse => ListenMode::Refuse,
+            AcceptMode::Stall => ListenMode::Stall,
         };
         let nodes = match node {
             Some(name) => {
@@ -131,7 +134,7 @@ impl Control {
         Ok(json!({}))
     }
 
-    async fn listen(&self, node: usize, listening: Listening) -> Result<()> {
+    async fn listen(&self, node: usize, listening: ListenMode) -> Result<()> {
         let result = self.server.set_listening(node, listening).await;
         result.map_err(|error| format!("cannot change the node's listener: {error}").into())
     }
@@ -142,7 +145,7 @@ impl Control {
         Ok(json!({}))
     }
 
-    pub fn serve_idle_listeners(&self) {
+    pub(crate) fn serve_idle_listeners(&self) {
         for listener in self.idle_listeners.lock().drain(..) {
             self.server.serve(listener);
         }
@@ -205,7 +208,7 @@ impl Control {
 
     pub(super) fn find_node(&self, name: &str) -> Result<usize> {
         self.cluster
-            .node_named(name)
+            .find_node(name)
             .ok_or_else(|| format!("there is no node `{name}`").into())
     }
 

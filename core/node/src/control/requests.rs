@@ -13,7 +13,7 @@ use super::body::find_variant;
 use super::rules::check_frame_kind;
 use super::{bad_request, Body, Control, Result};
 use crate::faults::metrics::Direction;
-use crate::faults::{Answer, Delay, Rejection, When};
+use crate::faults::{Delay, InjectedOutcome, Rejection, When};
 
 #[derive(Deserialize)]
 struct RequestKind {
@@ -131,13 +131,13 @@ impl Control {
 
     pub(super) fn override_disposition(&self, mut body: Body) -> Result<Value> {
         let fields: DispositionFields = body.take()?;
-        let effect = Answer {
+        let effect = InjectedOutcome {
             disposition: self.take_disposition(&mut body, &fields.disposition)?,
             message: fields.message.unwrap_or(fields.disposition),
             execute: fields.execute,
         };
         let rule = self.parse_rule(body, None, effect)?;
-        self.cluster.faults.arm_answer(rule);
+        self.cluster.faults.arm_outcome(rule);
         Ok(json!({}))
     }
 

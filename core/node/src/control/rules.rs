@@ -108,7 +108,7 @@ impl Control {
 
     pub(super) fn clear(&self, body: Body) -> Result<Value> {
         body.finish()?;
-        self.cluster.forget_answers();
+        self.cluster.clear_injected_replies();
         self.cluster.faults.clear();
         Ok(json!({}))
     }

@@ -6,11 +6,11 @@ use serde_json::{json, Value};
 
 use super::rules::take_trigger;
 use super::{bad_request, Body, Control, Result};
-use crate::faults::replies::pick;
+use crate::faults::replies::lookup;
 use crate::faults::{CallFailure, Cut};
 use crate::server::{archive_calls, EXCHANGE};
 use crate::transport::grpc;
-use crate::transport::limits::Damage;
+use crate::transport::limits::LimitsDefect;
 use crate::transport::outbox::Finish;
 
 #[derive(Deserialize)]
@@ -127,13 +127,13 @@ impl Control {
     /// Corrupts the limits announced to the next calls.
     pub(super) fn corrupt_limits(&self, mut body: Body) -> Result<Value> {
         let OpeningFields { limits, kind } = body.take()?;
-        let defect = pick(&limits, Damage::ALL)?;
+        let defect = lookup(&limits, LimitsDefect::ALL)?;
         let kind = kind.unwrap_or_else(|| EXCHANGE.to_owned());
         if kind != EXCHANGE && !archive_calls::KINDS.contains(&kind.as_str()) {
             return bad_request(format!("`{kind}` is not a call"));
         }
         let rule = self.parse_rule(body, Some(kind), defect)?;
-        self.cluster.faults.arm_opening(rule);
+        self.cluster.faults.arm_limits_defect(rule);
         Ok(json!({}))
     }
 }

@@ -16,10 +16,10 @@ macro_rules! named {
     ($(#[$about:meta])* $type:ident { $($variant:ident = $name:literal),+ $(,)? }) => {
         $(#[$about])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum $type { $($variant),+ }
+        pub(crate) enum $type { $($variant),+ }
 
         impl $type {
-            pub const ALL: &'static [(&'static str, Self)] = &[$(($name, Self::$variant)),+];
+            pub(crate) const ALL: &'static [(&'static str, Self)] = &[$(($name, Self::$variant)),+];
         }
     };
 }
@@ -70,7 +70,7 @@ named! {
     }
 }
 
-/// Slots of ServerMessage, Reply and CommandOutcome, and a tag that none of their unions has.
+/// Field slots of ServerMessage, Reply and CommandOutcome, and an undeclared union tag.
 const BODY_TYPE: usize = 0;
 const BODY: usize = 1;
 const REPLY_BODY_TYPE: usize = 1;
@@ -84,10 +84,15 @@ const BOMB_DEPTH: usize = 70;
 const BOMB_ENTRIES: usize = 100_000;
 
 /// Corrupts a frame, or substitutes another if the defect does not apply to it.
-pub fn corrupt(kind: &str, frame: &Bytes, corruption: Corruption, dialect: &Dialect) -> Bytes {
+pub(crate) fn corrupt(
+    kind: &str,
+    frame: &Bytes,
+    corruption: Corruption,
+    dialect: &Dialect,
+) -> Bytes {
     let mut bytes = frame.to_vec();
     let outcome = kind == "CommandOutcome";
-    let done = match corruption {
+    let patched = match corruption {
         Corruption::Identifier => put(&mut bytes, 4, b"NXXX"),
         Corruption::RootOffset => put(&mut bytes, 0, &0xffff_fff0_u32.to_le_bytes()),
         Corruption::InnerOffset => locate(&bytes, &[], BODY)
@@ -134,7 +139,7 @@ pub fn corrupt(kind: &str, frame: &Bytes, corruption: Corruption, dialect: &Dial
         }
         _ => None,
     };
-    match done {
+    match patched {
         Some(()) => Bytes::from(bytes),
         None => Bytes::from(substitute(corruption, dialect)),
     }
@@ -230,7 +235,7 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(slice.try_into().ok()?))
 }
 
-fn half(bytes: &[u8], at: usize) -> Option<usize> {
+fn read_u16(bytes: &[u8], at: usize) -> Option<usize> {
     let slice = bytes.get(at..at.checked_add(2)?)?;
     Some(usize::from(u16::from_le_bytes(slice.try_into().ok()?)))
 }
@@ -245,10 +250,11 @@ fn root(bytes: &[u8]) -> Option<usize> {
 
 /// Returns the position of a field's vtable entry.
 fn entry(bytes: &[u8], table: usize, slot: usize) -> Option<usize> {
-    let back = i32::from_le_bytes(bytes.get(table..table.checked_add(4)?)?.try_into().ok()?);
-    let vtable = table.checked_add_signed(isize::try_from(back).ok()?.checked_neg()?)?;
+    let vtable_offset =
+        i32::from_le_bytes(bytes.get(table..table.checked_add(4)?)?.try_into().ok()?);
+    let vtable = table.checked_add_signed(isize::try_from(vtable_offset).ok()?.checked_neg()?)?;
     let distance = slot.checked_mul(2)?.checked_add(4)?;
-    (distance < half(bytes, vtable)?).then_some(vtable.checked_add(distance)?)
+    (distance < read_u16(bytes, vtable)?).then_some(vtable.checked_add(distance)?)
 }
 
 /// Returns the position of field `slot` in the table at `path`, or `None` if it is absent.
@@ -261,7 +267,7 @@ fn locate(bytes: &[u8], path: &[usize], slot: usize) -> Option<usize> {
 }
 
 fn field(bytes: &[u8], table: usize, slot: usize) -> Option<usize> {
-    match half(bytes, entry(bytes, table, slot)?)? {
+    match read_u16(bytes, entry(bytes, table, slot)?)? {
         0 => None,
         distance => table.checked_add(distance),
     }
@@ -405,7 +411,7 @@ fn nesting_bomb(depth: usize, dialect: &Dialect) -> Vec<u8> {
 }
 
 /// Splits a reply into parts that violate F-7.
-pub fn bad_parts(
+pub(crate) fn bad_parts(
     request_id: u64,
     reply: &[u8],
     defect: BadParts,
@@ -422,7 +428,7 @@ pub fn bad_parts(
             }),
         }))
     };
-    let whole = |frame: Vec<u8>| {
+    let split_in_two = |frame: Vec<u8>| {
         let (first, second) = frame.split_at(frame.len() / 2);
         vec![
             part(request_id, frame.len(), 0, first),
@@ -448,8 +454,8 @@ pub fn bad_parts(
         ],
         BadParts::EmptyChunk => vec![opening, part(request_id, total, middle, &[])],
         BadParts::Overrun => vec![opening, part(request_id, total, middle, reply)],
-        BadParts::NestedPart => whole(part(request_id, total, 0, reply)),
-        BadParts::NotAReply => whole(encode(notice("not a reply"))),
+        BadParts::NestedPart => split_in_two(part(request_id, total, 0, reply)),
+        BadParts::NotAReply => split_in_two(encode(notice("not a reply"))),
         BadParts::OtherReply => {
             let mut other = reply.to_vec();
             if let Some(at) = locate(&other, &[BODY], 0) {
@@ -459,11 +465,11 @@ pub fn bad_parts(
                     &request_id.wrapping_add(1_000).to_le_bytes(),
                 );
             }
-            whole(other)
+            split_in_two(other)
         }
         BadParts::Malformed => {
             let reply = Bytes::copy_from_slice(reply);
-            whole(corrupt("", &reply, Corruption::RootOffset, dialect).to_vec())
+            split_in_two(corrupt("", &reply, Corruption::RootOffset, dialect).to_vec())
         }
         BadParts::Unfinished => vec![opening],
     }
@@ -495,7 +501,7 @@ mod tests {
     // rule: F-3, F-4
     #[test]
     fn every_corruption_is_detected() {
-        for dialect in ProtocolVersion::ALL.map(Dialect::of) {
+        for dialect in ProtocolVersion::ALL.map(Dialect::new) {
             let received = |frame: &[u8]| Frame::copy_from(frame).in_dialect(dialect);
             let notice = Bytes::from(encode(notice("something"), &dialect));
             for (kind, frame) in [
@@ -517,7 +523,7 @@ mod tests {
     // rule: F-7
     #[test]
     fn rejects_bad_part_sequences() {
-        for dialect in ProtocolVersion::ALL.map(Dialect::of) {
+        for dialect in ProtocolVersion::ALL.map(Dialect::new) {
             let frame = outcome(&dialect);
             for (name, defect) in BadParts::ALL {
                 let mut reassembler = Reassembler::new(3, dialect);

@@ -11,21 +11,21 @@ use serde_json::{json, Map, Value};
 use tokio::sync::watch;
 
 /// History limits. The oldest entries are evicted first.
-const SESSIONS_KEPT: usize = 4096;
-const REFERENCES_KEPT: usize = 65_536;
-const BATCHES_KEPT: usize = 65_536;
+const SESSION_HISTORY_LEN: usize = 4096;
+const REFERENCE_HISTORY_LEN: usize = 65_536;
+const BATCH_HISTORY_LEN: usize = 65_536;
 
-/// Which way a frame went, as seen from the node.
+/// The direction of a frame, relative to the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Direction {
+pub(crate) enum Direction {
     In,
     Out,
 }
 
 /// How a session ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SessionEnd {
+pub(crate) enum SessionEnd {
     /// The client half-closed.
     EndStream,
     /// The client reset the stream with this code.
@@ -107,18 +107,19 @@ impl References {
             return;
         }
         self.order.push_back(reference.to_owned());
-        if self.order.len() > REFERENCES_KEPT {
+        if self.order.len() > REFERENCE_HISTORY_LEN {
             if let Some(oldest) = self.order.pop_front() {
                 self.counts.remove(&oldest);
             }
         }
     }
 
-    fn report(&self, only: Option<&[String]>) -> Value {
-        let Some(only) = only else {
+    fn report(&self, filter: Option<&[String]>) -> Value {
+        let Some(filter) = filter else {
             return json!(self.counts);
         };
-        only.iter()
+        filter
+            .iter()
             .filter_map(|reference| Some((reference.clone(), json!(self.counts.get(reference)?))))
             .collect::<Map<String, Value>>()
             .into()
@@ -155,9 +156,9 @@ struct Totals {
     batches: Batches,
 }
 
-/// The counters, and a signal at each change.
+/// The counters, with change notification.
 #[derive(Debug)]
-pub struct Counts {
+pub(crate) struct Counts {
     totals: Mutex<Totals>,
     changed: watch::Sender<u64>,
 }
@@ -178,26 +179,26 @@ impl Counts {
             .send_modify(|version| *version = version.wrapping_add(1));
     }
 
-    pub fn connection_opened(&self) {
+    pub(crate) fn connection_opened(&self) {
         self.change(|totals| {
             totals.connections_opened += 1;
             totals.connections_open += 1;
         });
     }
 
-    pub fn connection_closed(&self) {
+    pub(crate) fn connection_closed(&self) {
         self.change(|totals| totals.connections_open = totals.connections_open.saturating_sub(1));
     }
 
-    pub fn connection_refused(&self) {
+    pub(crate) fn connection_refused(&self) {
         self.change(|totals| totals.connections_refused += 1);
     }
 
-    pub fn session_opened(&self, id: u64, node: &str, user: &str) {
+    pub(crate) fn session_opened(&self, id: u64, node: &str, user: &str) {
         self.change(|totals| {
             totals.sessions_opened += 1;
             totals.sessions_open += 1;
-            if totals.sessions.len() >= SESSIONS_KEPT {
+            if totals.sessions.len() >= SESSION_HISTORY_LEN {
                 totals.sessions.pop_front();
             }
             totals.sessions.push_back(SessionEntry {
@@ -209,7 +210,7 @@ impl Counts {
         });
     }
 
-    pub fn session_ended(&self, id: u64, end: SessionEnd) {
+    pub(crate) fn session_ended(&self, id: u64, end: SessionEnd) {
         self.change(|totals| {
             totals.sessions_open = totals.sessions_open.saturating_sub(1);
             *totals.ended.entry(end.kind()).or_default() += 1;
@@ -219,7 +220,7 @@ impl Counts {
         });
     }
 
-    pub fn frame(&self, direction: Direction, kind: &'static str) {
+    pub(crate) fn frame(&self, direction: Direction, kind: &'static str) {
         self.change(|totals| {
             let frames = match direction {
                 Direction::In => &mut totals.frames_in,
@@ -229,51 +230,51 @@ impl Counts {
         });
     }
 
-    pub fn executed(&self, reference: &str) {
+    pub(crate) fn count_execution(&self, reference: &str) {
         self.change(|totals| totals.executed.count(reference));
     }
 
     /// Counts a statement that a commit applied.
-    pub fn applied(&self, reference: &str) {
+    pub(crate) fn count_applied(&self, reference: &str) {
         self.change(|totals| totals.applied.count(reference));
     }
 
     /// Counts a request that the session's open transaction forbids.
-    pub fn forbidden(&self, kind: &'static str) {
+    pub(crate) fn count_forbidden(&self, kind: &'static str) {
         self.change(|totals| *totals.forbidden.entry(kind).or_default() += 1);
     }
 
     /// Counts a protocol violation by a client.
-    pub fn violation(&self, kind: &'static str) {
+    pub(crate) fn count_violation(&self, kind: &'static str) {
         self.change(|totals| *totals.violations.entry(kind).or_default() += 1);
     }
 
     /// Counts an archive call.
-    pub fn call(&self, kind: &'static str) {
+    pub(crate) fn count_call(&self, kind: &'static str) {
         self.change(|totals| *totals.calls.entry(kind).or_default() += 1);
     }
 
-    pub fn call_unauthenticated(&self) {
+    pub(crate) fn call_unauthenticated(&self) {
         self.change(|totals| totals.unauthenticated += 1);
     }
 
-    pub fn call_unavailable(&self) {
+    pub(crate) fn call_unavailable(&self) {
         self.change(|totals| totals.unavailable += 1);
     }
 
-    pub fn published(&self, rows: u64) {
+    pub(crate) fn count_published(&self, rows: u64) {
         self.change(|totals| totals.published_rows = totals.published_rows.saturating_add(rows));
     }
 
-    pub fn subscriptions(&self, open: usize) {
+    pub(crate) fn subscriptions(&self, open: usize) {
         self.change(|totals| totals.subscriptions = u64::try_from(open).unwrap_or(u64::MAX));
     }
 
-    pub fn clocks(&self, followed: usize) {
+    pub(crate) fn clocks(&self, followed: usize) {
         self.change(|totals| totals.clocks = u64::try_from(followed).unwrap_or(u64::MAX));
     }
 
-    pub fn endpoints(&self, producers: usize, consumers: usize) {
+    pub(crate) fn endpoints(&self, producers: usize, consumers: usize) {
         self.change(|totals| {
             totals.producers = u64::try_from(producers).unwrap_or(u64::MAX);
             totals.consumers = u64::try_from(consumers).unwrap_or(u64::MAX);
@@ -281,20 +282,20 @@ impl Counts {
     }
 
     /// Adjusts the number of reads waiting for a batch.
-    pub fn parked_reads(&self, change: i64) {
+    pub(crate) fn adjust_parked_reads(&self, change: i64) {
         self.change(|totals| {
             totals.parked_reads = totals.parked_reads.saturating_add_signed(change);
         });
     }
 
     /// Adjusts the number of batches in flight.
-    pub fn outstanding(&self, change: i64) {
+    pub(crate) fn adjust_outstanding(&self, change: i64) {
         self.change(|totals| {
             totals.outstanding_batches = totals.outstanding_batches.saturating_add_signed(change);
         });
     }
 
-    pub fn batch_received(&self, content: u64, bytes: usize) {
+    pub(crate) fn batch_received(&self, content: u64, bytes: usize) {
         self.change(|totals| {
             let batches = &mut totals.batches;
             batches.received += 1;
@@ -307,7 +308,7 @@ impl Counts {
             }
             entry.bytes = bytes;
             entry.received += 1;
-            if batches.order.len() > BATCHES_KEPT {
+            if batches.order.len() > BATCH_HISTORY_LEN {
                 if let Some(oldest) = batches.order.pop_front() {
                     batches.entries.remove(&oldest);
                 }
@@ -315,7 +316,7 @@ impl Counts {
         });
     }
 
-    pub fn batch_concluded(&self, content: u64, disposition: &SubmissionDisposition) {
+    pub(crate) fn batch_concluded(&self, content: u64, disposition: &SubmissionDisposition) {
         self.change(|totals| {
             if let Some(entry) = totals.batches.entries.get_mut(&content) {
                 entry.outcomes.push(outcome_name(disposition));
@@ -324,24 +325,24 @@ impl Counts {
     }
 
     /// Counts a delayed request until the guard is dropped.
-    pub fn hold(&self) -> Gauge<'_> {
+    pub(crate) fn track_delayed(&self) -> Gauge<'_> {
         Gauge::new(self, |totals| &mut totals.held)
     }
 
     /// Counts a publication that waits for a BLOCKING subscription, for as long as the guard lives.
-    pub fn block(&self) -> Gauge<'_> {
+    pub(crate) fn track_blocked(&self) -> Gauge<'_> {
         Gauge::new(self, |totals| &mut totals.blocked_publications)
     }
 
     /// Reports the counters. `references` limits the report to those and to open sessions.
-    pub fn report(&self, references: Option<&[String]>) -> Value {
+    pub(crate) fn report(&self, references: Option<&[String]>) -> Value {
         let totals = self.totals.lock();
-        let refused = [
+        let refusals = [
             ("unauthenticated", totals.unauthenticated),
             ("unavailable", totals.unavailable),
         ];
-        let carried = totals.calls.iter().map(|(kind, count)| (*kind, *count));
-        let calls = refused.into_iter().chain(carried);
+        let archive_calls = totals.calls.iter().map(|(kind, count)| (*kind, *count));
+        let calls = refusals.into_iter().chain(archive_calls);
         let calls: serde_json::Map<String, Value> = calls
             .map(|(kind, count)| (kind.to_owned(), json!(count)))
             .collect();
@@ -401,7 +402,7 @@ impl Counts {
     }
 
     /// Reports each distinct batch and its outcomes, in order of first receipt.
-    pub fn batches(&self) -> Value {
+    pub(crate) fn batches(&self) -> Value {
         let totals = self.totals.lock();
         let batches = &totals.batches;
         batches
@@ -447,7 +448,7 @@ impl Counts {
                 frames.get(kind.as_str()).copied().unwrap_or(0)
             }
             Subject::Ended(kind) => totals.ended.get(kind.as_str()).copied().unwrap_or(0),
-            Subject::SessionOver(id) => {
+            Subject::SessionEnded(id) => {
                 let mut sessions = totals.sessions.iter();
                 u64::from(sessions.any(|entry| entry.id == *id && entry.end.is_some()))
             }
@@ -455,13 +456,13 @@ impl Counts {
     }
 
     /// Waits until all conditions hold at once. The caller applies the timeout.
-    pub async fn wait(&self, conditions: &[Condition]) {
+    pub(crate) async fn wait(&self, conditions: &[Condition]) {
         let mut changed = self.changed.subscribe();
         loop {
             changed.borrow_and_update();
             if conditions
                 .iter()
-                .all(|condition| condition.holds(self.value(&condition.subject)))
+                .all(|condition| condition.is_met(self.value(&condition.subject)))
             {
                 return;
             }
@@ -503,7 +504,7 @@ fn outcome_name(disposition: &SubmissionDisposition) -> &'static str {
 }
 
 /// A guard that increments a counter until it is dropped.
-pub struct Gauge<'a> {
+pub(crate) struct Gauge<'a> {
     counts: &'a Counts,
     counter: fn(&mut Totals) -> &mut u64,
 }
@@ -526,7 +527,7 @@ impl Drop for Gauge<'_> {
 
 /// A counter that can be waited for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Subject {
+pub(crate) enum Subject {
     Sessions,
     SessionsOpened,
     SessionsEnded,
@@ -547,19 +548,19 @@ pub enum Subject {
     Frames(Direction, String),
     Ended(String),
     /// Whether the session with this id has ended.
-    SessionOver(u64),
+    SessionEnded(u64),
 }
 
 /// A minimum or exact value of a counter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Condition {
+pub(crate) struct Condition {
     pub subject: Subject,
     pub count: u64,
     pub exactly: bool,
 }
 
 impl Condition {
-    fn holds(&self, value: u64) -> bool {
+    fn is_met(&self, value: u64) -> bool {
         if self.exactly {
             value == self.count
         } else {
@@ -569,7 +570,7 @@ impl Condition {
 
     /// Parses the body of `/wait`. Each counter maps to a minimum, to 0 for exactly none, or to
     /// `{"exactly": n}`. `frames` and `ended` nest counters by kind.
-    pub fn parse_all(body: &Map<String, Value>) -> Result<Vec<Self>, String> {
+    pub(crate) fn parse_all(body: &Map<String, Value>) -> Result<Vec<Self>, String> {
         let mut conditions = Vec::new();
         for (name, value) in body {
             let subject = match name.as_str() {
@@ -614,7 +615,7 @@ impl Condition {
                         .as_u64()
                         .ok_or("`session_over` must be the number of a session")?;
                     conditions.push(Self {
-                        subject: Subject::SessionOver(id),
+                        subject: Subject::SessionEnded(id),
                         count: 1,
                         exactly: false,
                     });
@@ -675,18 +676,18 @@ mod tests {
     #[test]
     fn keeps_newest_references() {
         let counts = Counts::default();
-        for number in 0..REFERENCES_KEPT + 10 {
+        for number in 0..REFERENCE_HISTORY_LEN + 10 {
             let reference = format!("{number:08}");
-            counts.executed(&reference);
-            counts.applied(&reference);
-            counts.applied(&reference);
+            counts.count_execution(&reference);
+            counts.count_applied(&reference);
+            counts.count_applied(&reference);
         }
-        let newest = format!("{:08}", REFERENCES_KEPT + 9);
+        let newest = format!("{:08}", REFERENCE_HISTORY_LEN + 9);
         let report = counts.report(None);
         let some = counts.report(Some(&[newest.clone(), "00000009".to_owned()]));
         for (kind, times) in [("executed", 1), ("applied", 2)] {
             let by_reference = report.get(kind).and_then(Value::as_object).unwrap();
-            assert_eq!(by_reference.len(), REFERENCES_KEPT);
+            assert_eq!(by_reference.len(), REFERENCE_HISTORY_LEN);
             assert!(!by_reference.contains_key("00000009"));
             assert_eq!(by_reference.get(&newest).unwrap(), times);
             assert_eq!(some.get(kind).unwrap(), &json!({&newest: times}));
@@ -774,7 +775,7 @@ mod tests {
             async move { counts.wait(&conditions(json!({"held": 1})).unwrap()).await }
         });
         tokio::task::yield_now().await;
-        let guard = counts.hold();
+        let guard = counts.track_delayed();
         waiting.await.unwrap();
         drop(guard);
         counts.wait(&conditions(json!({"held": 0})).unwrap()).await;

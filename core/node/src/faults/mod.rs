@@ -17,25 +17,25 @@ use crate::faults::corrupt::{BadParts, Corruption};
 use crate::faults::metrics::Direction;
 use crate::faults::replies::Change;
 use crate::transport::frame_names;
-use crate::transport::limits::Damage;
+use crate::transport::limits::LimitsDefect;
 use crate::transport::outbox::Finish;
 
 /// The node and session that a rule's scope is matched against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FaultSite {
+pub(crate) struct FaultSite {
     pub session: u64,
     pub node: usize,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Scope {
+pub(crate) struct Scope {
     pub session: Option<u64>,
     pub node: Option<usize>,
     pub kind: Option<String>,
 }
 
 impl Scope {
-    pub fn covers(&self, site: FaultSite) -> bool {
+    pub(crate) fn covers(&self, site: FaultSite) -> bool {
         self.session.is_none_or(|session| session == site.session)
             && self.node.is_none_or(|node| node == site.node)
     }
@@ -48,14 +48,14 @@ impl Scope {
 /// Whether a fault fires before or after its frame or request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum When {
+pub(crate) enum When {
     Before,
     After,
 }
 
 /// A fault that ignores the first `skip` matches of its scope, then fires `count` times.
 #[derive(Debug, Clone)]
-pub struct Rule<T> {
+pub(crate) struct Rule<T> {
     pub scope: Scope,
     pub skip: u64,
     pub count: u64,
@@ -63,7 +63,7 @@ pub struct Rule<T> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub(crate) struct Cut {
     pub direction: Direction,
     pub when: When,
     pub finish: Finish,
@@ -71,21 +71,21 @@ pub struct Cut {
 
 /// A leadership change that a frame triggers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaderMove {
+pub(crate) struct LeaderMove {
     pub direction: Direction,
     pub when: When,
     pub leader: Option<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FrameFault {
+pub(crate) enum FrameFault {
     Corrupt(Corruption),
     /// Set the compression flag, although compression was not negotiated.
     Compressed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Split {
+pub(crate) enum Split {
     /// Parts of a fixed size, optionally interleaved with notices.
     Parts {
         bytes: usize,
@@ -96,13 +96,13 @@ pub enum Split {
 
 /// A request delay. Without a duration, it lasts until the next release.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Delay {
+pub(crate) struct Delay {
     pub when: When,
     pub millis: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejection {
+pub(crate) struct Rejection {
     pub rejection: RequestRejection,
     pub field: Option<String>,
     pub message: String,
@@ -110,7 +110,7 @@ pub struct Rejection {
 
 /// An injected command outcome.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer {
+pub(crate) struct InjectedOutcome {
     pub disposition: CommandDisposition,
     pub message: String,
     /// Whether to execute and record the command anyway.
@@ -119,7 +119,7 @@ pub struct Answer {
 
 /// An injected reply.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Forced {
+pub(crate) struct InjectedReply {
     pub body: ReplyBody,
     /// Whether to execute the request anyway.
     pub execute: bool,
@@ -127,14 +127,14 @@ pub struct Forced {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum CallFailure {
+pub(crate) enum CallFailure {
     Unauthenticated,
     Unavailable,
 }
 
 /// The trigger of a fault in an archive call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub(crate) enum CallTrigger {
     /// After this many frames of the archive stream.
     Frames(u64),
     Bytes(u64),
@@ -143,7 +143,7 @@ pub enum Moment {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum CallAnswer {
+pub(crate) enum CallAnswer {
     LeaderRedirect(LeaderRedirect),
     Holder(LeaderEndpoints),
     Upload(UploadFailure, Option<u64>),
@@ -154,7 +154,7 @@ pub enum CallAnswer {
 
 /// A defect in the reply to an archive call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CallChange {
+pub(crate) enum CallChange {
     OtherRequest,
     NoRequest,
     OtherIdentity,
@@ -171,9 +171,9 @@ pub enum CallChange {
 }
 
 impl CallChange {
-    pub const OF_REPLIES: &'static [Self] =
+    pub(crate) const FOR_REPLIES: &'static [Self] =
         &[Self::OtherRequest, Self::NoRequest, Self::OtherIdentity];
-    pub const OF_DOWNLOADS: &'static [Self] = &[
+    pub(crate) const FOR_DOWNLOADS: &'static [Self] = &[
         Self::OtherSize,
         Self::OtherDigest,
         Self::TamperedChunk,
@@ -186,7 +186,7 @@ impl CallChange {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum CallEffect {
+pub(crate) enum CallEffect {
     Answer(CallAnswer),
     Finish(Finish),
     /// Stall until the next release.
@@ -195,13 +195,13 @@ pub enum CallEffect {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct CallFault {
-    pub when: Moment,
+pub(crate) struct CallFault {
+    pub when: CallTrigger,
     pub effect: CallEffect,
 }
 
 #[derive(Debug, Default)]
-struct Armed {
+struct ArmedRules {
     cuts: Vec<Rule<Cut>>,
     leader_moves: Vec<Rule<LeaderMove>>,
     frame_faults: Vec<Rule<FrameFault>>,
@@ -209,27 +209,27 @@ struct Armed {
     delays: Vec<Rule<Delay>>,
     drops: Vec<Rule<()>>,
     rejections: Vec<Rule<Rejection>>,
-    answers: Vec<Rule<Answer>>,
-    forced: Vec<Rule<Forced>>,
+    answers: Vec<Rule<InjectedOutcome>>,
+    forced: Vec<Rule<InjectedReply>>,
     changes: Vec<Rule<Change>>,
     wrong_references: Vec<Rule<String>>,
     refused_subscriptions: Vec<Rule<(SubscriptionRefusal, String)>>,
     call_failures: Vec<Rule<CallFailure>>,
     calls: Vec<Rule<CallFault>>,
-    openings: Vec<Rule<Damage>>,
+    limits_defects: Vec<Rule<LimitsDefect>>,
 }
 
 /// The armed rules, and the signal that releases delayed requests.
 #[derive(Debug)]
-pub struct Faults {
-    armed: Mutex<Armed>,
+pub(crate) struct Faults {
+    armed: Mutex<ArmedRules>,
     releases: watch::Sender<u64>,
 }
 
 impl Default for Faults {
     fn default() -> Self {
         Self {
-            armed: Mutex::new(Armed::default()),
+            armed: Mutex::new(ArmedRules::default()),
             releases: watch::Sender::new(0),
         }
     }
@@ -256,7 +256,7 @@ fn fire<T: Clone>(rules: &mut Vec<Rule<T>>, matches: impl Fn(&Rule<T>) -> bool) 
 
 macro_rules! arm {
     ($($name:ident($field:ident: $type:ty)),+ $(,)?) => {
-        $(pub fn $name(&self, rule: Rule<$type>) {
+        $(pub(crate) fn $name(&self, rule: Rule<$type>) {
             self.armed.lock().$field.push(rule);
         })+
     };
@@ -266,29 +266,34 @@ impl Faults {
     arm!(
         arm_cut(cuts: Cut),
         arm_leader_move(leader_moves: LeaderMove),
-        arm_spoil(frame_faults: FrameFault),
+        arm_frame_fault(frame_faults: FrameFault),
         arm_split(splits: Split),
         arm_delay(delays: Delay),
         arm_drop(drops: ()),
         arm_rejection(rejections: Rejection),
-        arm_answer(answers: Answer),
-        arm_forced(forced: Forced),
+        arm_outcome(answers: InjectedOutcome),
+        arm_reply(forced: InjectedReply),
         arm_change(changes: Change),
         arm_wrong_reference(wrong_references: String),
         arm_refused_subscription(refused_subscriptions: (SubscriptionRefusal, String)),
         arm_call_failure(call_failures: CallFailure),
         arm_call(calls: CallFault),
-        arm_opening(openings: Damage),
+        arm_limits_defect(limits_defects: LimitsDefect),
     );
 
     /// Disarms all rules and releases delayed requests.
-    pub fn clear(&self) {
-        *self.armed.lock() = Armed::default();
+    pub(crate) fn clear(&self) {
+        *self.armed.lock() = ArmedRules::default();
         self.release();
     }
 
     /// Returns the cut that this frame triggers, if any.
-    pub fn cut(&self, site: FaultSite, direction: Direction, kind: &str) -> Option<(When, Finish)> {
+    pub(crate) fn cut(
+        &self,
+        site: FaultSite,
+        direction: Direction,
+        kind: &str,
+    ) -> Option<(When, Finish)> {
         fire(&mut self.armed.lock().cuts, |rule| {
             rule.effect.direction == direction && rule.scope.matches(site, kind)
         })
@@ -296,7 +301,7 @@ impl Faults {
     }
 
     /// Returns the leadership change that this frame triggers, if any.
-    pub fn leader_move(
+    pub(crate) fn leader_move(
         &self,
         site: FaultSite,
         direction: Direction,
@@ -307,96 +312,99 @@ impl Faults {
         })
     }
 
-    pub fn frame_fault(&self, site: FaultSite, kind: &str) -> Option<FrameFault> {
+    pub(crate) fn frame_fault(&self, site: FaultSite, kind: &str) -> Option<FrameFault> {
         fire(&mut self.armed.lock().frame_faults, |rule| {
             rule.scope.matches(site, kind)
         })
     }
 
-    pub fn split(&self, site: FaultSite, kind: &str) -> Option<Split> {
+    pub(crate) fn split(&self, site: FaultSite, kind: &str) -> Option<Split> {
         fire(&mut self.armed.lock().splits, |rule| {
             rule.scope.matches(site, kind)
         })
     }
 
-    pub fn delay(&self, site: FaultSite, when: When, kind: &str) -> Option<Delay> {
+    pub(crate) fn delay(&self, site: FaultSite, when: When, kind: &str) -> Option<Delay> {
         fire(&mut self.armed.lock().delays, |rule| {
             rule.effect.when == when && rule.scope.matches(site, kind)
         })
     }
 
     /// Whether to drop the reply to this request.
-    pub fn drops_reply(&self, site: FaultSite, kind: &str) -> bool {
+    pub(crate) fn drops_reply(&self, site: FaultSite, kind: &str) -> bool {
         fire(&mut self.armed.lock().drops, |rule| {
             rule.scope.matches(site, kind)
         })
         .is_some()
     }
 
-    pub fn rejection(&self, site: FaultSite, kind: &str) -> Option<Rejection> {
+    pub(crate) fn rejection(&self, site: FaultSite, kind: &str) -> Option<Rejection> {
         fire(&mut self.armed.lock().rejections, |rule| {
             rule.scope.matches(site, kind)
         })
     }
 
-    pub fn answer(&self, site: FaultSite) -> Option<Answer> {
+    pub(crate) fn injected_outcome(&self, site: FaultSite) -> Option<InjectedOutcome> {
         fire(&mut self.armed.lock().answers, |rule| {
             rule.scope.covers(site)
         })
     }
 
-    pub fn forced(&self, site: FaultSite, kind: &str) -> Option<Forced> {
+    pub(crate) fn injected_reply(&self, site: FaultSite, kind: &str) -> Option<InjectedReply> {
         fire(&mut self.armed.lock().forced, |rule| {
             rule.scope.matches(site, kind)
         })
     }
 
     /// Returns the change to make to an opened endpoint's description.
-    pub fn change(&self, site: FaultSite, kind: &str) -> Option<Change> {
+    pub(crate) fn description_change(&self, site: FaultSite, kind: &str) -> Option<Change> {
         fire(&mut self.armed.lock().changes, |rule| {
             rule.scope.matches(site, kind)
         })
     }
 
-    pub fn wrong_reference(&self, site: FaultSite) -> Option<String> {
+    pub(crate) fn wrong_reference(&self, site: FaultSite) -> Option<String> {
         fire(&mut self.armed.lock().wrong_references, |rule| {
             rule.scope.covers(site)
         })
     }
 
-    pub fn refused_subscription(&self, site: FaultSite) -> Option<(SubscriptionRefusal, String)> {
+    pub(crate) fn refused_subscription(
+        &self,
+        site: FaultSite,
+    ) -> Option<(SubscriptionRefusal, String)> {
         fire(&mut self.armed.lock().refused_subscriptions, |rule| {
             rule.scope.covers(site)
         })
     }
 
-    pub fn call_failure(&self, node: usize) -> Option<CallFailure> {
+    pub(crate) fn call_failure(&self, node: usize) -> Option<CallFailure> {
         fire(&mut self.armed.lock().call_failures, |rule| {
-            rule.scope.node.is_none_or(|wanted| wanted == node)
+            rule.scope.node.is_none_or(|target| target == node)
         })
     }
 
     /// Returns the fault for a new archive call.
-    pub fn call(&self, node: usize, kind: &str) -> Option<CallFault> {
+    pub(crate) fn call(&self, node: usize, kind: &str) -> Option<CallFault> {
         fire(&mut self.armed.lock().calls, |rule| {
             rule.scope.matches(FaultSite { session: 0, node }, kind)
         })
     }
 
     /// Returns the defect for a new call's announced limits.
-    pub fn opening(&self, node: usize, kind: &str) -> Option<Damage> {
-        fire(&mut self.armed.lock().openings, |rule| {
+    pub(crate) fn limits_defect(&self, node: usize, kind: &str) -> Option<LimitsDefect> {
+        fire(&mut self.armed.lock().limits_defects, |rule| {
             rule.scope.matches(FaultSite { session: 0, node }, kind)
         })
     }
 
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         self.releases
             .send_modify(|release| *release = release.wrapping_add(1));
     }
 
     /// Starts a delay. Any later release ends it.
-    pub fn waiter(&self, delay: &Delay) -> Waiter {
+    pub(crate) fn waiter(&self, delay: &Delay) -> Waiter {
         Waiter {
             releases: self.releases.subscribe(),
             millis: delay.millis,
@@ -405,13 +413,13 @@ impl Faults {
 }
 
 /// A delay in progress.
-pub struct Waiter {
+pub(crate) struct Waiter {
     releases: watch::Receiver<u64>,
     millis: Option<u64>,
 }
 
 impl Waiter {
-    pub async fn wait(mut self) {
+    pub(crate) async fn wait(mut self) {
         match self.millis {
             Some(millis) => tokio::time::sleep(std::time::Duration::from_millis(millis)).await,
             None => {

@@ -17,7 +17,7 @@ use nervix_wire::types::{
 /// Defines a table of enum variants by name.
 macro_rules! named {
     ($names:ident: $type:ident { $($member:ident),+ $(,)? }) => {
-        pub const $names: &[(&str, $type)] = &[$((stringify!($member), $type::$member)),+];
+        pub(crate) const $names: &[(&str, $type)] = &[$((stringify!($member), $type::$member)),+];
     };
 }
 
@@ -46,7 +46,10 @@ named!(END_REASONS: ProducerEndReason {
 });
 
 /// Looks up a variant. The error lists the valid names.
-pub fn pick<Member: Copy>(name: &str, members: &[(&str, Member)]) -> Result<Member, String> {
+pub(crate) fn lookup<Member: Copy>(
+    name: &str,
+    members: &[(&str, Member)],
+) -> Result<Member, String> {
     members
         .iter()
         .find(|(known, _)| *known == name)
@@ -61,18 +64,18 @@ fn submission(name: &str) -> Result<SubmissionDisposition, String> {
     if name == "Completed" {
         return Ok(SubmissionDisposition::SubmissionCompleted);
     }
-    if let Ok(failure) = pick(name, FAILURES) {
+    if let Ok(failure) = lookup(name, FAILURES) {
         return Ok(SubmissionDisposition::SubmissionFailed(SubmissionFailed {
             failure,
         }));
     }
-    if let Ok(cause) = pick(name, UNCERTAINTIES) {
+    if let Ok(cause) = lookup(name, UNCERTAINTIES) {
         return Ok(SubmissionDisposition::SubmissionOutcomeUnknown(
             SubmissionOutcomeUnknown { cause },
         ));
     }
-    let refusal = pick(name, SUBMISSION_REFUSALS).map_err(|problem| {
-        format!("{problem}, Completed, AckTimedOut, Rejected, Interrupted, OwnerLost")
+    let refusal = lookup(name, SUBMISSION_REFUSALS).map_err(|error| {
+        format!("{error}, Completed, AckTimedOut, Rejected, Interrupted, OwnerLost")
     })?;
     Ok(SubmissionDisposition::SubmissionNotAdmitted(
         SubmissionNotAdmitted { refusal },
@@ -80,13 +83,13 @@ fn submission(name: &str) -> Result<SubmissionDisposition, String> {
 }
 
 /// Builds the reply `name` for a request kind. Clock replies use `domain`.
-pub fn answer(
+pub(crate) fn build_reply(
     kind: &str,
     name: &str,
     domain: Option<String>,
     message: String,
 ) -> Result<ReplyBody, String> {
-    let of_domain = || domain.ok_or_else(|| format!("`{name}` names a `domain`"));
+    let of_domain = || domain.ok_or_else(|| format!("`{name}` requires a `domain`"));
     Ok(match kind {
         "AttachDomainClockRequest" => {
             let disposition = match name {
@@ -108,7 +111,7 @@ pub fn answer(
                         },
                     )
                 }
-                other => return Err(format!("an attach is not answered with `{other}`")),
+                other => return Err(format!("`{other}` is not a reply to an attach")),
             };
             ReplyBody::DomainClockAttachOutcome(DomainClockAttachOutcome {
                 disposition,
@@ -128,7 +131,7 @@ pub fn answer(
                         domain: of_domain()?,
                     })
                 }
-                other => return Err(format!("a detach is not answered with `{other}`")),
+                other => return Err(format!("`{other}` is not a reply to a detach")),
             };
             ReplyBody::DomainClockDetachOutcome(DomainClockDetachOutcome {
                 disposition,
@@ -137,7 +140,7 @@ pub fn answer(
         }
         "OpenIngestorRequest" => ReplyBody::OpenIngestorOutcome(OpenIngestorOutcome {
             disposition: OpenIngestorDisposition::ProducerRefused(ProducerRefused {
-                refusal: pick(name, PRODUCER_REFUSALS)?,
+                refusal: lookup(name, PRODUCER_REFUSALS)?,
             }),
             message,
         }),
@@ -149,26 +152,26 @@ pub fn answer(
             disposition: match name {
                 "ProducerClosed" => CloseIngestorDisposition::ProducerClosed,
                 "ProducerNotOpen" => CloseIngestorDisposition::ProducerNotOpen,
-                other => return Err(format!("a close is not answered with `{other}`")),
+                other => return Err(format!("`{other}` is not a reply to a close")),
             },
             message,
         }),
         "OpenEmitterRequest" => ReplyBody::OpenEmitterOutcome(OpenEmitterOutcome {
             disposition: OpenEmitterDisposition::EmitterRefused(EmitterRefused {
-                refusal: pick(name, EMITTER_REFUSALS)?,
+                refusal: lookup(name, EMITTER_REFUSALS)?,
             }),
             message,
         }),
         "ReadEmitterBatchRequest" => ReplyBody::ReadEmitterBatchOutcome(ReadEmitterBatchOutcome {
             disposition: match name {
                 "EmitterConsumerEnded" => ReadEmitterDisposition::EmitterConsumerEnded,
-                other => return Err(format!("a read is not answered with `{other}`")),
+                other => return Err(format!("`{other}` is not a reply to a read")),
             },
             message,
         }),
         "SettleEmitterBatchRequest" => {
             ReplyBody::SettleEmitterBatchOutcome(SettleEmitterBatchOutcome {
-                disposition: pick(name, SETTLEMENTS)?,
+                disposition: lookup(name, SETTLEMENTS)?,
                 message,
             })
         }
@@ -176,7 +179,7 @@ pub fn answer(
             disposition: match name {
                 "Closed" => EmitterCloseDisposition::Closed,
                 "NotOpen" => EmitterCloseDisposition::NotOpen,
-                other => return Err(format!("a close is not answered with `{other}`")),
+                other => return Err(format!("`{other}` is not a reply to a close")),
             },
             message,
         }),
@@ -190,7 +193,7 @@ pub fn answer(
 
 /// The part of an opened endpoint's description to falsify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub(crate) enum Change {
     Generation,
     Contract,
     Fields,
@@ -242,7 +245,7 @@ macro_rules! differ {
 
 impl Change {
     /// Changes the endpoint description in a reply, if it has one.
-    pub fn apply(self, body: &mut ReplyBody) {
+    pub(crate) fn apply(self, body: &mut ReplyBody) {
         match body {
             ReplyBody::OpenIngestorOutcome(OpenIngestorOutcome {
                 disposition: OpenIngestorDisposition::ProducerOpened(opened),

@@ -10,11 +10,11 @@ use crate::faults::metrics::Direction;
 use crate::faults::When;
 
 /// The oldest entries are evicted beyond this number.
-const ENTRIES_KEPT: usize = 65_536;
+const MAX_ENTRIES: usize = 65_536;
 
 /// The details that identify a request in the trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RequestDetails {
+pub(crate) enum RequestDetails {
     Nothing,
     /// The name of a domain, transaction, endpoint or subscription.
     Name(String),
@@ -25,7 +25,7 @@ pub enum RequestDetails {
 }
 
 impl RequestDetails {
-    pub fn request(request: &ClientRequest) -> Self {
+    pub(crate) fn request(request: &ClientRequest) -> Self {
         let name = match request {
             ClientRequest::CommandRequest(command) => {
                 return Self::Command {
@@ -48,13 +48,13 @@ impl RequestDetails {
 
 /// A fault that a frame triggered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FaultKind {
+pub(crate) enum FaultKind {
     Cut,
     LeaderMoved,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// A frame was decoded or written.
     Frame {
         direction: Direction,
@@ -87,15 +87,15 @@ struct Entries {
 }
 
 #[derive(Debug, Default)]
-pub struct Trace {
+pub(crate) struct Trace {
     entries: Mutex<Entries>,
 }
 
 impl Trace {
     /// Records an event.
-    pub fn note(&self, session: u64, event: Event) {
+    pub(crate) fn record(&self, session: u64, event: Event) {
         let mut entries = self.entries.lock();
-        if entries.events.len() >= ENTRIES_KEPT {
+        if entries.events.len() >= MAX_ENTRIES {
             entries.events.pop_front();
             entries.evicted = entries.evicted.saturating_add(1);
         }
@@ -103,7 +103,7 @@ impl Trace {
     }
 
     /// Reports the entries from `since` onward, and the next entry's number.
-    pub fn report(&self, since: u64) -> Value {
+    pub(crate) fn report(&self, since: u64) -> Value {
         let entries = self.entries.lock();
         let skipped = usize::try_from(since.saturating_sub(entries.evicted)).unwrap_or(usize::MAX);
         let mut number = entries.evicted;
@@ -213,11 +213,11 @@ mod tests {
 
     #[test]
     fn reports_entries_since() {
-        let journal = Trace::default();
+        let trace = Trace::default();
         for kind in ["LeadershipObserved", "DomainsObserved", "CommandOutcome"] {
-            journal.note(4, frame(kind));
+            trace.record(4, frame(kind));
         }
-        let report = journal.report(2);
+        let report = trace.report(2);
         assert_eq!(report["next"], 3);
         assert_eq!(
             report["entries"],
@@ -226,19 +226,19 @@ mod tests {
                 "direction": "out", "kind": "CommandOutcome"
             }])
         );
-        assert_eq!(journal.report(7)["entries"], json!([]));
+        assert_eq!(trace.report(7)["entries"], json!([]));
     }
 
     #[test]
     fn eviction_preserves_numbers() {
-        let journal = Trace::default();
-        for _ in 0..=ENTRIES_KEPT {
-            journal.note(1, frame("DomainsObserved"));
+        let trace = Trace::default();
+        for _ in 0..=MAX_ENTRIES {
+            trace.record(1, frame("DomainsObserved"));
         }
-        let report = journal.report(0);
-        assert_eq!(report["next"], ENTRIES_KEPT + 1);
+        let report = trace.report(0);
+        assert_eq!(report["next"], MAX_ENTRIES + 1);
         let entries = report["entries"].as_array().unwrap();
-        assert_eq!(entries.len(), ENTRIES_KEPT);
+        assert_eq!(entries.len(), MAX_ENTRIES);
         assert_eq!(entries.first().unwrap()["number"], 1);
     }
 }

@@ -22,7 +22,7 @@ use super::fields::{arrow_type, fixed_size, item_field, UTC};
 use crate::plexus::ast::{FieldType, Scalar};
 
 /// Returns a column of nulls. Null fixed lists are padded with non-null default elements.
-pub fn nulls(field_type: &FieldType, rows: usize) -> Result<ArrayRef, ArrowError> {
+pub(crate) fn nulls(field_type: &FieldType, rows: usize) -> Result<ArrayRef, ArrowError> {
     let nulls = || Some(NullBuffer::new_null(rows));
     Ok(match field_type {
         FieldType::Scalar(_) => new_null_array(&arrow_type(field_type), rows),
@@ -74,7 +74,7 @@ fn defaults(field_type: &FieldType, rows: usize) -> Result<ArrayRef, ArrowError>
 }
 
 /// A column of scalars built from values of expressions.
-pub enum ScalarBuilder {
+pub(crate) enum ScalarBuilder {
     U8(PrimitiveBuilder<UInt8Type>),
     I8(PrimitiveBuilder<Int8Type>),
     U16(PrimitiveBuilder<UInt16Type>),
@@ -114,7 +114,7 @@ where
 const MAX_TEXT_BYTES: usize = 1 << 30;
 
 impl ScalarBuilder {
-    pub fn new(scalar: Scalar, rows: usize) -> Self {
+    pub(crate) fn new(scalar: Scalar, rows: usize) -> Self {
         match scalar {
             Scalar::U8 => Self::U8(PrimitiveBuilder::with_capacity(rows)),
             Scalar::I8 => Self::I8(PrimitiveBuilder::with_capacity(rows)),
@@ -135,7 +135,7 @@ impl ScalarBuilder {
     }
 
     /// Returns false, appending nothing, if the value has the wrong type or does not fit.
-    pub fn append(&mut self, value: &Value<'_>) -> bool {
+    pub(crate) fn append(&mut self, value: &Value<'_>) -> bool {
         if *value == Value::Null {
             self.append_null();
             return true;
@@ -193,7 +193,7 @@ impl ScalarBuilder {
     }
 
     /// Appends a placeholder for a failed row.
-    pub fn append_default(&mut self) {
+    pub(crate) fn append_default(&mut self) {
         match self {
             Self::U8(builder) => builder.append_value(0),
             Self::I8(builder) => builder.append_value(0),
@@ -213,7 +213,7 @@ impl ScalarBuilder {
         }
     }
 
-    pub fn finish(self) -> ArrayRef {
+    pub(crate) fn finish(self) -> ArrayRef {
         match self {
             Self::U8(mut builder) => Arc::new(builder.finish()),
             Self::I8(mut builder) => Arc::new(builder.finish()),
@@ -234,7 +234,7 @@ impl ScalarBuilder {
     }
 }
 
-pub fn batch(
+pub(crate) fn batch(
     schema: &SchemaRef,
     columns: Vec<ArrayRef>,
     rows: usize,
@@ -244,7 +244,7 @@ pub fn batch(
 }
 
 /// Selects rows by index. Selecting every row returns the batch unchanged.
-pub fn select(batch: &RecordBatch, rows: &[usize]) -> Result<RecordBatch, ArrowError> {
+pub(crate) fn select(batch: &RecordBatch, rows: &[usize]) -> Result<RecordBatch, ArrowError> {
     if rows.len() == batch.num_rows() {
         return Ok(batch.clone());
     }
@@ -267,7 +267,10 @@ pub fn select(batch: &RecordBatch, rows: &[usize]) -> Result<RecordBatch, ArrowE
 }
 
 /// Concatenates batches of one schema.
-pub fn join(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
+pub(crate) fn concat_all(
+    schema: &SchemaRef,
+    batches: &[RecordBatch],
+) -> Result<RecordBatch, ArrowError> {
     match batches {
         [only] => Ok(only.clone()),
         batches => concat_batches(schema, batches),
@@ -275,7 +278,7 @@ pub fn join(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<RecordBatch, 
 }
 
 /// Returns the size of a batch's rows, regardless of the size of the underlying buffers.
-pub fn data_bytes(batch: &RecordBatch) -> usize {
+pub(crate) fn data_bytes(batch: &RecordBatch) -> usize {
     batch
         .columns()
         .iter()
@@ -297,7 +300,7 @@ fn array_bytes(array: &dyn Array) -> usize {
         ),
         _ => (0, 0),
     };
-    let own = match array.data_type() {
+    let value_bytes = match array.data_type() {
         DataType::Boolean => rows.div_ceil(8),
         DataType::Utf8 => rows * 4 + span(array.as_string::<i32>().value_offsets()).1,
         DataType::Binary => rows * 4 + span(array.as_binary::<i32>().value_offsets()).1,
@@ -309,5 +312,5 @@ fn array_bytes(array: &dyn Array) -> usize {
         DataType::FixedSizeList(..) => array_bytes(array.as_fixed_size_list().values().as_ref()),
         other => rows.saturating_mul(other.primitive_width().unwrap_or(0)),
     };
-    own.saturating_add(validity)
+    value_bytes.saturating_add(validity)
 }

@@ -14,7 +14,7 @@ const FORMAT: &str = "nervix-loopback backup 1";
 const MANIFEST: &str = "manifest.json";
 
 #[derive(Debug)]
-pub struct Backup {
+pub(crate) struct Backup {
     pub captured_at: i64,
     /// Present only in cluster backups.
     pub users: Option<Vec<Account>>,
@@ -22,7 +22,7 @@ pub struct Backup {
 }
 
 #[derive(Debug, Clone)]
-pub struct DomainBackup {
+pub(crate) struct DomainBackup {
     pub name: String,
     /// The CREATE DOMAIN statement.
     pub create: String,
@@ -36,7 +36,7 @@ pub struct DomainBackup {
 
 /// The size of a domain's sections in an archive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Sections {
+pub(crate) struct Sections {
     pub count: u64,
     pub bytes: u64,
 }
@@ -75,7 +75,7 @@ impl DomainBackup {
         self.resources.iter().flat_map(|(_, versions)| versions)
     }
 
-    pub fn sections(&self) -> Sections {
+    pub(crate) fn sections(&self) -> Sections {
         let versions = self.versions();
         versions.fold(
             Sections {
@@ -107,7 +107,7 @@ fn append(
 }
 
 impl Backup {
-    pub fn write(&self) -> io::Result<Spool> {
+    pub(crate) fn write(&self) -> io::Result<Spool> {
         let mut parts = Vec::new();
         for (number, domain) in self.domains.iter().enumerate() {
             let text = domain.describe().to_string();
@@ -159,7 +159,7 @@ impl Backup {
         Ok(tar.into_inner()?.finish())
     }
 
-    pub fn read(archive: &Spool) -> Result<Self, String> {
+    pub(crate) fn read(archive: &Spool) -> Result<Self, String> {
         let foreign = || "the archive is not a nervix-loopback backup".to_owned();
         let mut tar = tar::Archive::new(archive.reader());
         let mut entries = tar.entries().map_err(|_| foreign())?;
@@ -175,18 +175,18 @@ impl Backup {
         if manifest["format"] != FORMAT {
             return Err(foreign());
         }
-        let broken = || "the archive is damaged".to_owned();
-        let mut parts = manifest["parts"].as_array().ok_or_else(broken)?.iter();
-        let mut checked = || {
+        let corrupt = || "the archive is damaged".to_owned();
+        let mut parts = manifest["parts"].as_array().ok_or_else(corrupt)?.iter();
+        let mut next_verified = || {
             let part = next()?;
             (parts.next()?["digest"] == hex(&part.digest).as_str()).then_some(part)
         };
         let mut domains = Vec::new();
-        for _ in 0..manifest["domains"].as_u64().ok_or_else(broken)? {
-            let described = checked()
+        for _ in 0..manifest["domains"].as_u64().ok_or_else(corrupt)? {
+            let description = next_verified()
                 .and_then(|part| parse_json(&part))
-                .ok_or_else(broken)?;
-            domains.push(parse_domain(&described, &mut checked).ok_or_else(broken)?);
+                .ok_or_else(corrupt)?;
+            domains.push(parse_domain(&description, &mut next_verified).ok_or_else(corrupt)?);
         }
         let users = match manifest["users"].as_array() {
             Some(users) => Some(
@@ -194,12 +194,12 @@ impl Backup {
                     .iter()
                     .map(parse_account)
                     .collect::<Option<_>>()
-                    .ok_or_else(broken)?,
+                    .ok_or_else(corrupt)?,
             ),
             None => None,
         };
         Ok(Self {
-            captured_at: manifest["captured_at"].as_i64().ok_or_else(broken)?,
+            captured_at: manifest["captured_at"].as_i64().ok_or_else(corrupt)?,
             users,
             domains,
         })
@@ -218,12 +218,12 @@ fn parse_account(account: &Value) -> Option<Account> {
 }
 
 fn parse_domain(
-    described: &Value,
+    description: &Value,
     part: &mut impl FnMut() -> Option<Spool>,
 ) -> Option<DomainBackup> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let mut resources = Vec::new();
-    for resource in described["resources"].as_array()? {
+    for resource in description["resources"].as_array()? {
         let mut versions = Vec::new();
         for version in resource["versions"].as_array()? {
             let archive = part()?;
@@ -240,12 +240,12 @@ fn parse_domain(
         resources.push((text(&resource["resource"])?, versions));
     }
     Some(DomainBackup {
-        name: text(&described["domain"])?,
-        create: text(&described["create"])?,
-        running: described["running"].as_bool()?,
-        start_version: described["start_version"].as_u64()?,
-        time_rate: described["time_rate"].as_f64(),
-        models: described["models"]
+        name: text(&description["domain"])?,
+        create: text(&description["create"])?,
+        running: description["running"].as_bool()?,
+        start_version: description["start_version"].as_u64()?,
+        time_rate: description["time_rate"].as_f64(),
+        models: description["models"]
             .as_array()?
             .iter()
             .map(text)

@@ -9,7 +9,7 @@ use crate::plexus::print::print_domain;
 
 impl World {
     /// Returns a domain's backup and its catalog revision.
-    pub fn capture(&self, domain: &str, with_versions: bool) -> Option<(DomainBackup, u64)> {
+    pub(crate) fn capture(&self, domain: &str, with_versions: bool) -> Option<(DomainBackup, u64)> {
         let domain = self.domains.get(domain)?;
         let models = domain
             .catalog
@@ -32,7 +32,7 @@ impl World {
         let backup = DomainBackup {
             name: domain.name.clone(),
             create: format!("CREATE {};", print_domain(&domain.name, domain.pace)),
-            running: domain.running(),
+            running: domain.is_running(),
             start_version: domain.start_version,
             time_rate: domain.clock.map(|clock| clock.rate),
             models,
@@ -41,13 +41,18 @@ impl World {
         Some((backup, domain.catalog.revision))
     }
 
-    pub fn import(&mut self, domain: &str, resource: &str, versions: Vec<Arc<ResourceVersion>>) {
+    pub(crate) fn import(
+        &mut self,
+        domain: &str,
+        resource: &str,
+        versions: Vec<Arc<ResourceVersion>>,
+    ) {
         if let Some(domain) = self.domains.get_mut(domain) {
             domain.resources.insert(resource.to_owned(), versions);
         }
     }
 
-    pub fn set_start_version(&mut self, domain: &str, start_version: u64) {
+    pub(crate) fn set_start_version(&mut self, domain: &str, start_version: u64) {
         if let Some(domain) = self.domains.get_mut(domain) {
             domain.start_version = start_version;
         }

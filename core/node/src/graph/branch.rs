@@ -10,7 +10,7 @@ use crate::plexus::ast::Field;
 
 /// The key of a concrete branch.
 #[derive(Debug, Clone)]
-pub struct BranchKey {
+pub(crate) struct BranchKey {
     /// The key's cells, with sensitive values redacted.
     pub cells: Arc<[CellValue]>,
     /// A byte encoding of the key, for equality tests.
@@ -21,18 +21,18 @@ pub struct BranchKey {
 
 /// The rows of one branch, ascending.
 #[derive(Debug)]
-pub struct Group {
+pub(crate) struct Group {
     pub key: Option<Arc<BranchKey>>,
     pub rows: Vec<usize>,
 }
 
 /// Groups rows by key, in order of first appearance.
-pub fn split(
+pub(crate) fn split(
     key: &[(&Field, &Column<'_>)],
     rows: impl Iterator<Item = usize>,
 ) -> Result<Vec<Group>, String> {
     let mut groups: Vec<Group> = Vec::new();
-    let mut known: HashMap<Vec<u8>, usize> = HashMap::new();
+    let mut index_by_key: HashMap<Vec<u8>, usize> = HashMap::new();
     let mut identity = Vec::new();
     let mut before = Vec::new();
     let mut last = None;
@@ -51,10 +51,10 @@ pub fn split(
         // Rows of one branch often follow each other.
         let index = match last.filter(|_| before == identity) {
             Some(index) => index,
-            None => match known.get(identity.as_slice()) {
+            None => match index_by_key.get(identity.as_slice()) {
                 Some(index) => *index,
                 None => {
-                    known.insert(identity.clone(), groups.len());
+                    index_by_key.insert(identity.clone(), groups.len());
                     groups.push(Group {
                         key: Some(Arc::new(branch_key(key, row, &identity))),
                         rows: Vec::new(),

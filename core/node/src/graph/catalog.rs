@@ -7,7 +7,7 @@ use crate::plexus::ast::{Branch, Field, Kind, Model, Name, Relay, Schema};
 
 /// The models of a domain, by kind and name.
 #[derive(Debug, Clone, Default)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     /// The name of the domain, for messages.
     pub domain: String,
     pub(super) models: BTreeMap<(Kind, String), Model>,
@@ -21,43 +21,43 @@ pub struct Catalog {
 
 /// A relay with everything it refers to.
 #[derive(Debug, Clone, Copy)]
-pub struct RelayView<'a> {
+pub(crate) struct RelayView<'a> {
     pub relay: &'a Relay,
     pub fields: &'a [Field],
     pub branch: Option<(&'a Branch, &'a [Field])>,
 }
 
 impl Catalog {
-    pub fn get(&self, kind: Kind, name: &str) -> Option<&Model> {
+    pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Model> {
         self.models.get(&(kind, name.to_string()))
     }
 
-    pub fn names(&self, kind: Kind) -> impl Iterator<Item = &str> + Clone {
+    pub(crate) fn names(&self, kind: Kind) -> impl Iterator<Item = &str> + Clone {
         self.models
             .keys()
             .filter(move |(of, _)| *of == kind)
             .map(|(_, name)| name.as_str())
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Model> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Model> {
         self.models.values()
     }
 
-    pub fn schema(&self, name: &str) -> Option<&Schema> {
+    pub(crate) fn schema(&self, name: &str) -> Option<&Schema> {
         match self.get(Kind::Schema, name) {
             Some(Model::Schema(schema)) => Some(schema),
             _ => None,
         }
     }
 
-    pub fn branch(&self, name: &str) -> Option<&Branch> {
+    pub(crate) fn branch(&self, name: &str) -> Option<&Branch> {
         match self.get(Kind::Branch, name) {
             Some(Model::Branch(branch)) => Some(branch),
             _ => None,
         }
     }
 
-    pub fn relay(&self, name: &str) -> Option<&Relay> {
+    pub(crate) fn relay(&self, name: &str) -> Option<&Relay> {
         match self.get(Kind::Relay, name) {
             Some(Model::Relay(relay)) => Some(relay),
             _ => None,
@@ -65,7 +65,7 @@ impl Catalog {
     }
 
     /// Returns a relay with its fields and branch, or `None` if it does not exist.
-    pub fn relay_view(&self, name: &str) -> Option<RelayView<'_>> {
+    pub(crate) fn relay_view(&self, name: &str) -> Option<RelayView<'_>> {
         let relay = self.relay(name)?;
         let fields = &self.schema(&relay.schema.text)?.fields;
         let branch = match &relay.branch {
@@ -83,32 +83,32 @@ impl Catalog {
     }
 
     /// Looks up a model. The error's span covers the name.
-    pub fn find(&self, kind: Kind, name: &Name) -> Result<&Model, Failure> {
+    pub(crate) fn find(&self, kind: Kind, name: &Name) -> Result<&Model, Failure> {
         self.get(kind, &name.text)
-            .ok_or_else(|| self.unknown(kind, name))
+            .ok_or_else(|| self.not_found_error(kind, name))
     }
 
-    pub fn find_schema(&self, name: &Name) -> Result<&Schema, Failure> {
+    pub(crate) fn find_schema(&self, name: &Name) -> Result<&Schema, Failure> {
         self.schema(&name.text)
-            .ok_or_else(|| self.unknown(Kind::Schema, name))
+            .ok_or_else(|| self.not_found_error(Kind::Schema, name))
     }
 
-    pub fn find_branch(&self, name: &Name) -> Result<&Branch, Failure> {
+    pub(crate) fn find_branch(&self, name: &Name) -> Result<&Branch, Failure> {
         self.branch(&name.text)
-            .ok_or_else(|| self.unknown(Kind::Branch, name))
+            .ok_or_else(|| self.not_found_error(Kind::Branch, name))
     }
 
-    pub fn find_relay(&self, name: &Name) -> Result<RelayView<'_>, Failure> {
+    pub(crate) fn find_relay(&self, name: &Name) -> Result<RelayView<'_>, Failure> {
         self.relay_view(&name.text)
-            .ok_or_else(|| self.unknown(Kind::Relay, name))
+            .ok_or_else(|| self.not_found_error(Kind::Relay, name))
     }
 
-    pub fn unknown(&self, kind: Kind, name: &Name) -> Failure {
-        Failure::name(self.missing(kind, &name.text), name)
+    pub(crate) fn not_found_error(&self, kind: Kind, name: &Name) -> Failure {
+        Failure::name(self.not_found_message(kind, &name.text), name)
     }
 
     /// Returns the error message for a missing model.
-    pub fn missing(&self, kind: Kind, name: &str) -> String {
+    pub(crate) fn not_found_message(&self, kind: Kind, name: &str) -> String {
         format!(
             "{} '{name}' does not exist in domain '{}'",
             kind.word(),
@@ -117,7 +117,7 @@ impl Catalog {
     }
 
     /// Returns the relays whose row schema depends on this schema.
-    pub fn relays_of_schema(&self, schema: &str) -> Vec<String> {
+    pub(crate) fn relays_of_schema(&self, schema: &str) -> Vec<String> {
         let uses_it = |relay: &Relay| {
             relay.schema.text == schema
                 || relay

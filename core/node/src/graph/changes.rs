@@ -21,7 +21,7 @@ const MAX_FIXED_ELEMENTS: u64 = 262_144;
 
 impl Catalog {
     /// Validates and adds a new model.
-    pub fn create(&mut self, model: Model) -> Result<(), Failure> {
+    pub(crate) fn create(&mut self, model: Model) -> Result<(), Failure> {
         let kind = model.kind();
         let name = model.name();
         if self.get(kind, &name.text).is_some() {
@@ -39,16 +39,20 @@ impl Catalog {
     }
 
     /// The models that refer to this one.
-    pub fn users<'a>(&'a self, kind: Kind, name: &'a str) -> impl Iterator<Item = &'a Model> {
+    pub(crate) fn dependents<'a>(
+        &'a self,
+        kind: Kind,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a Model> {
         let models = self.models.values();
         models.filter(move |model| dependencies(model).contains(&(kind, name)))
     }
 
     /// Removes a model that nothing uses.
-    pub fn drop_model(&mut self, kind: Kind, name: &Name) -> Result<(), Failure> {
+    pub(crate) fn drop_model(&mut self, kind: Kind, name: &Name) -> Result<(), Failure> {
         self.find(kind, name)?;
         if let Some(user) = self
-            .users(kind, &name.text)
+            .dependents(kind, &name.text)
             .next()
             .filter(|_| !self.deferred)
         {
@@ -69,11 +73,15 @@ impl Catalog {
     }
 
     /// Alters a relay. Returns whether its row schema changed.
-    pub fn alter_relay(&mut self, name: &Name, changes: &[RelayChange]) -> Result<bool, Failure> {
+    pub(crate) fn alter_relay(
+        &mut self,
+        name: &Name,
+        changes: &[RelayChange],
+    ) -> Result<bool, Failure> {
         let before = self
             .relay(&name.text)
             .cloned()
-            .ok_or_else(|| self.unknown(Kind::Relay, name))?;
+            .ok_or_else(|| self.not_found_error(Kind::Relay, name))?;
         let mut after = before.clone();
         for change in changes {
             match change {
@@ -103,7 +111,11 @@ impl Catalog {
         Ok(changed)
     }
 
-    pub fn alter_schema(&mut self, name: &Name, changes: &[SchemaChange]) -> Result<(), Failure> {
+    pub(crate) fn alter_schema(
+        &mut self,
+        name: &Name,
+        changes: &[SchemaChange],
+    ) -> Result<(), Failure> {
         let mut after = self.find_schema(name)?.clone();
         for change in changes {
             change_field(&mut after, change)?;
@@ -126,18 +138,20 @@ impl Catalog {
     }
 
     /// Checks that the graph as a whole builds.
-    pub fn check_all(&self) -> Result<(), Failure> {
+    pub(crate) fn check_all(&self) -> Result<(), Failure> {
         for model in self.models.values() {
             let context = format!("model '{}' in domain '{}'", model.name(), self.domain);
-            let mut used = dependencies(model).into_iter();
-            if let Some((kind, name)) = used.find(|(kind, name)| self.get(*kind, name).is_none()) {
+            let mut required = dependencies(model).into_iter();
+            if let Some((kind, name)) =
+                required.find(|(kind, name)| self.get(*kind, name).is_none())
+            {
                 let kind = kind.word();
                 return Err(Failure::new(format!(
                     "{context} requires missing {kind} '{name}'"
                 )));
             }
             self.check(model)
-                .map_err(|failure| failure.elsewhere(&context))?;
+                .map_err(|failure| failure.with_context(&context))?;
         }
         Ok(())
     }
@@ -269,20 +283,20 @@ fn dependencies(model: &Model) -> Vec<(Kind, &str)> {
         Model::Schema(_) | Model::Resource(_) => Vec::new(),
         Model::Branch(branch) => vec![(Kind::Schema, branch.schema.text.as_str())],
         Model::Relay(Relay { schema, branch, .. }) => {
-            let mut used = vec![(Kind::Schema, schema.text.as_str())];
-            used.extend(branch.iter().map(|name| (Kind::Branch, name.text.as_str())));
-            used
+            let mut required = vec![(Kind::Schema, schema.text.as_str())];
+            required.extend(branch.iter().map(|name| (Kind::Branch, name.text.as_str())));
+            required
         }
         Model::Ingestor(ingestor) => {
-            let mut used = vec![(Kind::Schema, ingestor.schema.text.as_str())];
+            let mut required = vec![(Kind::Schema, ingestor.schema.text.as_str())];
             for route in &ingestor.routes {
-                used.push((Kind::Relay, &route.relay.text));
+                required.push((Kind::Relay, &route.relay.text));
                 if let Some(branching) = &route.branching {
-                    used.push((Kind::Branch, &branching.branch.text));
+                    required.push((Kind::Branch, &branching.branch.text));
                 }
-                used.extend(error_relay(&route.message_error));
+                required.extend(error_relay(&route.message_error));
             }
-            used
+            required
         }
         Model::Emitter(emitter) => {
             let Emitter {
@@ -291,10 +305,10 @@ fn dependencies(model: &Model) -> Vec<(Kind, &str)> {
                 message_error,
                 ..
             } = emitter.as_ref();
-            let mut used = vec![(Kind::Schema, schema.text.as_str())];
-            used.extend(relays.iter().map(|name| (Kind::Relay, name.text.as_str())));
-            used.extend(error_relay(message_error));
-            used
+            let mut required = vec![(Kind::Schema, schema.text.as_str())];
+            required.extend(relays.iter().map(|name| (Kind::Relay, name.text.as_str())));
+            required.extend(error_relay(message_error));
+            required
         }
     }
 }

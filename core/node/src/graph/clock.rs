@@ -7,7 +7,7 @@ const KEPT_CENTERS: i128 = 256;
 
 /// The clock of one generation of a paced domain.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct PacedClock {
+pub(crate) struct PacedClock {
     /// Never zero.
     pub period_nanos: u64,
     pub skew_nanos: u64,
@@ -19,7 +19,7 @@ pub struct PacedClock {
 
 /// Admits events whose timestamp is near one of its centers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AdmissionWindow {
+pub(crate) struct AdmissionWindow {
     origin: i128,
     period: i128,
     skew: i128,
@@ -29,7 +29,7 @@ pub struct AdmissionWindow {
 
 impl AdmissionWindow {
     /// Returns whether the timestamp is within the skew of a retained center.
-    pub fn admits(&self, timestamp: i64) -> bool {
+    pub(crate) fn admits(&self, timestamp: i64) -> bool {
         let distance = i128::from(timestamp) - self.origin;
         let below = distance.div_euclid(self.period);
         [below, below + 1]
@@ -41,7 +41,7 @@ impl AdmissionWindow {
 
 /// Which events a domain admits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// The domain is unpaced.
     All,
     Near(AdmissionWindow),
@@ -50,7 +50,7 @@ pub enum Admission {
 }
 
 impl Admission {
-    pub fn admits(&self, timestamp: i64) -> bool {
+    pub(crate) fn admits(&self, timestamp: i64) -> bool {
         match self {
             Admission::All => true,
             Admission::Near(window) => window.admits(timestamp),
@@ -66,7 +66,7 @@ impl PacedClock {
     }
 
     /// Returns the logical time at `now`, or `None` on overflow.
-    pub fn logical_time_at(&self, now: Now) -> Option<i64> {
+    pub(crate) fn logical_time_at(&self, now: Now) -> Option<i64> {
         let elapsed = (i128::from(now.0) - i128::from(self.utc_anchor)).max(0);
         let logical = if self.is_exact() {
             elapsed
@@ -80,7 +80,7 @@ impl PacedClock {
     }
 
     /// Returns the wall time until logical time reaches `target`, or `None` on overflow.
-    pub fn wall_duration_until(&self, now: Now, target: i64) -> Option<u64> {
+    pub(crate) fn wall_duration_until(&self, now: Now, target: i64) -> Option<u64> {
         let delta = i128::from(target) - i128::from(self.logical_time_at(now)?);
         if delta <= 0 {
             return Some(0);
@@ -94,7 +94,7 @@ impl PacedClock {
     }
 
     /// Returns the window at `now`, or `None` if logical time overflows.
-    pub fn admission_window(&self, now: Now) -> Option<AdmissionWindow> {
+    pub(crate) fn admission_window(&self, now: Now) -> Option<AdmissionWindow> {
         let newest = self.newest_index(now)?;
         Some(AdmissionWindow {
             origin: i128::from(self.logical_origin),
@@ -111,12 +111,12 @@ impl PacedClock {
     }
 
     /// Returns the one-based number of the latest due tick.
-    pub fn newest_tick(&self, now: Now) -> Option<u64> {
+    pub(crate) fn newest_tick(&self, now: Now) -> Option<u64> {
         u64::try_from(self.newest_index(now)? + 1).ok()
     }
 
     /// Returns a tick's logical time, or `None` on overflow.
-    pub fn boundary(&self, tick: u64) -> Option<i64> {
+    pub(crate) fn boundary(&self, tick: u64) -> Option<i64> {
         let since = (i128::from(tick) - 1).checked_mul(i128::from(self.period_nanos))?;
         i64::try_from(i128::from(self.logical_origin).checked_add(since)?).ok()
     }

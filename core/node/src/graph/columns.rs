@@ -18,7 +18,7 @@ use crate::plexus::ast::{FieldType, Scalar};
 
 /// A column of a batch, borrowed.
 #[derive(Debug)]
-pub enum Column<'a> {
+pub(crate) enum Column<'a> {
     U8(&'a PrimitiveArray<UInt8Type>),
     I8(&'a PrimitiveArray<Int8Type>),
     U16(&'a PrimitiveArray<UInt16Type>),
@@ -40,11 +40,11 @@ pub enum Column<'a> {
 
 /// Upper bound on a cell's frame overhead: two tables with vtables and offsets, a length and
 /// padding.
-pub const CELL_BYTES: usize = 64;
+pub(crate) const CELL_BYTES: usize = 64;
 
 impl<'a> Column<'a> {
-    /// None when the array is not of the declared type.
-    pub fn new(array: &'a dyn Array, field_type: &FieldType) -> Option<Self> {
+    /// Returns `None` if the array does not have the declared type.
+    pub(crate) fn new(array: &'a dyn Array, field_type: &FieldType) -> Option<Self> {
         Some(match field_type {
             FieldType::List(element) => {
                 let list = array.as_list_opt::<i32>()?;
@@ -96,7 +96,7 @@ impl<'a> Column<'a> {
         }
     }
 
-    pub fn is_null(&self, row: usize) -> bool {
+    pub(crate) fn is_null(&self, row: usize) -> bool {
         self.array().is_null(row)
     }
 
@@ -118,8 +118,8 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// The cell of a row; `row` is below the column's length.
-    pub fn cell(&self, row: usize) -> CellValue {
+    /// Returns the cell at `row`, which must be in bounds.
+    pub(crate) fn cell(&self, row: usize) -> CellValue {
         if self.is_null(row) {
             return CellValue::NullCell;
         }
@@ -181,7 +181,7 @@ impl<'a> Column<'a> {
     }
 
     /// Returns an upper bound on the cell's encoded size.
-    pub fn frame_bytes(&self, row: usize) -> usize {
+    pub(crate) fn frame_bytes(&self, row: usize) -> usize {
         if self.is_null(row) {
             return CELL_BYTES;
         }
@@ -196,8 +196,8 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// The cell of a row for an expression.
-    pub fn value(&self, row: usize) -> Value<'a> {
+    /// Returns the cell at `row` as an expression value.
+    pub(crate) fn value(&self, row: usize) -> Value<'a> {
         if self.is_null(row) {
             return Value::Null;
         }
@@ -222,13 +222,13 @@ impl<'a> Column<'a> {
     }
 
     /// Appends a scalar cell's encoding for equality tests. Floats compare bitwise.
-    pub fn append_identity(&self, row: usize, into: &mut Vec<u8>) {
+    pub(crate) fn append_identity(&self, row: usize, into: &mut Vec<u8>) {
         if self.is_null(row) {
             into.push(0);
             return;
         }
         into.push(1);
-        let mut sized = |bytes: &[u8]| {
+        let mut append_with_length = |bytes: &[u8]| {
             into.extend_from_slice(&bytes.len().to_le_bytes());
             into.extend_from_slice(bytes);
         };
@@ -244,8 +244,8 @@ impl<'a> Column<'a> {
             Column::F32(array) => into.extend_from_slice(&array.value(row).to_bits().to_le_bytes()),
             Column::F64(array) => into.extend_from_slice(&array.value(row).to_bits().to_le_bytes()),
             Column::Bool(array) => into.push(u8::from(array.value(row))),
-            Column::String(array) => sized(array.value(row).as_bytes()),
-            Column::Bytes(array) => sized(array.value(row)),
+            Column::String(array) => append_with_length(array.value(row).as_bytes()),
+            Column::Bytes(array) => append_with_length(array.value(row)),
             Column::Datetime(array) => into.extend_from_slice(&array.value(row).to_le_bytes()),
             Column::Duration(array) => into.extend_from_slice(&array.value(row).to_le_bytes()),
             Column::List(..) | Column::FixedList(..) => (),

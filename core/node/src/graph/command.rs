@@ -59,7 +59,7 @@ impl Completion {
         }
     }
 
-    fn ending(
+    fn with_ended_subscriptions(
         mut self,
         subscriptions: Vec<SubscriptionId>,
         reason: SubscriptionEndReason,
@@ -74,7 +74,7 @@ impl Completion {
     }
 }
 
-pub fn execute(
+pub(crate) fn execute(
     world: &mut World,
     now: Now,
     cluster: &ClusterStatus,
@@ -86,19 +86,19 @@ pub fn execute(
 
 fn finish(result: Result<Completion, Failure>) -> StatementResult {
     match result {
-        Ok(done) => StatementResult {
-            disposition: match done.refused {
+        Ok(completion) => StatementResult {
+            disposition: match completion.refused {
                 true => Disposition::Failed,
                 false => Disposition::Completed {
-                    already_existed: done.already_existed,
+                    already_existed: completion.already_existed,
                 },
             },
-            message: done.message,
+            message: completion.message,
             diagnostics: Vec::new(),
-            resource: done.resource,
-            state: done.state,
-            domains_changed: done.domains_changed,
-            ended: done.ended,
+            resource: completion.resource,
+            state: completion.state,
+            domains_changed: completion.domains_changed,
+            ended: completion.ended,
         },
         Err(failure) => StatementResult {
             disposition: Disposition::Failed,
@@ -170,7 +170,7 @@ fn run(
             let domain = selected_domain(world, selected)?;
             let clock = domain.observation();
             let mut effects = Vec::new();
-            let done = in_domain(domain, now, cluster, statement, &mut effects)?;
+            let completion = execute_in_domain(domain, now, cluster, statement, &mut effects)?;
             if domain.observation() != clock {
                 effects.push(Effect::Clock {
                     domain: domain.name.clone(),
@@ -180,7 +180,7 @@ fn run(
             for effect in effects {
                 world.endpoints.push(effect);
             }
-            Ok(done)
+            Ok(completion)
         }
     }
 }
@@ -192,7 +192,7 @@ fn selected_domain<'a>(
     let Some(name) = selected else {
         return Err(Failure::new("no active domain selected"));
     };
-    let missing = world.no_domain(name);
+    let missing = world.unknown_domain_message(name);
     let domain = world.domains.get_mut(name);
     domain.ok_or_else(|| Failure::new(missing))
 }
@@ -224,9 +224,9 @@ fn create_domain(
 
 impl World {
     /// Removes a domain, for tests. Nervix has no statement for this.
-    pub fn remove_domain(&mut self, name: &str) -> StatementResult {
+    pub(crate) fn remove_domain(&mut self, name: &str) -> StatementResult {
         let Some(mut domain) = self.domains.remove(name) else {
-            return finish(Err(Failure::new(self.no_domain(name))));
+            return finish(Err(Failure::new(self.unknown_domain_message(name))));
         };
         let detail = "the domain was removed";
         for effect in domain.stop(ProducerEndReason::EndpointRemoved, detail) {
@@ -238,8 +238,8 @@ impl World {
         });
         let readers = domain.readers.into_values().flatten();
         let ended = readers.map(|reader| reader.id).collect();
-        let done = Completion::domains_changed(format!("removed domain '{name}'"));
-        finish(Ok(done.ending(
+        let completion = Completion::domains_changed(format!("removed domain '{name}'"));
+        finish(Ok(completion.with_ended_subscriptions(
             ended,
             SubscriptionEndReason::RelayRemoved,
             detail,
@@ -248,7 +248,7 @@ impl World {
 }
 
 /// Statements about one domain.
-fn in_domain(
+fn execute_in_domain(
     domain: &mut Domain,
     now: Now,
     cluster: &ClusterStatus,
@@ -272,7 +272,7 @@ fn in_domain(
                 )));
             };
             // STOP is idempotent while the domain is stopping.
-            if cluster.finishes {
+            if cluster.drains_on_stop {
                 if !flow.stopping {
                     flow.begin_stop();
                 }
@@ -295,11 +295,11 @@ fn in_domain(
             }))
         }
         Statement::ShowState(show) => {
-            let shown = state::show(domain, cluster, &show);
+            let report = state::show(domain, cluster, &show);
             Ok(Completion {
-                refused: shown.refused,
-                state: Some(shown.state),
-                ..Completion::with_message(shown.message)
+                refused: report.refused,
+                state: Some(report.state),
+                ..Completion::with_message(report.message)
             })
         }
         Statement::DescribeDomain => Ok(Completion::with_message(describe::domain(domain, now))),
@@ -359,7 +359,7 @@ fn drop_model(domain: &mut Domain, kind: Kind, name: &Name) -> Result<Completion
         Kind::Schema => domain.catalog.relays_of_schema(name),
         _ => domain
             .catalog
-            .users(kind, name)
+            .dependents(kind, name)
             .filter(|user| user.kind() == Kind::Relay)
             .map(|relay| relay.name().text.clone())
             .collect(),
@@ -374,7 +374,7 @@ fn drop_model(domain: &mut Domain, kind: Kind, name: &Name) -> Result<Completion
         _ => SubscriptionEndReason::RelayChanged,
     };
     let message = format!("dropped model '{name}' from domain '{}'", domain.name);
-    Ok(Completion::with_message(message).ending(ended, reason, &detail))
+    Ok(Completion::with_message(message).with_ended_subscriptions(ended, reason, &detail))
 }
 
 fn alter_relay(
@@ -391,16 +391,16 @@ fn alter_relay(
         domain.end_changed(&relays, None, "the relay was altered");
     }
     domain.sync()?;
-    let done = Completion::with_message(format!("altered relay '{}'", name.text));
+    let completion = Completion::with_message(format!("altered relay '{}'", name.text));
     // Only a change of row schema ends subscriptions; a capacity change does not.
     Ok(if rows_change {
-        done.ending(
+        completion.with_ended_subscriptions(
             domain.end_readers(&name.text),
             SubscriptionEndReason::RelayChanged,
             "the relay was altered",
         )
     } else {
-        done
+        completion
     })
 }
 
@@ -418,11 +418,12 @@ fn alter_schema(
         .flat_map(|relay| domain.end_readers(relay))
         .collect();
     Ok(
-        Completion::with_message(format!("altered schema '{}'", name.text)).ending(
-            ended,
-            SubscriptionEndReason::RelayChanged,
-            "the schema of the relay was altered",
-        ),
+        Completion::with_message(format!("altered schema '{}'", name.text))
+            .with_ended_subscriptions(
+                ended,
+                SubscriptionEndReason::RelayChanged,
+                "the schema of the relay was altered",
+            ),
     )
 }
 
@@ -432,7 +433,7 @@ fn start(
     at: Option<StartAt>,
     rate: Option<f64>,
 ) -> Result<Completion, Failure> {
-    if domain.running() {
+    if domain.is_running() {
         let (name, doing) = (&domain.name, domain.status());
         if doing == DomainStatus::Stopping {
             return Err(Failure::new(format!(
@@ -477,7 +478,7 @@ const DESCRIBED_BY_ANY: [&str; 14] = [
 
 /// Returns whether a follower can serve the query. Only the leading words count, so malformed reads
 /// are served too.
-pub fn served_by_any_node(query: &str) -> bool {
+pub(crate) fn served_by_any_node(query: &str) -> bool {
     let Ok(tokens) = tokenize(query) else {
         return false;
     };

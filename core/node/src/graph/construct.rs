@@ -7,27 +7,27 @@ use nervix_wire::types::{ModelKind, NodeRef};
 
 use super::catalog::{Catalog, RelayView};
 use super::eval::Slot;
-use super::expr::{check_filter, check_value, Checked, Context, Scope};
+use super::expr::{check_filter, check_value, Context, Scope, TypedExpr};
 use super::failure::Failure;
 use super::fields::field_hint;
 use super::program::Program;
 use super::relay::ErrorPolicy;
-use crate::plexus::absent;
 use crate::plexus::ast::{
     Assignment, Emitter, Expr, Field, FieldType, Ingestor, Inherit, MessageError, Name, Route,
     Scalar, Timestamp,
 };
+use crate::plexus::unsupported;
 
 /// A compiled route of an ingestor, or input of an emitter.
 #[derive(Debug, Clone)]
-pub struct CompiledRoute {
+pub(crate) struct CompiledRoute {
     pub program: Program,
-    pub filter: Option<Checked>,
+    pub filter: Option<TypedExpr>,
     pub key: Option<Program>,
     pub errors: ErrorPolicy,
 }
 
-pub fn check_ingestor(catalog: &Catalog, ingestor: &Ingestor) -> Result<(), Failure> {
+pub(crate) fn check_ingestor(catalog: &Catalog, ingestor: &Ingestor) -> Result<(), Failure> {
     let input = &catalog.find_schema(&ingestor.schema)?.fields;
     match &ingestor.timestamp {
         Some(Timestamp::At(name)) => {
@@ -49,7 +49,7 @@ pub fn check_ingestor(catalog: &Catalog, ingestor: &Ingestor) -> Result<(), Fail
     Ok(())
 }
 
-pub fn check_emitter(catalog: &Catalog, emitter: &Emitter) -> Result<(), Failure> {
+pub(crate) fn check_emitter(catalog: &Catalog, emitter: &Emitter) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     for name in &emitter.relays {
         if !seen.insert(&name.text) {
@@ -63,7 +63,7 @@ pub fn check_emitter(catalog: &Catalog, emitter: &Emitter) -> Result<(), Failure
     Ok(())
 }
 
-pub fn compile_route(
+pub(crate) fn compile_route(
     catalog: &Catalog,
     ingestor: &Ingestor,
     route: &Route,
@@ -81,7 +81,7 @@ pub fn compile_route(
     })
 }
 
-pub fn compile_input(
+pub(crate) fn compile_input(
     catalog: &Catalog,
     emitter: &Emitter,
     relay: &Name,
@@ -107,7 +107,7 @@ fn compile_filter(
     filter: Option<&Expr>,
     input: &[Field],
     output: &[Field],
-) -> Result<Option<Checked>, Failure> {
+) -> Result<Option<TypedExpr>, Failure> {
     let scope = Scope::new(Context::Where(output), input);
     filter
         .map(|filter| check_filter(filter, &scope))
@@ -119,7 +119,7 @@ fn compile_key(
     input: &[Field],
     relay: &RelayView<'_>,
 ) -> Result<Option<Program>, Failure> {
-    let needed = match (&route.branching, relay.branch) {
+    let expected = match (&route.branching, relay.branch) {
         (None, None) => return Ok(None),
         (Some(branching), Some((branch, key))) if branching.branch == branch.name => {
             return Builder::new(input, key, &branching.branch)
@@ -134,7 +134,7 @@ fn compile_key(
         .as_ref()
         .map_or(&route.relay, |branching| &branching.branch);
     Err(Failure::name(
-        format!("a route to the relay `{}` must be {needed}", route.relay),
+        format!("a route to the relay `{}` must be {expected}", route.relay),
         location,
     ))
 }
@@ -155,7 +155,7 @@ fn compile_errors(
             let relay = catalog.find_relay(name)?;
             if relay.branch.is_some() {
                 return Err(Failure::name(
-                    absent::message("SEND TO a branched relay"),
+                    unsupported::message("SEND TO a branched relay"),
                     name,
                 ));
             }
@@ -191,7 +191,7 @@ struct Builder<'a> {
     /// Whether the row leaves Nervix, so that not even a SENSITIVE field protects a value.
     external: bool,
     columns: Vec<usize>,
-    values: Vec<Checked>,
+    values: Vec<TypedExpr>,
 }
 
 impl<'a> Builder<'a> {
@@ -240,10 +240,10 @@ impl<'a> Builder<'a> {
                 "cannot inherit `{field}` as `{into}`; leave it out of INHERIT and use SET"
             ));
         }
-        self.assign(column, into, Checked::column(Slot::Input(from), field))
+        self.assign(column, into, TypedExpr::column(Slot::Input(from), field))
     }
 
-    fn assign(&mut self, column: usize, field: &Field, value: Checked) -> Result<(), String> {
+    fn assign(&mut self, column: usize, field: &Field, value: TypedExpr) -> Result<(), String> {
         let name = &field.name;
         if value.nullable && !field.optional {
             return Err(format!(

@@ -12,16 +12,16 @@ use super::branch::{self, Group};
 use super::catalog::RelayView;
 use super::columns::{Column, CELL_BYTES};
 use super::eval::{EvalError, Row, Slot, Value};
-use super::expr::Checked;
+use super::expr::TypedExpr;
 use super::fields::{arrow_schema, wire_fields};
 use super::ids::SubscriptionId;
 use super::program;
 use crate::plexus::ast::Field;
 
-pub const MAX_FRAME_ROWS: usize = 256;
+pub(crate) const MAX_FRAME_ROWS: usize = 256;
 
 /// The target size of a frame, by a conservative estimate: half the peer's limit.
-const FRAME_BUDGET: usize = nervix_wire::FRAME_LIMIT / 2;
+const FRAME_BUDGET_BYTES: usize = nervix_wire::FRAME_LIMIT / 2;
 
 /// Per-frame overhead, excluding the subscription name.
 const FRAME_BYTES: usize = 512;
@@ -31,7 +31,7 @@ const ROW_BYTES: usize = 32;
 
 /// The result of publishing a batch.
 #[derive(Debug, Default)]
-pub struct Published {
+pub(crate) struct Published {
     /// Rows that entered the relay.
     pub rows: u64,
     /// At most one entry per subscription, oldest subscription first.
@@ -39,7 +39,7 @@ pub struct Published {
 }
 
 #[derive(Debug, Clone)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     pub subscription: SubscriptionId,
     /// In relay order within each branch; each payload is one frame.
     pub frames: Vec<RowsPayload>,
@@ -49,7 +49,7 @@ pub struct Delivery {
 
 /// One frame's rows. Cheap to clone: it shares the batch and builds cells only when encoded.
 #[derive(Debug, Clone)]
-pub struct RowsPayload {
+pub(crate) struct RowsPayload {
     source: Arc<Source>,
     key: Option<Arc<[CellValue]>>,
     rows: Vec<usize>,
@@ -57,30 +57,30 @@ pub struct RowsPayload {
 
 /// A batch and its declared fields.
 #[derive(Debug)]
-pub struct Source {
+pub(crate) struct Source {
     pub batch: RecordBatch,
     pub fields: Arc<[Field]>,
 }
 
 impl Source {
-    /// Readers of all columns; None when the batch is not of the declared types.
-    pub fn columns(&self) -> Option<Vec<Column<'_>>> {
+    /// Returns a reader per column, or `None` if the batch does not have the declared types.
+    pub(crate) fn columns(&self) -> Option<Vec<Column<'_>>> {
         program::columns(&self.fields, self.batch.columns())
     }
 }
 
 impl RowsPayload {
-    pub fn row_count(&self) -> usize {
+    pub(crate) fn row_count(&self) -> usize {
         self.rows.len()
     }
 
     /// The branch key's cells, for a branched relay.
-    pub fn key(&self) -> Option<&[CellValue]> {
+    pub(crate) fn key(&self) -> Option<&[CellValue]> {
         self.key.as_deref()
     }
 
     /// The rows' cells, sensitive ones redacted.
-    pub fn rows(&self) -> Vec<Vec<CellValue>> {
+    pub(crate) fn rows(&self) -> Vec<Vec<CellValue>> {
         let Some(columns) = self.source.columns() else {
             return Vec::new();
         };
@@ -103,7 +103,7 @@ impl RowsPayload {
     }
 
     /// Splits the payload in two. Returns `None` for a single row.
-    pub fn halves(&self) -> Option<[Self; 2]> {
+    pub(crate) fn split_in_half(&self) -> Option<[Self; 2]> {
         let (first, second) = self.rows.split_at(self.rows.len() / 2);
         let half = |rows: &[usize]| Self {
             rows: rows.to_vec(),
@@ -113,7 +113,7 @@ impl RowsPayload {
     }
 
     /// The finished SubscriptionRows frame for this handle.
-    pub fn encode(
+    pub(crate) fn encode(
         &self,
         handle: &SubscriptionHandle,
         dialect: &Dialect,
@@ -124,7 +124,7 @@ impl RowsPayload {
 
 /// The parts of a relay's declaration needed for publishing.
 #[derive(Debug)]
-pub struct RelayShape {
+pub(crate) struct RelayShape {
     pub fields: Arc<[Field]>,
     pub schema: SchemaRef,
     key: Option<Vec<KeyField>>,
@@ -139,7 +139,7 @@ struct KeyField {
 
 impl RelayShape {
     /// Fails unless the relay has a matching field for each field of the branch key.
-    pub fn new(view: &RelayView<'_>) -> Result<Self, String> {
+    pub(crate) fn new(view: &RelayView<'_>) -> Result<Self, String> {
         let key = match view.branch {
             None => None,
             Some((branch, key)) => Some(
@@ -182,7 +182,7 @@ impl RelayShape {
 }
 
 /// Returns the row schema that subscribers see.
-pub fn row_schema(view: &RelayView<'_>) -> RowSchema {
+pub(crate) fn row_schema(view: &RelayView<'_>) -> RowSchema {
     RowSchema {
         fields: wire_fields(view.fields),
         branch: view.branch.map(|(branch, key)| RowBranch {
@@ -194,13 +194,13 @@ pub fn row_schema(view: &RelayView<'_>) -> RowSchema {
 
 /// A subscription to a relay.
 #[derive(Debug, Clone)]
-pub struct Reader {
+pub(crate) struct Reader {
     pub id: SubscriptionId,
     pub name: String,
-    pub filter: Option<Checked>,
+    pub filter: Option<TypedExpr>,
     sampler: Option<Sampler>,
     /// If false, the subscription applies backpressure to its relay.
-    pub room: bool,
+    pub has_capacity: bool,
 }
 
 /// Samples batches evenly and deterministically, so that tests can predict the result.
@@ -211,10 +211,10 @@ struct Sampler {
 }
 
 impl Reader {
-    pub fn new(
+    pub(crate) fn new(
         id: SubscriptionId,
         name: String,
-        filter: Option<Checked>,
+        filter: Option<TypedExpr>,
         sample_rate: Option<f64>,
     ) -> Self {
         Self {
@@ -222,12 +222,12 @@ impl Reader {
             name,
             filter,
             sampler: sample_rate.map(|rate| Sampler { rate, seen: 0.0 }),
-            room: true,
+            has_capacity: true,
         }
     }
 
-    /// Whether the next batch is among those it samples.
-    fn samples(&mut self) -> bool {
+    /// Advances the sampler and returns whether to deliver the next batch.
+    fn sample_next(&mut self) -> bool {
         let Some(sampler) = &mut self.sampler else {
             return true;
         };
@@ -238,7 +238,7 @@ impl Reader {
 }
 
 /// Groups a batch by the relay's key columns, in order of first appearance.
-pub fn groups(
+pub(crate) fn groups(
     shape: &RelayShape,
     columns: &[Column<'_>],
     rows: usize,
@@ -286,9 +286,9 @@ impl Skipped {
     }
 }
 
-/// The rows of a group that a filter keeps.
+/// Returns the rows of a group that pass the filter.
 fn filter_rows(
-    filter: Option<&Checked>,
+    filter: Option<&TypedExpr>,
     columns: &[Column<'_>],
     rows: &[usize],
     now: Option<i64>,
@@ -299,7 +299,7 @@ fn filter_rows(
     };
     let mut filter_rows = Vec::new();
     for row in rows {
-        match filter.keeps(&BatchRow { columns, row: *row }, now) {
+        match filter.matches(&BatchRow { columns, row: *row }, now) {
             Ok(true) => filter_rows.push(*row),
             Ok(false) => (),
             Err(error @ EvalError::NoDomainTime) => {
@@ -352,7 +352,7 @@ impl FrameSplitter<'_> {
             generation: u64::MAX,
         };
         payload
-            .encode(&widest, &Dialect::of(ProtocolVersion::Nxel))
+            .encode(&widest, &Dialect::new(ProtocolVersion::Nxel))
             .map(|_| ())
     }
 
@@ -363,7 +363,7 @@ impl FrameSplitter<'_> {
         frames: &mut Vec<RowsPayload>,
         skipped: &mut Skipped,
     ) {
-        let budget = FRAME_BUDGET
+        let budget = FRAME_BUDGET_BYTES
             .saturating_sub(FRAME_BYTES)
             .saturating_sub(self.subscription.len())
             .saturating_sub(key_bytes(group.key.as_ref().map(|key| key.cells.as_ref())));
@@ -378,9 +378,9 @@ impl FrameSplitter<'_> {
                 bytes = 0;
             }
             if of_row > budget {
-                let alone = self.payload(group, vec![*row]);
-                match self.fits_alone(&alone) {
-                    Ok(()) => frames.push(alone),
+                let single_row = self.payload(group, vec![*row]);
+                match self.fits_alone(&single_row) {
+                    Ok(()) => frames.push(single_row),
                     Err(error) => skipped.add(
                         RowsSkippedCause::EncodingFailed,
                         format_args!("row {row}: {error}"),
@@ -411,7 +411,7 @@ fn key_bytes(key: Option<&[CellValue]>) -> usize {
 }
 
 /// Hands a batch to the readers of its relay; `now` is the domain's time.
-pub fn publish<'r>(
+pub(crate) fn publish<'r>(
     source: &Arc<Source>,
     columns: &[Column<'_>],
     groups: &[Group],
@@ -423,7 +423,7 @@ pub fn publish<'r>(
         let mut frames = Vec::new();
         let mut skipped = Skipped::default();
         for group in groups.iter().filter(|group| !group.rows.is_empty()) {
-            if !reader.samples() {
+            if !reader.sample_next() {
                 continue;
             }
             let rows = filter_rows(
@@ -433,12 +433,12 @@ pub fn publish<'r>(
                 now,
                 &mut skipped,
             );
-            let cutter = FrameSplitter {
+            let splitter = FrameSplitter {
                 source,
                 columns,
                 subscription: &reader.name,
             };
-            cutter.cut(group, &rows, &mut frames, &mut skipped);
+            splitter.cut(group, &rows, &mut frames, &mut skipped);
         }
         if !frames.is_empty() || !skipped.0.is_empty() {
             deliveries.push(Delivery {

@@ -9,7 +9,7 @@ use super::emit::EmitterState;
 use super::ledger::SourceCounts;
 use super::{ClusterStatus, Now};
 use crate::plexus::ast::{Emitter, Field, Ingestor, Kind, Model, Pace};
-use crate::plexus::print::Listed;
+use crate::plexus::print::CommaSeparated;
 use crate::plexus::units;
 use crate::plexus::units::print_duration;
 
@@ -40,7 +40,7 @@ fn status(domain: &Domain) -> &'static str {
     }
 }
 
-pub fn domain(domain: &Domain, now: Now) -> String {
+pub(crate) fn domain(domain: &Domain, now: Now) -> String {
     let mut lines = Lines::default();
     lines.add("domain", &domain.name);
     lines.add("status", status(domain));
@@ -80,7 +80,7 @@ pub fn domain(domain: &Domain, now: Now) -> String {
     lines.0
 }
 
-pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String {
+pub(crate) fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String {
     let mut lines = Lines::default();
     lines.add(model.kind().word(), &model.name().text);
     if matches!(model.kind(), Kind::Relay | Kind::Ingestor | Kind::Emitter) {
@@ -104,7 +104,7 @@ pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String 
             if let Some((branch, fields)) = view.and_then(|view| view.branch) {
                 let names: Vec<_> = fields.iter().map(|field| &field.name).collect();
                 lines.add("branched by", &branch.name);
-                lines.add("branch fields", Listed(&names));
+                lines.add("branch fields", CommaSeparated(&names));
             } else {
                 lines.add("branched by", "UNBRANCHED");
                 lines.add("branch fields", "none");
@@ -118,7 +118,8 @@ pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String 
                     "none"
                 },
             );
-            // Not a server's key: it lets a test wait for a subscriber in another process.
+            // A real server lacks this key. It lets a test wait for a subscriber in another
+            // process.
             let readers = domain.readers.get(&relay.name.text).map_or(0, Vec::len);
             lines.add("subscriptions", readers);
         }
@@ -137,7 +138,7 @@ pub fn model(domain: &Domain, model: &Model, cluster: &ClusterStatus) -> String 
 }
 
 /// The leader runs the endpoints.
-pub fn owner(cluster: &ClusterStatus) -> &str {
+pub(crate) fn owner(cluster: &ClusterStatus) -> &str {
     cluster
         .nodes
         .iter()
@@ -173,7 +174,7 @@ fn describe_ingestor(
     lines.add("options", "none");
     lines.add("mode", value(ingestor.mode));
     lines.add("quiesce", "SUSPEND");
-    lines.add("streams", Listed(&relays));
+    lines.add("streams", CommaSeparated(&relays));
     for (key, fact) in ingestor_facts(domain, ingestor, cluster) {
         lines.add(key, fact);
         // SHOW INGESTORS lacks the keys in between.
@@ -182,7 +183,7 @@ fn describe_ingestor(
                 "timestamp",
                 ingestor.timestamp.as_ref().map_or("none".to_owned(), value),
             ),
-            "status" => lines.add("ready", domain.running()),
+            "status" => lines.add("ready", domain.is_running()),
             "producers" => lines.add("forwarded producers", 0),
             _ => (),
         }
@@ -196,7 +197,7 @@ fn describe_ingestor(
             route
                 .branching
                 .as_ref()
-                .map_or("UNBRANCHED", |by| &by.branch.text),
+                .map_or("UNBRANCHED", |branching| &branching.branch.text),
             value(route.flush)
         );
         lines.add(&format!("output {index}"), output);
@@ -221,7 +222,7 @@ fn describe_emitter(
         "errors",
         format!("{} {}", emitter.message_error, emitter.general_error),
     );
-    lines.add("from", Listed(&emitter.relays));
+    lines.add("from", CommaSeparated(&emitter.relays));
     lines.add("codec", "none");
     lines.add("body", "none");
     lines.add(
@@ -246,11 +247,11 @@ fn emitter_facts(
 ) -> [(&'static str, String); 4] {
     let name = &emitter.name.text;
     let flow = domain.flow.as_ref();
-    let consumers = flow.map_or(0, |flow| flow.consumers_of(name));
+    let consumers = flow.map_or(0, |flow| flow.consumer_count(name));
     let retained = flow
         .and_then(|flow| flow.emitter(name))
-        .map_or(0, EmitterState::retained);
-    let status = if domain.running() { "OK" } else { "WAITING" };
+        .map_or(0, EmitterState::retained_count);
+    let status = if domain.is_running() { "OK" } else { "WAITING" };
     [
         ("owner", owner(cluster).to_owned()),
         ("status", status.to_owned()),
@@ -269,7 +270,7 @@ fn ingestor_facts(
     let open = flow
         .and_then(|flow| flow.ingestor(name))
         .is_some_and(|ingestor| !ingestor.suspended);
-    let producers = flow.map_or(0, |flow| flow.ledger.producers_of(name).len());
+    let producers = flow.map_or(0, |flow| flow.ledger.ingestor_producers(name).len());
     let counts = flow.map_or_else(SourceCounts::default, |flow| flow.ledger.counts(name));
     [
         ("schema", ingestor.schema.to_string()),
@@ -290,7 +291,7 @@ fn ingestor_facts(
 }
 
 /// Returns the text of SHOW INGESTORS or SHOW EMITTERS: a line for each.
-pub fn list(domain: &Domain, kind: Kind, cluster: &ClusterStatus) -> String {
+pub(crate) fn list(domain: &Domain, kind: Kind, cluster: &ClusterStatus) -> String {
     let pair = |(key, value): (&str, String)| format!("{}={value}", key.replace(' ', "_"));
     let lines: Vec<String> = domain
         .catalog
@@ -321,7 +322,7 @@ pub fn list(domain: &Domain, kind: Kind, cluster: &ClusterStatus) -> String {
 }
 
 /// Formats one line per node.
-pub fn cluster(cluster: &ClusterStatus) -> String {
+pub(crate) fn cluster(cluster: &ClusterStatus) -> String {
     let lines: Vec<String> = cluster
         .nodes
         .iter()

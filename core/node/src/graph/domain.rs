@@ -24,7 +24,7 @@ use super::state::Materialized;
 use crate::plexus::ast::{Pace, StartAt};
 
 #[derive(Debug, Clone)]
-pub struct Domain {
+pub(crate) struct Domain {
     pub name: String,
     pub pace: Pace,
     /// The current generation, which is the number of STARTs so far.
@@ -34,7 +34,7 @@ pub struct Domain {
     /// The running graph, or `None` while stopped.
     pub flow: Option<Flow>,
     /// The last tick reported in this generation.
-    pub ticked: u64,
+    pub last_tick: u64,
     /// Test hook: report the clock as not installed.
     pub uninstalled: bool,
     pub catalog: Catalog,
@@ -47,14 +47,14 @@ pub struct Domain {
 }
 
 impl Domain {
-    pub fn new(name: String, pace: Pace) -> Self {
+    pub(crate) fn new(name: String, pace: Pace) -> Self {
         Self {
             name: name.clone(),
             pace,
             start_version: 0,
             clock: None,
             flow: None,
-            ticked: 0,
+            last_tick: 0,
             uninstalled: false,
             catalog: Catalog {
                 domain: name,
@@ -67,15 +67,15 @@ impl Domain {
         }
     }
 
-    pub fn versions(&self, resource: &str) -> &[Arc<ResourceVersion>] {
+    pub(crate) fn versions(&self, resource: &str) -> &[Arc<ResourceVersion>] {
         self.resources.get(resource).map_or(&[], Vec::as_slice)
     }
 
-    pub fn running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.flow.is_some()
     }
 
-    pub fn status(&self) -> DomainStatus {
+    pub(crate) fn status(&self) -> DomainStatus {
         match &self.flow {
             None => DomainStatus::Stopped,
             Some(flow) if flow.stopping => DomainStatus::Stopping,
@@ -83,7 +83,7 @@ impl Domain {
         }
     }
 
-    pub fn info(&self) -> DomainInfo {
+    pub(crate) fn info(&self) -> DomainInfo {
         DomainInfo {
             domain: self.name.clone(),
             status: self.status(),
@@ -102,7 +102,7 @@ impl Domain {
     }
 
     /// Begins the next generation.
-    pub fn start(&mut self, now: Now, at: StartAt, rate: f64) -> Result<(), Failure> {
+    pub(crate) fn start(&mut self, now: Now, at: StartAt, rate: f64) -> Result<(), Failure> {
         let generation = self.start_version.saturating_add(1);
         let clock = match self.pace {
             Pace::Unpaced => None,
@@ -129,12 +129,12 @@ impl Domain {
         self.flow = Some(Flow::new(generation, clock, seed, &self.catalog)?);
         self.clock = clock;
         self.start_version = generation;
-        self.ticked = 0;
+        self.last_tick = 0;
         Ok(())
     }
 
     /// Ends the running generation, with everything in it.
-    pub fn stop(&mut self, reason: ProducerEndReason, message: &str) -> Vec<Effect> {
+    pub(crate) fn stop(&mut self, reason: ProducerEndReason, message: &str) -> Vec<Effect> {
         self.clock = None;
         match self.flow.take() {
             Some(flow) => flow.end(reason, message),
@@ -143,7 +143,7 @@ impl Domain {
     }
 
     /// Starts newly declared models.
-    pub fn sync(&mut self) -> Result<(), Failure> {
+    pub(crate) fn sync(&mut self) -> Result<(), Failure> {
         match &mut self.flow {
             Some(flow) if !self.catalog.deferred => flow.sync(&self.catalog),
             _ => Ok(()),
@@ -151,15 +151,15 @@ impl Domain {
     }
 
     /// Ends the endpoints that depend on the changed relays or schema.
-    pub fn end_changed(&mut self, relays: &[String], schema: Option<&str>, message: &str) {
+    pub(crate) fn end_changed(&mut self, relays: &[String], schema: Option<&str>, message: &str) {
         if let Some(flow) = &mut self.flow {
             flow.end_changed(&self.catalog, relays, schema, message);
         }
     }
 
     /// Returns the clock state reported to attached clients.
-    pub fn observation(&self) -> DomainClockObservation {
-        let state = match (&self.clock, self.running()) {
+    pub(crate) fn observation(&self) -> DomainClockObservation {
+        let state = match (&self.clock, self.is_running()) {
             (_, false) => DomainClockObservedState::StoppedDomainClock,
             _ if self.uninstalled => DomainClockObservedState::UninstalledDomainClock,
             (None, true) => DomainClockObservedState::UnpacedDomainClock,
@@ -178,16 +178,16 @@ impl Domain {
     }
 
     /// Returns the latest due tick, unless it was already reported.
-    pub fn tick(&mut self, now: Now) -> Option<DomainClockTicked> {
+    pub(crate) fn tick(&mut self, now: Now) -> Option<DomainClockTicked> {
         let tick = self
             .newest_tick(now)
-            .filter(|tick| tick.tick_id > self.ticked)?;
-        self.ticked = tick.tick_id;
+            .filter(|tick| tick.tick_id > self.last_tick)?;
+        self.last_tick = tick.tick_id;
         Some(tick)
     }
 
     /// Returns the latest due tick, even if already reported.
-    pub fn newest_tick(&self, now: Now) -> Option<DomainClockTicked> {
+    pub(crate) fn newest_tick(&self, now: Now) -> Option<DomainClockTicked> {
         let clock = self.clock.filter(|_| !self.uninstalled)?;
         let tick_id = clock.newest_tick(now)?;
         Some(DomainClockTicked {
@@ -201,27 +201,31 @@ impl Domain {
     }
 
     /// When the next tick is due.
-    pub fn next_tick_at(&self, now: Now) -> Option<Now> {
+    pub(crate) fn next_tick_at(&self, now: Now) -> Option<Now> {
         let clock = self.clock.filter(|_| !self.uninstalled)?;
-        let next = clock.newest_tick(now)?.max(self.ticked).checked_add(1)?;
+        let next = clock.newest_tick(now)?.max(self.last_tick).checked_add(1)?;
         let wait = clock.wall_duration_until(now, clock.boundary(next)?)?;
         Some(now.after(wait))
     }
 
     /// Hands a published batch to the relay's emitters.
-    pub fn publish(
+    pub(crate) fn publish(
         &mut self,
         now: Now,
         relay: &str,
         source: &Arc<Source>,
         groups: &[Group],
     ) -> Result<(), String> {
-        if self.catalog.relay(relay).is_some_and(|it| it.materialized) {
+        if self
+            .catalog
+            .relay(relay)
+            .is_some_and(|model| model.materialized)
+        {
             let time = self.time(now).unwrap_or(now.0);
             let state = self.states.entry(relay.to_owned()).or_default();
             for group in groups {
                 if let Some(last) = group.rows.last() {
-                    state.keep(source, group.key.as_ref(), *last, time);
+                    state.store(source, group.key.as_ref(), *last, time);
                 }
             }
         }
@@ -255,8 +259,8 @@ impl Domain {
     }
 
     /// Returns the value of `now()`, or `None` while stopped.
-    pub fn time(&self, now: Now) -> Option<i64> {
-        match (&self.clock, self.running()) {
+    pub(crate) fn time(&self, now: Now) -> Option<i64> {
+        match (&self.clock, self.is_running()) {
             (_, false) => None,
             (None, true) => Some(now.0),
             (Some(clock), true) => clock.logical_time_at(now),
@@ -264,7 +268,7 @@ impl Domain {
     }
 
     /// Ends a changed relay's subscriptions and discards its materialized state.
-    pub fn end_readers(&mut self, relay: &str) -> Vec<SubscriptionId> {
+    pub(crate) fn end_readers(&mut self, relay: &str) -> Vec<SubscriptionId> {
         self.states.remove(relay);
         self.readers
             .remove(relay)
@@ -274,7 +278,7 @@ impl Domain {
             .collect()
     }
 
-    pub fn remove_reader(&mut self, id: SubscriptionId) -> bool {
+    pub(crate) fn remove_reader(&mut self, id: SubscriptionId) -> bool {
         let mut found = false;
         for readers in self.readers.values_mut() {
             readers.retain(|reader| {

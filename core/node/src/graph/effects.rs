@@ -10,7 +10,7 @@ use super::ids::{ConsumerId, ProducerId, Tag};
 
 /// An event for the caller to deliver. The order must be preserved per producer and consumer.
 #[derive(Debug, Clone)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// The outcome of a submission: exactly one for each call of `submit`.
     Submission {
         producer: ProducerId,
@@ -31,7 +31,7 @@ pub enum Effect {
     },
     /// `close_producer` completed. Follows all of the producer's outcomes.
     ProducerClosed { producer: ProducerId },
-    /// A read is answered: with a batch, or with None because the consumer ended.
+    /// The reply to a read: a batch, or `None` if the consumer ended.
     Read {
         consumer: ConsumerId,
         tag: Tag,
@@ -46,7 +46,7 @@ pub enum Effect {
     },
     /// The newest due tick of a paced domain.
     Tick(DomainClockTicked),
-    /// A domain that was stopping is stopped.
+    /// A domain finished stopping.
     Stopped,
     /// Rows failed under ON MESSAGE ERROR LOG.
     Logged { error: NoticeError, message: String },

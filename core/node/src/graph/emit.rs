@@ -12,7 +12,7 @@ use super::arrays;
 use super::branch::BranchKey;
 use super::catalog::Catalog;
 use super::construct::compile_input;
-use super::expr::Checked;
+use super::expr::TypedExpr;
 use super::failure::Failure;
 use super::fields::arrow_schema;
 use super::ids::{ConsumerId, Now};
@@ -30,28 +30,28 @@ const RETAINED_BATCHES: usize = 32;
 const RETAINED_BYTES: usize = 32 << 20;
 
 /// Maximum rows per batch.
-pub const MAX_ROWS: usize = 65_536;
+pub(crate) const MAX_ROWS: usize = 65_536;
 
 /// The number of confirmed ACKs remembered, so that repeating one is idempotent.
 const ACK_HISTORY_LEN: usize = 1_024;
 
 /// The error code for a row that exceeds the batch size limit.
-pub const TOO_LARGE: &str = "too_large";
+pub(crate) const TOO_LARGE: &str = "too_large";
 
 /// The code of a row that a consumer rejected.
-pub const REJECTED: &str = "rejected";
+pub(crate) const REJECTED: &str = "rejected";
 
 /// An inlet index and a branch identity.
 type CollectorKey = (usize, Option<Vec<u8>>);
 
 /// An input relay.
 #[derive(Debug, Clone)]
-pub struct Inlet {
+pub(crate) struct Inlet {
     pub relay: String,
     fields: Arc<[Field]>,
     schema: SchemaRef,
     program: Program,
-    filter: Option<Checked>,
+    filter: Option<TypedExpr>,
     errors: ErrorPolicy,
     /// The batch number and row to read next.
     pub position: (u64, usize),
@@ -70,7 +70,7 @@ struct Collector {
 
 /// A batch for consumers.
 #[derive(Debug, Clone)]
-pub struct OutBatch {
+pub(crate) struct OutBatch {
     pub identity: [u8; 16],
     inlet: usize,
     pub fingerprint: Option<[u8; 32]>,
@@ -85,7 +85,7 @@ pub struct OutBatch {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OutState {
+pub(crate) enum OutState {
     Ready,
     BackingOff {
         until: Now,
@@ -98,7 +98,7 @@ pub enum OutState {
 }
 
 #[derive(Debug, Clone)]
-pub struct EmitterState {
+pub(crate) struct EmitterState {
     pub attached: bool,
     pub mode: AckMode,
     pub contract: [u8; 32],
@@ -127,14 +127,14 @@ pub struct EmitterState {
 
 /// The result of looking up a delivery reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reference {
+pub(crate) enum Reference {
     Current { batch: u64, consumer: ConsumerId },
     Confirmed { consumer: ConsumerId },
     Stale,
 }
 
 impl EmitterState {
-    pub fn new(
+    pub(crate) fn new(
         catalog: &Catalog,
         emitter: &Emitter,
         contract: [u8; 32],
@@ -196,7 +196,7 @@ impl EmitterState {
         })
     }
 
-    pub fn sends_errors_to(&self, relay: impl Fn(&str) -> bool) -> bool {
+    pub(crate) fn sends_errors_to(&self, relay: impl Fn(&str) -> bool) -> bool {
         self.inlets
             .iter()
             .filter_map(|inlet| inlet.errors.relay())
@@ -216,7 +216,7 @@ impl EmitterState {
     }
 
     /// Makes every collector due for flushing immediately.
-    pub fn flush_now(&mut self) {
+    pub(crate) fn flush_now(&mut self) {
         self.flush = Flush::Immediate;
         self.due.clear();
         for (collector_key, collector) in &mut self.collectors {
@@ -225,12 +225,12 @@ impl EmitterState {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.collectors.is_empty() && self.retained.is_empty()
     }
 
     /// Returns the number of unsettled batches.
-    pub fn retained(&self) -> usize {
+    pub(crate) fn retained_count(&self) -> usize {
         self.retained.len()
     }
 
@@ -246,23 +246,23 @@ impl EmitterState {
     // ---- collecting
 
     /// Reads from the relays while there is capacity. Returns whether it made progress.
-    pub fn collect(
+    pub(crate) fn collect(
         &mut self,
         relays: &BTreeMap<String, RelayState>,
         moment: Moment,
         ledger: &mut Ledger,
         outbox: &mut Outbox,
     ) -> bool {
-        let mut happened = self.close_due(moment, ledger, outbox);
+        let mut progressed = self.close_due(moment, ledger, outbox);
         for index in 0..self.inlets.len() {
             while let Some((batch, row)) = self.next_batch(index, relays) {
                 if !self.take(index, &batch, row, moment, ledger, outbox) {
                     break;
                 }
-                happened = true;
+                progressed = true;
             }
         }
-        happened
+        progressed
     }
 
     fn next_batch(
@@ -299,14 +299,14 @@ impl EmitterState {
             .collectors
             .get(&collector_key)
             .map_or((0, 0), |collector| (collector.rows, collector.bytes));
-        let left = batch.rows().saturating_sub(row);
+        let remaining = batch.rows().saturating_sub(row);
         let row_bytes = (batch.bytes / batch.rows().max(1)).max(1);
         let fit = (self.close_bytes.saturating_sub(bytes) / row_bytes).max(1);
-        let taken = left.min(self.max_rows - rows).min(fit);
-        let bytes = bytes.saturating_add(taken.saturating_mul(row_bytes));
-        let full = rows + taken >= self.max_rows || bytes >= self.close_bytes;
+        let count = remaining.min(self.max_rows - rows).min(fit);
+        let bytes = bytes.saturating_add(count.saturating_mul(row_bytes));
+        let is_full = rows + count >= self.max_rows || bytes >= self.close_bytes;
         let deadline = match self.flush {
-            _ if full => i64::MIN,
+            _ if is_full => i64::MIN,
             Flush::Immediate => i64::MIN,
             Flush::Each { every_nanos, .. } => moment
                 .time
@@ -328,14 +328,14 @@ impl EmitterState {
                     deadline,
                 }
             });
-        if full && collector.deadline != i64::MIN {
+        if is_full && collector.deadline != i64::MIN {
             due.remove(&(collector.deadline, collector_key.clone()));
             due.insert((i64::MIN, collector_key.clone()));
             collector.deadline = i64::MIN;
         }
-        collector.batches.push(batch.source.batch.slice(row, taken));
+        collector.batches.push(batch.source.batch.slice(row, count));
         if self.attached {
-            for origin in slice_origins(&batch.origins, row, taken) {
+            for origin in slice_origins(&batch.origins, row, count) {
                 push_origin(&mut collector.origins, origin);
             }
         } else {
@@ -343,17 +343,17 @@ impl EmitterState {
                 &mut collector.origins,
                 Origin {
                     submission: None,
-                    rows: taken,
+                    rows: count,
                 },
             );
         }
-        collector.rows += taken;
+        collector.rows += count;
         collector.bytes = bytes;
         if let Some(inlet) = self.inlets.get_mut(index) {
-            inlet.position = if taken == left {
+            inlet.position = if count == remaining {
                 (inlet.position.0 + 1, 0)
             } else {
-                (inlet.position.0, row + taken)
+                (inlet.position.0, row + count)
             };
         }
         self.close_due(moment, ledger, outbox);
@@ -368,7 +368,7 @@ impl EmitterState {
 
     fn close_due(&mut self, moment: Moment, ledger: &mut Ledger, outbox: &mut Outbox) -> bool {
         let time = moment.time.unwrap_or(i64::MAX);
-        let mut happened = false;
+        let mut progressed = false;
         while self.has_room() {
             let Some((deadline, collector_key)) = self.due.first() else {
                 break;
@@ -378,9 +378,9 @@ impl EmitterState {
             }
             let collector_key = collector_key.clone();
             self.close(&collector_key, moment, ledger, outbox);
-            happened = true;
+            progressed = true;
         }
-        happened
+        progressed
     }
 
     fn close(
@@ -430,7 +430,7 @@ impl EmitterState {
         let Some(inlet) = self.inlets.get(index) else {
             return Ok(());
         };
-        let input = arrays::join(&inlet.schema, batches).map_err(text)?;
+        let input = arrays::concat_all(&inlet.schema, batches).map_err(text)?;
         let columns =
             program::columns(&inlet.fields, input.columns()).ok_or("a column has another type")?;
         let reads = Reads {
@@ -445,17 +445,23 @@ impl EmitterState {
         let output = arrays::batch(&self.schema, output, input.num_rows()).map_err(text)?;
         let message =
             program::columns(&self.fields, output.columns()).ok_or("a column has another type")?;
-        let kept = program::kept(inlet.filter.as_ref(), &reads, &message, &mut failures);
-        if kept.len() + failures.len() < input.num_rows() {
-            let mut passed = kept.iter().copied().peekable();
+        let selected = program::filter_rows(inlet.filter.as_ref(), &reads, &message, &mut failures);
+        if selected.len() + failures.len() < input.num_rows() {
+            let mut selected_rows = selected.iter().copied().peekable();
             let left_out = (0..input.num_rows()).filter(|row| {
-                let taken = passed.next_if_eq(row).is_some();
-                !taken && !failures.contains_key(row)
+                let is_selected = selected_rows.next_if_eq(row).is_some();
+                !is_selected && !failures.contains_key(row)
             });
             ledger.acknowledge(moment.now, &select_origins(origins, left_out));
         }
         let mut written = Vec::new();
-        write(&output, &kept, self.max_bytes, &mut written, &mut failures)?;
+        write(
+            &output,
+            &selected,
+            self.max_bytes,
+            &mut written,
+            &mut failures,
+        )?;
         let keeps_rows = matches!(inlet.errors, ErrorPolicy::SendTo { .. });
         let batches = written
             .into_iter()
@@ -505,7 +511,7 @@ impl EmitterState {
     // ---- delivering
 
     /// Returns the next batch to deliver, if the window allows.
-    pub fn next_ready(&self) -> Option<(u64, &OutBatch)> {
+    pub(crate) fn next_ready(&self) -> Option<(u64, &OutBatch)> {
         if self.out.len() >= self.window() {
             return None;
         }
@@ -516,8 +522,13 @@ impl EmitterState {
         Some((number, self.retained.get(&number)?))
     }
 
-    /// Gives a ready batch to a consumer, under a new reference.
-    pub fn hand_out(&mut self, number: u64, consumer: ConsumerId, now: Now) -> Option<[u8; 16]> {
+    /// Assigns a ready batch to a consumer and returns the new delivery reference.
+    pub(crate) fn deliver(
+        &mut self,
+        number: u64,
+        consumer: ConsumerId,
+        now: Now,
+    ) -> Option<[u8; 16]> {
         self.attempts += 1;
         let reference = self.identity("attempt", self.attempts);
         let deadline = now.after(self.mode.ack_timeout_nanos);
@@ -533,17 +544,17 @@ impl EmitterState {
         Some(reference)
     }
 
-    pub fn batch(&self, number: u64) -> Option<&OutBatch> {
+    pub(crate) fn batch(&self, number: u64) -> Option<&OutBatch> {
         self.retained.get(&number)
     }
 
-    pub fn relay_of(&self, batch: &OutBatch) -> &str {
+    pub(crate) fn source_relay(&self, batch: &OutBatch) -> &str {
         self.inlets
             .get(batch.inlet)
             .map_or("", |inlet| inlet.relay.as_str())
     }
 
-    pub fn reference(&self, reference: &[u8; 16]) -> Reference {
+    pub(crate) fn reference(&self, reference: &[u8; 16]) -> Reference {
         if let Some(batch) = self.references.get(reference) {
             if let Some(OutState::Out { consumer, .. }) =
                 self.retained.get(batch).map(|batch| batch.state)
@@ -591,7 +602,7 @@ impl EmitterState {
         Some(batch)
     }
 
-    pub fn acknowledge(
+    pub(crate) fn acknowledge(
         &mut self,
         number: u64,
         reference: [u8; 16],
@@ -609,7 +620,7 @@ impl EmitterState {
     }
 
     /// Schedules redelivery with exponential backoff.
-    pub fn retry(&mut self, number: u64, now: Now) {
+    pub(crate) fn retry(&mut self, number: u64, now: Now) {
         self.reclaim(number);
         let Some(batch) = self.retained.get_mut(&number) else {
             return;
@@ -625,7 +636,7 @@ impl EmitterState {
     }
 
     /// Rejects a batch and applies ON MESSAGE ERROR to its rows.
-    pub fn reject(
+    pub(crate) fn reject(
         &mut self,
         number: u64,
         reason: &str,
@@ -669,14 +680,14 @@ impl EmitterState {
     }
 
     /// Reclaims timed-out deliveries. Returns the consumer and size of each.
-    pub fn expire(&mut self, now: Now) -> Vec<(ConsumerId, u64)> {
-        let mut late = Vec::new();
+    pub(crate) fn expire(&mut self, now: Now) -> Vec<(ConsumerId, u64)> {
+        let mut expired = Vec::new();
         while let Some((deadline, number)) = self.out.first().copied() {
             if deadline > now {
                 break;
             }
             match self.reclaim(number) {
-                Some(taken) => late.push(taken),
+                Some(is_selected) => expired.push(is_selected),
                 None => {
                     self.out.remove(&(deadline, number));
                 }
@@ -692,11 +703,11 @@ impl EmitterState {
                 self.ready.insert(number);
             }
         }
-        late
+        expired
     }
 
     /// Reclaims all of a consumer's deliveries.
-    pub fn revoke(&mut self, consumer: ConsumerId) {
+    pub(crate) fn revoke(&mut self, consumer: ConsumerId) {
         let outstanding: Vec<u64> = self
             .retained
             .iter()
@@ -710,8 +721,8 @@ impl EmitterState {
         }
     }
 
-    /// When an attempt times out or a backoff ends.
-    pub fn next_wake(&self) -> Option<Now> {
+    /// Returns the time of the next ACK timeout or redelivery.
+    pub(crate) fn next_wake(&self) -> Option<Now> {
         let first = |set: &BTreeSet<(Now, u64)>| set.first().map(|(at, _)| *at);
         first(&self.out)
             .into_iter()
@@ -719,8 +730,8 @@ impl EmitterState {
             .min()
     }
 
-    /// When a batch is to be closed, in logical time; None while there is no room for it.
-    pub fn next_flush(&self) -> Option<i64> {
+    /// Returns the logical time of the next flush, or `None` while the emitter is full.
+    pub(crate) fn next_flush(&self) -> Option<i64> {
         self.due
             .first()
             .filter(|_| self.has_room())
@@ -728,7 +739,7 @@ impl EmitterState {
     }
 
     /// Returns the origins of all remaining rows.
-    pub fn into_origins(self) -> Vec<Origin> {
+    pub(crate) fn into_origins(self) -> Vec<Origin> {
         let collected = self
             .collectors
             .into_values()
@@ -738,17 +749,21 @@ impl EmitterState {
     }
 
     #[cfg(test)]
-    pub fn row_counts(&self) -> (u64, u64, u64) {
+    pub(crate) fn row_counts(&self) -> (u64, u64, u64) {
         let rows =
             |origins: &[Origin]| -> u64 { origins.iter().map(|origin| origin.rows as u64).sum() };
-        let collected = self.collectors.values().map(|it| rows(&it.origins)).sum();
+        let collected = self
+            .collectors
+            .values()
+            .map(|collector| rows(&collector.origins))
+            .sum();
         let (mut kept, mut out) = (0, 0);
         for batch in self.retained.values() {
-            let into = match batch.state {
+            let counter = match batch.state {
                 OutState::Out { .. } => &mut out,
                 _ => &mut kept,
             };
-            *into += rows(&batch.origins);
+            *counter += rows(&batch.origins);
         }
         (collected, kept, out)
     }
@@ -767,7 +782,7 @@ fn write(
         return Ok(());
     }
     let selected = arrays::select(batch, rows).map_err(|error| error.to_string())?;
-    let stream = ipc::stream(&selected).map_err(|error| error.to_string())?;
+    let stream = ipc::write_stream(&selected).map_err(|error| error.to_string())?;
     if stream.len() <= max_bytes {
         written.push((stream, rows.to_vec()));
         return Ok(());

@@ -19,7 +19,7 @@ use super::ids::{ConsumerId, Now, Opener, ProducerId, SubscriptionId, Tag};
 use super::ledger::{not_admitted, Producer};
 use super::World;
 use crate::plexus::ast::{Kind, Window};
-use crate::plexus::print::Listed;
+use crate::plexus::print::CommaSeparated;
 
 /// Applies to producers and consumers separately.
 const MAX_PER_SESSION: usize = 32;
@@ -33,13 +33,13 @@ const MAX_SESSION_BYTES: u64 = 32 << 20;
 const MAX_NODE_BYTES: u64 = 128 << 20;
 
 /// Frame bytes in addition to the batch.
-const FRAME_OVERHEAD: u64 = 256;
+const FRAME_OVERHEAD_BYTES: u64 = 256;
 
 type Named<T> = BTreeMap<(String, String), VecDeque<T>>;
 
 /// Endpoint ids, pending effects and injected faults.
 #[derive(Debug, Clone, Default)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     newest: u64,
     producers: BTreeMap<ProducerId, String>,
     consumers: BTreeMap<ConsumerId, String>,
@@ -51,7 +51,7 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    pub fn push(&mut self, effect: Effect) {
+    pub(crate) fn push(&mut self, effect: Effect) {
         match &effect {
             Effect::ProducerEnded { producer, .. } | Effect::ProducerClosed { producer } => {
                 self.producers.remove(producer);
@@ -79,7 +79,7 @@ fn force<T>(forced: &mut Named<T>, domain: &str, name: &str, value: T) {
 }
 
 /// Why credit cannot be granted.
-enum NoCredit {
+enum CreditError {
     TooMany,
     Session,
     Node,
@@ -90,7 +90,7 @@ fn check_credit(
     opener: Opener,
     bytes: u64,
     open: impl Iterator<Item = (Opener, u64)>,
-) -> Result<(), NoCredit> {
+) -> Result<(), CreditError> {
     let (mut handles, mut of_session, mut of_node) = (0, bytes, bytes);
     for (other, granted) in open {
         if other.session == opener.session {
@@ -102,13 +102,13 @@ fn check_credit(
         }
     }
     if handles >= MAX_PER_SESSION {
-        return Err(NoCredit::TooMany);
+        return Err(CreditError::TooMany);
     }
     if of_session > MAX_SESSION_BYTES {
-        return Err(NoCredit::Session);
+        return Err(CreditError::Session);
     }
     if of_node > MAX_NODE_BYTES {
-        return Err(NoCredit::Node);
+        return Err(CreditError::Node);
     }
     Ok(())
 }
@@ -183,17 +183,17 @@ impl World {
     // ---- clocks
 
     /// Returns a domain's clock state, or `None` for an unknown domain.
-    pub fn clock(&self, domain: &str) -> Option<DomainClockObservation> {
+    pub(crate) fn clock(&self, domain: &str) -> Option<DomainClockObservation> {
         self.domains.get(domain).map(Domain::observation)
     }
 
     /// Returns a domain's latest due tick, even if already reported.
-    pub fn newest_tick(&self, now: Now, domain: &str) -> Option<DomainClockTicked> {
+    pub(crate) fn newest_tick(&self, now: Now, domain: &str) -> Option<DomainClockTicked> {
         self.domains.get(domain)?.newest_tick(now)
     }
 
     /// For tests: the domain's clock reads as not installed until it is installed again.
-    pub fn set_clock_installed(&mut self, domain: &str, installed: bool) -> bool {
+    pub(crate) fn set_clock_installed(&mut self, domain: &str, installed: bool) -> bool {
         let Some(entry) = self.domains.get_mut(domain) else {
             return false;
         };
@@ -211,12 +211,12 @@ impl World {
     // ---- time
 
     /// Processes due ticks, flushes, timeouts and retries, as does every method that takes `now`.
-    pub fn advance(&mut self, now: Now) {
+    pub(crate) fn advance(&mut self, now: Now) {
         self.run_until_idle(now);
     }
 
     /// Returns when `advance` should next be called.
-    pub fn next_deadline(&self, now: Now) -> Option<Now> {
+    pub(crate) fn next_deadline(&self, now: Now) -> Option<Now> {
         let ticks = self
             .domains
             .values()
@@ -228,13 +228,13 @@ impl World {
     }
 
     /// Drains the pending effects, in order.
-    pub fn take_effects(&mut self) -> Vec<Effect> {
+    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.endpoints.effects)
     }
 
     // ---- producers
 
-    pub fn open_producer(
+    pub(crate) fn open_producer(
         &mut self,
         now: Now,
         opener: Opener,
@@ -268,12 +268,15 @@ impl World {
             );
         }
         let Some(entry) = self.domains.get(domain) else {
-            return refuse(ProducerRefusal::DomainNotFound, self.no_domain(domain));
+            return refuse(
+                ProducerRefusal::DomainNotFound,
+                self.unknown_domain_message(domain),
+            );
         };
         if entry.catalog.get(Kind::Ingestor, ingestor).is_none() {
             return refuse(
                 ProducerRefusal::IngestorNotFound,
-                entry.catalog.missing(Kind::Ingestor, ingestor),
+                entry.catalog.not_found_message(Kind::Ingestor, ingestor),
             );
         }
         let running = entry
@@ -293,7 +296,7 @@ impl World {
                 ProducerRefusal::SchemaMismatch,
                 format!(
                     "the fields of the ingestor `{ingestor}` are {}",
-                    Listed(&state.fields)
+                    CommaSeparated(&state.fields)
                 ),
             );
         }
@@ -313,26 +316,26 @@ impl World {
         });
         match check_credit(opener, *bytes, open) {
             Ok(()) => (),
-            Err(NoCredit::TooMany) => {
+            Err(CreditError::TooMany) => {
                 return refuse(
                     ProducerRefusal::TooManyProducers,
                     format!("a session has at most {MAX_PER_SESSION} producers"),
                 )
             }
-            Err(NoCredit::Session) => {
+            Err(CreditError::Session) => {
                 return refuse(
                     ProducerRefusal::SessionCapacityExhausted,
                     format!("the producers of a session share {MAX_SESSION_BYTES} bytes of credit"),
                 )
             }
-            Err(NoCredit::Node) => {
+            Err(CreditError::Node) => {
                 return refuse(
                     ProducerRefusal::NodeCapacityExhausted,
                     format!("the producers of a node share {MAX_NODE_BYTES} bytes of credit"),
                 )
             }
         }
-        let max_batch_bytes = (*bytes).min(opener.frame_bytes.saturating_sub(FRAME_OVERHEAD));
+        let max_batch_bytes = (*bytes).min(opener.frame_bytes.saturating_sub(FRAME_OVERHEAD_BYTES));
         let id = ProducerId(self.endpoints.newest + 1);
         let mut attachment = [0; 16];
         let mut hasher = blake3::Hasher::new_keyed(&state.contract);
@@ -390,7 +393,7 @@ impl World {
     }
 
     /// Submits one batch; its outcome is an `Effect::Submission` with this tag, now or later.
-    pub fn submit(&mut self, now: Now, producer: ProducerId, tag: Tag, batch: &[u8]) {
+    pub(crate) fn submit(&mut self, now: Now, producer: ProducerId, tag: Tag, batch: &[u8]) {
         // Apply timeouts first: they may end the producer.
         self.run_until_idle(now);
         let target = self.flow_of_producer(producer).and_then(|(domain, flow)| {
@@ -400,7 +403,7 @@ impl World {
         let forced = target.as_ref().and_then(|(domain, ingestor)| {
             take_forced(&mut self.endpoints.forced_submissions, domain, ingestor)
         });
-        let decided = match (target, forced) {
+        let early_outcome = match (target, forced) {
             (None, _) => Some((
                 not_admitted(SubmissionRefusal::ProducerEnded),
                 "the producer has ended",
@@ -408,7 +411,7 @@ impl World {
             (Some(_), Some(disposition)) => Some((disposition, "decided by the control endpoint")),
             (Some(_), None) => None,
         };
-        if let Some((disposition, message)) = decided {
+        if let Some((disposition, message)) = early_outcome {
             self.endpoints.push(Effect::Submission {
                 producer,
                 tag,
@@ -426,7 +429,7 @@ impl World {
 
     /// Closes a producer. `Effect::ProducerClosed` follows its last outcome. Returns false if it is
     /// not open.
-    pub fn close_producer(&mut self, now: Now, producer: ProducerId) -> bool {
+    pub(crate) fn close_producer(&mut self, now: Now, producer: ProducerId) -> bool {
         let closing = self
             .flow_of_producer(producer)
             .is_some_and(|(_, flow)| flow.ledger.close_producer(producer));
@@ -435,7 +438,7 @@ impl World {
     }
 
     /// Drops the producer of a lost session. Its batches are still processed, without outcomes.
-    pub fn abandon_producer(&mut self, now: Now, producer: ProducerId) {
+    pub(crate) fn abandon_producer(&mut self, now: Now, producer: ProducerId) {
         if let Some((_, flow)) = self.flow_of_producer(producer) {
             flow.ledger.abandon_producer(producer);
         }
@@ -445,7 +448,7 @@ impl World {
 
     // ---- consumers
 
-    pub fn open_consumer(
+    pub(crate) fn open_consumer(
         &mut self,
         now: Now,
         opener: Opener,
@@ -479,12 +482,15 @@ impl World {
             );
         }
         let Some(entry) = self.domains.get(domain) else {
-            return refuse(EmitterOpenRefusal::DomainNotFound, self.no_domain(domain));
+            return refuse(
+                EmitterOpenRefusal::DomainNotFound,
+                self.unknown_domain_message(domain),
+            );
         };
         if entry.catalog.get(Kind::Emitter, emitter).is_none() {
             return refuse(
                 EmitterOpenRefusal::EmitterNotFound,
-                entry.catalog.missing(Kind::Emitter, emitter),
+                entry.catalog.not_found_message(Kind::Emitter, emitter),
             );
         }
         let running = entry
@@ -503,7 +509,7 @@ impl World {
                 EmitterOpenRefusal::SchemaMismatch,
                 format!(
                     "the fields of the emitter `{emitter}` are {}",
-                    Listed(&state.fields)
+                    CommaSeparated(&state.fields)
                 ),
             );
         }
@@ -523,19 +529,19 @@ impl World {
         });
         match check_credit(opener, *bytes, open) {
             Ok(()) => (),
-            Err(NoCredit::TooMany) => {
+            Err(CreditError::TooMany) => {
                 return refuse(
                     EmitterOpenRefusal::TooManyConsumers,
                     format!("a session has at most {MAX_PER_SESSION} consumers"),
                 )
             }
-            Err(NoCredit::Session) => {
+            Err(CreditError::Session) => {
                 return refuse(
                     EmitterOpenRefusal::SessionCapacityExhausted,
                     format!("the consumers of a session share {MAX_SESSION_BYTES} bytes of credit"),
                 )
             }
-            Err(NoCredit::Node) => {
+            Err(CreditError::Node) => {
                 return refuse(
                     EmitterOpenRefusal::NodeCapacityExhausted,
                     format!("the consumers of a node share {MAX_NODE_BYTES} bytes of credit"),
@@ -580,7 +586,7 @@ impl World {
     }
 
     /// Queues a read. Reads are answered in order, each by an `Effect::Read` with its tag.
-    pub fn read(&mut self, now: Now, consumer: ConsumerId, tag: Tag) {
+    pub(crate) fn read(&mut self, now: Now, consumer: ConsumerId, tag: Tag) {
         let parked = self
             .flow_of_consumer(consumer)
             .is_some_and(|(_, flow)| flow.read(consumer, tag));
@@ -595,12 +601,12 @@ impl World {
     }
 
     /// Cancels a queued read. Returns false if it was already answered.
-    pub fn cancel_read(&mut self, consumer: ConsumerId, tag: Tag) -> bool {
+    pub(crate) fn cancel_read(&mut self, consumer: ConsumerId, tag: Tag) -> bool {
         self.flow_of_consumer(consumer)
             .is_some_and(|(_, flow)| flow.cancel_read(consumer, tag))
     }
 
-    pub fn settle(
+    pub(crate) fn settle(
         &mut self,
         now: Now,
         consumer: ConsumerId,
@@ -615,7 +621,10 @@ impl World {
             "the consumer has ended".to_string(),
         );
         let target = self.flow_of_consumer(consumer).and_then(|(domain, flow)| {
-            Some((domain.to_string(), flow.emitter_of(consumer)?.to_string()))
+            Some((
+                domain.to_string(),
+                flow.consumer_emitter(consumer)?.to_string(),
+            ))
         });
         let Some((domain, emitter)) = target else {
             return ended;
@@ -635,7 +644,7 @@ impl World {
 
     /// Closes a consumer, revoking its references and answering its reads. Returns false if it is
     /// not open.
-    pub fn close_consumer(&mut self, now: Now, consumer: ConsumerId) -> bool {
+    pub(crate) fn close_consumer(&mut self, now: Now, consumer: ConsumerId) -> bool {
         let closed = self
             .flow_of_consumer(consumer)
             .is_some_and(|(_, flow)| flow.drop_consumer(consumer));
@@ -647,11 +656,16 @@ impl World {
     // ---- backpressure
 
     /// Sets whether a BLOCKING subscription has capacity. Without it, its relay accepts no rows.
-    pub fn set_reader_room(&mut self, now: Now, subscription: SubscriptionId, room: bool) {
+    pub(crate) fn set_reader_has_capacity(
+        &mut self,
+        now: Now,
+        subscription: SubscriptionId,
+        room: bool,
+    ) {
         for domain in self.domains.values_mut() {
             for reader in domain.readers.values_mut().flatten() {
                 if reader.id == subscription {
-                    reader.room = room;
+                    reader.has_capacity = room;
                 }
             }
         }
@@ -661,11 +675,11 @@ impl World {
     // ---- fault injection; these return false for an unknown target
 
     /// Quiesces an ingestor. Its admission becomes Suspended and submissions are refused.
-    pub fn suspend_ingestor(&mut self, now: Now, domain: &str, ingestor: &str) -> bool {
+    pub(crate) fn suspend_ingestor(&mut self, now: Now, domain: &str, ingestor: &str) -> bool {
         self.set_suspended(now, domain, ingestor, true)
     }
 
-    pub fn resume_ingestor(&mut self, now: Now, domain: &str, ingestor: &str) -> bool {
+    pub(crate) fn resume_ingestor(&mut self, now: Now, domain: &str, ingestor: &str) -> bool {
         self.set_suspended(now, domain, ingestor, false)
     }
 
@@ -680,7 +694,7 @@ impl World {
     }
 
     /// Injects a refusal for the next open of this ingestor.
-    pub fn force_producer_refusal(
+    pub(crate) fn force_producer_refusal(
         &mut self,
         domain: &str,
         ingestor: &str,
@@ -691,7 +705,7 @@ impl World {
     }
 
     /// Injects a refusal for the next open of this emitter.
-    pub fn force_consumer_refusal(
+    pub(crate) fn force_consumer_refusal(
         &mut self,
         domain: &str,
         emitter: &str,
@@ -702,7 +716,7 @@ impl World {
     }
 
     /// Queues a disposition for one submission to this ingestor. The batch is discarded.
-    pub fn force_submission(
+    pub(crate) fn force_submission(
         &mut self,
         domain: &str,
         ingestor: &str,
@@ -713,13 +727,18 @@ impl World {
     }
 
     /// Queues a reply for one settlement at this emitter. The settlement is not applied.
-    pub fn force_settlement(&mut self, domain: &str, emitter: &str, settlement: EmitterSettlement) {
+    pub(crate) fn force_settlement(
+        &mut self,
+        domain: &str,
+        emitter: &str,
+        settlement: EmitterSettlement,
+    ) {
         let forced = &mut self.endpoints.forced_settlements;
         force(forced, domain, emitter, settlement);
     }
 
     /// Clears all injected results.
-    pub fn forget_forced(&mut self) {
+    pub(crate) fn clear_forced(&mut self) {
         let endpoints = &mut self.endpoints;
         endpoints.forced_producer_refusals.clear();
         endpoints.forced_consumer_refusals.clear();
@@ -728,7 +747,7 @@ impl World {
     }
 
     /// Ends a producer: its admitted batches become OutcomeUnknown first.
-    pub fn end_producer(
+    pub(crate) fn end_producer(
         &mut self,
         now: Now,
         producer: ProducerId,
@@ -744,7 +763,7 @@ impl World {
     }
 
     /// Ends a consumer as if its attachment were lost.
-    pub fn end_consumer(&mut self, now: Now, consumer: ConsumerId) -> bool {
+    pub(crate) fn end_consumer(&mut self, now: Now, consumer: ConsumerId) -> bool {
         let ended = self
             .flow_of_consumer(consumer)
             .is_some_and(|(_, flow)| flow.drop_consumer(consumer));

@@ -12,7 +12,7 @@ use crate::plexus::units;
 
 /// The source of a field's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Slot {
+pub(crate) enum Slot {
     Input(usize),
     /// A column of the row under construction.
     Target(usize),
@@ -24,13 +24,13 @@ pub enum Slot {
 }
 
 /// One row, as an expression reads it.
-pub trait Row {
+pub(crate) trait Row {
     fn value(&self, slot: Slot) -> Value<'_>;
 }
 
 /// An intermediate value. The type checker ensures that only values of one type are compared.
 #[derive(Debug, Clone, PartialEq, PartialOrd)]
-pub enum Value<'a> {
+pub(crate) enum Value<'a> {
     Null,
     Bool(bool),
     Integer(i128),
@@ -46,7 +46,7 @@ pub enum Value<'a> {
 
 /// Why an expression failed for a row. It holds no value, since that may be sensitive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EvalError {
+pub(crate) enum EvalError {
     Overflow,
     DivisionByZero,
     Conversion(Scalar),
@@ -67,7 +67,7 @@ impl std::fmt::Display for EvalError {
 type Evaluated<'a> = Result<Value<'a>, EvalError>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
+pub(crate) enum Operator {
     And,
     Or,
     Not,
@@ -80,7 +80,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::And => "AND",
             Self::Or => "OR",
@@ -96,7 +96,7 @@ impl Operator {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Node {
+pub(crate) enum Node {
     Constant(Value<'static>),
     /// A string constant, which rows borrow instead of cloning.
     Text(String),
@@ -106,7 +106,7 @@ pub enum Node {
 }
 
 impl Node {
-    pub fn evaluate<'a>(&'a self, row: &'a dyn Row, now: Option<i64>) -> Evaluated<'a> {
+    pub(crate) fn evaluate<'a>(&'a self, row: &'a dyn Row, now: Option<i64>) -> Evaluated<'a> {
         let (operator, ty, operands) = match self {
             Node::Constant(value) => return Ok(value.clone()),
             Node::Text(text) => return Ok(Value::Text(text.into())),
@@ -118,22 +118,25 @@ impl Node {
         let first = next()?;
         match operator {
             Operator::And | Operator::Or => {
-                let decider = operator == Operator::Or;
-                values.try_fold(first, |left, right| Ok(connect(decider, left, right?)))
+                let dominant = operator == Operator::Or;
+                values.try_fold(first, |left, right| {
+                    Ok(combine_logical(dominant, left, right?))
+                })
             }
             Operator::Binary(op) if op.is_comparison() => Ok(compare(op, &first, &next()?)),
             Operator::Binary(op) => arithmetic(op, ty, &first, &next()?),
             Operator::In { negated } => {
-                let mut found = Value::Bool(false);
+                let mut result = Value::Bool(false);
                 for item in values {
-                    found = connect(true, found, compare(BinaryOp::Equal, &first, &item?));
+                    result =
+                        combine_logical(true, result, compare(BinaryOp::Equal, &first, &item?));
                 }
-                Ok(invert_if(negated, found))
+                Ok(invert_if(negated, result))
             }
             Operator::Between { negated } => {
                 let above = compare(BinaryOp::GreaterEqual, &first, &next()?);
                 let below = compare(BinaryOp::LessEqual, &first, &next()?);
-                Ok(invert_if(negated, connect(false, above, below)))
+                Ok(invert_if(negated, combine_logical(false, above, below)))
             }
             Operator::Not => Ok(invert_if(true, first)),
             Operator::Negate => match first {
@@ -145,17 +148,17 @@ impl Node {
             Operator::Call(Function::Now) => {
                 now.map(Value::Datetime).ok_or(EvalError::NoDomainTime)
             }
-            Operator::Call(Function::Coalesce) => values.try_fold(first, |found, other| {
-                other.map(|other| if found == Value::Null { other } else { found })
+            Operator::Call(Function::Coalesce) => values.try_fold(first, |result, other| {
+                other.map(|other| if result == Value::Null { other } else { result })
             }),
             Operator::Call(function) => call(function, first),
         }
     }
 }
 
-/// Computes three-valued AND (`decider` is false) or OR (`decider` is true).
-fn connect<'a>(decider: bool, left: Value<'a>, right: Value<'a>) -> Value<'a> {
-    if left == Value::Bool(decider) || right == Value::Bool(!decider) {
+/// Computes three-valued AND (`dominant` is false) or OR (`dominant` is true).
+fn combine_logical<'a>(dominant: bool, left: Value<'a>, right: Value<'a>) -> Value<'a> {
+    if left == Value::Bool(dominant) || right == Value::Bool(!dominant) {
         left
     } else {
         right
@@ -170,17 +173,17 @@ fn invert_if(invert: bool, value: Value<'_>) -> Value<'_> {
 }
 
 fn compare(op: BinaryOp, left: &Value<'_>, right: &Value<'_>) -> Value<'static> {
-    let is = |test: fn(Ordering) -> bool| left.partial_cmp(right).is_some_and(test);
+    let holds = |test: fn(Ordering) -> bool| left.partial_cmp(right).is_some_and(test);
     Value::Bool(match op {
         BinaryOp::Distinct => left != right,
         BinaryOp::NotDistinct => left == right,
         _ if *left == Value::Null || *right == Value::Null => return Value::Null,
         BinaryOp::Equal => left == right,
         BinaryOp::NotEqual => left != right,
-        BinaryOp::Less => is(Ordering::is_lt),
-        BinaryOp::LessEqual => is(Ordering::is_le),
-        BinaryOp::Greater => is(Ordering::is_gt),
-        _ => is(Ordering::is_ge),
+        BinaryOp::Less => holds(Ordering::is_lt),
+        BinaryOp::LessEqual => holds(Ordering::is_le),
+        BinaryOp::Greater => holds(Ordering::is_gt),
+        _ => holds(Ordering::is_ge),
     })
 }
 
@@ -314,7 +317,7 @@ fn from_text(text: Cow<'_, str>, to: Scalar) -> Option<Value<'_>> {
 }
 
 /// Returns the range of an integer type, or None for any other type.
-pub fn integer_range(scalar: Scalar) -> Option<RangeInclusive<i128>> {
+pub(crate) fn integer_range(scalar: Scalar) -> Option<RangeInclusive<i128>> {
     Some(match scalar {
         Scalar::U8 => 0..=u8::MAX.into(),
         Scalar::U16 => 0..=u16::MAX.into(),

@@ -4,14 +4,14 @@
 use super::eval::{integer_range, EvalError, Node, Operator, Row, Slot, Value};
 use super::failure::Failure;
 use super::fields::{arrow_type, field_hint};
-use crate::plexus::absent;
 use crate::plexus::ast::{BinaryOp, Expr, ExprKind, Field, FieldType, Function, Scalar, Source};
+use crate::plexus::unsupported;
 
 const BOOL: FieldType = FieldType::Scalar(Scalar::Bool);
 
-/// Where an expression stands, which decides what its field names mean.
+/// The clause that contains an expression. It determines how field names resolve.
 #[derive(Debug, Clone, Copy, Default)]
-pub enum Context<'a> {
+pub(crate) enum Context<'a> {
     /// A subscription: `x`, `input.x` and `message.x` are the same.
     #[default]
     Subscription,
@@ -27,7 +27,7 @@ pub enum Context<'a> {
 
 /// The fields that an expression may read.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Scope<'a> {
+pub(crate) struct Scope<'a> {
     pub context: Context<'a>,
     pub input: &'a [Field],
     /// The row under construction.
@@ -37,7 +37,7 @@ pub struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    pub fn new(context: Context<'a>, input: &'a [Field]) -> Self {
+    pub(crate) fn new(context: Context<'a>, input: &'a [Field]) -> Self {
         Self {
             context,
             input,
@@ -45,7 +45,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    fn resolve(&self, source: Source, name: &str) -> Result<Checked, String> {
+    fn resolve(&self, source: Source, name: &str) -> Result<TypedExpr, String> {
         match (source, self.context) {
             (Source::Error, Context::ErrorSet(endpoint)) => resolve_error(name, endpoint),
             (Source::Error, _) => Err("`error.` exists only in ON MESSAGE ERROR SEND TO".into()),
@@ -66,14 +66,14 @@ impl<'a> Scope<'a> {
         }
     }
 
-    fn read_assigned(&self, name: &str) -> Option<Checked> {
-        let found = read(self.target, name, Slot::Target).ok()?;
-        matches!(found.slot(), Some(Slot::Target(column)) if self.assigned.contains(&column))
-            .then_some(found)
+    fn read_assigned(&self, name: &str) -> Option<TypedExpr> {
+        let checked = read(self.target, name, Slot::Target).ok()?;
+        matches!(checked.slot(), Some(Slot::Target(column)) if self.assigned.contains(&column))
+            .then_some(checked)
     }
 
     /// An unassigned name reads the input only if the output declares it in the same way.
-    fn fall_back(&self, name: &str) -> Result<Checked, String> {
+    fn fall_back(&self, name: &str) -> Result<TypedExpr, String> {
         let input = read(self.input, name, Slot::Input)?;
         match read(self.target, name, Slot::Target) {
             Ok(output) if output.ty == input.ty && output.nullable == input.nullable => Ok(input),
@@ -84,7 +84,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-fn read(fields: &[Field], name: &str, slot: fn(usize) -> Slot) -> Result<Checked, String> {
+fn read(fields: &[Field], name: &str, slot: fn(usize) -> Slot) -> Result<TypedExpr, String> {
     let (column, field) = (0..)
         .zip(fields)
         .find(|(_, field)| field.name.text == name)
@@ -94,23 +94,23 @@ fn read(fields: &[Field], name: &str, slot: fn(usize) -> Slot) -> Result<Checked
                 field_hint(name, fields)
             )
         })?;
-    Ok(Checked::column(slot(column), field))
+    Ok(TypedExpr::column(slot(column), field))
 }
 
-fn resolve_error(name: &str, endpoint: &str) -> Result<Checked, String> {
+fn resolve_error(name: &str, endpoint: &str) -> Result<TypedExpr, String> {
     let node = match name {
         "class" | "code" => Node::Slot(Slot::ErrorCode),
         "message" => Node::Slot(Slot::ErrorMessage),
         "operation" => Node::Slot(Slot::ErrorOperation),
         "node" => Node::Text(endpoint.to_owned()),
-        _ => return Err(absent::message(&format!("error.{name}"))),
+        _ => return Err(unsupported::message(&format!("error.{name}"))),
     };
-    Ok(Checked::leaf(node, Scalar::String))
+    Ok(TypedExpr::leaf(node, Scalar::String))
 }
 
 /// A type-checked expression.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Checked {
+pub(crate) struct TypedExpr {
     node: Node,
     ty: FieldType,
     /// Whether the value derives from a sensitive field.
@@ -118,7 +118,7 @@ pub struct Checked {
     pub nullable: bool,
 }
 
-impl Checked {
+impl TypedExpr {
     fn leaf(node: Node, scalar: Scalar) -> Self {
         Self {
             node,
@@ -129,7 +129,7 @@ impl Checked {
     }
 
     /// Returns the expression that reads one field.
-    pub fn column(slot: Slot, field: &Field) -> Self {
+    pub(crate) fn column(slot: Slot, field: &Field) -> Self {
         Self {
             node: Node::Slot(slot),
             ty: field.field_type.clone(),
@@ -139,7 +139,7 @@ impl Checked {
     }
 
     /// Returns the slot that the expression copies, if it does nothing else.
-    pub fn slot(&self) -> Option<Slot> {
+    pub(crate) fn slot(&self) -> Option<Slot> {
         match self.node {
             Node::Slot(slot) => Some(slot),
             _ => None,
@@ -147,7 +147,7 @@ impl Checked {
     }
 
     /// Computes the value for one row; `now` is the domain's time.
-    pub fn evaluate<'a>(
+    pub(crate) fn evaluate<'a>(
         &'a self,
         row: &'a dyn Row,
         now: Option<i64>,
@@ -155,21 +155,25 @@ impl Checked {
         self.node.evaluate(row, now)
     }
 
-    /// Returns whether a filter keeps the row. Null does not.
-    pub fn keeps(&self, row: &dyn Row, now: Option<i64>) -> Result<bool, EvalError> {
+    /// Returns whether the row passes this filter. NULL counts as false.
+    pub(crate) fn matches(&self, row: &dyn Row, now: Option<i64>) -> Result<bool, EvalError> {
         Ok(self.evaluate(row, now)? == Value::Bool(true))
     }
 }
 
 /// Checks a condition.
-pub fn check_filter(expr: &Expr, scope: &Scope<'_>) -> Result<Checked, Failure> {
+pub(crate) fn check_filter(expr: &Expr, scope: &Scope<'_>) -> Result<TypedExpr, Failure> {
     expect(check(expr, scope)?, &BOOL, expr)
 }
 
-/// Checks the value of an assignment, the only place where NULL may stand.
-pub fn check_value(expr: &Expr, scope: &Scope<'_>, ty: &FieldType) -> Result<Checked, Failure> {
+/// Checks the value of an assignment, the only context that allows NULL.
+pub(crate) fn check_value(
+    expr: &Expr,
+    scope: &Scope<'_>,
+    ty: &FieldType,
+) -> Result<TypedExpr, Failure> {
     if expr.kind == ExprKind::Null {
-        return Ok(Checked {
+        return Ok(TypedExpr {
             node: Node::Constant(Value::Null),
             ty: ty.clone(),
             sensitive: false,
@@ -180,36 +184,36 @@ pub fn check_value(expr: &Expr, scope: &Scope<'_>, ty: &FieldType) -> Result<Che
 }
 
 /// Checks a literal of `BRANCH KEY { … }`, which takes the type of its key field.
-pub fn check_key_literal(expr: &Expr, ty: &FieldType) -> Result<Checked, Failure> {
+pub(crate) fn check_key_literal(expr: &Expr, ty: &FieldType) -> Result<TypedExpr, Failure> {
     let scope = Scope::default();
     check_value(expr, &scope, ty).or_else(|mismatch| {
-        let found = check(expr, &scope)?;
-        let to = match (scalar(&found.ty), scalar(ty)) {
+        let checked = check(expr, &scope)?;
+        let to = match (scalar(&checked.ty), scalar(ty)) {
             (Ok(Scalar::I64), Ok(to)) if is_number(to) => to,
             (Ok(Scalar::F64), Ok(to @ Scalar::F32))
             | (Ok(Scalar::String), Ok(to @ Scalar::Datetime)) => to,
             _ => return Err(mismatch),
         };
-        Ok(Checked::leaf(
-            Node::Apply(Operator::Cast(to), to, vec![found.node]),
+        Ok(TypedExpr::leaf(
+            Node::Apply(Operator::Cast(to), to, vec![checked.node]),
             to,
         ))
     })
 }
 
-fn expect(found: Checked, ty: &FieldType, expr: &Expr) -> Result<Checked, Failure> {
-    if found.ty != *ty {
+fn expect(checked: TypedExpr, ty: &FieldType, expr: &Expr) -> Result<TypedExpr, Failure> {
+    if checked.ty != *ty {
         return Err(Failure::at(
-            format!("expected {ty}, found {}", found.ty),
+            format!("expected {ty}, found {}", checked.ty),
             expr.span,
         ));
     }
-    Ok(found)
+    Ok(checked)
 }
 
-fn check(expr: &Expr, scope: &Scope<'_>) -> Result<Checked, Failure> {
+fn check(expr: &Expr, scope: &Scope<'_>) -> Result<TypedExpr, Failure> {
     let refuse = |message: String| Failure::at(message, expr.span);
-    let constant = |value, scalar| Ok(Checked::leaf(Node::Constant(value), scalar));
+    let constant = |value, scalar| Ok(TypedExpr::leaf(Node::Constant(value), scalar));
     let operator = match &expr.kind {
         ExprKind::Null => {
             return Err(refuse(
@@ -222,14 +226,16 @@ fn check(expr: &Expr, scope: &Scope<'_>) -> Result<Checked, Failure> {
         ExprKind::Duration(nanos) => {
             return constant(Value::Duration((*nanos).into()), Scalar::Duration)
         }
-        ExprKind::Text(text) => return Ok(Checked::leaf(Node::Text(text.clone()), Scalar::String)),
+        ExprKind::Text(text) => {
+            return Ok(TypedExpr::leaf(Node::Text(text.clone()), Scalar::String))
+        }
         ExprKind::Field { source, name } => return scope.resolve(*source, name).map_err(refuse),
         ExprKind::Call {
             function,
             arguments,
         } => match (function, arguments.as_slice()) {
             (Function::LeakSensitive, [inner]) => {
-                return Ok(Checked {
+                return Ok(TypedExpr {
                     sensitive: false,
                     ..check(inner, scope)?
                 })
@@ -237,7 +243,7 @@ fn check(expr: &Expr, scope: &Scope<'_>) -> Result<Checked, Failure> {
             _ => Operator::Call(*function),
         },
         ExprKind::In { items, .. } if !items.iter().all(is_constant) => {
-            return Err(refuse(absent::message(
+            return Err(refuse(unsupported::message(
                 "IN with items that are not constants",
             )));
         }
@@ -271,7 +277,7 @@ fn is_constant(expr: &Expr) -> bool {
     }
 }
 
-fn apply(operator: Operator, operands: Vec<Checked>) -> Result<Checked, String> {
+fn apply(operator: Operator, operands: Vec<TypedExpr>) -> Result<TypedExpr, String> {
     // Only is_null() accepts a list.
     let result = if operator == Operator::Call(Function::IsNull) && operands.len() == 1 {
         Scalar::Bool
@@ -287,7 +293,7 @@ fn apply(operator: Operator, operands: Vec<Checked>) -> Result<Checked, String> 
     };
     let sensitive = operands.iter().any(|operand| operand.sensitive);
     let nodes = operands.into_iter().map(|operand| operand.node).collect();
-    Ok(Checked {
+    Ok(TypedExpr {
         node: Node::Apply(operator, result, nodes),
         ty: FieldType::Scalar(result),
         sensitive,
@@ -298,7 +304,7 @@ fn apply(operator: Operator, operands: Vec<Checked>) -> Result<Checked, String> 
 fn scalar(ty: &FieldType) -> Result<Scalar, String> {
     match ty {
         FieldType::Scalar(scalar) => Ok(*scalar),
-        _ => Err(absent::message("operations on lists")),
+        _ => Err(unsupported::message("operations on lists")),
     }
 }
 
@@ -359,9 +365,9 @@ fn check_cast(from: Scalar, to: Scalar) -> Result<Scalar, String> {
     let cast = format!("{} AS {}", from.keyword(), to.keyword());
     match (from, to) {
         (Bytes, _) | (_, Bytes) => Err(format!("{cast} is not defined")),
-        // No verdict of Nervix is known for these.
+        // It is not known whether Nervix accepts these casts.
         (Bool | Datetime | Duration, Bool | Datetime | Duration) if from != to => {
-            Err(absent::message(&cast))
+            Err(unsupported::message(&cast))
         }
         _ => Ok(to),
     }

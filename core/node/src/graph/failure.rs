@@ -7,21 +7,21 @@ use crate::plexus::{Span, SyntaxError};
 
 /// A refused statement.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Failure {
+pub(crate) struct Failure {
     pub message: String,
     pub diagnostics: Vec<Diagnostic>,
 }
 
 impl Failure {
     /// Creates a failure without a span.
-    pub fn new(message: impl Into<String>) -> Self {
+    pub(crate) fn new(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
             diagnostics: Vec::new(),
         }
     }
 
-    pub fn at(message: impl Into<String>, span: Span) -> Self {
+    pub(crate) fn at(message: impl Into<String>, span: Span) -> Self {
         let message = message.into();
         Self {
             diagnostics: vec![diagnostic(message.clone(), span)],
@@ -29,12 +29,12 @@ impl Failure {
         }
     }
 
-    pub fn name(message: impl Into<String>, name: &Name) -> Self {
+    pub(crate) fn name(message: impl Into<String>, name: &Name) -> Self {
         Self::at(message, name.span)
     }
 
     /// Adds context and drops the spans, for an error that originates in another statement.
-    pub fn elsewhere(self, context: &str) -> Self {
+    pub(crate) fn with_context(self, context: &str) -> Self {
         Self::new(format!("{context}: {}", self.message))
     }
 }

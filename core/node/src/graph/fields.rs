@@ -9,7 +9,7 @@ use crate::plexus::ast::{Field, FieldType, Scalar};
 use crate::plexus::did_you_mean::hint;
 
 /// The time zone of every DATETIME column, spelled as the protocol wants it.
-pub const UTC: &str = "+00:00";
+pub(crate) const UTC: &str = "+00:00";
 
 fn wire_scalar(scalar: Scalar) -> wire::ScalarType {
     match scalar {
@@ -52,7 +52,7 @@ fn wire_type(field_type: &FieldType) -> wire::FieldType {
 }
 
 /// The fields as a RowSchema or an endpoint's description lists them.
-pub fn wire_fields(fields: &[Field]) -> Vec<wire::RowField> {
+pub(crate) fn wire_fields(fields: &[Field]) -> Vec<wire::RowField> {
     fields
         .iter()
         .map(|field| wire::RowField {
@@ -65,13 +65,13 @@ pub fn wire_fields(fields: &[Field]) -> Vec<wire::RowField> {
 }
 
 /// Returns the hint to append to an unknown-field error.
-pub fn field_hint(name: &str, fields: &[Field]) -> String {
+pub(crate) fn field_hint(name: &str, fields: &[Field]) -> String {
     let names = fields.iter().map(|field| field.name.text.as_str());
     hint(name, "the fields are", names)
 }
 
 /// The Arrow type of a field.
-pub fn arrow_type(field_type: &FieldType) -> DataType {
+pub(crate) fn arrow_type(field_type: &FieldType) -> DataType {
     match field_type {
         FieldType::Scalar(scalar) => match scalar {
             Scalar::U8 => DataType::UInt8,
@@ -98,17 +98,17 @@ pub fn arrow_type(field_type: &FieldType) -> DataType {
 }
 
 /// The child of a list.
-pub fn item_field(element: &FieldType) -> Arc<ArrowField> {
+pub(crate) fn item_field(element: &FieldType) -> Arc<ArrowField> {
     Arc::new(ArrowField::new("item", arrow_type(element), false))
 }
 
 /// Arrow counts fixed lists in 31 bits; the catalog refuses longer ones.
-pub fn fixed_size(length: u32) -> i32 {
+pub(crate) fn fixed_size(length: u32) -> i32 {
     i32::try_from(length).unwrap_or(i32::MAX)
 }
 
 /// The schema of every batch of a relay or an endpoint.
-pub fn arrow_schema(fields: &[Field]) -> SchemaRef {
+pub(crate) fn arrow_schema(fields: &[Field]) -> SchemaRef {
     let fields: Vec<ArrowField> = fields
         .iter()
         .map(|field| {

@@ -26,10 +26,10 @@ use crate::plexus::ast::{Kind, Model, Window};
 use nervix_wire::types::SubmissionRefusal;
 
 /// Maximum rows per submitted batch.
-pub const MAX_BATCH_ROWS: usize = 65_536;
+pub(crate) const MAX_BATCH_ROWS: usize = 65_536;
 
 #[derive(Debug, Clone)]
-pub struct Consumer {
+pub(crate) struct Consumer {
     pub emitter: String,
     pub opener: Opener,
     pub granted_batches: u64,
@@ -42,7 +42,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub fn new(emitter: String, opener: Opener, batches: u64, bytes: u64) -> Self {
+    pub(crate) fn new(emitter: String, opener: Opener, batches: u64, bytes: u64) -> Self {
         Self {
             emitter,
             opener,
@@ -63,7 +63,7 @@ impl Consumer {
 
 /// Everything that runs in one generation of a domain.
 #[derive(Debug, Clone)]
-pub struct Flow {
+pub(crate) struct Flow {
     pub generation: u64,
     clock: Option<PacedClock>,
     seed: [u8; 32],
@@ -117,7 +117,7 @@ fn contract(catalog: &Catalog, model: &Model) -> [u8; 32] {
 
 impl Flow {
     /// `seed` must be unique per process, domain and generation.
-    pub fn new(
+    pub(crate) fn new(
         generation: u64,
         clock: Option<PacedClock>,
         seed: [u8; 32],
@@ -154,7 +154,7 @@ impl Flow {
         }
     }
 
-    fn wall(&self, now: Now, logical: i64) -> Option<Now> {
+    fn to_wall_time(&self, now: Now, logical: i64) -> Option<Now> {
         match &self.clock {
             Some(clock) => clock
                 .wall_duration_until(now, logical)
@@ -166,7 +166,7 @@ impl Flow {
     // ---- models
 
     /// Starts the catalog's models that are not yet running.
-    pub fn sync(&mut self, catalog: &Catalog) -> Result<(), Failure> {
+    pub(crate) fn sync(&mut self, catalog: &Catalog) -> Result<(), Failure> {
         for model in catalog.iter() {
             let name = &model.name().text;
             match model {
@@ -233,26 +233,26 @@ impl Flow {
             if relay.entered.is_empty() {
                 continue;
             }
-            let reached = self
+            let read_position = self
                 .emitters
                 .values()
                 .flat_map(|emitter| &emitter.inlets)
                 .filter(|inlet| inlet.relay == *name)
                 .map(|inlet| inlet.position.0)
                 .min();
-            relay.trim(reached.unwrap_or(u64::MAX));
+            relay.trim(read_position.unwrap_or(u64::MAX));
         }
     }
 
-    pub fn ingestor(&self, name: &str) -> Option<&IngestorState> {
+    pub(crate) fn ingestor(&self, name: &str) -> Option<&IngestorState> {
         self.ingestors.get(name)
     }
 
-    pub fn emitter(&self, name: &str) -> Option<&EmitterState> {
+    pub(crate) fn emitter(&self, name: &str) -> Option<&EmitterState> {
         self.emitters.get(name)
     }
 
-    pub fn end_ingestor(&mut self, name: &str, reason: ProducerEndReason, message: &str) {
+    pub(crate) fn end_ingestor(&mut self, name: &str, reason: ProducerEndReason, message: &str) {
         if let Some(mut state) = self.ingestors.remove(name) {
             let mut outbox = Outbox::new();
             state.flush_all(&mut outbox);
@@ -261,7 +261,7 @@ impl Flow {
         }
     }
 
-    pub fn end_emitter(&mut self, name: &str, message: &str) {
+    pub(crate) fn end_emitter(&mut self, name: &str, message: &str) {
         let Some(state) = self.emitters.remove(name) else {
             return;
         };
@@ -276,12 +276,12 @@ impl Flow {
                         let start = if number == inlet.position.0 { row } else { 0 };
                         let rows = batch.rows().saturating_sub(start);
                         let origins = slice_origins(&batch.origins, start, rows);
-                        self.ledger.lose(&origins, message);
+                        self.ledger.mark_lost(&origins, message);
                     }
                 }
             }
         }
-        self.ledger.lose(&state.into_origins(), message);
+        self.ledger.mark_lost(&state.into_origins(), message);
         let readers: Vec<ConsumerId> = self
             .consumers
             .iter()
@@ -297,20 +297,20 @@ impl Flow {
         self.count_readers();
     }
 
-    /// Ends a relay whose endpoints ended before.
-    pub fn end_relay(&mut self, name: &str, message: &str) {
+    /// Removes a relay. Its endpoints must already have ended.
+    pub(crate) fn end_relay(&mut self, name: &str, message: &str) {
         if let Some(state) = self.relays.remove(name) {
             for batch in &state.waiting {
-                self.ledger.lose(&batch.origins, message);
+                self.ledger.mark_lost(&batch.origins, message);
             }
             for batch in &state.entered {
-                self.ledger.lose(&batch.origins, message);
+                self.ledger.mark_lost(&batch.origins, message);
             }
         }
     }
 
     /// Ends the models that depend on these relays or this schema. `sync` restarts them.
-    pub fn end_changed(
+    pub(crate) fn end_changed(
         &mut self,
         catalog: &Catalog,
         relays: &[String],
@@ -357,7 +357,7 @@ impl Flow {
     }
 
     /// Closes admission and starts draining.
-    pub fn begin_stop(&mut self) {
+    pub(crate) fn begin_stop(&mut self) {
         self.stopping = true;
         let names: Vec<String> = self.ingestors.keys().cloned().collect();
         for name in names {
@@ -373,7 +373,7 @@ impl Flow {
         }
     }
 
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         let mut relays = self.relays.values();
         self.stopping
             && self.ledger.is_settled()
@@ -382,7 +382,7 @@ impl Flow {
     }
 
     /// Ends the generation and all its endpoints.
-    pub fn end(mut self, reason: ProducerEndReason, message: &str) -> Vec<Effect> {
+    pub(crate) fn end(mut self, reason: ProducerEndReason, message: &str) -> Vec<Effect> {
         let names: Vec<String> = self.ingestors.keys().cloned().collect();
         for name in names {
             self.end_ingestor(&name, reason, message);
@@ -396,7 +396,7 @@ impl Flow {
 
     // ---- producers
 
-    pub fn suspend(&mut self, name: &str, suspended: bool) -> bool {
+    pub(crate) fn suspend(&mut self, name: &str, suspended: bool) -> bool {
         let Some(ingestor) = self.ingestors.get_mut(name) else {
             return false;
         };
@@ -407,7 +407,7 @@ impl Flow {
             } else {
                 ProducerAdmission::Open
             };
-            for producer in self.ledger.producers_of(name) {
+            for producer in self.ledger.ingestor_producers(name) {
                 self.ledger.effects.push(Effect::Admission {
                     producer,
                     admission,
@@ -417,7 +417,7 @@ impl Flow {
         true
     }
 
-    pub fn submit(&mut self, now: Now, id: ProducerId, tag: Tag, stream: &[u8]) {
+    pub(crate) fn submit(&mut self, now: Now, id: ProducerId, tag: Tag, stream: &[u8]) {
         match self.admit(now, id, tag, stream) {
             Ok(()) => (),
             Err((refusal, message)) => {
@@ -490,7 +490,7 @@ impl Flow {
         if held_back {
             return refuse(SubmissionRefusal::Busy, "the ingestor's relay is full");
         }
-        let batch = ipc::batch(&ingestor.fields, &ingestor.schema, MAX_BATCH_ROWS, stream)
+        let batch = ipc::read_batch(&ingestor.fields, &ingestor.schema, MAX_BATCH_ROWS, stream)
             .map_err(|defect| (refusal_for(defect.kind), defect.message))?;
         let moment = Moment {
             now,
@@ -508,7 +508,7 @@ impl Flow {
         let timeout = ingestor.mode.ack_timeout_nanos;
         let submission = self.ledger.admit(now, id, &name, tag, bytes, timeout);
         let mut outbox = Outbox::new();
-        let taken = ingestor.take(
+        let result = ingestor.route_batch(
             &batch,
             submission,
             admission,
@@ -516,13 +516,13 @@ impl Flow {
             &mut self.ledger,
             &mut outbox,
         );
-        let own = [Origin {
+        let initial_share = [Origin {
             submission: Some(submission),
             rows: 1,
         }];
-        match taken {
-            Ok(()) => self.ledger.acknowledge(now, &own),
-            Err(message) => self.ledger.reject(&own, &message),
+        match result {
+            Ok(()) => self.ledger.acknowledge(now, &initial_share),
+            Err(message) => self.ledger.reject(&initial_share, &message),
         }
         self.forward(outbox);
         Ok(())
@@ -538,21 +538,21 @@ impl Flow {
 
     // ---- consumers
 
-    pub fn add_consumer(&mut self, id: ConsumerId, consumer: Consumer) {
+    pub(crate) fn add_consumer(&mut self, id: ConsumerId, consumer: Consumer) {
         self.consumers.insert(id, consumer);
     }
 
-    pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
+    pub(crate) fn consumers(&self) -> impl Iterator<Item = &Consumer> {
         self.consumers.values()
     }
 
-    pub fn consumers_of(&self, emitter: &str) -> usize {
+    pub(crate) fn consumer_count(&self, emitter: &str) -> usize {
         self.consumers()
             .filter(|consumer| consumer.emitter == emitter)
             .count()
     }
 
-    pub fn read(&mut self, id: ConsumerId, tag: Tag) -> bool {
+    pub(crate) fn read(&mut self, id: ConsumerId, tag: Tag) -> bool {
         let Some(consumer) = self.consumers.get_mut(&id) else {
             return false;
         };
@@ -560,7 +560,7 @@ impl Flow {
         true
     }
 
-    pub fn cancel_read(&mut self, id: ConsumerId, tag: Tag) -> bool {
+    pub(crate) fn cancel_read(&mut self, id: ConsumerId, tag: Tag) -> bool {
         let Some(consumer) = self.consumers.get_mut(&id) else {
             return false;
         };
@@ -570,7 +570,7 @@ impl Flow {
     }
 
     /// Answers a consumer's reads, revokes its references and forgets it.
-    pub fn drop_consumer(&mut self, id: ConsumerId) -> bool {
+    pub(crate) fn drop_consumer(&mut self, id: ConsumerId) -> bool {
         let Some(consumer) = self.consumers.remove(&id) else {
             return false;
         };
@@ -588,13 +588,13 @@ impl Flow {
     }
 
     /// The emitter that a consumer reads.
-    pub fn emitter_of(&self, id: ConsumerId) -> Option<&str> {
+    pub(crate) fn consumer_emitter(&self, id: ConsumerId) -> Option<&str> {
         self.consumers
             .get(&id)
             .map(|consumer| consumer.emitter.as_str())
     }
 
-    pub fn settle(
+    pub(crate) fn settle(
         &mut self,
         now: Now,
         id: ConsumerId,
@@ -662,7 +662,7 @@ impl Flow {
     // ---- data flow
 
     /// Injects rows directly into a relay. Its subscriptions have already received them.
-    pub fn publish(&mut self, relay: &str, batches: Vec<RelayBatch>) {
+    pub(crate) fn publish(&mut self, relay: &str, batches: Vec<RelayBatch>) {
         if let Some(relay) = self
             .relays
             .get_mut(relay)
@@ -675,7 +675,7 @@ impl Flow {
     }
 
     /// Runs until no more progress is possible.
-    pub fn pump(
+    pub(crate) fn pump(
         &mut self,
         now: Now,
         readers: &mut BTreeMap<String, Vec<Reader>>,
@@ -695,28 +695,28 @@ impl Flow {
             ingestor.flush_due(moment.time, &mut outbox);
         }
         loop {
-            let mut moved = !outbox.is_empty();
+            let mut progressed = !outbox.is_empty();
             self.forward(std::mem::take(&mut outbox));
-            moved |= self.enter(moment, readers, states);
+            progressed |= self.fill_relays(moment, readers, states);
             for emitter in self.emitters.values_mut() {
-                moved |= emitter.collect(&self.relays, moment, &mut self.ledger, &mut outbox);
+                progressed |= emitter.collect(&self.relays, moment, &mut self.ledger, &mut outbox);
             }
             self.trim();
-            moved |= self.deliver(now);
-            if !moved {
+            progressed |= self.deliver(now);
+            if !progressed {
                 return;
             }
         }
     }
 
-    /// Lets batches into relays that have room.
-    fn enter(
+    /// Moves waiting batches into relays that have capacity.
+    fn fill_relays(
         &mut self,
         moment: Moment,
         readers: &mut BTreeMap<String, Vec<Reader>>,
         states: &mut BTreeMap<String, Materialized>,
     ) -> bool {
-        let mut moved = false;
+        let mut progressed = false;
         for (name, relay) in &mut self.relays {
             if relay.waiting.is_empty() {
                 continue;
@@ -724,19 +724,19 @@ impl Flow {
             let mut readers = readers.get_mut(name);
             let blocked = readers
                 .iter()
-                .any(|readers| readers.iter().any(|reader| !reader.room));
+                .any(|readers| readers.iter().any(|reader| !reader.has_capacity));
             while !blocked && relay.has_room() {
                 let Some(batch) = relay.pop_waiting() else {
                     break;
                 };
-                moved = true;
+                progressed = true;
                 relay.traffic.record(moment.now, batch.rows(), batch.bytes);
                 self.ledger.add_shares(&batch.origins, relay.attached);
                 self.ledger.acknowledge(moment.now, &batch.origins);
                 if let Some(last) = batch.rows().checked_sub(1).filter(|_| relay.materialized) {
                     let time = moment.time.unwrap_or(moment.now.0);
                     let state = states.entry(name.clone()).or_default();
-                    state.keep(&batch.source, batch.key.as_ref(), last, time);
+                    state.store(&batch.source, batch.key.as_ref(), last, time);
                 }
                 if let Some(readers) = readers.as_deref_mut() {
                     let deliveries = deliver_to_readers(&batch, moment.time, readers);
@@ -749,12 +749,12 @@ impl Flow {
                 }
             }
         }
-        moved
+        progressed
     }
 
-    /// Gives batches to reads, to the consumer that waited longest first.
+    /// Delivers batches to pending reads, longest-waiting consumer first.
     fn deliver(&mut self, now: Now) -> bool {
-        let mut moved = false;
+        let mut progressed = false;
         for (name, emitter) in &mut self.emitters {
             while let Some((number, batch)) = emitter.next_ready() {
                 let bytes = u64::try_from(batch.stream.len()).unwrap_or(u64::MAX);
@@ -775,7 +775,7 @@ impl Flow {
                 let Some(tag) = consumer.reads.pop_front() else {
                     break;
                 };
-                let Some(reference) = emitter.hand_out(number, *id, now) else {
+                let Some(reference) = emitter.deliver(number, *id, now) else {
                     break;
                 };
                 self.served += 1;
@@ -785,7 +785,7 @@ impl Flow {
                 let received = emitter.batch(number).map(|batch| EmitterBatchReceived {
                     identity: batch.identity,
                     reference,
-                    source_relay: emitter.relay_of(batch).to_string(),
+                    source_relay: emitter.source_relay(batch).to_string(),
                     branch_fingerprint: batch.fingerprint,
                     batch: batch.stream.clone(),
                     members: batch.members,
@@ -796,20 +796,20 @@ impl Flow {
                     tag,
                     received,
                 });
-                moved = true;
+                progressed = true;
             }
         }
-        moved
+        progressed
     }
 
     /// Returns when `pump` should next be called.
-    pub fn next_deadline(&self, now: Now) -> Option<Now> {
+    pub(crate) fn next_deadline(&self, now: Now) -> Option<Now> {
         let flushes = self
             .ingestors
             .values()
             .filter_map(IngestorState::next_flush)
             .chain(self.emitters.values().filter_map(EmitterState::next_flush))
-            .filter_map(|logical| self.wall(now, logical));
+            .filter_map(|logical| self.to_wall_time(now, logical));
         self.emitters
             .values()
             .filter_map(EmitterState::next_wake)
@@ -821,13 +821,13 @@ impl Flow {
     /// Counts rows by stage: buffered, waiting, in relays, collected, retained, delivered.
     #[cfg(test)]
     #[allow(clippy::indexing_slicing, clippy::unwrap_used)]
-    pub fn census(&self) -> Vec<u64> {
+    pub(crate) fn count_rows_by_stage(&self) -> Vec<u64> {
         let rows =
             |origins: &[Origin]| -> u64 { origins.iter().map(|origin| origin.rows as u64).sum() };
         let buffered = self
             .ingestors
             .values()
-            .flat_map(IngestorState::buffered)
+            .flat_map(IngestorState::buffered_origins)
             .map(|origin| origin.rows as u64)
             .sum();
         let waiting = self

@@ -22,9 +22,9 @@ use super::relay::{fail_rows, Failed, Outbox, RelayBatch};
 use crate::plexus::ast::{AckMode, Field, Flush, Ingestor, Timestamp};
 
 /// The code of a row whose time is not admitted.
-pub const VALIDATION: &str = "validation";
+pub(crate) const VALIDATION: &str = "validation";
 
-/// A branch by its key's identity; None for an unbranched relay.
+/// The encoded branch key, or `None` for an unbranched relay.
 type BufferKey = Option<Vec<u8>>;
 
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ struct Buffer {
 }
 
 #[derive(Debug, Clone)]
-pub struct IngestorState {
+pub(crate) struct IngestorState {
     pub mode: AckMode,
     pub fields: Arc<[Field]>,
     pub schema: SchemaRef,
@@ -60,14 +60,14 @@ struct RouteState {
 
 /// The current wall time and domain time.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment {
+pub(crate) struct Moment {
     pub now: Now,
     /// The domain's time.
     pub time: Option<i64>,
 }
 
 impl IngestorState {
-    pub fn new(
+    pub(crate) fn new(
         catalog: &Catalog,
         ingestor: &Ingestor,
         contract: [u8; 32],
@@ -107,7 +107,7 @@ impl IngestorState {
     }
 
     /// Returns every relay that the ingestor writes to, including those of error routes.
-    pub fn relays(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn relays(&self) -> impl Iterator<Item = &str> {
         self.routes
             .iter()
             .flat_map(|route| [Some(route.relay.as_str()), route.compiled.errors.relay()])
@@ -116,7 +116,7 @@ impl IngestorState {
 
     /// Routes the rows of an admitted batch, checking their timestamps against `admission`. The
     /// submission starts with one pending share.
-    pub fn take(
+    pub(crate) fn route_batch(
         &mut self,
         batch: &RecordBatch,
         submission: SubmissionId,
@@ -128,7 +128,7 @@ impl IngestorState {
         let mut failures = Failures::new();
         self.check_times(batch, admission, &mut failures);
         for route in &mut self.routes {
-            route.take(batch, submission, failures.clone(), moment, ledger, outbox)?;
+            route.route_batch(batch, submission, failures.clone(), moment, ledger, outbox)?;
         }
         Ok(())
     }
@@ -161,18 +161,18 @@ impl IngestorState {
         }
     }
 
-    pub fn flush_due(&mut self, time: Option<i64>, outbox: &mut Outbox) {
+    pub(crate) fn flush_due(&mut self, time: Option<i64>, outbox: &mut Outbox) {
         for route in &mut self.routes {
             route.flush_due(time, outbox);
         }
     }
 
-    pub fn flush_all(&mut self, outbox: &mut Outbox) {
+    pub(crate) fn flush_all(&mut self, outbox: &mut Outbox) {
         self.flush_due(None, outbox);
     }
 
     /// Returns the logical time of the next flush.
-    pub fn next_flush(&self) -> Option<i64> {
+    pub(crate) fn next_flush(&self) -> Option<i64> {
         self.routes
             .iter()
             .filter_map(|route| route.due.first())
@@ -181,7 +181,7 @@ impl IngestorState {
     }
 
     #[cfg(test)]
-    pub fn buffered(&self) -> impl Iterator<Item = &Origin> {
+    pub(crate) fn buffered_origins(&self) -> impl Iterator<Item = &Origin> {
         self.routes
             .iter()
             .flat_map(|route| route.buffers.values())
@@ -190,7 +190,7 @@ impl IngestorState {
 }
 
 impl RouteState {
-    fn take(
+    fn route_batch(
         &mut self,
         batch: &RecordBatch,
         submission: SubmissionId,
@@ -214,7 +214,7 @@ impl RouteState {
             .map_err(|error| error.to_string())?;
         let message = program::columns(self.compiled.program.fields(), output.columns())
             .ok_or("a column has another type")?;
-        let mut kept = program::kept(
+        let mut selected = program::filter_rows(
             self.compiled.filter.as_ref(),
             &reads,
             &message,
@@ -223,7 +223,7 @@ impl RouteState {
         let groups = match &self.compiled.key {
             None => vec![Group {
                 key: None,
-                rows: kept,
+                rows: selected,
             }],
             Some(key) => {
                 let reads = Reads {
@@ -232,15 +232,15 @@ impl RouteState {
                 };
                 let keys = key.run(&reads, &mut failures)?;
                 if !failures.is_empty() {
-                    kept.retain(|row| !failures.contains_key(row));
+                    selected.retain(|row| !failures.contains_key(row));
                 }
                 let columns =
                     program::columns(key.fields(), &keys).ok_or("a column has another type")?;
                 let columns: Vec<_> = key.fields().iter().zip(&columns).collect();
-                branch::split(&columns, kept.into_iter())?
+                branch::split(&columns, selected.into_iter())?
             }
         };
-        let whole = [Origin {
+        let all_rows = [Origin {
             submission: Some(submission),
             rows,
         }];
@@ -256,15 +256,15 @@ impl RouteState {
         let failed = Failed {
             fields: &self.input,
             batch,
-            origins: &whole,
+            origins: &all_rows,
             time: moment.time,
             failures,
         };
-        let owed = [Origin {
+        let failed_shares = [Origin {
             submission: Some(submission),
             rows: failed.failures.len(),
         }];
-        ledger.add_shares(&owed, 1);
+        ledger.add_shares(&failed_shares, 1);
         fail_rows(&self.compiled.errors, failed, moment.now, ledger, outbox);
         Ok(())
     }
@@ -323,7 +323,7 @@ impl RouteState {
             return;
         };
         self.due.remove(&(buffer.deadline, buffer_key.clone()));
-        let batches = match arrays::join(self.compiled.program.schema(), &buffer.batches) {
+        let batches = match arrays::concat_all(self.compiled.program.schema(), &buffer.batches) {
             Ok(joined) => vec![joined],
             // Too much text for one batch.
             Err(_) => buffer.batches,
@@ -332,10 +332,10 @@ impl RouteState {
         let mut start = 0;
         for batch in batches {
             let bytes = arrays::data_bytes(&batch).max(1);
-            let most = (batch.num_rows().saturating_mul(max_bytes) / bytes).max(1);
+            let max_rows = (batch.num_rows().saturating_mul(max_bytes) / bytes).max(1);
             let mut row = 0;
             while row < batch.num_rows() {
-                let rows = most.min(batch.num_rows() - row);
+                let rows = max_rows.min(batch.num_rows() - row);
                 let origins = slice_origins(&buffer.origins, start, rows);
                 let part = batch.slice(row, rows);
                 let key = buffer.key.clone();

@@ -26,7 +26,7 @@ use super::fields::{fixed_size, item_field, UTC};
 use crate::plexus::ast::{Field, FieldType, Scalar};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DefectKind {
+pub(crate) enum DefectKind {
     MalformedBatch,
     UnexpectedMessage,
     CompressedBatch,
@@ -37,7 +37,7 @@ pub enum DefectKind {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Defect {
+pub(crate) struct Defect {
     pub kind: DefectKind,
     pub message: String,
 }
@@ -50,7 +50,7 @@ impl Defect {
         }
     }
 
-    fn within(self, field: &str) -> Self {
+    fn in_field(self, field: &str) -> Self {
         Self::new(self.kind, format!("field `{field}`: {}", self.message))
     }
 }
@@ -82,7 +82,7 @@ fn next_metadata(rest: &[u8]) -> Result<(Option<&[u8]>, &[u8]), Defect> {
 }
 
 /// Splits off the body of a message.
-fn body<'a>(message: &Message<'_>, rest: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), Defect> {
+fn split_body<'a>(message: &Message<'_>, rest: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), Defect> {
     usize::try_from(message.bodyLength())
         .ok()
         .and_then(|length| rest.split_at_checked(length))
@@ -120,7 +120,7 @@ fn parts(stream: &[u8]) -> Result<Parts<'_>, Defect> {
         };
         let message = root_as_message(metadata)
             .map_err(|_| malformed("a message's metadata is malformed"))?;
-        let (body, after) = body(&message, after)?;
+        let (body, after) = split_body(&message, after)?;
         match message.header_type() {
             MessageHeader::Schema if schema.is_none() => schema = message.header_as_schema(),
             MessageHeader::RecordBatch if schema.is_some() && batch.is_none() => {
@@ -144,7 +144,7 @@ fn parts(stream: &[u8]) -> Result<Parts<'_>, Defect> {
 }
 
 /// Writes a batch as one canonical stream.
-pub fn stream(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
+pub(crate) fn write_stream(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema())?;
     writer.write(batch)?;
     writer.into_inner()
@@ -192,7 +192,7 @@ fn schema_difference(actual: &Schema, expected: &Schema) -> Option<String> {
 }
 
 /// Reads a stream with exactly these fields and at most `max_rows` rows.
-pub fn batch(
+pub(crate) fn read_batch(
     fields: &[Field],
     schema: &SchemaRef,
     max_rows: usize,
@@ -228,11 +228,11 @@ pub fn batch(
         .map(|field| {
             let array = reader
                 .array(&field.field_type, field.optional, None)
-                .map_err(|defect| defect.within(&field.name.text))?;
+                .map_err(|defect| defect.in_field(&field.name.text))?;
             if array.len() != rows {
                 return Err(
                     malformed("a column has another number of rows than the batch")
-                        .within(&field.name.text),
+                        .in_field(&field.name.text),
                 );
             }
             Ok(array)
@@ -293,7 +293,7 @@ where
         }
     }
 
-    /// The next buffer as values in place.
+    /// Reads the next buffer as typed values, without copying.
     fn values<T: ArrowNativeType>(&mut self, count: usize) -> Result<ScalarBuffer<T>, Defect> {
         let buffer = self.buffer()?;
         let bytes = count.checked_mul(std::mem::size_of::<T>());
@@ -310,10 +310,10 @@ where
         Ok(BooleanBuffer::new(buffer, 0, count))
     }
 
-    /// Offsets that ascend from zero or more to at most `end`.
+    /// Reads offsets, which must be ascending and within `0..=end`.
     fn offsets(&mut self, count: usize) -> Result<OffsetBuffer<i32>, Defect> {
         if count == 0 {
-            // A writer may leave the one offset of no values out.
+            // A writer may omit the offsets of an empty array.
             self.buffer()?;
             return Ok(OffsetBuffer::new_empty());
         }
@@ -402,17 +402,17 @@ where
                 element,
                 length: size,
             } => {
-                let size_of_one = usize::try_from(*size).unwrap_or(usize::MAX);
-                let wanted = size_of_one.checked_mul(length);
+                let list_size = usize::try_from(*size).unwrap_or(usize::MAX);
+                let expected = list_size.checked_mul(length);
                 let parent_nulls = NullBuffer::union(nulls.as_ref(), parent_nulls);
                 // Check the length against the body before allocating.
-                let fits = wanted.is_some_and(|wanted| wanted / 8 <= self.body.len());
+                let fits = expected.is_some_and(|expected| expected / 8 <= self.body.len());
                 let parent_nulls = match parent_nulls {
-                    Some(parent_nulls) if fits => Some(parent_nulls.expand(size_of_one)),
+                    Some(parent_nulls) if fits => Some(parent_nulls.expand(list_size)),
                     _ => None,
                 };
                 let child = self.array(element, false, parent_nulls.as_ref())?;
-                if wanted != Some(child.len()) {
+                if expected != Some(child.len()) {
                     return Err(malformed("a fixed list has another number of elements"));
                 }
                 return FixedSizeListArray::try_new(

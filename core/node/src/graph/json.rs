@@ -34,7 +34,11 @@ enum Content<'a> {
 }
 
 /// The rows as one batch; `rows` is an array of objects, or one object.
-pub fn batch(fields: &[Field], schema: &SchemaRef, rows: &Value) -> Result<RecordBatch, String> {
+pub(crate) fn to_batch(
+    fields: &[Field],
+    schema: &SchemaRef,
+    rows: &Value,
+) -> Result<RecordBatch, String> {
     let rows: &[Value] = match rows {
         Value::Array(rows) => rows,
         row => std::slice::from_ref(row),
@@ -105,13 +109,13 @@ fn array(name: &str, field_type: &FieldType, slots: &[Slot<'_>]) -> Result<Array
     }
 }
 
-fn type_mismatch(name: &str, slot: Slot<'_>, wanted: &str, found: &Value) -> String {
+fn type_mismatch(name: &str, slot: Slot<'_>, expected: &str, found: &Value) -> String {
     let mut text = found.to_string();
     if text.chars().count() > 60 {
         text = text.chars().take(60).collect::<String>() + "…";
     }
     format!(
-        "row {}, field `{name}`: expected {wanted}, found {text}",
+        "row {}, field `{name}`: expected {expected}, found {text}",
         slot.row
     )
 }
@@ -131,7 +135,7 @@ fn kind(value: &Value) -> &'static str {
 fn read<'a, T: Default>(
     name: &str,
     slots: &[Slot<'a>],
-    wanted: &str,
+    expected: &str,
     parse: impl Fn(&'a Value) -> Option<T>,
 ) -> Result<Vec<Option<T>>, String> {
     slots
@@ -141,7 +145,7 @@ fn read<'a, T: Default>(
             Content::Padding => Ok(Some(T::default())),
             Content::Value(value) => match parse(value) {
                 Some(parsed) => Ok(Some(parsed)),
-                None => Err(type_mismatch(name, *slot, wanted, value)),
+                None => Err(type_mismatch(name, *slot, expected, value)),
             },
         })
         .collect()
@@ -150,10 +154,10 @@ fn read<'a, T: Default>(
 fn primitive<T: ArrowPrimitiveType>(
     name: &str,
     slots: &[Slot<'_>],
-    wanted: &str,
+    expected: &str,
     parse: impl Fn(&Value) -> Option<T::Native>,
 ) -> Result<PrimitiveArray<T>, String> {
-    Ok(read(name, slots, wanted, parse)?.into_iter().collect())
+    Ok(read(name, slots, expected, parse)?.into_iter().collect())
 }
 
 /// Parses an integer literal within the range of `T`.
@@ -164,12 +168,15 @@ fn integer<T: std::str::FromStr>(value: &Value) -> Option<T> {
     }
 }
 
-fn finite<T: std::str::FromStr>(number: &Number, is_finite: impl Fn(&T) -> bool) -> Option<T> {
+fn parse_finite<T: std::str::FromStr>(
+    number: &Number,
+    is_finite: impl Fn(&T) -> bool,
+) -> Option<T> {
     number.to_string().parse().ok().filter(is_finite)
 }
 
 /// Returns the string value of an object whose only key is `key`.
-fn only<'a>(object: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
+fn single_key_value<'a>(object: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
     match object.get(key) {
         Some(Value::String(text)) if object.len() == 1 => Some(text),
         _ => None,
@@ -177,14 +184,14 @@ fn only<'a>(object: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
 }
 
 fn bits(object: &Map<String, Value>, digits: usize) -> Option<u64> {
-    let text = only(object, "bits")?;
-    let plain = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    u64::from_str_radix(text, 16).ok().filter(|_| plain)
+    let text = single_key_value(object, "bits")?;
+    let is_hex = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    u64::from_str_radix(text, 16).ok().filter(|_| is_hex)
 }
 
 fn f32_value(value: &Value) -> Option<f32> {
     match value {
-        Value::Number(number) => finite(number, |value: &f32| value.is_finite()),
+        Value::Number(number) => parse_finite(number, |value: &f32| value.is_finite()),
         Value::Object(object) => bits(object, 8)
             .and_then(|bits| u32::try_from(bits).ok())
             .map(f32::from_bits),
@@ -194,7 +201,7 @@ fn f32_value(value: &Value) -> Option<f32> {
 
 fn f64_value(value: &Value) -> Option<f64> {
     match value {
-        Value::Number(number) => finite(number, |value: &f64| value.is_finite()),
+        Value::Number(number) => parse_finite(number, |value: &f64| value.is_finite()),
         Value::Object(object) => bits(object, 16).map(f64::from_bits),
         _ => None,
     }
@@ -204,7 +211,7 @@ fn bytes_value(value: &Value) -> Option<Vec<u8>> {
     let Value::Object(object) = value else {
         return None;
     };
-    let digits = only(object, "hex")?
+    let digits = single_key_value(object, "hex")?
         .chars()
         .map(|digit| {
             digit
@@ -260,7 +267,7 @@ fn scalars(name: &str, scalar: Scalar, slots: &[Slot<'_>]) -> Result<ArrayRef, S
         Scalar::String => {
             let values = read(name, slots, "a text", Value::as_str)?;
             let bytes = values.iter().flatten().map(|text| text.len()).sum();
-            within_offsets(name, bytes)?;
+            check_offsets(name, bytes)?;
             let mut builder = StringBuilder::with_capacity(values.len(), bytes);
             for value in values {
                 builder.append_option(value);
@@ -270,7 +277,7 @@ fn scalars(name: &str, scalar: Scalar, slots: &[Slot<'_>]) -> Result<ArrayRef, S
         Scalar::Bytes => {
             let values = read(name, slots, "{\"hex\": pairs of hex digits}", bytes_value)?;
             let bytes = values.iter().flatten().map(Vec::len).sum();
-            within_offsets(name, bytes)?;
+            check_offsets(name, bytes)?;
             let mut builder = BinaryBuilder::with_capacity(values.len(), bytes);
             for value in values {
                 builder.append_option(value);
@@ -293,7 +300,7 @@ fn scalars(name: &str, scalar: Scalar, slots: &[Slot<'_>]) -> Result<ArrayRef, S
 /// Null fixed lists occupy their full length in Arrow, so a small input could exhaust memory.
 const MAX_ELEMENTS: usize = 1 << 24;
 
-fn within_elements(name: &str, total: usize) -> Result<(), String> {
+fn check_element_count(name: &str, total: usize) -> Result<(), String> {
     if total <= MAX_ELEMENTS {
         Ok(())
     } else {
@@ -304,7 +311,7 @@ fn within_elements(name: &str, total: usize) -> Result<(), String> {
 }
 
 /// Arrow's builders panic when their 31-bit offsets overflow.
-fn within_offsets(name: &str, total: usize) -> Result<(), String> {
+fn check_offsets(name: &str, total: usize) -> Result<(), String> {
     match i32::try_from(total) {
         Ok(_) => Ok(()),
         Err(_) => Err(format!(
@@ -313,7 +320,7 @@ fn within_offsets(name: &str, total: usize) -> Result<(), String> {
     }
 }
 
-/// The elements of each slot's array, and the child slots they make.
+/// Flattens the array in each slot into child slots.
 fn elements<'a>(
     name: &str,
     slot: &Slot<'a>,
@@ -356,7 +363,7 @@ fn list(name: &str, element: &FieldType, slots: &[Slot<'_>]) -> Result<ArrayRef,
     offsets.push(0);
     for slot in slots {
         elements(name, slot, &mut children)?;
-        within_offsets(name, children.len())?;
+        check_offsets(name, children.len())?;
         offsets.push(i32::try_from(children.len()).unwrap_or(i32::MAX));
     }
     let values = array(name, element, &children)?;
@@ -376,11 +383,11 @@ fn fixed_list(
     length: u32,
     slots: &[Slot<'_>],
 ) -> Result<ArrayRef, String> {
-    let wanted = usize::try_from(length).unwrap_or(usize::MAX);
+    let expected = usize::try_from(length).unwrap_or(usize::MAX);
     let mut children = Vec::new();
     for slot in slots {
         match elements(name, slot, &mut children)? {
-            Some(found) if found != wanted => {
+            Some(found) if found != expected => {
                 return Err(format!(
                     "row {}, field `{name}`: expected an array of {length} elements, found {found}",
                     slot.row
@@ -388,12 +395,12 @@ fn fixed_list(
             }
             Some(_) => (),
             None => {
-                within_elements(name, children.len().saturating_add(wanted))?;
+                check_element_count(name, children.len().saturating_add(expected))?;
                 let padding = Slot {
                     row: slot.row,
                     content: Content::Padding,
                 };
-                children.extend(std::iter::repeat_n(padding, wanted));
+                children.extend(std::iter::repeat_n(padding, expected));
             }
         }
     }

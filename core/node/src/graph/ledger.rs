@@ -16,17 +16,17 @@ use super::ids::{Now, Opener, ProducerId, Tag};
 use super::ingest::VALIDATION;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SubmissionId(u64);
+pub(crate) struct SubmissionId(u64);
 
 /// A run of rows and their submission, or `None` if they are untracked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub submission: Option<SubmissionId>,
     pub rows: usize,
 }
 
-/// Appends a run, joining it to the one before if that is of the same submission.
-pub fn push_origin(origins: &mut Vec<Origin>, origin: Origin) {
+/// Appends a run, merging it with the previous one if they share a submission.
+pub(crate) fn push_origin(origins: &mut Vec<Origin>, origin: Origin) {
     match origins.last_mut() {
         _ if origin.rows == 0 => (),
         Some(last) if last.submission == origin.submission => last.rows += origin.rows,
@@ -35,7 +35,7 @@ pub fn push_origin(origins: &mut Vec<Origin>, origin: Origin) {
 }
 
 /// Returns the origins of `rows` rows starting at `start`.
-pub fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Vec<Origin> {
+pub(crate) fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Vec<Origin> {
     let mut sliced = Vec::new();
     let (mut at, end) = (0, start + rows);
     for origin in origins {
@@ -55,7 +55,10 @@ pub fn slice_origins(origins: &[Origin], start: usize, rows: usize) -> Vec<Origi
 }
 
 /// Returns the origins of the given ascending row indices.
-pub fn select_origins(origins: &[Origin], rows: impl IntoIterator<Item = usize>) -> Vec<Origin> {
+pub(crate) fn select_origins(
+    origins: &[Origin],
+    rows: impl IntoIterator<Item = usize>,
+) -> Vec<Origin> {
     let mut selected = Vec::new();
     let mut runs = origins.iter();
     let (mut run, mut end) = (runs.next(), 0);
@@ -79,14 +82,14 @@ pub fn select_origins(origins: &[Origin], rows: impl IntoIterator<Item = usize>)
 
 /// An ingestor's outstanding work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct SourceCounts {
+pub(crate) struct SourceCounts {
     pub outstanding_batches: u64,
     pub outstanding_bytes: u64,
     pub admitted_batches: u64,
 }
 
 #[derive(Debug, Clone)]
-pub struct Producer {
+pub(crate) struct Producer {
     pub ingestor: String,
     pub opener: Opener,
     pub granted_batches: u64,
@@ -118,7 +121,7 @@ impl Submission {
 
 /// Producers, submissions and their pending effects.
 #[derive(Debug, Clone, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     newest: u64,
     submissions: BTreeMap<SubmissionId, Submission>,
     producers: BTreeMap<ProducerId, Producer>,
@@ -126,7 +129,7 @@ pub struct Ledger {
     pub effects: Vec<Effect>,
 }
 
-pub fn not_admitted(refusal: SubmissionRefusal) -> SubmissionDisposition {
+pub(crate) fn not_admitted(refusal: SubmissionRefusal) -> SubmissionDisposition {
     SubmissionDisposition::SubmissionNotAdmitted(SubmissionNotAdmitted { refusal })
 }
 
@@ -134,7 +137,7 @@ fn failed(failure: ProcessingFailure) -> SubmissionDisposition {
     SubmissionDisposition::SubmissionFailed(SubmissionFailed { failure })
 }
 
-fn unknown(cause: OutcomeUncertainty) -> SubmissionDisposition {
+fn unknown_outcome(cause: OutcomeUncertainty) -> SubmissionDisposition {
     SubmissionDisposition::SubmissionOutcomeUnknown(SubmissionOutcomeUnknown { cause })
 }
 
@@ -145,30 +148,30 @@ fn count(rows: usize) -> u64 {
 impl Ledger {
     // ---- producers
 
-    pub fn add_producer(&mut self, id: ProducerId, producer: Producer) {
+    pub(crate) fn add_producer(&mut self, id: ProducerId, producer: Producer) {
         self.producers.insert(id, producer);
     }
 
-    pub fn producer(&self, id: ProducerId) -> Option<&Producer> {
+    pub(crate) fn producer(&self, id: ProducerId) -> Option<&Producer> {
         self.producers.get(&id)
     }
 
-    pub fn producers(&self) -> impl Iterator<Item = (ProducerId, &Producer)> {
+    pub(crate) fn producers(&self) -> impl Iterator<Item = (ProducerId, &Producer)> {
         self.producers.iter().map(|(id, producer)| (*id, producer))
     }
 
-    pub fn producers_of(&self, ingestor: &str) -> Vec<ProducerId> {
+    pub(crate) fn ingestor_producers(&self, ingestor: &str) -> Vec<ProducerId> {
         self.producers()
             .filter(|(_, producer)| producer.ingestor == ingestor)
             .map(|(id, _)| id)
             .collect()
     }
 
-    pub fn counts(&self, ingestor: &str) -> SourceCounts {
+    pub(crate) fn counts(&self, ingestor: &str) -> SourceCounts {
         self.sources.get(ingestor).copied().unwrap_or_default()
     }
 
-    pub fn close_producer(&mut self, id: ProducerId) -> bool {
+    pub(crate) fn close_producer(&mut self, id: ProducerId) -> bool {
         let Some(producer) = self.producers.get_mut(&id) else {
             return false;
         };
@@ -191,12 +194,17 @@ impl Ledger {
         }
     }
 
-    pub fn abandon_producer(&mut self, id: ProducerId) {
+    pub(crate) fn abandon_producer(&mut self, id: ProducerId) {
         self.producers.remove(&id);
     }
 
     /// Resolves a producer's outstanding submissions, then ends it.
-    pub fn end_producer(&mut self, id: ProducerId, reason: ProducerEndReason, message: &str) {
+    pub(crate) fn end_producer(
+        &mut self,
+        id: ProducerId,
+        reason: ProducerEndReason,
+        message: &str,
+    ) {
         let cause = match reason {
             ProducerEndReason::OwnerLost => OutcomeUncertainty::OwnerLost,
             _ => OutcomeUncertainty::Interrupted,
@@ -208,7 +216,7 @@ impl Ledger {
             .map(|(id, _)| *id)
             .collect();
         for submission in outstanding {
-            self.resolve(submission, unknown(cause), message);
+            self.resolve(submission, unknown_outcome(cause), message);
         }
         if self.producers.remove(&id).is_some() {
             self.effects.push(Effect::ProducerEnded {
@@ -221,7 +229,7 @@ impl Ledger {
 
     // ---- submissions
 
-    pub fn answer(
+    pub(crate) fn answer(
         &mut self,
         producer: ProducerId,
         tag: Tag,
@@ -237,7 +245,7 @@ impl Ledger {
     }
 
     /// Admits a submission with one share, which the caller releases after adding the rows' shares.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         now: Now,
         producer: ProducerId,
@@ -272,7 +280,7 @@ impl Ledger {
     }
 
     /// Adds `times` shares for each row.
-    pub fn add_shares(&mut self, origins: &[Origin], times: u64) {
+    pub(crate) fn add_shares(&mut self, origins: &[Origin], times: u64) {
         for origin in origins {
             if let Some(submission) = origin
                 .submission
@@ -284,7 +292,7 @@ impl Ledger {
     }
 
     /// Releases one share for each row.
-    pub fn acknowledge(&mut self, now: Now, origins: &[Origin]) {
+    pub(crate) fn acknowledge(&mut self, now: Now, origins: &[Origin]) {
         for origin in origins {
             let Some(id) = origin.submission else {
                 continue;
@@ -301,14 +309,14 @@ impl Ledger {
     }
 
     /// Fails the submissions of these rows.
-    pub fn reject(&mut self, origins: &[Origin], message: &str) {
+    pub(crate) fn reject(&mut self, origins: &[Origin], message: &str) {
         for id in origins.iter().filter_map(|origin| origin.submission) {
             self.resolve(id, failed(ProcessingFailure::Rejected), message);
         }
     }
 
     /// Logs failed rows (ON MESSAGE ERROR LOG).
-    pub fn log(&mut self, node: &NodeRef, code: &str, rows: usize, message: &str) {
+    pub(crate) fn log(&mut self, node: &NodeRef, code: &str, rows: usize, message: &str) {
         let class = match code {
             VALIDATION => ErrorClass::Validation,
             TOO_LARGE => ErrorClass::Limit,
@@ -325,21 +333,25 @@ impl Ledger {
     }
 
     /// Resolves the submissions of lost rows with an unknown outcome.
-    pub fn lose(&mut self, origins: &[Origin], message: &str) {
+    pub(crate) fn mark_lost(&mut self, origins: &[Origin], message: &str) {
         for id in origins.iter().filter_map(|origin| origin.submission) {
-            self.resolve(id, unknown(OutcomeUncertainty::Interrupted), message);
+            self.resolve(
+                id,
+                unknown_outcome(OutcomeUncertainty::Interrupted),
+                message,
+            );
         }
     }
 
     /// Fails submissions that made no progress within the ACK timeout.
-    pub fn expire(&mut self, now: Now) {
-        let late: Vec<SubmissionId> = self
+    pub(crate) fn expire(&mut self, now: Now) {
+        let expired: Vec<SubmissionId> = self
             .submissions
             .iter()
             .filter(|(_, submission)| submission.deadline() <= now)
             .map(|(id, _)| *id)
             .collect();
-        for id in late {
+        for id in expired {
             self.resolve(
                 id,
                 failed(ProcessingFailure::AckTimedOut),
@@ -349,7 +361,7 @@ impl Ledger {
         }
     }
 
-    pub fn next_deadline(&self) -> Option<Now> {
+    pub(crate) fn next_deadline(&self) -> Option<Now> {
         self.submissions.values().map(Submission::deadline).min()
     }
 
@@ -371,31 +383,35 @@ impl Ledger {
     }
 
     /// Resolves an ingestor's submissions and ends its producers.
-    pub fn end_source(&mut self, ingestor: &str, reason: ProducerEndReason, message: &str) {
-        for producer in self.producers_of(ingestor) {
+    pub(crate) fn end_source(&mut self, ingestor: &str, reason: ProducerEndReason, message: &str) {
+        for producer in self.ingestor_producers(ingestor) {
             self.end_producer(producer, reason, message);
         }
         // Submissions of abandoned producers.
-        let left: Vec<SubmissionId> = self
+        let remaining: Vec<SubmissionId> = self
             .submissions
             .iter()
             .filter(|(_, submission)| submission.ingestor == ingestor)
             .map(|(id, _)| *id)
             .collect();
-        for id in left {
-            self.resolve(id, unknown(OutcomeUncertainty::Interrupted), message);
+        for id in remaining {
+            self.resolve(
+                id,
+                unknown_outcome(OutcomeUncertainty::Interrupted),
+                message,
+            );
         }
         self.sources.remove(ingestor);
     }
 
     /// Whether every submission has its outcome.
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.submissions.is_empty()
     }
 
     /// Returns the total number of pending shares.
     #[cfg(test)]
-    pub fn pending(&self) -> u64 {
+    pub(crate) fn pending(&self) -> u64 {
         self.submissions
             .values()
             .map(|submission| submission.pending)

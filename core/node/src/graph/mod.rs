@@ -48,17 +48,17 @@ use nervix_wire::types::{
 };
 use nervix_wire::ProtocolVersion;
 
-pub use delivery::{Delivery, Published, RowsPayload};
-pub use effects::Effect;
-pub use failure::Failure;
-pub use ids::{ConsumerId, Now, Opener, ProducerId, SubscriptionId, Tag};
-pub use resources::ResourceVersion;
-pub use staging::TransactionEffect;
+pub(crate) use delivery::{Delivery, Published, RowsPayload};
+pub(crate) use effects::Effect;
+pub(crate) use failure::Failure;
+pub(crate) use ids::{ConsumerId, Now, Opener, ProducerId, SubscriptionId, Tag};
+pub(crate) use resources::ResourceVersion;
+pub(crate) use staging::TransactionEffect;
 
 use crate::plexus::ast::{Kind, Statement, Subscription};
 use crate::plexus::did_you_mean::hint;
 use crate::plexus::parse::parse_script;
-use crate::plexus::print::Listed;
+use crate::plexus::print::CommaSeparated;
 use delivery::{Reader, RelayShape, Source};
 use domain::Domain;
 use endpoints::Endpoints;
@@ -66,16 +66,16 @@ use expr::{Context, Scope};
 
 /// The cluster context in which a statement runs.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterStatus {
+pub(crate) struct ClusterStatus {
     /// Selects the available types and the syntax of SHOW CREATE.
     pub protocol: ProtocolVersion,
     /// Whether STOP drains in-flight rows.
-    pub finishes: bool,
+    pub drains_on_stop: bool,
     pub nodes: Vec<NodeStatus>,
 }
 
 #[derive(Debug, Clone)]
-pub struct NodeStatus {
+pub(crate) struct NodeStatus {
     pub name: String,
     pub grpc_uri: String,
     pub running: bool,
@@ -83,13 +83,13 @@ pub struct NodeStatus {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Disposition {
+pub(crate) enum Disposition {
     Completed { already_existed: bool },
     Failed,
 }
 
 #[derive(Debug, Clone)]
-pub struct StatementResult {
+pub(crate) struct StatementResult {
     pub disposition: Disposition,
     pub message: String,
     pub diagnostics: Vec<Diagnostic>,
@@ -104,14 +104,14 @@ pub struct StatementResult {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeliveryMode {
+pub(crate) enum DeliveryMode {
     Blocking,
     Dropping,
 }
 
 /// A subscription that was just opened.
 #[derive(Debug, Clone)]
-pub struct OpenedSubscription {
+pub(crate) struct OpenedSubscription {
     pub id: SubscriptionId,
     pub name: String,
     pub domain: String,
@@ -122,14 +122,14 @@ pub struct OpenedSubscription {
 
 /// Why a subscription is not opened.
 #[derive(Debug, Clone, PartialEq)]
-pub struct NotSubscribed {
+pub(crate) struct SubscribeError {
     pub refusal: SubscriptionRefusal,
     pub message: String,
     pub diagnostics: Vec<Diagnostic>,
 }
 
-impl NotSubscribed {
-    pub fn new(refusal: SubscriptionRefusal, failure: Failure) -> Self {
+impl SubscribeError {
+    pub(crate) fn new(refusal: SubscriptionRefusal, failure: Failure) -> Self {
         let Failure {
             message,
             diagnostics,
@@ -144,7 +144,7 @@ impl NotSubscribed {
 
 /// Every domain with its models and the subscriptions on them.
 #[derive(Debug, Clone, Default)]
-pub struct World {
+pub(crate) struct World {
     domains: BTreeMap<String, Domain>,
     /// The newest subscription's number.
     subscriptions: u64,
@@ -152,12 +152,12 @@ pub struct World {
 }
 
 impl World {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// Runs one statement that is a command; `domain` is the one the request names.
-    pub fn execute(
+    pub(crate) fn execute(
         &mut self,
         now: Now,
         cluster: &ClusterStatus,
@@ -172,65 +172,65 @@ impl World {
     }
 
     /// Returns whether a follower can serve this query. Unrecognized queries go to the leader.
-    pub fn served_by_any_node(query: &str) -> bool {
+    pub(crate) fn served_by_any_node(query: &str) -> bool {
         command::served_by_any_node(query)
     }
 
     /// In name order.
-    pub fn domains(&self) -> Vec<DomainInfo> {
+    pub(crate) fn domains(&self) -> Vec<DomainInfo> {
         self.domains.values().map(Domain::info).collect()
     }
 
-    pub fn has_domain(&self, domain: &str) -> bool {
+    pub(crate) fn has_domain(&self, domain: &str) -> bool {
         self.domains.contains_key(domain)
     }
 
     /// Returns the error message for an unknown domain. USE is client-side, so a client can select
     /// one.
-    pub fn no_domain(&self, name: &str) -> String {
-        let known = self.domains.keys().map(String::as_str);
+    pub(crate) fn unknown_domain_message(&self, name: &str) -> String {
+        let names = self.domains.keys().map(String::as_str);
         format!(
             "there is no domain `{name}`{}",
-            hint(name, "there are", known)
+            hint(name, "there are", names)
         )
     }
 
     /// The fields of a relay's rows, as CREATE SCHEMA has them.
-    pub fn relay_fields(&self, domain: &str, relay: &str) -> Result<String, String> {
+    pub(crate) fn relay_fields(&self, domain: &str, relay: &str) -> Result<String, String> {
         let entry = self
             .domains
             .get(domain)
-            .ok_or_else(|| self.no_domain(domain))?;
+            .ok_or_else(|| self.unknown_domain_message(domain))?;
         match entry.catalog.relay_view(relay) {
-            Some(view) => Ok(Listed(view.fields).to_string()),
-            None => Err(entry.catalog.missing(Kind::Relay, relay)),
+            Some(view) => Ok(CommaSeparated(view.fields).to_string()),
+            None => Err(entry.catalog.not_found_message(Kind::Relay, relay)),
         }
     }
 
     /// Runs a single CREATE SUBSCRIPTION statement. The session must enforce unique names.
-    pub fn subscribe(
+    pub(crate) fn subscribe(
         &mut self,
         domain: &str,
         statement: &str,
-    ) -> Result<OpenedSubscription, NotSubscribed> {
-        let refused = |refusal| move |failure| NotSubscribed::new(refusal, failure);
-        let declared = parse_subscription(statement)
-            .map_err(refused(SubscriptionRefusal::InvalidStatement))?;
+    ) -> Result<OpenedSubscription, SubscribeError> {
+        let refuse = |refusal| move |failure| SubscribeError::new(refusal, failure);
+        let declared =
+            parse_subscription(statement).map_err(refuse(SubscriptionRefusal::InvalidStatement))?;
         let Some(domain) = self.domains.get_mut(domain) else {
-            let missing = Failure::new(self.no_domain(domain));
-            return Err(refused(SubscriptionRefusal::DomainNotFound)(missing));
+            let missing = Failure::new(self.unknown_domain_message(domain));
+            return Err(refuse(SubscriptionRefusal::DomainNotFound)(missing));
         };
         let view = domain
             .catalog
             .find_relay(&declared.relay)
-            .map_err(refused(SubscriptionRefusal::RelayNotFound))?;
+            .map_err(refuse(SubscriptionRefusal::RelayNotFound))?;
         let scope = Scope::new(Context::Subscription, view.fields);
         let filter = declared
             .filter
             .as_ref()
             .map(|filter| expr::check_filter(filter, &scope))
             .transpose()
-            .map_err(refused(SubscriptionRefusal::InvalidFilter))?;
+            .map_err(refuse(SubscriptionRefusal::InvalidFilter))?;
         let schema = delivery::row_schema(&view);
         self.subscriptions += 1;
         let id = SubscriptionId(self.subscriptions);
@@ -255,8 +255,8 @@ impl World {
         })
     }
 
-    /// Forgets a subscription; false when it is not there (deleted, or ended by a statement).
-    pub fn unsubscribe(&mut self, id: SubscriptionId) -> bool {
+    /// Removes a subscription. Returns false if it was already deleted or ended.
+    pub(crate) fn unsubscribe(&mut self, id: SubscriptionId) -> bool {
         self.domains
             .values_mut()
             .any(|domain| domain.remove_reader(id))
@@ -264,7 +264,7 @@ impl World {
 
     /// Publishes a JSON row or array of rows as one batch. This bypasses the ingestors, so the
     /// domain need not be running.
-    pub fn publish_json(
+    pub(crate) fn publish_json(
         &mut self,
         now: Now,
         domain: &str,
@@ -272,12 +272,12 @@ impl World {
         rows: &serde_json::Value,
     ) -> Result<Published, String> {
         self.publish(now, domain, relay, |shape| {
-            json::batch(&shape.fields, &shape.schema, rows)
+            json::to_batch(&shape.fields, &shape.schema, rows)
         })
     }
 
     /// Publishes one canonical Arrow IPC stream as one batch.
-    pub fn publish_ipc(
+    pub(crate) fn publish_ipc(
         &mut self,
         now: Now,
         domain: &str,
@@ -285,7 +285,7 @@ impl World {
         stream: &[u8],
     ) -> Result<Published, String> {
         self.publish(now, domain, relay, |shape| {
-            ipc::batch(&shape.fields, &shape.schema, usize::MAX, stream)
+            ipc::read_batch(&shape.fields, &shape.schema, usize::MAX, stream)
                 .map_err(|defect| defect.message)
         })
     }
@@ -298,10 +298,10 @@ impl World {
         batch: impl FnOnce(&RelayShape) -> Result<arrow_array::RecordBatch, String>,
     ) -> Result<Published, String> {
         let Some(domain) = self.domains.get_mut(domain) else {
-            return Err(self.no_domain(domain));
+            return Err(self.unknown_domain_message(domain));
         };
         let Some(view) = domain.catalog.relay_view(relay) else {
-            return Err(domain.catalog.missing(Kind::Relay, relay));
+            return Err(domain.catalog.not_found_message(Kind::Relay, relay));
         };
         let shape = RelayShape::new(&view)?;
         let batch = batch(&shape)?;
@@ -326,7 +326,7 @@ impl World {
     }
 
     /// Completions at a byte offset of `input`; `page_size` 1 to 100.
-    pub fn suggest(
+    pub(crate) fn suggest(
         &self,
         protocol: ProtocolVersion,
         domain: Option<&str>,

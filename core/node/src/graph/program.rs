@@ -9,12 +9,12 @@ use arrow_schema::SchemaRef;
 use super::arrays::{self, ScalarBuilder};
 use super::columns::Column;
 use super::eval::{Row, Slot, Value};
-use super::expr::Checked;
+use super::expr::TypedExpr;
 use super::fields::arrow_schema;
 use crate::plexus::ast::{Field, FieldType};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RowFailure {
+pub(crate) struct RowFailure {
     pub code: &'static str,
     /// The clause that failed, as `error.operation` reads it.
     pub operation: &'static str,
@@ -22,22 +22,22 @@ pub struct RowFailure {
 }
 
 /// The first failure of each row, by row index.
-pub type Failures = BTreeMap<usize, RowFailure>;
+pub(crate) type Failures = BTreeMap<usize, RowFailure>;
 
 /// The error code for a failed expression.
-pub const EVALUATION: &str = "evaluation";
+pub(crate) const EVALUATION: &str = "evaluation";
 
 #[derive(Debug, Clone)]
-pub struct Program {
+pub(crate) struct Program {
     fields: Arc<[Field]>,
     schema: SchemaRef,
     /// Assignments in order. The last one to a column wins.
-    steps: Vec<(usize, Checked)>,
+    steps: Vec<(usize, TypedExpr)>,
 }
 
 /// The rows a construction reads.
 #[derive(Clone, Copy)]
-pub struct Reads<'a> {
+pub(crate) struct Reads<'a> {
     pub input: &'a RecordBatch,
     pub input_columns: &'a [Column<'a>],
     /// The route's finished rows, while their branch keys are computed.
@@ -49,7 +49,7 @@ pub struct Reads<'a> {
 }
 
 /// One row of [`Reads`].
-pub struct ReadRow<'a> {
+pub(crate) struct ReadRow<'a> {
     pub input: &'a [Column<'a>],
     pub target: &'a [Column<'a>],
     pub message: &'a [Column<'a>],
@@ -73,8 +73,8 @@ impl<'a> Row for ReadRow<'a> {
     }
 }
 
-/// Typed columns of a batch; None when it is not of these types.
-pub fn columns<'a>(fields: &[Field], arrays: &'a [ArrayRef]) -> Option<Vec<Column<'a>>> {
+/// Returns a batch's typed columns, or `None` on a type mismatch.
+pub(crate) fn columns<'a>(fields: &[Field], arrays: &'a [ArrayRef]) -> Option<Vec<Column<'a>>> {
     fields
         .iter()
         .zip(arrays)
@@ -83,7 +83,7 @@ pub fn columns<'a>(fields: &[Field], arrays: &'a [ArrayRef]) -> Option<Vec<Colum
 }
 
 impl Program {
-    pub fn new(target: &[Field], steps: Vec<(usize, Checked)>) -> Self {
+    pub(crate) fn new(target: &[Field], steps: Vec<(usize, TypedExpr)>) -> Self {
         Self {
             fields: target.into(),
             schema: arrow_schema(target),
@@ -91,16 +91,20 @@ impl Program {
         }
     }
 
-    pub fn schema(&self) -> &SchemaRef {
+    pub(crate) fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    pub fn fields(&self) -> &Arc<[Field]> {
+    pub(crate) fn fields(&self) -> &Arc<[Field]> {
         &self.fields
     }
 
     /// Builds one output row per input row. The values of rows in `failures` are unspecified.
-    pub fn run(&self, reads: &Reads<'_>, failures: &mut Failures) -> Result<Vec<ArrayRef>, String> {
+    pub(crate) fn run(
+        &self,
+        reads: &Reads<'_>,
+        failures: &mut Failures,
+    ) -> Result<Vec<ArrayRef>, String> {
         let rows = reads.input.num_rows();
         let mut output = self
             .fields
@@ -129,7 +133,7 @@ impl Program {
     fn evaluate(
         &self,
         field: &Field,
-        value: &Checked,
+        value: &TypedExpr,
         reads: &Reads<'_>,
         output: &[ArrayRef],
         failures: &mut Failures,
@@ -182,20 +186,20 @@ impl Program {
     }
 }
 
-/// The rows, among those that did not fail, that a filter keeps.
-pub fn kept(
-    filter: Option<&Checked>,
+/// Returns the rows that pass the filter, excluding failed ones.
+pub(crate) fn filter_rows(
+    filter: Option<&TypedExpr>,
     reads: &Reads<'_>,
     message: &[Column<'_>],
     failures: &mut Failures,
 ) -> Vec<usize> {
-    let mut kept = Vec::with_capacity(reads.input.num_rows());
+    let mut selected = Vec::with_capacity(reads.input.num_rows());
     for row in 0..reads.input.num_rows() {
         if failures.contains_key(&row) {
             continue;
         }
         let Some(filter) = filter else {
-            kept.push(row);
+            selected.push(row);
             continue;
         };
         let read = ReadRow {
@@ -205,8 +209,8 @@ pub fn kept(
             error: None,
             row,
         };
-        match filter.keeps(&read, reads.now) {
-            Ok(true) => kept.push(row),
+        match filter.matches(&read, reads.now) {
+            Ok(true) => selected.push(row),
             Ok(false) => (),
             Err(error) => {
                 failures.insert(
@@ -220,5 +224,5 @@ pub fn kept(
             }
         }
     }
-    kept
+    selected
 }

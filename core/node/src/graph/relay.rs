@@ -17,11 +17,11 @@ use super::snapshot::Traffic;
 use crate::plexus::ast::{Field, Relay};
 
 /// Admission pauses when more than this is waiting to enter a relay.
-pub const MAX_WAITING_BYTES: usize = 32 << 20;
+pub(crate) const MAX_WAITING_BYTES: usize = 32 << 20;
 
 /// Rows of one branch on their way through a relay.
 #[derive(Debug, Clone)]
-pub struct RelayBatch {
+pub(crate) struct RelayBatch {
     pub source: Arc<Source>,
     pub key: Option<Arc<BranchKey>>,
     pub origins: Vec<Origin>,
@@ -29,7 +29,7 @@ pub struct RelayBatch {
 }
 
 impl RelayBatch {
-    pub fn new(
+    pub(crate) fn new(
         batch: RecordBatch,
         fields: &Arc<[Field]>,
         key: Option<Arc<BranchKey>>,
@@ -46,16 +46,16 @@ impl RelayBatch {
         }
     }
 
-    pub fn rows(&self) -> usize {
+    pub(crate) fn rows(&self) -> usize {
         self.source.batch.num_rows()
     }
 }
 
 /// Batches with the names of their destination relays.
-pub type Outbox = Vec<(String, RelayBatch)>;
+pub(crate) type Outbox = Vec<(String, RelayBatch)>;
 
 #[derive(Debug, Clone)]
-pub struct RelayState {
+pub(crate) struct RelayState {
     pub capacity: usize,
     /// Whether the last row of each branch is kept.
     pub materialized: bool,
@@ -71,7 +71,7 @@ pub struct RelayState {
 }
 
 impl RelayState {
-    pub fn new(relay: &Relay) -> Self {
+    pub(crate) fn new(relay: &Relay) -> Self {
         Self {
             capacity: Self::capacity(relay),
             materialized: relay.materialized,
@@ -85,48 +85,48 @@ impl RelayState {
         }
     }
 
-    pub fn capacity(relay: &Relay) -> usize {
+    pub(crate) fn capacity(relay: &Relay) -> usize {
         usize::try_from(relay.capacity()).unwrap_or(usize::MAX)
     }
 
-    pub fn push(&mut self, batch: RelayBatch) {
+    pub(crate) fn push(&mut self, batch: RelayBatch) {
         if batch.rows() > 0 {
             self.waiting_bytes = self.waiting_bytes.saturating_add(batch.bytes);
             self.waiting.push_back(batch);
         }
     }
 
-    pub fn pop_waiting(&mut self) -> Option<RelayBatch> {
+    pub(crate) fn pop_waiting(&mut self) -> Option<RelayBatch> {
         let batch = self.waiting.pop_front()?;
         self.waiting_bytes = self.waiting_bytes.saturating_sub(batch.bytes);
         Some(batch)
     }
 
     /// Returns the next batch number.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.first + u64::try_from(self.entered.len()).unwrap_or(u64::MAX)
     }
 
-    pub fn batch(&self, number: u64) -> Option<&Arc<RelayBatch>> {
+    pub(crate) fn batch(&self, number: u64) -> Option<&Arc<RelayBatch>> {
         let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
         self.entered.get(index)
     }
 
     /// Drops the batches before `number`.
-    pub fn trim(&mut self, number: u64) {
+    pub(crate) fn trim(&mut self, number: u64) {
         while self.first < number && self.entered.pop_front().is_some() {
             self.first += 1;
         }
     }
 
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.emitters == 0 || self.entered.len() < self.capacity
     }
 }
 
 /// The ON MESSAGE ERROR policy.
 #[derive(Debug, Clone)]
-pub enum ErrorPolicy {
+pub(crate) enum ErrorPolicy {
     /// Emit a notice that names the endpoint.
     Log(NodeRef),
     Ignore,
@@ -137,7 +137,7 @@ pub enum ErrorPolicy {
 }
 
 impl ErrorPolicy {
-    pub fn relay(&self) -> Option<&str> {
+    pub(crate) fn relay(&self) -> Option<&str> {
         match self {
             ErrorPolicy::SendTo { relay, .. } => Some(relay),
             ErrorPolicy::Log(_) | ErrorPolicy::Ignore => None,
@@ -145,8 +145,8 @@ impl ErrorPolicy {
     }
 }
 
-/// Rows that failed, out of a batch that an endpoint read.
-pub struct Failed<'a> {
+/// The failed rows of an endpoint's input batch.
+pub(crate) struct Failed<'a> {
     pub fields: &'a [Field],
     pub batch: &'a RecordBatch,
     pub failures: Failures,
@@ -157,7 +157,7 @@ pub struct Failed<'a> {
 }
 
 /// Applies the error policy to failed rows.
-pub fn fail_rows(
+pub(crate) fn fail_rows(
     policy: &ErrorPolicy,
     failed: Failed<'_>,
     now: Now,
@@ -176,28 +176,28 @@ pub fn fail_rows(
         ErrorPolicy::Ignore => ledger.acknowledge(now, &origins),
         ErrorPolicy::SendTo { relay, program } => match send_to(program, &failed) {
             Ok((batch, lost)) => {
-                let nobodys: Vec<Origin> = vec![Origin {
+                let untracked: Vec<Origin> = vec![Origin {
                     submission: None,
                     rows: batch.num_rows(),
                 }];
                 // Reject rows whose error row could not be built, and acknowledge the rest.
-                let (mut refused, mut done) = (Vec::new(), Vec::new());
+                let (mut refused, mut acknowledged) = (Vec::new(), Vec::new());
                 for (index, row) in failed.failures.keys().enumerate() {
                     let origin = select_origins(failed.origins, [*row]);
-                    let into = if lost.contains_key(&index) {
+                    let destination = if lost.contains_key(&index) {
                         &mut refused
                     } else {
-                        &mut done
+                        &mut acknowledged
                     };
                     for origin in origin {
-                        push_origin(into, origin);
+                        push_origin(destination, origin);
                     }
                 }
                 outbox.push((
                     relay.clone(),
-                    RelayBatch::new(batch, program.fields(), None, nobodys),
+                    RelayBatch::new(batch, program.fields(), None, untracked),
                 ));
-                ledger.acknowledge(now, &done);
+                ledger.acknowledge(now, &acknowledged);
                 if let Some(failure) = lost.values().next() {
                     ledger.reject(&refused, &failure.message);
                 }
@@ -225,7 +225,7 @@ fn send_to(program: &Program, failed: &Failed<'_>) -> Result<(RecordBatch, Failu
     let output = program.run(&reads, &mut lost)?;
     let batch = arrays::batch(program.schema(), output, input.num_rows())
         .map_err(|error| error.to_string())?;
-    let kept = program::kept(None, &reads, &[], &mut lost);
+    let kept = program::filter_rows(None, &reads, &[], &mut lost);
     let batch = arrays::select(&batch, &kept).map_err(|error| error.to_string())?;
     Ok((batch, lost))
 }

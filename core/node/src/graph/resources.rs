@@ -16,7 +16,7 @@ const MAX_LISTED_ENTRIES: usize = 100_000;
 
 /// One upload that was installed.
 #[derive(Debug)]
-pub struct ResourceVersion {
+pub(crate) struct ResourceVersion {
     pub number: u64,
     pub upload_identity: String,
     pub archive: Spool,
@@ -57,7 +57,7 @@ impl ResourceVersion {
     }
 }
 
-pub fn describe(domain: &Domain, resource: &str) -> ResourceDescription {
+pub(crate) fn describe(domain: &Domain, resource: &str) -> ResourceDescription {
     let versions = domain.versions(resource);
     ResourceDescription {
         resource: resource.to_owned(),
@@ -68,14 +68,14 @@ pub fn describe(domain: &Domain, resource: &str) -> ResourceDescription {
 }
 
 impl World {
-    pub fn has_resource(&self, domain: &str, resource: &str) -> bool {
+    pub(crate) fn has_resource(&self, domain: &str, resource: &str) -> bool {
         self.domains
             .get(domain)
             .is_some_and(|domain| domain.catalog.get(Kind::Resource, resource).is_some())
     }
 
     /// Finds a version, with its domain and resource, by upload identity.
-    pub fn uploaded(&self, identity: &str) -> Option<(&str, &str, &ResourceVersion)> {
+    pub(crate) fn find_upload(&self, identity: &str) -> Option<(&str, &str, &ResourceVersion)> {
         self.domains.values().find_map(|domain| {
             domain.resources.iter().find_map(|(resource, versions)| {
                 let installed = versions
@@ -87,7 +87,12 @@ impl World {
     }
 
     /// Adds a version to a declared resource and returns its number.
-    pub fn install(&mut self, domain: &str, resource: &str, mut version: ResourceVersion) -> u64 {
+    pub(crate) fn install(
+        &mut self,
+        domain: &str,
+        resource: &str,
+        mut version: ResourceVersion,
+    ) -> u64 {
         let Some(domain) = self.domains.get_mut(domain) else {
             return 0;
         };

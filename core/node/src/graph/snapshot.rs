@@ -15,7 +15,7 @@ const SECOND_NANOS: i64 = 1_000_000_000;
 
 /// Counts of the messages, bytes and batches that entered a relay, in that order.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     total: [usize; 3],
     /// The second since the epoch that `current` covers. `previous` covers the one before it.
     second: i64,
@@ -24,7 +24,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    pub fn record(&mut self, now: Now, rows: usize, bytes: usize) {
+    pub(crate) fn record(&mut self, now: Now, rows: usize, bytes: usize) {
         self.advance(now);
         add(&mut self.total, [rows, bytes, 1]);
         add(&mut self.current, [rows, bytes, 1]);
@@ -99,7 +99,7 @@ fn type_name(field_type: &FieldType) -> String {
 }
 
 impl World {
-    pub fn snapshot(&self, domain: &str, now: Now) -> Option<DomainSnapshotObserved> {
+    pub(crate) fn snapshot(&self, domain: &str, now: Now) -> Option<DomainSnapshotObserved> {
         let domain = self.domains.get(domain)?;
         let entities = domain.catalog.models.keys().map(|(kind, name)| {
             let name = name.clone();

@@ -12,7 +12,7 @@ use crate::plexus::parse::parse;
 
 /// A statement's effect on the session's transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub enum TransactionEffect {
+pub(crate) enum TransactionEffect {
     Begin,
     Commit,
     Revert,
@@ -26,7 +26,7 @@ pub enum TransactionEffect {
     /// Appended to the open transaction, if any.
     Operation(TransactionOperation),
     /// Not transactional, or not a valid statement.
-    Apart,
+    NonTransactional,
 }
 
 pub(super) fn model_kind(kind: Kind) -> Option<ModelKind> {
@@ -42,9 +42,9 @@ pub(super) fn model_kind(kind: Kind) -> Option<ModelKind> {
 
 impl TransactionEffect {
     /// Classifies a statement. `domain` is the request's domain.
-    pub fn of(domain: Option<&str>, text: &str) -> Self {
+    pub(crate) fn classify(domain: Option<&str>, text: &str) -> Self {
         let Ok(statement) = parse(text) else {
-            return Self::Apart;
+            return Self::NonTransactional;
         };
         let domain = domain.unwrap_or_default().to_owned();
         let node = |kind: Kind, name: &str| {
@@ -113,20 +113,20 @@ impl TransactionEffect {
             )),
             _ => None,
         };
-        operation.map_or(Self::Apart, Self::Operation)
+        operation.map_or(Self::NonTransactional, Self::Operation)
     }
 }
 
 impl World {
     /// Starts or continues a run of model statements, during which the graph need not build.
-    pub fn begin_run(&mut self, domain: &str) {
+    pub(crate) fn begin_run(&mut self, domain: &str) {
         if let Some(domain) = self.domains.get_mut(domain) {
             domain.catalog.deferred = true;
         }
     }
 
     /// Ends a run of model statements and starts its models. Fails if the graph does not build.
-    pub fn end_run(&mut self, now: Now, domain: &str) -> Result<(), Failure> {
+    pub(crate) fn end_run(&mut self, now: Now, domain: &str) -> Result<(), Failure> {
         if let Some(domain) = self.domains.get_mut(domain) {
             domain.catalog.deferred = false;
             domain.catalog.check_all()?;
@@ -137,7 +137,7 @@ impl World {
     }
 
     /// Hashes everything outside a transaction that its plan depends on.
-    pub fn planning_basis(&self, cluster: &ClusterStatus, domain: &str) -> [u8; 32] {
+    pub(crate) fn planning_basis(&self, cluster: &ClusterStatus, domain: &str) -> [u8; 32] {
         let mut facts: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
         if let Some(domain) = self.domains.get(domain) {
             facts.push(format!("{:?}", domain.info()));
@@ -157,15 +157,18 @@ mod tests {
     // rule: X-2
     #[test]
     fn classifies_statements() {
-        let of = |text| TransactionEffect::of(Some("d"), text);
+        let of = |text| TransactionEffect::classify(Some("d"), text);
         assert_eq!(of("begin;"), TransactionEffect::Begin);
         assert_eq!(of("COMMIT"), TransactionEffect::Commit);
         assert_eq!(of("REVERT;"), TransactionEffect::Revert);
         assert_eq!(of("SHOW INGESTORS;"), TransactionEffect::Read);
         assert_eq!(of("DESCRIBE RELAY r;"), TransactionEffect::Read);
-        assert_eq!(of("CREATE UNPACED DOMAIN e;"), TransactionEffect::Apart);
+        assert_eq!(
+            of("CREATE UNPACED DOMAIN e;"),
+            TransactionEffect::NonTransactional
+        );
 
-        assert_eq!(of("nonsense"), TransactionEffect::Apart);
+        assert_eq!(of("nonsense"), TransactionEffect::NonTransactional);
         for operation in [
             "CREATE SCHEMA s (n U8);",
             "DROP RELAY r;",

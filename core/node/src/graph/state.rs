@@ -33,7 +33,7 @@ const MAX_ROWS: u64 = 10_000;
 const DEFAULT_ROWS: u64 = 1_000;
 
 #[derive(Debug, Clone, Default)]
-pub struct Materialized {
+pub(crate) struct Materialized {
     /// By the identity of the branch, which is empty for an unbranched relay.
     branches: BTreeMap<Vec<u8>, StoredRow>,
     /// Changes with every row.
@@ -51,7 +51,7 @@ struct StoredRow {
 
 impl Materialized {
     /// Keeps this row of a batch as the last of its branch.
-    pub fn keep(
+    pub(crate) fn store(
         &mut self,
         source: &Arc<Source>,
         key: Option<&Arc<BranchKey>>,
@@ -71,19 +71,19 @@ impl Materialized {
 }
 
 /// The result of SHOW RELAY … MATERIALIZED STATE.
-pub struct Shown {
+pub(crate) struct StateReport {
     pub message: String,
     pub refused: bool,
     pub state: StateInspection,
 }
 
 /// A row as an encoded frame and as text.
-struct ShownRow {
+struct RenderedRow {
     frame: Vec<u8>,
     text: String,
 }
 
-pub fn show(domain: &Domain, cluster: &ClusterStatus, show: &ShowState) -> Shown {
+pub(crate) fn show(domain: &Domain, cluster: &ClusterStatus, show: &ShowState) -> StateReport {
     let page = page(domain, cluster, show);
     let counts = |counts: &StateInspectionCounts| {
         json!({
@@ -110,7 +110,7 @@ pub fn show(domain: &Domain, cluster: &ClusterStatus, show: &ShowState) -> Shown
         }
         Err(reason) => {
             let rejection = snake_case(&format!("{reason:?}"));
-            let none = StateInspectionCounts {
+            let zero_counts = StateInspectionCounts {
                 branches: 0,
                 rows: 0,
                 bytes: 0,
@@ -118,7 +118,7 @@ pub fn show(domain: &Domain, cluster: &ClusterStatus, show: &ShowState) -> Shown
             let message = if show.json {
                 json!({
                     "entity": entity,
-                    "counts": counts(&none),
+                    "counts": counts(&zero_counts),
                     "outcome": "rejected",
                     "rejection": rejection
                 })
@@ -129,14 +129,14 @@ pub fn show(domain: &Domain, cluster: &ClusterStatus, show: &ShowState) -> Shown
                     show.relay
                 )
             };
-            let refused = StateInspectionRefused { reason };
+            let refusal = StateInspectionRefused { reason };
             (
                 message,
-                StateInspectionResult::StateInspectionRefused(refused),
+                StateInspectionResult::StateInspectionRefused(refusal),
             )
         }
     };
-    Shown {
+    StateReport {
         message,
         refused: matches!(result, StateInspectionResult::StateInspectionRefused(_)),
         state: StateInspection {
@@ -167,20 +167,20 @@ fn page(
     domain: &Domain,
     cluster: &ClusterStatus,
     show: &ShowState,
-) -> Result<(StateInspectionPage, Vec<ShownRow>), StateInspectionRejection> {
+) -> Result<(StateInspectionPage, Vec<RenderedRow>), StateInspectionRejection> {
     use StateInspectionRejection as Rejection;
     let view = domain.catalog.relay_view(&show.relay.text);
     let view = view.ok_or(Rejection::UnknownEntity)?;
     if !view.relay.materialized {
         return Err(Rejection::NotMaterialized);
     }
-    let wanted = selection(&view, &show.branches).ok_or(Rejection::InvalidSelection)?;
+    let requested = selection(&view, &show.branches).ok_or(Rejection::InvalidSelection)?;
     let limit = show.limit.unwrap_or(DEFAULT_ROWS);
     if limit > MAX_ROWS {
         return Err(Rejection::InvalidLimit);
     }
-    let nothing = Materialized::default();
-    let state = domain.states.get(&show.relay.text).unwrap_or(&nothing);
+    let empty = Materialized::default();
+    let state = domain.states.get(&show.relay.text).unwrap_or(&empty);
     let start = match &show.after {
         None => 0,
         Some(token) => {
@@ -193,12 +193,12 @@ fn page(
     let selected = state
         .branches
         .values()
-        .filter(|stored| match (&wanted, &stored.key) {
-            (Some(wanted), Some(key)) => *wanted == key.cells.as_ref(),
+        .filter(|stored| match (&requested, &stored.key) {
+            (Some(requested), Some(key)) => *requested == key.cells.as_ref(),
             _ => true,
         });
-    let rows: Vec<ShownRow> = selected
-        .map(|stored| shown_row(&view, stored).ok_or(Rejection::NotReady))
+    let rows: Vec<RenderedRow> = selected
+        .map(|stored| render_row(&view, stored).ok_or(Rejection::NotReady))
         .collect::<Result<_, _>>()?;
     let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let counts = StateInspectionCounts {
@@ -212,7 +212,7 @@ fn page(
     };
     let end = start + usize::try_from(limit).unwrap_or(usize::MAX);
     let continuation = (end < rows.len()).then(|| format!("{}-{end}", state.revision));
-    let rows: Vec<ShownRow> = rows
+    let rows: Vec<RenderedRow> = rows
         .into_iter()
         .skip(start)
         .take(end.saturating_sub(start))
@@ -240,7 +240,7 @@ fn page(
             fingerprint: Bytes::copy_from_slice(contract.as_bytes()),
             generation: domain.start_version,
             revision: state.revision,
-            stage: if domain.running() {
+            stage: if domain.is_running() {
                 StateInspectionStage::Live
             } else {
                 StateInspectionStage::Stored
@@ -290,18 +290,18 @@ impl ExprRow for NoRow {
 /// this relay.
 #[allow(clippy::option_option)]
 fn selection(view: &RelayView<'_>, branches: &Branches) -> Option<Option<Vec<CellValue>>> {
-    let wanted = match (branches, view.branch) {
+    let requested = match (branches, view.branch) {
         (Branches::All, _) | (Branches::Unbranched, None) => return Some(None),
         (Branches::Unbranched, Some(_)) | (Branches::Key(_), None) => return None,
-        (Branches::Key(wanted), Some((_, key))) => (wanted, key),
+        (Branches::Key(requested), Some((_, key))) => (requested, key),
     };
-    let (wanted, key) = wanted;
-    if wanted.len() != key.len() {
+    let (requested, key) = requested;
+    if requested.len() != key.len() {
         return None;
     }
     let cell = |field: &Field| {
-        let named = |it: &&Assignment| it.target == field.name;
-        let value = &wanted.iter().find(named)?.value;
+        let is_target = |assignment: &&Assignment| assignment.target == field.name;
+        let value = &requested.iter().find(is_target)?.value;
         let value = check_key_literal(value, &field.field_type).ok()?;
         let Declared::Scalar(scalar) = field.field_type else {
             return None;
@@ -315,7 +315,7 @@ fn selection(view: &RelayView<'_>, branches: &Branches) -> Option<Option<Vec<Cel
     key.iter().map(cell).collect::<Option<_>>().map(Some)
 }
 
-fn shown_row(view: &RelayView<'_>, stored: &StoredRow) -> Option<ShownRow> {
+fn render_row(view: &RelayView<'_>, stored: &StoredRow) -> Option<RenderedRow> {
     let columns = stored.source.columns()?;
     let cells = view.fields.iter().zip(&columns).map(|(field, column)| {
         if field.sensitive {
@@ -333,26 +333,26 @@ fn shown_row(view: &RelayView<'_>, stored: &StoredRow) -> Option<ShownRow> {
     let time = CellValue::DatetimeCell(DatetimeCell {
         unix_nanos: stored.time,
     });
-    let of =
+    let to_cells =
         |cells: &mut dyn Iterator<Item = CellValue>| cells.map(|value| Cell { value }).collect();
     let batch = RowBatch {
         branch_key: stored.key.as_ref().map(|key| WireKey {
-            cells: of(&mut key.cells.iter().cloned()),
+            cells: to_cells(&mut key.cells.iter().cloned()),
         }),
         rows: vec![Row {
-            cells: of(&mut cells.into_iter().chain([time.clone(), time])),
+            cells: to_cells(&mut cells.into_iter().chain([time.clone(), time])),
         }],
     };
     let frame =
-        nervix_wire::encode_state_rows_in(&batch, &Dialect::of(ProtocolVersion::Nxel)).ok()?;
+        nervix_wire::encode_state_rows_in(&batch, &Dialect::new(ProtocolVersion::Nxel)).ok()?;
     let text = json!({ "branch": branch, "fields": fields }).to_string();
-    Some(ShownRow { frame, text })
+    Some(RenderedRow { frame, text })
 }
 
 fn row_to_json(fields: &[Field], cells: &[CellValue]) -> Value {
-    let named = fields.iter().zip(cells);
-    let named = named.map(|(field, cell)| (field.name.text.clone(), cell_to_json(cell)));
-    Value::Object(named.collect::<Map<_, _>>())
+    let entries = fields.iter().zip(cells);
+    let entries = entries.map(|(field, cell)| (field.name.text.clone(), cell_to_json(cell)));
+    Value::Object(entries.collect::<Map<_, _>>())
 }
 
 fn cell_to_json(cell: &CellValue) -> Value {

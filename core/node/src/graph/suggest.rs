@@ -20,7 +20,7 @@ fn is_word(c: char) -> bool {
 }
 
 /// Returns a page of completions. A continuation holds an offset and a fingerprint.
-pub fn suggest(
+pub(crate) fn suggest(
     world: &World,
     protocol: ProtocolVersion,
     domain: Option<&str>,

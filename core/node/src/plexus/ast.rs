@@ -4,7 +4,7 @@ use super::Span;
 
 /// A name, in lower case.
 #[derive(Debug, Clone)]
-pub struct Name {
+pub(crate) struct Name {
     pub text: String,
     pub span: Span,
 }
@@ -18,7 +18,7 @@ impl PartialEq for Name {
 impl Eq for Name {}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scalar {
+pub(crate) enum Scalar {
     U8,
     I8,
     U16,
@@ -37,7 +37,7 @@ pub enum Scalar {
 }
 
 impl Scalar {
-    pub const ALL: [Scalar; 15] = [
+    pub(crate) const ALL: [Scalar; 15] = [
         Scalar::U8,
         Scalar::I8,
         Scalar::U16,
@@ -55,7 +55,7 @@ impl Scalar {
         Scalar::Duration,
     ];
 
-    pub fn keyword(self) -> &'static str {
+    pub(crate) fn keyword(self) -> &'static str {
         match self {
             Scalar::U8 => "U8",
             Scalar::I8 => "I8",
@@ -76,7 +76,7 @@ impl Scalar {
     }
 
     /// Returns the Arrow spelling, which AS accepts but a schema does not.
-    pub fn arrow_name(self) -> Option<&'static str> {
+    pub(crate) fn arrow_name(self) -> Option<&'static str> {
         Some(match self {
             Scalar::U8 => "UINT8",
             Scalar::I8 => "INT8",
@@ -97,7 +97,7 @@ impl Scalar {
 
 /// `ARRAY<T, D1, D2>` is a fixed list of D1 fixed lists of D2.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FieldType {
+pub(crate) enum FieldType {
     Scalar(Scalar),
     FixedList {
         element: Box<FieldType>,
@@ -107,7 +107,7 @@ pub enum FieldType {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Field {
+pub(crate) struct Field {
     pub name: Name,
     pub field_type: FieldType,
     pub optional: bool,
@@ -115,13 +115,13 @@ pub struct Field {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Schema {
+pub(crate) struct Schema {
     pub name: Name,
     pub fields: Vec<Field>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Branch {
+pub(crate) struct Branch {
     pub name: Name,
     pub schema: Name,
     pub ttl_nanos: u64,
@@ -131,7 +131,7 @@ pub struct Branch {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Relay {
+pub(crate) struct Relay {
     pub name: Name,
     pub schema: Name,
     /// None: unbranched.
@@ -142,14 +142,14 @@ pub struct Relay {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Window {
+pub(crate) enum Window {
     Sequential,
     Parallel(u64),
 }
 
 /// `MODE ACK …`: how much may be unacknowledged at once, for how long, and how retries wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AckMode {
+pub(crate) struct AckMode {
     pub window: Window,
     pub ack_timeout_nanos: u64,
     pub backoff_nanos: u64,
@@ -157,50 +157,50 @@ pub struct AckMode {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Timestamp {
+pub(crate) enum Timestamp {
     Now,
     At(Name),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Inherit {
+pub(crate) enum Inherit {
     All { except: Vec<Name> },
     Fields(Vec<Name>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Assignment {
+pub(crate) struct Assignment {
     pub target: Name,
     pub value: Expr,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flush {
+pub(crate) enum Flush {
     Immediate,
     Each { every_nanos: u64, max_bytes: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum MessageError {
+pub(crate) enum MessageError {
     Log,
     Ignore,
     SendTo { relay: Name, set: Vec<Assignment> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GeneralError {
+pub(crate) enum GeneralError {
     Log,
     Ignore,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Branching {
+pub(crate) struct Branching {
     pub branch: Name,
     pub set: Vec<Assignment>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Ingestor {
+pub(crate) struct Ingestor {
     pub name: Name,
     pub schema: Name,
     pub mode: AckMode,
@@ -211,7 +211,7 @@ pub struct Ingestor {
 
 /// One `TO relay …` of an ingestor.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Route {
+pub(crate) struct Route {
     pub relay: Name,
     pub inherit: Option<Inherit>,
     pub set: Vec<Assignment>,
@@ -222,7 +222,7 @@ pub struct Route {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Emitter {
+pub(crate) struct Emitter {
     pub name: Name,
     pub attached: bool,
     pub relays: Vec<Name>,
@@ -240,7 +240,7 @@ pub struct Emitter {
 
 /// An object declared in a domain.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Model {
+pub(crate) enum Model {
     Schema(Schema),
     Branch(Branch),
     Relay(Relay),
@@ -251,7 +251,7 @@ pub enum Model {
 
 /// The kind of a named object. Each kind has its own namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub(crate) enum Kind {
     Domain,
     Schema,
     Branch,
@@ -263,13 +263,13 @@ pub enum Kind {
 
 impl Relay {
     /// The number of batches that the relay holds.
-    pub fn capacity(&self) -> u64 {
+    pub(crate) fn capacity(&self) -> u64 {
         self.capacity.unwrap_or(1)
     }
 }
 
 impl Kind {
-    pub fn keyword(self) -> &'static str {
+    pub(crate) fn keyword(self) -> &'static str {
         match self {
             Kind::Domain => "DOMAIN",
             Kind::Schema => "SCHEMA",
@@ -282,7 +282,7 @@ impl Kind {
     }
 
     /// Returns the name used in messages.
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Kind::Domain => "domain",
             Kind::Schema => "schema",
@@ -296,7 +296,7 @@ impl Kind {
 }
 
 impl Model {
-    pub fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> Kind {
         match self {
             Model::Schema(_) => Kind::Schema,
             Model::Branch(_) => Kind::Branch,
@@ -307,7 +307,7 @@ impl Model {
         }
     }
 
-    pub fn name(&self) -> &Name {
+    pub(crate) fn name(&self) -> &Name {
         match self {
             Model::Schema(model) => &model.name,
             Model::Branch(model) => &model.name,
@@ -320,19 +320,19 @@ impl Model {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pace {
+pub(crate) enum Pace {
     Unpaced,
     Paced { period_nanos: u64, skew_nanos: u64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StartAt {
+pub(crate) enum StartAt {
     Now,
     Instant(i64),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RelayChange {
+pub(crate) enum RelayChange {
     Schema(Name),
     Unbranched,
     BranchedBy(Name),
@@ -341,7 +341,7 @@ pub enum RelayChange {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SchemaChange {
+pub(crate) enum SchemaChange {
     Add(Field),
     Drop(Name),
     Rename(Name, Name),
@@ -352,7 +352,7 @@ pub enum SchemaChange {
 
 /// Which branches of a relay are shown.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Branches {
+pub(crate) enum Branches {
     All,
     Unbranched,
     Key(Vec<Assignment>),
@@ -360,7 +360,7 @@ pub enum Branches {
 
 /// `SHOW RELAY r MATERIALIZED STATE …`
 #[derive(Debug, Clone, PartialEq)]
-pub struct ShowState {
+pub(crate) struct ShowState {
     pub relay: Name,
     pub branches: Branches,
     pub limit: Option<u64>,
@@ -370,13 +370,13 @@ pub struct ShowState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeliveryMode {
+pub(crate) enum DeliveryMode {
     Blocking,
     Dropping,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Subscription {
+pub(crate) struct Subscription {
     pub name: Name,
     pub relay: Name,
     pub delivery: DeliveryMode,
@@ -386,28 +386,28 @@ pub struct Subscription {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BackupScope {
+pub(crate) enum BackupScope {
     Cluster,
-    /// The selected one when none is named.
+    /// Defaults to the selected domain.
     Domain(Option<Name>),
 }
 
 /// How a backup captures a running domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
+pub(crate) enum Cut {
     Paused { timeout: Option<u64> },
     WithoutPause,
     WithoutState,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RestoreScope {
+pub(crate) enum RestoreScope {
     Cluster,
     Domain { name: Name, rename: Option<Name> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ExistingUser {
+pub(crate) enum ExistingUser {
     Fail,
     Skip,
     Replace,
@@ -415,13 +415,13 @@ pub enum ExistingUser {
 
 /// The data that a restore omits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Omitted {
+pub(crate) enum Omitted {
     State,
     SourceOffsets,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Statement {
+pub(crate) enum Statement {
     CreateDomain {
         if_not_exists: bool,
         name: Name,
@@ -502,7 +502,7 @@ pub enum Statement {
 
 /// Where a field is looked up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     Bare,
     Input,
     Message,
@@ -511,7 +511,7 @@ pub enum Source {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Function {
+pub(crate) enum Function {
     Coalesce,
     HexDecode,
     IsNull,
@@ -523,7 +523,7 @@ pub enum Function {
 }
 
 impl Function {
-    pub const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Coalesce,
         Self::HexDecode,
         Self::IsNull,
@@ -534,7 +534,7 @@ impl Function {
         Self::Upper,
     ];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Coalesce => "coalesce",
             Self::HexDecode => "hex_decode",
@@ -549,7 +549,7 @@ impl Function {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BinaryOp {
+pub(crate) enum BinaryOp {
     Equal,
     NotEqual,
     Less,
@@ -565,7 +565,7 @@ pub enum BinaryOp {
 }
 
 impl BinaryOp {
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             BinaryOp::Equal => "=",
             BinaryOp::NotEqual => "!=",
@@ -582,7 +582,7 @@ impl BinaryOp {
         }
     }
 
-    pub fn is_comparison(self) -> bool {
+    pub(crate) fn is_comparison(self) -> bool {
         !matches!(
             self,
             Self::Add | Self::Subtract | Self::Multiply | Self::Divide
@@ -591,7 +591,7 @@ impl BinaryOp {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum ExprKind {
+pub(crate) enum ExprKind {
     Null,
     Bool(bool),
     Integer(i64),
@@ -634,14 +634,14 @@ pub enum ExprKind {
 }
 
 #[derive(Debug, Clone)]
-pub struct Expr {
+pub(crate) struct Expr {
     pub kind: ExprKind,
     pub span: Span,
 }
 
 impl Expr {
     /// Returns the direct subexpressions, in source order.
-    pub fn operands(&self) -> Vec<&Expr> {
+    pub(crate) fn operands(&self) -> Vec<&Expr> {
         match &self.kind {
             ExprKind::And(all) | ExprKind::Or(all) | ExprKind::Call { arguments: all, .. } => {
                 all.iter().collect()

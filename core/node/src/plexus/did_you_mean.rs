@@ -4,7 +4,7 @@
 const MAX_NAMES: usize = 10;
 
 /// The known word that is nearest to a misspelt one, if it is near enough.
-pub fn closest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn closest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let length = word.chars().count();
     let distance = |known: &str| strsim::osa_distance(&word.to_lowercase(), &known.to_lowercase());
     known
@@ -16,9 +16,13 @@ pub fn closest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 }
 
 /// Returns a message suffix: the closest name, or else `lead` followed by the known names.
-pub fn hint<'a>(name: &str, lead: &str, known: impl Iterator<Item = &'a str> + Clone) -> String {
-    if let Some(meant) = closest(name, known.clone()) {
-        return format!(": did you mean `{meant}`?");
+pub(crate) fn hint<'a>(
+    name: &str,
+    lead: &str,
+    known: impl Iterator<Item = &'a str> + Clone,
+) -> String {
+    if let Some(suggestion) = closest(name, known.clone()) {
+        return format!(": did you mean `{suggestion}`?");
     }
     let more = if known.clone().nth(MAX_NAMES).is_some() {
         " and more"
@@ -38,14 +42,14 @@ mod tests {
 
     #[test]
     fn suggests_only_close_matches() {
-        for (word, known, meant) in [
+        for (word, known, suggestion) in [
             ("INT64", ["U64", "I64"], Some("I64")),
             ("slae", ["sales", "sale"], Some("sale")),
             ("Sale", ["till", "sale"], Some("sale")),
             ("TEXT", ["STRING", "BYTES"], None),
             ("x", ["y", "z"], None),
         ] {
-            assert_eq!(closest(word, known), meant, "{word}");
+            assert_eq!(closest(word, known), suggestion, "{word}");
         }
     }
 

@@ -7,14 +7,14 @@ const RESERVED: &str = "ALL AND AS BETWEEN CASE DISTINCT ELSE END EXCEPT FALSE F
     TRY_JSON_VALUE UDF WHEN WHERE";
 
 /// Returns whether a field of this name needs backquotes in an expression.
-pub fn is_reserved(word: &str) -> bool {
+pub(crate) fn is_reserved(word: &str) -> bool {
     RESERVED
         .split(' ')
         .any(|reserved| reserved.eq_ignore_ascii_case(word))
 }
 
 /// Writes a field name for an expression, in backquotes if it needs them.
-pub fn quote_field(name: &str, scoped: bool) -> String {
+pub(crate) fn quote_field(name: &str, scoped: bool) -> String {
     let is_word = name.starts_with(starts_word) && name.chars().all(continues_word);
     if is_word && (scoped || !is_reserved(name)) {
         name.to_owned()
@@ -24,7 +24,7 @@ pub fn quote_field(name: &str, scoped: bool) -> String {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum TokenKind {
+pub(crate) enum TokenKind {
     Word,
     /// A name in backquotes.
     QuotedName,
@@ -42,7 +42,7 @@ pub enum TokenKind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Symbol {
+pub(crate) enum Symbol {
     Open,
     Close,
     OpenBrace,
@@ -63,7 +63,7 @@ pub enum Symbol {
 }
 
 impl Symbol {
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             Symbol::Open => "(",
             Symbol::Close => ")",
@@ -87,7 +87,7 @@ impl Symbol {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Token {
+pub(crate) struct Token {
     pub kind: TokenKind,
     pub span: Span,
 }
@@ -122,38 +122,40 @@ fn continues_word(c: char) -> bool {
 }
 
 /// The length in bytes of the longest prefix whose characters satisfy `accept`.
-fn run(text: &str, accept: impl Fn(char) -> bool) -> usize {
+fn prefix_len(text: &str, accept: impl Fn(char) -> bool) -> usize {
     text.find(|c| !accept(c)).unwrap_or(text.len())
 }
 
-/// Tokenizes `text`. Fails on an unterminated string.
-pub fn tokenize(text: &str) -> Result<Vec<Token>, SyntaxError> {
-    let mut tokens = Vec::new();
-    let mut at = 0;
-    while let Some(rest) = text.get(at..).filter(|rest| !rest.is_empty()) {
-        let skipped = run(rest, char::is_whitespace);
-        if skipped > 0 {
-            at += skipped;
-            continue;
+/// Returns all tokens of `text`. Fails on an unterminated string.
+pub(crate) fn tokenize(text: &str) -> Result<Vec<Token>, SyntaxError> {
+    tokens(text).collect()
+}
+
+/// Tokenizes `text` lazily. An error is the last item.
+pub(crate) fn tokens(text: &str) -> impl Iterator<Item = Result<Token, SyntaxError>> + '_ {
+    let mut rest = text;
+    std::iter::from_fn(move || {
+        rest = rest.trim_start();
+        while rest.starts_with("//") {
+            rest = rest.trim_start_matches(|c| c != '\n').trim_start();
         }
-        if rest.starts_with("//") {
-            at += run(rest, |c| c != '\n');
-            continue;
+        if rest.is_empty() {
+            return None;
         }
-        let (kind, length) = next(rest, at)?;
-        tokens.push(Token {
+        let start = text.len() - rest.len();
+        let token = next(rest, start).map(|(kind, length)| Token {
             kind,
-            span: Span::new(at, at + length),
+            span: Span::new(start, start + length),
         });
-        at += length;
-    }
-    Ok(tokens)
+        rest = text.get(token.as_ref().map_or(text.len(), |token| token.span.end)..)?;
+        Some(token)
+    })
 }
 
 fn next(rest: &str, at: usize) -> Result<(TokenKind, usize), SyntaxError> {
     let first = rest.chars().next().unwrap_or('\0');
     if starts_word(first) {
-        return Ok((TokenKind::Word, run(rest, continues_word)));
+        return Ok((TokenKind::Word, prefix_len(rest, continues_word)));
     }
     if first.is_ascii_digit() {
         return Ok(number(rest));
@@ -169,7 +171,7 @@ fn next(rest: &str, at: usize) -> Result<(TokenKind, usize), SyntaxError> {
         return Ok((TokenKind::Text(value.to_owned()), length));
     }
     if let Some(quoted) = rest.strip_prefix('`') {
-        let length = run(quoted, |c| continues_word(c) || "-~.".contains(c));
+        let length = prefix_len(quoted, |c| continues_word(c) || "-~.".contains(c));
         if length > 0 && quoted.as_bytes().get(length) == Some(&b'`') {
             return Ok((TokenKind::QuotedName, length + 2));
         }
@@ -183,7 +185,7 @@ fn next(rest: &str, at: usize) -> Result<(TokenKind, usize), SyntaxError> {
 fn number(rest: &str) -> (TokenKind, usize) {
     let digit_run = |from: usize| {
         rest.get(from..)
-            .map_or(0, |tail| run(tail, |c| c.is_ascii_digit()))
+            .map_or(0, |tail| prefix_len(tail, |c| c.is_ascii_digit()))
     };
     // A leading zero is a number of its own, so that `01` does not parse.
     let mut digits = if rest.starts_with('0') {
@@ -213,7 +215,7 @@ fn number(rest: &str) -> (TokenKind, usize) {
     let unit = rest
         .get(digits..)
         .filter(|tail| tail.starts_with(starts_word))
-        .map_or(0, |tail| run(tail, continues_word));
+        .map_or(0, |tail| prefix_len(tail, continues_word));
     if unit > 0 {
         (TokenKind::Quantity { digits }, digits + unit)
     } else {
@@ -227,14 +229,14 @@ fn delimiter(rest: &str) -> Option<&str> {
         return rest.get(..1);
     }
     let tag = rest.strip_prefix('$')?;
-    let length = run(tag, continues_word);
+    let length = prefix_len(tag, continues_word);
     tag.get(length..)?
         .starts_with('$')
         .then(|| rest.get(..length + 2))
         .flatten()
 }
 
-/// The string between two such delimiters. Nothing is escaped, and only tags hold line breaks.
+/// Returns the contents of a string. There are no escapes, and only dollar quotes can span lines.
 fn string<'a>(rest: &'a str, delimiter: &str) -> Option<&'a str> {
     let (value, _) = rest.get(delimiter.len()..)?.split_once(delimiter)?;
     let closed = delimiter.starts_with('$') || !value.contains(['\n', '\r']);
@@ -242,13 +244,13 @@ fn string<'a>(rest: &'a str, delimiter: &str) -> Option<&'a str> {
 }
 
 /// Returns the length of a leading string literal. An unterminated one extends to the end.
-pub fn string_length(rest: &str) -> Option<usize> {
+pub(crate) fn string_length(rest: &str) -> Option<usize> {
     let delimiter = delimiter(rest)?;
     Some(string(rest, delimiter).map_or(rest.len(), |value| value.len() + 2 * delimiter.len()))
 }
 
 /// Quotes a string with the first delimiter that can represent it.
-pub fn quote(value: &str) -> String {
+pub(crate) fn quote(value: &str) -> String {
     let mut delimiter = "'".to_owned();
     loop {
         let quoted = format!("{delimiter}{value}{delimiter}");
@@ -264,17 +266,17 @@ pub fn quote(value: &str) -> String {
 }
 
 /// Removes string literals, which in BACKUP and RESTORE contain client file paths.
-pub fn without_strings(text: &str) -> String {
-    let mut left = String::new();
+pub(crate) fn without_strings(text: &str) -> String {
+    let mut output = String::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let skipped = string_length(rest).unwrap_or(0);
         if skipped == 0 {
-            left.push(first);
+            output.push(first);
         }
         rest = rest
             .get(skipped.max(first.len_utf8())..)
             .unwrap_or_default();
     }
-    left
+    output
 }

@@ -1,39 +1,39 @@
 //! Lexer, parser and printer for Plexus, the statement language.
 
-pub mod absent;
-pub mod ast;
-pub mod canonical;
+pub(crate) mod ast;
+pub(crate) mod canonical;
 pub(crate) mod did_you_mean;
-pub mod lex;
-pub mod parse;
-pub mod print;
+pub(crate) mod lex;
+pub(crate) mod parse;
+pub(crate) mod print;
 pub(crate) mod split;
-pub mod units;
+pub(crate) mod units;
+pub(crate) mod unsupported;
 
 #[cfg(test)]
 mod tests;
 
 /// A half-open range of UTF-8 byte offsets in the text it was read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Span {
+pub(crate) struct Span {
     pub start: usize,
     pub end: usize,
 }
 
 impl Span {
-    pub fn new(start: usize, end: usize) -> Self {
+    pub(crate) fn new(start: usize, end: usize) -> Self {
         Self { start, end }
     }
 
     /// The empty span where something is missing.
-    pub fn point(at: usize) -> Self {
+    pub(crate) fn point(at: usize) -> Self {
         Self { start: at, end: at }
     }
 }
 
 /// A syntax error. Its span covers the offending token, or is empty where a token is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SyntaxError {
+pub(crate) struct SyntaxError {
     pub message: String,
     pub span: Span,
     /// Whether the text could not even be split into tokens.
@@ -41,7 +41,7 @@ pub struct SyntaxError {
 }
 
 impl SyntaxError {
-    pub fn new(message: impl Into<String>, span: Span) -> Self {
+    pub(crate) fn new(message: impl Into<String>, span: Span) -> Self {
         Self {
             message: message.into(),
             span,

@@ -14,7 +14,7 @@ use super::ast::{
     Schema, SchemaChange, ShowState, StartAt, Statement, Subscription, Timestamp, Window,
 };
 use super::lex::{tokenize, Symbol, Token, TokenKind};
-use super::{absent, units, Span, SyntaxError};
+use super::{units, unsupported, Span, SyntaxError};
 
 const MAX_NAME_BYTES: usize = 128;
 
@@ -25,7 +25,7 @@ type Parsed<T> = Result<T, SyntaxError>;
 
 /// A token or construct that the parser would accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expected {
+pub(crate) enum Expected {
     Keyword(&'static str),
     Symbol(Symbol),
     /// The name of something that exists.
@@ -65,24 +65,24 @@ impl Expected {
 
 /// A statement and its span, excluding the semicolon.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Located {
+pub(crate) struct SpannedStatement {
     pub statement: Statement,
     pub span: Span,
 }
 
 /// Parses exactly one statement as a server of this protocol version does.
-pub fn parse_as(text: &str, protocol: ProtocolVersion) -> Parsed<Statement> {
+pub(crate) fn parse_as(text: &str, protocol: ProtocolVersion) -> Parsed<Statement> {
     let mut parser = Parser::new(text)?;
     parser.protocol = Some(protocol);
     only_statement(parser.script()?)
 }
 
 /// Parses exactly one statement of either protocol version. The semicolon is optional.
-pub fn parse(text: &str) -> Parsed<Statement> {
+pub(crate) fn parse(text: &str) -> Parsed<Statement> {
     only_statement(parse_script(text)?)
 }
 
-fn only_statement(statements: Vec<Located>) -> Parsed<Statement> {
+fn only_statement(statements: Vec<SpannedStatement>) -> Parsed<Statement> {
     let mut statements = statements.into_iter();
     let Some(first) = statements.next() else {
         return Err(SyntaxError::new(
@@ -100,13 +100,13 @@ fn only_statement(statements: Vec<Located>) -> Parsed<Statement> {
 }
 
 /// Reads every statement of a text.
-pub fn parse_script(text: &str) -> Parsed<Vec<Located>> {
+pub(crate) fn parse_script(text: &str) -> Parsed<Vec<SpannedStatement>> {
     Parser::new(text)?.script()
 }
 
 /// Returns the tokens that may follow `text`, whose last word must be complete. Empty after a
 /// syntax error or inside an unterminated string.
-pub fn expected_at_end(text: &str, protocol: ProtocolVersion) -> Vec<Expected> {
+pub(crate) fn expected_at_end(text: &str, protocol: ProtocolVersion) -> Vec<Expected> {
     let Ok(mut parser) = Parser::new(text) else {
         return Vec::new();
     };
@@ -191,7 +191,7 @@ impl<'a> Parser<'a> {
         Span::new(start, self.previous_end().max(start))
     }
 
-    fn note(&mut self, expected: Expected) {
+    fn record_expected(&mut self, expected: Expected) {
         if self.at > self.expected_at || self.expected.is_empty() {
             self.expected.clear();
             self.expected_at = self.at;
@@ -214,12 +214,12 @@ impl<'a> Parser<'a> {
     }
 
     /// Fails if the next words begin a feature that the loopback node does not support.
-    fn refuse_absent(&self, known: &[&'static str]) -> Parsed<()> {
+    fn refuse_unsupported(&self, known: &[&'static str]) -> Parsed<()> {
         for words in known {
             let last = self.index_after(words).and_then(|end| end.checked_sub(1));
             if let Some(last) = last.and_then(|last| self.tokens.get(last)) {
                 let span = Span::new(self.start(), last.span.end);
-                return Err(SyntaxError::new(absent::message(words), span));
+                return Err(SyntaxError::new(unsupported::message(words), span));
             }
         }
         Ok(())
@@ -227,14 +227,14 @@ impl<'a> Parser<'a> {
 
     /// Returns an error for the next token, listing the expected ones.
     fn unexpected<T>(&self) -> Parsed<T> {
-        self.refuse_absent(absent::MODELS)?;
-        self.refuse_absent(absent::PARTS)?;
+        self.refuse_unsupported(unsupported::MODELS)?;
+        self.refuse_unsupported(unsupported::PARTS)?;
         let rest = self.text.get(self.start()..).unwrap_or_default();
         if rest.starts_with("--") || rest.starts_with("/*") {
             let span = Span::new(self.start(), self.start() + 2);
             return Err(SyntaxError::new("a comment begins with //", span));
         }
-        let wanted = if self.expected_at == self.at {
+        let expectation = if self.expected_at == self.at {
             let type_alone = self.expected.contains(&Expected::FieldType);
             let expected = self.expected.iter();
             let words: Vec<String> = expected
@@ -248,12 +248,12 @@ impl<'a> Parser<'a> {
         match self.token() {
             Some(token) if token.kind != TokenKind::Symbol(Symbol::Semicolon) => {
                 let found: String = self.source(token.span).chars().take(40).collect();
-                let message = format!("expected {wanted}, found {found}");
+                let message = format!("expected {expectation}, found {found}");
                 Err(SyntaxError::new(message, token.span))
             }
             end => Err(SyntaxError::new(
                 format!(
-                    "expected {wanted}, found {}",
+                    "expected {expectation}, found {}",
                     end.map_or("end of input", |_| ";")
                 ),
                 Span::point(self.previous_end()),
@@ -262,7 +262,7 @@ impl<'a> Parser<'a> {
     }
 
     fn take_keyword(&mut self, keyword: &'static str) -> bool {
-        self.note(Expected::Keyword(keyword));
+        self.record_expected(Expected::Keyword(keyword));
         let found = self.is_word_at(self.at, keyword);
         if found {
             self.at += 1;
@@ -285,7 +285,7 @@ impl<'a> Parser<'a> {
     }
 
     fn take_symbol(&mut self, symbol: Symbol) -> bool {
-        self.note(Expected::Symbol(symbol));
+        self.record_expected(Expected::Symbol(symbol));
         let found = self.is_symbol_at(self.at, symbol);
         if found {
             self.at += 1;
@@ -302,7 +302,7 @@ impl<'a> Parser<'a> {
     }
 
     fn name(&mut self, expected: Expected) -> Parsed<Name> {
-        self.note(expected);
+        self.record_expected(expected);
         let Some(text) = self.word_at(self.at) else {
             return self.unexpected();
         };
@@ -329,14 +329,14 @@ impl<'a> Parser<'a> {
 
     /// Refuses the tokens taken since `start` unless the grammar is that of `protocol`.
     fn require(&self, protocol: ProtocolVersion, start: usize) -> Parsed<()> {
-        let Some(own) = self.protocol.filter(|own| *own != protocol) else {
+        let Some(actual) = self.protocol.filter(|actual| *actual != protocol) else {
             return Ok(());
         };
-        let [own, protocol] =
-            [own, protocol].map(|protocol| protocol.identifier().to_ascii_lowercase());
+        let [actual, protocol] =
+            [actual, protocol].map(|protocol| protocol.identifier().to_ascii_lowercase());
         let found = self.source(self.since(start));
         self.refuse(
-            format!("`{found}` needs protocol version {protocol}, but this server speaks {own}"),
+            format!("`{found}` needs protocol version {protocol}, but this server speaks {actual}"),
             start,
         )
     }
@@ -344,10 +344,10 @@ impl<'a> Parser<'a> {
     /// Takes words that only one protocol version has.
     fn take_versioned(&mut self, words: &'static str, protocol: ProtocolVersion) -> Parsed<bool> {
         if self.protocol.unwrap_or(ProtocolVersion::Nxel) == protocol {
-            self.note(Expected::Keyword(words));
+            self.record_expected(Expected::Keyword(words));
         }
         let start = self.start();
-        let found = self.take_new(words);
+        let found = self.take_unsuggested(words);
         if found {
             self.require(protocol, start)?;
         }
@@ -380,7 +380,7 @@ impl<'a> Parser<'a> {
         Ok(items)
     }
 
-    fn existing(&mut self, kind: Kind) -> Parsed<Name> {
+    fn existing_name(&mut self, kind: Kind) -> Parsed<Name> {
         self.name(Expected::Existing(kind))
     }
 
@@ -389,15 +389,15 @@ impl<'a> Parser<'a> {
     }
 
     fn text_literal(&mut self) -> Parsed<(String, Span)> {
-        self.note(Expected::Text);
+        self.record_expected(Expected::Text);
         match self.token() {
             Some(Token {
                 kind: TokenKind::Text(value),
                 span,
             }) => {
-                let taken = (value.clone(), *span);
+                let literal = (value.clone(), *span);
                 self.at += 1;
-                Ok(taken)
+                Ok(literal)
             }
             _ => self.unexpected(),
         }
@@ -406,7 +406,7 @@ impl<'a> Parser<'a> {
     // ---- numbers
 
     fn number_text(&mut self, expected: Expected) -> Parsed<(&'a str, Span)> {
-        self.note(expected);
+        self.record_expected(expected);
         match self.token() {
             Some(Token {
                 kind: TokenKind::Number,
@@ -416,7 +416,8 @@ impl<'a> Parser<'a> {
                 self.at += 1;
                 if self.source(span).contains(['e', 'E']) {
                     // Only the newest servers accept one.
-                    return self.refuse(absent::message("numbers with an exponent"), span.start);
+                    return self
+                        .refuse(unsupported::message("numbers with an exponent"), span.start);
                 }
                 Ok((self.source(span), span))
             }
@@ -424,7 +425,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A whole number from 1.
+    /// Parses a positive integer.
     fn count(&mut self) -> Parsed<u64> {
         let (text, span) = self.number_text(Expected::Number)?;
         match text.parse::<u64>() {
@@ -459,7 +460,7 @@ impl<'a> Parser<'a> {
         expected: Expected,
         convert: fn(&str, &str) -> Option<u64>,
     ) -> Parsed<u64> {
-        self.note(expected);
+        self.record_expected(expected);
         let start = self.start();
         let parts = match self.quantity() {
             Some(parts) => Some(parts),
@@ -495,7 +496,7 @@ impl<'a> Parser<'a> {
 
     // ---- statements
 
-    fn script(&mut self) -> Parsed<Vec<Located>> {
+    fn script(&mut self) -> Parsed<Vec<SpannedStatement>> {
         let mut statements = Vec::new();
         loop {
             while self.take_symbol(Symbol::Semicolon) {}
@@ -505,11 +506,11 @@ impl<'a> Parser<'a> {
             }
             let start = self.start();
             let statement = self.statement()?;
-            statements.push(Located {
+            statements.push(SpannedStatement {
                 statement,
                 span: self.since(start),
             });
-            self.note(Expected::End);
+            self.record_expected(Expected::End);
             if self.token().is_none() {
                 return Ok(statements);
             }
@@ -523,12 +524,12 @@ impl<'a> Parser<'a> {
             "DETACH", "DROP", "LIST", "RESTORE", "REVERT", "SHOW", "START", "STOP", "UPLOAD",
             "USE",
         ] {
-            self.note(Expected::Keyword(keyword));
+            self.record_expected(Expected::Keyword(keyword));
         }
     }
 
     fn statement(&mut self) -> Parsed<Statement> {
-        self.refuse_absent(absent::STATEMENTS)?;
+        self.refuse_unsupported(unsupported::STATEMENTS)?;
         if self.take_keyword("CREATE") {
             let statement = self.create()?;
             if !matches!(statement, Statement::CreateSubscription(_)) {
@@ -541,7 +542,7 @@ impl<'a> Parser<'a> {
             let kind = self.kind()?;
             Ok(Statement::Drop {
                 kind,
-                name: self.existing(kind)?,
+                name: self.existing_name(kind)?,
             })
         } else if self.take_keyword("DELETE") {
             self.expect_keyword("SUBSCRIPTION")?;
@@ -550,7 +551,7 @@ impl<'a> Parser<'a> {
             })
         } else if self.take_keyword("USE") {
             Ok(Statement::Use {
-                domain: self.existing(Kind::Domain)?,
+                domain: self.existing_name(Kind::Domain)?,
             })
         } else if self.take_keyword("LIST") {
             self.expect_keyword("DOMAINS")?;
@@ -577,7 +578,7 @@ impl<'a> Parser<'a> {
             Ok(Statement::DetachDomainClock)
         } else if self.take_keyword("UPLOAD") {
             self.expect_keyword("RESOURCE")?;
-            let name = self.existing(Kind::Resource)?;
+            let name = self.existing_name(Kind::Resource)?;
             self.expect_keyword("VERSION")?;
             let (directory, _) = self.text_literal()?;
             Ok(Statement::UploadResource { name, directory })
@@ -594,13 +595,13 @@ impl<'a> Parser<'a> {
         if self.take_parametrizer()? {
             return Ok(Kind::Branch);
         }
-        for kind in absent::MODELS {
-            self.note(Expected::Keyword(kind));
+        for kind in unsupported::MODELS {
+            self.record_expected(Expected::Keyword(kind));
         }
-        self.kind_among([Kind::Schema, Kind::Relay, Kind::Ingestor, Kind::Emitter])
+        self.expect_kind([Kind::Schema, Kind::Relay, Kind::Ingestor, Kind::Emitter])
     }
 
-    fn kind_among(&mut self, kinds: [Kind; 4]) -> Parsed<Kind> {
+    fn expect_kind(&mut self, kinds: [Kind; 4]) -> Parsed<Kind> {
         match kinds
             .into_iter()
             .find(|kind| self.take_keyword(kind.keyword()))
@@ -611,7 +612,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Takes these words if they come next, without offering them as a completion.
-    fn take_new(&mut self, words: &str) -> bool {
+    fn take_unsuggested(&mut self, words: &str) -> bool {
         let end = self.index_after(words);
         self.at = end.unwrap_or(self.at);
         end.is_some()
@@ -689,7 +690,7 @@ impl<'a> Parser<'a> {
         for (prefix, kind) in kinds {
             if self.is_word_at(self.at + prefix, kind) {
                 self.at += prefix + 1;
-                return self.refuse(absent::message(self.source(self.since(start))), start);
+                return self.refuse(unsupported::message(self.source(self.since(start))), start);
             }
         }
         Ok(())
@@ -716,9 +717,11 @@ impl<'a> Parser<'a> {
 
     fn label(&mut self) -> Parsed<(String, String)> {
         let (key, span) = self.text_literal()?;
-        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        if !key.starts_with(plain)
-            || !key.chars().all(|c| plain(c) || "._/-".contains(c))
+        let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        if !key.starts_with(is_alphanumeric)
+            || !key
+                .chars()
+                .all(|c| is_alphanumeric(c) || "._/-".contains(c))
             || key.len() > MAX_NAME_BYTES
         {
             return self.refuse("expected a lower-case key such as 'team/owner'", span.start);
@@ -739,7 +742,7 @@ impl<'a> Parser<'a> {
     fn parametrizer(&mut self) -> Parsed<Branch> {
         let name = self.new_name()?;
         self.expect_keyword("SCHEMA")?;
-        let schema = self.existing(Kind::Schema)?;
+        let schema = self.existing_name(Kind::Schema)?;
         self.expect_keyword("TTL")?;
         let mut branch = Branch {
             name,
@@ -790,7 +793,7 @@ impl<'a> Parser<'a> {
 
     /// `outer` is the number of enclosing list types.
     fn field_type(&mut self, outer: usize) -> Parsed<FieldType> {
-        self.note(Expected::FieldType);
+        self.record_expected(Expected::FieldType);
         let start = self.start();
         if outer > MAX_TYPE_DEPTH {
             return Err(SyntaxError::new(
@@ -866,7 +869,7 @@ impl<'a> Parser<'a> {
             );
         }
         self.expect_keyword("SCHEMA")?;
-        let schema = self.existing(Kind::Schema)?;
+        let schema = self.existing_name(Kind::Schema)?;
         let branch = self.branch_clause()?;
         let capacity = if self.take_keyword("CAPACITY") {
             Some(self.count()?)
@@ -892,7 +895,7 @@ impl<'a> Parser<'a> {
             return Ok(None);
         }
         self.expect_keywords(&["BRANCHED", "BY"])?;
-        self.existing(Kind::Branch).map(Some)
+        self.existing_name(Kind::Branch).map(Some)
     }
 
     /// `MODE ACK …` up to the retry policy.
@@ -933,7 +936,7 @@ impl<'a> Parser<'a> {
             self.expect_keyword("CLIENT")?;
         }
         self.expect_keyword("SCHEMA")?;
-        self.existing(Kind::Schema)
+        self.existing_name(Kind::Schema)
     }
 
     fn ingestor(&mut self, head: ProtocolVersion) -> Parsed<Ingestor> {
@@ -963,7 +966,7 @@ impl<'a> Parser<'a> {
 
     fn route(&mut self) -> Parsed<Route> {
         Ok(Route {
-            relay: self.existing(Kind::Relay)?,
+            relay: self.existing_name(Kind::Relay)?,
             inherit: self.inherit()?,
             set: self.optional_set("output")?,
             filter: self.optional_where()?,
@@ -992,10 +995,10 @@ impl<'a> Parser<'a> {
     fn emitter(&mut self, head: ProtocolVersion, mut attached: bool) -> Parsed<Emitter> {
         let name = self.new_name()?;
         self.expect_keyword("FROM")?;
-        let relays = self.list(|parser| parser.existing(Kind::Relay))?;
+        let relays = self.list(|parser| parser.existing_name(Kind::Relay))?;
         let start = self.start();
-        if self.take_new("WHERE") {
-            return self.refuse(absent::message("WHERE on an input"), start);
+        if self.take_unsuggested("WHERE") {
+            return self.refuse(unsupported::message("WHERE on an input"), start);
         }
         if head == ProtocolVersion::Nxel {
             attached = self.take_keyword("ATTACHED") || !self.take_keyword("DETACHED");
@@ -1117,7 +1120,7 @@ impl<'a> Parser<'a> {
             Ok(MessageError::Ignore)
         } else if self.take_keyword("SEND") {
             self.expect_keyword("TO")?;
-            let relay = self.existing(Kind::Relay)?;
+            let relay = self.existing_name(Kind::Relay)?;
             self.expect_keyword("SET")?;
             Ok(MessageError::SendTo {
                 relay,
@@ -1142,7 +1145,7 @@ impl<'a> Parser<'a> {
     fn subscription(&mut self) -> Parsed<Subscription> {
         let name = self.new_name()?;
         self.expect_keyword("TO")?;
-        let relay = self.existing(Kind::Relay)?;
+        let relay = self.existing_name(Kind::Relay)?;
         let delivery = if self.take_keyword("DROPPING") {
             DeliveryMode::Dropping
         } else {
@@ -1167,12 +1170,12 @@ impl<'a> Parser<'a> {
 
     fn alter(&mut self) -> Parsed<Statement> {
         if self.take_keyword("RELAY") {
-            let name = self.existing(Kind::Relay)?;
+            let name = self.existing_name(Kind::Relay)?;
             let changes = self.list(Self::relay_change)?;
             return Ok(Statement::AlterRelay { name, changes });
         }
         self.expect_keyword("SCHEMA")?;
-        let name = self.existing(Kind::Schema)?;
+        let name = self.existing_name(Kind::Schema)?;
         let mut changes = vec![self.schema_change()?];
         // Unlike ALTER RELAY, this list may end in a comma.
         while self.take_symbol(Symbol::Comma) && self.word_at(self.at).is_some() {
@@ -1188,7 +1191,7 @@ impl<'a> Parser<'a> {
         }
         self.expect_keyword("SET")?;
         Ok(if self.take_keyword("SCHEMA") {
-            RelayChange::Schema(self.existing(Kind::Schema)?)
+            RelayChange::Schema(self.existing_name(Kind::Schema)?)
         } else if self.take_keyword("CAPACITY") {
             RelayChange::Capacity(self.count()?)
         } else if self.take_keyword("MATERIALIZED") {
@@ -1266,7 +1269,7 @@ impl<'a> Parser<'a> {
             let kind = self.kind()?;
             Ok(Statement::ShowCreate {
                 kind,
-                name: self.existing(kind)?,
+                name: self.existing_name(kind)?,
             })
         } else if self.take_keyword("CLUSTER") {
             self.expect_keyword("STATUS")?;
@@ -1285,7 +1288,7 @@ impl<'a> Parser<'a> {
     }
 
     fn show_state(&mut self) -> Parsed<ShowState> {
-        let relay = self.existing(Kind::Relay)?;
+        let relay = self.existing_name(Kind::Relay)?;
         self.expect_keywords(&["MATERIALIZED", "STATE"])?;
         let branches = if !self.take_keyword("FOR") {
             Branches::All
@@ -1296,8 +1299,8 @@ impl<'a> Parser<'a> {
             Branches::Unbranched
         } else {
             self.expect_keyword("BRANCH")?;
-            // Some servers say VALUES.
-            if !self.take_new("VALUES") {
+            // Some servers use the keyword VALUES.
+            if !self.take_unsuggested("VALUES") {
                 self.expect_keyword("KEY")?;
             }
             self.expect_symbol(Symbol::OpenBrace)?;
@@ -1334,7 +1337,7 @@ impl<'a> Parser<'a> {
 
     fn describe(&mut self) -> Parsed<Statement> {
         if self.take_keyword("TRANSACTION") {
-            self.note(Expected::Text);
+            self.record_expected(Expected::Text);
             let id = match self.token() {
                 Some(Token {
                     kind: TokenKind::Text(_),
@@ -1355,11 +1358,11 @@ impl<'a> Parser<'a> {
         let kind = if self.take_parametrizer()? {
             Kind::Branch
         } else {
-            self.kind_among([Kind::Relay, Kind::Ingestor, Kind::Emitter, Kind::Resource])?
+            self.expect_kind([Kind::Relay, Kind::Ingestor, Kind::Emitter, Kind::Resource])?
         };
         Ok(Statement::Describe {
             kind,
-            name: self.existing(kind)?,
+            name: self.existing_name(kind)?,
         })
     }
 
@@ -1373,7 +1376,7 @@ impl<'a> Parser<'a> {
             BackupScope::Domain(if unnamed {
                 None
             } else {
-                Some(self.existing(Kind::Domain)?)
+                Some(self.existing_name(Kind::Domain)?)
             })
         };
         self.expect_keyword("TO")?;
@@ -1409,7 +1412,7 @@ impl<'a> Parser<'a> {
             RestoreScope::Cluster
         } else {
             self.expect_keyword("DOMAIN")?;
-            let name = self.existing(Kind::Domain)?;
+            let name = self.existing_name(Kind::Domain)?;
             let rename = if self.take_keyword("AS") {
                 Some(self.new_name()?)
             } else {

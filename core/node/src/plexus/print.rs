@@ -15,17 +15,17 @@ use super::lex::{quote, quote_field};
 use super::units::{print_duration, print_float, print_size, print_timestamp};
 
 /// Returns what separates two clauses at this depth.
-fn gap(f: &Formatter<'_>, depth: usize) -> String {
+fn clause_separator(f: &Formatter<'_>, depth: usize) -> String {
     match f.width() {
         Some(indent) => format!("\n{}", " ".repeat(indent * depth)),
         None => " ".to_owned(),
     }
 }
 
-/// Items with `, ` between.
-pub struct Listed<'a, T>(pub &'a [T]);
+/// Displays items separated by commas.
+pub(crate) struct CommaSeparated<'a, T>(pub &'a [T]);
 
-impl<T: Display> Display for Listed<'_, T> {
+impl<T: Display> Display for CommaSeparated<'_, T> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         for (index, item) in self.0.iter().enumerate() {
             if index > 0 {
@@ -77,9 +77,9 @@ impl Display for Field {
 impl Display for Schema {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         if f.width().is_none() {
-            return write!(f, "SCHEMA {} ({})", self.name, Listed(&self.fields));
+            return write!(f, "SCHEMA {} ({})", self.name, CommaSeparated(&self.fields));
         }
-        let line = gap(f, 1);
+        let line = clause_separator(f, 1);
         let fields: Vec<_> = self
             .fields
             .iter()
@@ -143,7 +143,7 @@ impl Display for ShowState {
         match &self.branches {
             Branches::All => (),
             Branches::Unbranched => f.write_str(" FOR UNBRANCHED")?,
-            Branches::Key(key) => write!(f, " FOR BRANCH KEY {{ {} }}", Listed(key))?,
+            Branches::Key(key) => write!(f, " FOR BRANCH KEY {{ {} }}", CommaSeparated(key))?,
         }
         if let Some(limit) = self.limit {
             write!(f, " LIMIT {limit}")?;
@@ -236,7 +236,11 @@ impl Display for MessageError {
             MessageError::Log => f.write_str("ON MESSAGE ERROR LOG"),
             MessageError::Ignore => f.write_str("ON MESSAGE ERROR IGNORE"),
             MessageError::SendTo { relay, set } => {
-                write!(f, "ON MESSAGE ERROR SEND TO {relay} SET {}", Listed(set))
+                write!(
+                    f,
+                    "ON MESSAGE ERROR SEND TO {relay} SET {}",
+                    CommaSeparated(set)
+                )
             }
         }
     }
@@ -255,7 +259,7 @@ fn print_set(f: &mut Formatter<'_>, line: &str, set: &[Assignment]) -> Result {
     if set.is_empty() {
         return Ok(());
     }
-    write!(f, "{line}SET {}", Listed(set))
+    write!(f, "{line}SET {}", CommaSeparated(set))
 }
 
 fn print_where(f: &mut Formatter<'_>, line: &str, filter: Option<&Expr>) -> Result {
@@ -267,7 +271,7 @@ fn print_where(f: &mut Formatter<'_>, line: &str, filter: Option<&Expr>) -> Resu
 
 impl Display for Ingestor {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let line = gap(f, 1);
+        let line = clause_separator(f, 1);
         if f.alternate() {
             write!(f, "CLIENT PRODUCER INGESTOR {}{line}FROM", self.name)?;
         } else {
@@ -291,7 +295,7 @@ impl Display for Ingestor {
 
 impl Display for Route {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let line = gap(f, 2);
+        let line = clause_separator(f, 2);
         write!(f, "TO {}", self.relay)?;
         if let Some(inherit) = &self.inherit {
             write!(f, "{line}{inherit}")?;
@@ -311,8 +315,8 @@ impl Display for Route {
 
 impl Display for Emitter {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let (name, relays) = (&self.name, Listed(&self.relays));
-        let line = gap(f, 1);
+        let (name, relays) = (&self.name, CommaSeparated(&self.relays));
+        let line = clause_separator(f, 1);
         let attachment = if self.attached {
             "ATTACHED"
         } else {
@@ -330,7 +334,13 @@ impl Display for Emitter {
                 "{attachment} EMITTER {name}{line}FROM {relays}{line}TO CLIENT"
             )?;
         }
-        write!(f, " SCHEMA {}{}{}", self.schema, gap(f, 2), self.mode)?;
+        write!(
+            f,
+            " SCHEMA {}{}{}",
+            self.schema,
+            clause_separator(f, 2),
+            self.mode
+        )?;
         if let Some(inherit) = &self.inherit {
             write!(f, "{line}{inherit}")?;
         }
@@ -362,7 +372,7 @@ impl Display for Model {
 }
 
 /// `PACED DOMAIN d WITH PERIOD 100ms SKEW 10ms`.
-pub fn print_domain(name: &str, pace: Pace) -> String {
+pub(crate) fn print_domain(name: &str, pace: Pace) -> String {
     match pace {
         Pace::Unpaced => format!("UNPACED DOMAIN {name}"),
         Pace::Paced {
@@ -448,10 +458,10 @@ impl Display for Statement {
             } => write!(f, "{} {model}", creation(if_not_exists)),
             Statement::Drop { kind, name } => write!(f, "DROP {} {name}", kind.keyword()),
             Statement::AlterRelay { name, changes } => {
-                write!(f, "ALTER RELAY {name} {}", Listed(changes))
+                write!(f, "ALTER RELAY {name} {}", CommaSeparated(changes))
             }
             Statement::AlterSchema { name, changes } => {
-                write!(f, "ALTER SCHEMA {name} {}", Listed(changes))
+                write!(f, "ALTER SCHEMA {name} {}", CommaSeparated(changes))
             }
             Statement::Use { domain } => write!(f, "USE {domain}"),
             Statement::ListDomains => f.write_str("LIST DOMAINS"),
@@ -620,7 +630,7 @@ impl Display for Expr {
             ExprKind::Call {
                 function,
                 arguments,
-            } => write!(f, "{}({})", function.name(), Listed(arguments)),
+            } => write!(f, "{}({})", function.name(), CommaSeparated(arguments)),
             ExprKind::Cast { operand: inner, to } => {
                 operand(f, inner, 8)?;
                 write!(f, " AS {}", to.keyword())
@@ -642,7 +652,7 @@ impl Display for Expr {
             } => {
                 operand(f, inner, 5)?;
                 let not = if *negated { " NOT" } else { "" };
-                write!(f, "{not} IN ({})", Listed(items))
+                write!(f, "{not} IN ({})", CommaSeparated(items))
             }
             ExprKind::Between { operands, negated } => {
                 let [value, bounds @ ..] = operands.as_ref();
@@ -655,11 +665,11 @@ impl Display for Expr {
                 chain(f, bounds, "AND", 5)
             }
             ExprKind::Binary { op, left, right } => {
-                let own = precedence(self);
+                let level = precedence(self);
                 // All operators group to the left, but chained comparisons are hard to read.
-                operand(f, left, if op.is_comparison() { own + 1 } else { own })?;
+                operand(f, left, if op.is_comparison() { level + 1 } else { level })?;
                 write!(f, " {} ", op.text())?;
-                operand(f, right, own + 1)
+                operand(f, right, level + 1)
             }
         }
     }

@@ -1,18 +1,18 @@
 //! Splits scripts into statements and recognizes those that need a dedicated request.
 
-use crate::plexus::lex::string_length;
+use crate::plexus::lex::{string_length, tokenize, tokens, Symbol, TokenKind};
 
-/// One statement of a text, with its semicolon where it has one.
+/// A statement of a script, including its semicolon if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Statement<'a> {
+pub(crate) struct Statement<'a> {
     pub text: &'a str,
-    /// Byte offset of its first word in the text it was cut from.
+    /// The byte offset of its first word in the script.
     pub start: usize,
 }
 
 impl Statement<'_> {
     /// Returns an abbreviated statement for messages.
-    pub fn brief(&self) -> String {
+    pub(crate) fn abbreviate(&self) -> String {
         const LENGTH: usize = 80;
         let mut brief: String = self.text.chars().take(LENGTH).collect();
         if brief.len() < self.text.len() {
@@ -22,8 +22,8 @@ impl Statement<'_> {
     }
 }
 
-/// Cuts a text at the semicolons outside quotes and comments; empty statements do not count.
-pub fn split(text: &str) -> Vec<Statement<'_>> {
+/// Splits a script at semicolons outside quotes and comments, skipping empty statements.
+pub(crate) fn split(text: &str) -> Vec<Statement<'_>> {
     let mut statements = Vec::new();
     let mut start = None;
     let mut at = 0;
@@ -53,27 +53,20 @@ pub fn split(text: &str) -> Vec<Statement<'_>> {
     statements
 }
 
-/// The first words of a statement in capitals, comments left out.
-pub fn words(statement: &str, count: usize) -> Vec<String> {
-    let mut words = Vec::new();
-    for line in statement.lines() {
-        let code = line.split("//").next().unwrap_or_default();
-        for word in code
-            .split(|c: char| !(c.is_alphanumeric() || c == '_'))
-            .filter(|word| !word.is_empty())
-        {
-            if words.len() == count {
-                return words;
-            }
-            words.push(word.to_ascii_uppercase());
-        }
-    }
-    words
+/// Returns the first `count` words of a statement in upper case.
+pub(crate) fn leading_words(statement: &str, count: usize) -> Vec<String> {
+    tokens(statement)
+        .map_while(Result::ok)
+        .filter(|token| token.kind == TokenKind::Word)
+        .filter_map(|token| statement.get(token.span.start..token.span.end))
+        .map(str::to_ascii_uppercase)
+        .take(count)
+        .collect()
 }
 
 /// Returns the dedicated request for a statement that is not sent as a command.
-pub fn dedicated_request(statement: &str) -> Option<&'static str> {
-    let words = words(statement, 3);
+pub(crate) fn dedicated_request(statement: &str) -> Option<&'static str> {
+    let words = leading_words(statement, 3);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
         ["USE", ..] => Some("no request: the client puts the selected domain in every request"),
@@ -89,20 +82,15 @@ pub fn dedicated_request(statement: &str) -> Option<&'static str> {
 }
 
 /// The domain a USE statement selects.
-pub fn use_domain(statement: &str) -> Option<String> {
-    if words(statement, 1).first().map(String::as_str) != Some("USE") {
+pub(crate) fn use_domain(statement: &str) -> Option<String> {
+    if leading_words(statement, 1).first().map(String::as_str) != Some("USE") {
         return None;
     }
-    let code: String = statement
-        .lines()
-        .map(|line| line.split("//").next().unwrap_or_default())
-        .collect::<Vec<_>>()
-        .join(" ");
-    let mut words = code.trim().trim_end_matches(';').split_whitespace();
-    match (words.next(), words.next(), words.next()) {
-        (Some(_), Some(domain), None) => Some(domain.to_ascii_lowercase()),
-        _ => None,
-    }
+    let mut tokens = tokenize(statement).ok()?;
+    tokens.retain(|token| token.kind != TokenKind::Symbol(Symbol::Semicolon));
+    // A name such as `a-b` spans several tokens.
+    let name = statement.get(tokens.get(1)?.span.start..tokens.last()?.span.end)?;
+    (!name.contains(char::is_whitespace)).then(|| name.to_ascii_lowercase())
 }
 
 #[cfg(test)]

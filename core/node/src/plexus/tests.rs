@@ -9,7 +9,7 @@ use super::ast::{
 };
 use super::canonical::CANONICAL;
 use super::parse::{expected_at_end, parse, parse_as, parse_script, Expected};
-use super::{absent, units, Span};
+use super::{units, unsupported, Span};
 
 fn printed(text: &str) -> String {
     parse(text)
@@ -193,7 +193,7 @@ fn unsupported_feature_reports_span() {
         ("SET LABELS ON RELAY r { };", "SET LABELS"),
     ] {
         let error = parse(text).unwrap_err();
-        let expected = absent::message(missing);
+        let expected = unsupported::message(missing);
         assert!(error.message.starts_with(&expected), "{}", error.message);
         assert_eq!(text.get(error.span.start..error.span.end), Some(missing));
     }
@@ -205,17 +205,17 @@ fn unsupported_feature_reports_span() {
 fn unsupported_features_are_documented() {
     let words: Vec<&str> = include_str!("../../README.md").split_whitespace().collect();
     let documentation = words.join(" ");
-    for phrase in absent::PARTS {
+    for phrase in unsupported::PARTS {
         assert!(documentation.contains(phrase), "{phrase}");
     }
-    for phrase in absent::STATEMENTS {
+    for phrase in unsupported::STATEMENTS {
         let object = phrase.split(' ').next_back().unwrap();
         assert!(documentation.contains(object), "{phrase}");
     }
 }
 
 #[test]
-fn each_protocol_version_accepts_only_its_own_heads() {
+fn heads_depend_on_protocol() {
     const MODE: &str = "MODE ACK SEQUENTIAL ACK TIMEOUT 20s RETRY POLICY BACKOFF 50ms MAX 2s";
     const ERRORS: &str = "FLUSH IMMEDIATE ON MESSAGE ERROR LOG ON GENERAL ERROR LOG";
     for (newer, older) in [

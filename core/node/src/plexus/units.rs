@@ -3,7 +3,7 @@
 use chrono::{DateTime, SecondsFormat};
 
 /// Nanoseconds per day. Only DURATION values use this unit.
-const DAY: u64 = 86_400_000_000_000;
+const DAY_NANOS: u64 = 86_400_000_000_000;
 
 /// Nanoseconds in one of each duration unit, largest first.
 const DURATIONS: [(&str, u64); 6] = [
@@ -29,19 +29,19 @@ const SIZES: [(&str, u64); 9] = [
 ];
 
 /// Parses RFC 3339 with an offset into nanoseconds since the Unix epoch.
-pub fn parse_timestamp(text: &str) -> Option<i64> {
+pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     DateTime::parse_from_rfc3339(text)
         .ok()?
         .timestamp_nanos_opt()
 }
 
 /// Prints a timestamp in UTC, with 0, 3, 6 or 9 fractional digits.
-pub fn print_timestamp(nanos: i64) -> String {
+pub(crate) fn print_timestamp(nanos: i64) -> String {
     DateTime::from_timestamp_nanos(nanos).to_rfc3339_opts(SecondsFormat::AutoSi, true)
 }
 
 /// Prints a float with a decimal point and without an exponent.
-pub fn print_float(value: f64) -> String {
+pub(crate) fn print_float(value: f64) -> String {
     let point = if value.fract() == 0.0 { ".0" } else { "" };
     format!("{value}{point}")
 }
@@ -57,13 +57,13 @@ fn print(units: &[(&str, u64)], value: u64) -> String {
 }
 
 /// Parses the duration of a clause into nanoseconds. The unit may hold more parts, as in `1h30m`.
-pub fn parse_duration(value: &str, unit: &str) -> Option<u64> {
+pub(crate) fn parse_duration(value: &str, unit: &str) -> Option<u64> {
     let duration = humantime::parse_duration(&format!("{value}{unit}")).ok()?;
     duration.as_nanos().try_into().ok()
 }
 
 /// Parses a size into bytes.
-pub fn parse_size(value: &str, unit: &str) -> Option<u64> {
+pub(crate) fn parse_size(value: &str, unit: &str) -> Option<u64> {
     let (_, factor) = SIZES
         .iter()
         .find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
@@ -71,24 +71,24 @@ pub fn parse_size(value: &str, unit: &str) -> Option<u64> {
 }
 
 /// Parses the output of [`duration_text`] into nanoseconds.
-pub fn parse_duration_text(text: &str) -> Option<i128> {
+pub(crate) fn parse_duration_text(text: &str) -> Option<i128> {
     let (sign, parts) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
     parts.split(' ').try_fold(0, |sum, part| {
         let (value, unit) = part.split_at_checked(part.find(char::is_alphabetic)?)?;
-        Some(sum + sign * i128::from(part_of_duration(value, unit)?))
+        Some(sum + sign * i128::from(parse_duration_part(value, unit)?))
     })
 }
 
 /// `90000000000` nanoseconds are `90s`.
-pub fn print_duration(nanos: u64) -> String {
+pub(crate) fn print_duration(nanos: u64) -> String {
     print(&DURATIONS, nanos)
 }
 
 /// Parses a DURATION component such as `1.5h`. Returns `None` unless it is a whole number of
 /// nanoseconds.
-pub fn part_of_duration(value: &str, unit: &str) -> Option<u64> {
+pub(crate) fn parse_duration_part(value: &str, unit: &str) -> Option<u64> {
     let factor = match unit {
-        "d" => DAY,
+        "d" => DAY_NANOS,
         unit => DURATIONS.iter().find(|(name, _)| *name == unit)?.1,
     };
     let (whole, fraction) = value.split_once('.').unwrap_or((value, ""));
@@ -102,13 +102,13 @@ pub fn part_of_duration(value: &str, unit: &str) -> Option<u64> {
 }
 
 /// Formats a DURATION, such as `-1d 2h` or `0s`.
-pub fn duration_text(nanos: i64) -> String {
-    let mut left = nanos.unsigned_abs();
+pub(crate) fn duration_text(nanos: i64) -> String {
+    let mut remaining = nanos.unsigned_abs();
     let mut parts = Vec::new();
-    for (name, factor) in std::iter::once(("d", DAY)).chain(DURATIONS) {
-        if left >= factor {
-            parts.push(format!("{}{name}", left / factor));
-            left %= factor;
+    for (name, factor) in std::iter::once(("d", DAY_NANOS)).chain(DURATIONS) {
+        if remaining >= factor {
+            parts.push(format!("{}{name}", remaining / factor));
+            remaining %= factor;
         }
     }
     match (parts.is_empty(), nanos < 0) {
@@ -119,6 +119,6 @@ pub fn duration_text(nanos: i64) -> String {
 }
 
 /// `1048576` bytes are `1MiB`.
-pub fn print_size(bytes: u64) -> String {
+pub(crate) fn print_size(bytes: u64) -> String {
     print(&SIZES, bytes)
 }

@@ -17,19 +17,20 @@ use nervix_wire::{Dialect, EncodeError, Frame, Violation};
 use tokio::task::block_in_place;
 
 use crate::archive::spool::{Spool, SpoolWriter};
+use crate::cluster::archives::upload_failed;
 use crate::cluster::Cluster;
 use crate::faults::metrics::Direction;
-use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, Delay, Moment, When};
+use crate::faults::{CallAnswer, CallChange, CallEffect, CallFault, CallTrigger, Delay, When};
 use crate::transport::compat;
 use crate::transport::connection::ConnectionControl;
 use crate::transport::frame_names;
 use crate::transport::grpc::{self, CallEnd, Envelope, Incoming, MessageReader, Responder, Status};
 use crate::transport::outbox::Finish;
 
-pub const UPLOAD: &str = "UploadResource";
-pub const DOWNLOAD: &str = "DownloadBackup";
-pub const RESTORE: &str = "RestoreBackup";
-pub const KINDS: [&str; 3] = [UPLOAD, DOWNLOAD, RESTORE];
+pub(crate) const UPLOAD: &str = "UploadResource";
+pub(crate) const DOWNLOAD: &str = "DownloadBackup";
+pub(crate) const RESTORE: &str = "RestoreBackup";
+pub(crate) const KINDS: [&str; 3] = [UPLOAD, DOWNLOAD, RESTORE];
 
 /// The maximum chunk size. Small archives are also split, to exercise reassembly.
 const MAX_CHUNK_BYTES: u64 = 256 * 1024;
@@ -73,7 +74,7 @@ struct Call {
 }
 
 /// Serves one call from its first frame to its end.
-pub async fn serve(
+pub(crate) async fn serve(
     cluster: Arc<Cluster>,
     kind: &'static str,
     (node, user, dialect): (usize, String, Dialect),
@@ -81,7 +82,7 @@ pub async fn serve(
     answering: Responder,
     connection: ConnectionControl,
 ) {
-    cluster.counts.call(kind);
+    cluster.counts.count_call(kind);
     let mut call = Call {
         fault: cluster.faults.call(node, kind),
         cluster,
@@ -93,12 +94,12 @@ pub async fn serve(
         frames: 0,
         bytes: 0,
     };
-    let served = match kind {
+    let result = match kind {
         UPLOAD => call.upload().await,
         DOWNLOAD => call.download().await,
         _ => call.restore().await,
     };
-    let finish = match served {
+    let finish = match result {
         Ok(()) => Finish::Status {
             code: grpc::OK,
             message: String::new(),
@@ -112,54 +113,54 @@ pub async fn serve(
 impl Call {
     // ---- fault injection
 
-    async fn passed(&mut self, bytes: usize) -> Result<(), Abort> {
+    async fn record_progress(&mut self, bytes: usize) -> Result<(), Abort> {
         self.frames = self.frames.saturating_add(1);
         self.bytes = self.bytes.saturating_add(bytes as u64);
         let (frames, bytes) = (self.frames, self.bytes);
-        self.reached(|when| match when {
-            Moment::Frames(count) => frames >= count,
-            Moment::Bytes(count) => bytes >= count,
-            Moment::Execution(_) => false,
+        self.apply_due_fault(|when| match when {
+            CallTrigger::Frames(count) => frames >= count,
+            CallTrigger::Bytes(count) => bytes >= count,
+            CallTrigger::Execution(_) => false,
         })
         .await
     }
 
     /// Applies the faults that are due before or after execution.
-    async fn execution(&mut self, when: When) -> Result<(), Abort> {
-        self.reached(|moment| moment == Moment::Execution(when))
+    async fn apply_execution_faults(&mut self, when: When) -> Result<(), Abort> {
+        self.apply_due_fault(|moment| moment == CallTrigger::Execution(when))
             .await
     }
 
-    async fn reached(&mut self, is_due: impl Fn(Moment) -> bool) -> Result<(), Abort> {
+    async fn apply_due_fault(&mut self, is_due: impl Fn(CallTrigger) -> bool) -> Result<(), Abort> {
         // Faults that alter a reply are applied where it is built.
-        let happens = |fault: &mut CallFault| {
+        let should_fire = |fault: &mut CallFault| {
             !matches!(fault.effect, CallEffect::Change(_)) && is_due(fault.when)
         };
-        let Some(fault) = self.fault.take_if(happens) else {
+        let Some(fault) = self.fault.take_if(should_fire) else {
             return Ok(());
         };
         match fault.effect {
             CallEffect::Answer(answer) => Err(Abort::Answered(Box::new(answer))),
             CallEffect::Finish(finish) => Err(Abort::Finished(finish)),
-            CallEffect::Hold => self.hold().await,
+            CallEffect::Hold => self.stall().await,
             CallEffect::Change(_) => Ok(()),
         }
     }
 
     /// Stalls until the next release, or until the client resets the call.
-    async fn hold(&mut self) -> Result<(), Abort> {
+    async fn stall(&mut self) -> Result<(), Abort> {
         let waiter = self.cluster.faults.waiter(&Delay {
             when: When::Before,
             millis: None,
         });
-        let _held = self.cluster.counts.hold();
+        let _held = self.cluster.counts.track_delayed();
         tokio::select! {
             () = waiter.wait() => Ok(()),
             _ = poll_fn(|context| self.answering.poll_reset(context)) => Err(Abort::Disconnected),
         }
     }
 
-    fn changed(&self) -> Option<CallChange> {
+    fn injected_change(&self) -> Option<CallChange> {
         match self.fault.as_ref()?.effect {
             CallEffect::Change(change) => Some(change),
             _ => None,
@@ -181,7 +182,7 @@ impl Call {
             Incoming::End(_) => return Err(Abort::Disconnected),
             Incoming::Refused(status) => status,
         };
-        self.cluster.counts.violation(frame_names::MALFORMED);
+        self.cluster.counts.count_violation(frame_names::MALFORMED);
         Err(Abort::Finished(Finish::Status {
             code: defect.code,
             message: defect.message,
@@ -189,7 +190,7 @@ impl Call {
     }
 
     /// Reads the next frame of an archive stream.
-    async fn part<Start>(
+    async fn read_part<Start>(
         &mut self,
         decode: impl Fn(&Frame) -> Result<(&'static str, Part<Start>), Violation>,
     ) -> Result<Option<Part<Start>>, Abort> {
@@ -201,12 +202,12 @@ impl Call {
             Part::Start(_) => 0,
             Part::Chunk(bytes) => bytes.len(),
         };
-        self.passed(bytes).await?;
+        self.record_progress(bytes).await?;
         Ok(Some(part))
     }
 
     /// Receives the archive that follows the start frame.
-    async fn archive<Start>(
+    async fn receive_archive<Start>(
         &mut self,
         total_bytes: u64,
         decode: impl Fn(&Frame) -> Result<(&'static str, Part<Start>), Violation> + Copy,
@@ -216,7 +217,7 @@ impl Call {
             Ok(archive) => archive,
             Err(error) => return Ok(Err(unwritten(error))),
         };
-        while let Some(part) = self.part(decode).await? {
+        while let Some(part) = self.read_part(decode).await? {
             let Part::Chunk(bytes) = part else {
                 return Ok(Err(StreamError::Order(
                     "the stream has a second start frame",
@@ -270,11 +271,11 @@ impl Call {
         };
         let mut reply = UploadReply {
             request_id: start.map(|start| start.request_id),
-            disposition: compat::upload(disposition, &self.dialect),
+            disposition: compat::downgrade_upload(disposition, &self.dialect),
             message,
             diagnostics: Vec::new(),
         };
-        match self.changed() {
+        match self.injected_change() {
             Some(CallChange::OtherRequest) => {
                 reply.request_id = reply.request_id.map(|id| id.wrapping_add(1));
             }
@@ -309,12 +310,12 @@ impl Call {
         };
         *started = Some(start.clone());
         self.cluster.counts.frame(Direction::In, kind);
-        self.passed(0).await?;
+        self.record_progress(0).await?;
         if let Some(refusal) = self.cluster.refuse_upload(self.node, &start) {
             return Ok(refusal);
         }
         let identity = Some(start.upload_identity.as_str());
-        let archive = match self.archive(start.total_bytes, upload_part).await? {
+        let archive = match self.receive_archive(start.total_bytes, upload_part).await? {
             Ok(archive) => archive,
             Err(StreamError::Order(message)) => {
                 return failed(identity, UploadFailure::InvalidStream, message)
@@ -326,9 +327,9 @@ impl Call {
                 return failed(identity, UploadFailure::InstallationFailed, &message)
             }
         };
-        self.execution(When::Before).await?;
+        self.apply_execution_faults(When::Before).await?;
         let installed = block_in_place(|| self.cluster.install_upload(self.node, &start, archive));
-        self.execution(When::After).await?;
+        self.apply_execution_faults(When::After).await?;
         Ok(installed)
     }
 
@@ -349,15 +350,15 @@ impl Call {
         };
         let counts = &self.cluster.counts;
         counts.frame(Direction::In, "BackupDownloadRequest");
-        self.execution(When::Before).await?;
+        self.apply_execution_faults(When::Before).await?;
         let reference = request.execution_reference.as_str();
         let origin = (self.node, self.dialect.protocol);
         let archive = match self.cluster.retained_backup(origin, &self.user, reference) {
             Ok(archive) => archive,
             Err(refusal) => return self.send_part(refusal).await,
         };
-        let change = self.changed();
-        let changed = |wanted| change == Some(wanted);
+        let change = self.injected_change();
+        let changed = |expected| change == Some(expected);
         let chunk = |bytes: Vec<u8>| {
             BackupDownloadPart::BackupArchiveChunk(BackupArchiveChunk {
                 bytes: Bytes::from(bytes),
@@ -415,7 +416,7 @@ impl Call {
         if change.is_none() {
             self.cluster.forget_backup(reference);
         }
-        self.execution(When::After).await
+        self.apply_execution_faults(When::After).await
     }
 
     /// Sends a frame that counts toward fault triggers.
@@ -425,7 +426,7 @@ impl Call {
             _ => 0,
         };
         self.send_part(part).await?;
-        self.passed(bytes).await
+        self.record_progress(bytes).await
     }
 
     async fn send_part(&mut self, part: BackupDownloadPart) -> Result<(), Abort> {
@@ -451,7 +452,7 @@ impl Call {
             request_id: start.map(|start| start.request_id),
             disposition,
         };
-        match (self.changed(), &mut reply.disposition) {
+        match (self.injected_change(), &mut reply.disposition) {
             (Some(CallChange::OtherRequest), _) => {
                 reply.request_id = reply.request_id.map(|id| id.wrapping_add(1));
             }
@@ -476,11 +477,14 @@ impl Call {
         };
         *started = Some(start.clone());
         self.cluster.counts.frame(Direction::In, kind);
-        self.passed(0).await?;
+        self.record_progress(0).await?;
         if let Some(refusal) = self.cluster.refuse_restore(self.node, &self.user, &start) {
             return Ok(refusal);
         }
-        let archive = match self.archive(start.total_bytes, restore_part).await? {
+        let archive = match self
+            .receive_archive(start.total_bytes, restore_part)
+            .await?
+        {
             Ok(archive) if archive.digest == start.digest.bytes => archive,
             Ok(_) => {
                 let message = "the archive's digest is not the one that the start declares";
@@ -499,8 +503,8 @@ impl Call {
                 return Ok(restore_failed(RestoreUploadFailure::StagingFailed, message))
             }
         };
-        self.execution(When::Before).await?;
-        let failing = match self.changed() {
+        self.apply_execution_faults(When::Before).await?;
+        let failing = match self.injected_change() {
             Some(CallChange::FailedStep(step)) => Some(step),
             _ => None,
         };
@@ -508,7 +512,7 @@ impl Call {
             self.cluster
                 .restore(self.node, &self.user, &start, &archive, failing)
         });
-        self.execution(When::After).await?;
+        self.apply_execution_faults(When::After).await?;
         Ok(restored)
     }
 }
@@ -570,14 +574,6 @@ fn upload_part(frame: &Frame) -> Result<(&'static str, Part<UploadStart>), Viola
     Ok(match nervix_wire::decode_upload(frame)?.part {
         UploadPart::UploadStart(start) => ("UploadStart", Part::Start(start)),
         UploadPart::UploadChunk(chunk) => ("UploadChunk", Part::Chunk(chunk.bytes)),
-    })
-}
-
-pub fn upload_failed(identity: Option<&str>, failure: UploadFailure) -> UploadDisposition {
-    UploadDisposition::UploadFailed(UploadFailed {
-        upload_identity: identity.map(str::to_owned),
-        failure,
-        assigned_version: None,
     })
 }
 

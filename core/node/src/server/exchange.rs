@@ -17,7 +17,7 @@ use nervix_wire::{Dialect, Frame, Violation};
 use tokio::sync::{mpsc, Notify};
 use tokio::task::JoinSet;
 
-use crate::cluster::replies::{begin_hold, finish_request, send_reply, Answer};
+use crate::cluster::replies::{begin_delay, finish_request, send_reply, Answer};
 use crate::cluster::session::{PendingRequest, Progress, Session, IN_FLIGHT_LIMIT};
 use crate::cluster::{rejected, Answered, Cluster};
 use crate::faults::corrupt;
@@ -35,7 +35,7 @@ const MIN_PROGRESS_INTERVAL_MS: u64 = 100;
 const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Serves a session from its first frame to its end.
-pub async fn serve(
+pub(crate) async fn serve(
     cluster: Arc<Cluster>,
     (node, user, dialect): (usize, String, Dialect),
     body: RecvStream,
@@ -104,7 +104,7 @@ async fn write(
         };
         let cut = cluster.faults.cut(site, Direction::Out, frame.kind);
         if let Some((When::Before, finish)) = &cut {
-            note_fault(
+            record_fault(
                 &cluster,
                 site,
                 FaultKind::Cut,
@@ -115,8 +115,8 @@ async fn write(
             continue;
         }
         let leader_move = cluster.faults.leader_move(site, Direction::Out, frame.kind);
-        if let Some(moved) = leader_move.filter(|moved| moved.when == When::Before) {
-            move_leader(&cluster, site, moved, frame.kind);
+        if let Some(change) = leader_move.filter(|change| change.when == When::Before) {
+            move_leader(&cluster, site, change, frame.kind);
         }
         let envelope = match cluster.faults.frame_fault(site, frame.kind) {
             None => Envelope::plain(frame.bytes),
@@ -137,13 +137,13 @@ async fn write(
         let sent = tokio::select! {
             biased;
             sent = call.send(envelope) => sent,
-            () = session.outbox.abandoned() => continue,
+            () = session.outbox.wait_abandoned() => continue,
         };
         if sent.is_err() {
             // The reader learns how the client's side ended.
             break;
         }
-        note_frame(
+        record_frame(
             &cluster,
             site,
             Direction::Out,
@@ -153,11 +153,11 @@ async fn write(
         if let Some(opened) = &frame.opens {
             session.outbox.resume_lane(opened);
         }
-        if let Some(moved) = leader_move.filter(|moved| moved.when == When::After) {
-            move_leader(&cluster, site, moved, frame.kind);
+        if let Some(change) = leader_move.filter(|change| change.when == When::After) {
+            move_leader(&cluster, site, change, frame.kind);
         }
         if let Some((When::After, finish)) = cut {
-            note_fault(
+            record_fault(
                 &cluster,
                 site,
                 FaultKind::Cut,
@@ -171,7 +171,7 @@ async fn write(
 }
 
 /// Records a frame that was written or decoded.
-fn note_frame(
+fn record_frame(
     cluster: &Cluster,
     site: FaultSite,
     direction: Direction,
@@ -184,10 +184,10 @@ fn note_frame(
         kind,
         about,
     };
-    cluster.journal.note(site.session, event);
+    cluster.trace.record(site.session, event);
 }
 
-fn note_fault(
+fn record_fault(
     cluster: &Cluster,
     site: FaultSite,
     fault: FaultKind,
@@ -200,18 +200,18 @@ fn note_fault(
         kind,
         when,
     };
-    cluster.journal.note(site.session, event);
+    cluster.trace.record(site.session, event);
 }
 
-fn move_leader(cluster: &Cluster, site: FaultSite, moved: LeaderMove, kind: &'static str) {
-    note_fault(
+fn move_leader(cluster: &Cluster, site: FaultSite, change: LeaderMove, kind: &'static str) {
+    record_fault(
         cluster,
         site,
         FaultKind::LeaderMoved,
-        (moved.direction, kind),
-        moved.when,
+        (change.direction, kind),
+        change.when,
     );
-    cluster.set_leader(moved.leader);
+    cluster.set_leader(change.leader);
 }
 
 struct Reader {
@@ -238,24 +238,24 @@ impl Reader {
         let end = loop {
             let incoming = tokio::select! {
                 biased;
-                () = outbox.finished() => break CallEnd::Lost(String::new()),
+                () = outbox.wait_finished() => break CallEnd::Lost(String::new()),
                 Some(_) = requests.join_next() => continue,
                 incoming = async {
-                    outbox.wait_for_room().await;
+                    outbox.wait_for_capacity().await;
                     messages.next().await
                 } => incoming,
             };
             match incoming {
                 Incoming::Message(frame) => {
-                    if outbox.is_over() {
+                    if outbox.is_ending() {
                         continue;
                     }
                     if let Some((request_id, request)) = self.accept(&frame) {
                         // The lanes live as long as this loop.
                         match order(&request) {
-                            Order::Commands => drop(ordered.send((request_id, request))),
-                            Order::Batches => drop(batches.send((request_id, request))),
-                            Order::None => {
+                            RequestQueue::Commands => drop(ordered.send((request_id, request))),
+                            RequestQueue::Batches => drop(batches.send((request_id, request))),
+                            RequestQueue::None => {
                                 let (cluster, session) =
                                     (self.cluster.clone(), self.session.clone());
                                 requests.spawn(async move {
@@ -266,16 +266,16 @@ impl Reader {
                     }
                 }
                 Incoming::Refused(status) => {
-                    self.note_malformed();
+                    self.record_malformed();
                     self.refuse(status);
                     // There is no way to resynchronize after a framing error.
-                    outbox.closed().await;
+                    outbox.wait_closed().await;
                     break CallEnd::Lost(String::new());
                 }
                 Incoming::End(end) => break end,
             }
         };
-        let finishing = outbox.finishing();
+        let finishing = outbox.pending_finish();
         if finishing.is_some() || !matches!(end, CallEnd::EndStream) {
             // Let an executing request finish, so that anything it opens is closed with the
             // session.
@@ -295,7 +295,7 @@ impl Reader {
                     },
                     true,
                 );
-                outbox.closed().await;
+                outbox.wait_closed().await;
                 SessionEnd::EndStream
             }
             CallEnd::Reset(code) => SessionEnd::Reset(code),
@@ -304,8 +304,8 @@ impl Reader {
     }
 
     /// Counts a frame that was received.
-    fn note(&self, kind: &'static str, about: RequestDetails) {
-        note_frame(
+    fn record_request(&self, kind: &'static str, about: RequestDetails) {
+        record_frame(
             &self.cluster,
             self.session.fault_site(),
             Direction::In,
@@ -315,9 +315,9 @@ impl Reader {
     }
 
     /// Records a malformed frame or a framing error.
-    fn note_malformed(&self) {
-        self.note(frame_names::MALFORMED, RequestDetails::Nothing);
-        self.cluster.counts.violation(frame_names::MALFORMED);
+    fn record_malformed(&self) {
+        self.record_request(frame_names::MALFORMED, RequestDetails::Nothing);
+        self.cluster.counts.count_violation(frame_names::MALFORMED);
     }
 
     fn refuse(&self, status: Status) {
@@ -339,9 +339,11 @@ impl Reader {
         } = match nervix_wire::decode_client(frame) {
             Ok(message) => message,
             Err(violation) => {
-                self.note_malformed();
+                self.record_malformed();
                 match nervix_wire::client_request_id(frame) {
-                    Some(request_id) => self.answer(request_id, defect(&violation).into()),
+                    Some(request_id) => {
+                        self.answer(request_id, reject_malformed(&violation).into())
+                    }
                     None => self.refuse(Status::new(grpc::INTERNAL, violation.to_string())),
                 }
                 return None;
@@ -351,7 +353,7 @@ impl Reader {
         let site = self.session.fault_site();
         let cut = self.cluster.faults.cut(site, Direction::In, kind);
         if let Some((When::Before, finish)) = cut {
-            note_fault(
+            record_fault(
                 &self.cluster,
                 site,
                 FaultKind::Cut,
@@ -362,10 +364,10 @@ impl Reader {
             return None;
         }
         let leader_move = self.cluster.faults.leader_move(site, Direction::In, kind);
-        if let Some(moved) = leader_move.filter(|moved| moved.when == When::Before) {
-            move_leader(&self.cluster, site, moved, kind);
+        if let Some(change) = leader_move.filter(|change| change.when == When::Before) {
+            move_leader(&self.cluster, site, change, kind);
         }
-        self.note(kind, RequestDetails::request(&request));
+        self.record_request(kind, RequestDetails::request(&request));
         let mut pending_requests = self.session.pending_requests.lock();
         if pending_requests.open.contains_key(&request_id) {
             drop(pending_requests);
@@ -392,7 +394,7 @@ impl Reader {
             let submission = pending_requests
                 .open
                 .get(&target)
-                .is_some_and(|it| it.submission);
+                .is_some_and(|entry| entry.submission);
             let pending_request = if submission {
                 None
             } else {
@@ -409,11 +411,11 @@ impl Reader {
             } else {
                 self.cancel(request_id, target, pending_request);
             }
-            if let Some(moved) = leader_move.filter(|moved| moved.when == When::After) {
-                move_leader(&self.cluster, site, moved, kind);
+            if let Some(change) = leader_move.filter(|change| change.when == When::After) {
+                move_leader(&self.cluster, site, change, kind);
             }
             if let Some((_, finish)) = cut {
-                note_fault(
+                record_fault(
                     &self.cluster,
                     site,
                     FaultKind::Cut,
@@ -450,11 +452,11 @@ impl Reader {
             PendingRequest {
                 admitted: false,
                 cut: cut.map(|(_, finish)| finish),
-                leader_move: leader_move.filter(|moved| moved.when == When::After),
+                leader_move: leader_move.filter(|change| change.when == When::After),
                 cancelled: Arc::new(Notify::new()),
                 submission,
                 forced: None,
-                progress: progress_interval_ms.map(Progress::every),
+                progress: progress_interval_ms.map(Progress::with_interval),
             },
         );
         Some((request_id, request))
@@ -489,7 +491,7 @@ impl Reader {
     /// Rejects a request that violates the protocol.
     fn reject(&self, request_id: u64, rejected: RequestRejected) {
         let violation_kind = frame_names::rejection(&rejected.rejection);
-        self.cluster.counts.violation(violation_kind);
+        self.cluster.counts.count_violation(violation_kind);
         self.answer(request_id, rejected.into());
     }
 
@@ -499,7 +501,7 @@ impl Reader {
 }
 
 /// The queue that a request is ordered in.
-enum Order {
+enum RequestQueue {
     /// After earlier commands.
     Commands,
     /// After earlier batches. Closing a producer also uses this queue.
@@ -507,7 +509,7 @@ enum Order {
     None,
 }
 
-fn order(request: &ClientRequest) -> Order {
+fn order(request: &ClientRequest) -> RequestQueue {
     match request {
         ClientRequest::CommandRequest(_)
         | ClientRequest::AttachTransactionRequest(_)
@@ -517,17 +519,17 @@ fn order(request: &ClientRequest) -> Order {
         | ClientRequest::DetachDomainClockRequest(_)
         // An open that was sent before BEGIN must not land inside the transaction.
         | ClientRequest::OpenIngestorRequest(_)
-        | ClientRequest::OpenEmitterRequest(_) => Order::Commands,
+        | ClientRequest::OpenEmitterRequest(_) => RequestQueue::Commands,
         ClientRequest::SubmitBatchRequest(_) | ClientRequest::CloseIngestorRequest(_) => {
-            Order::Batches
+            RequestQueue::Batches
         }
-        _ => Order::None,
+        _ => RequestQueue::None,
     }
 }
 
 /// Builds the rejection of a request that has an id but cannot be decoded. The violation's message
 /// starts with `Table.field`.
-fn defect(violation: &Violation) -> RequestRejected {
+fn reject_malformed(violation: &Violation) -> RequestRejected {
     let message = violation.message();
     let path = message.split(' ').next().unwrap_or_default();
     let field = path.split_once('.').map(|(_, field)| field);
@@ -548,7 +550,7 @@ async fn process(
     request: ClientRequest,
 ) {
     let kind = frame_names::request_kind(&request);
-    if let Some(hold) = begin_hold(cluster, session, request_id, When::Before, kind) {
+    if let Some(hold) = begin_delay(cluster, session, request_id, When::Before, kind) {
         hold.wait(cluster).await;
     }
     if !session.admit(request_id) {
@@ -556,7 +558,7 @@ async fn process(
     }
     // Read this now, because the request may no longer be in flight after it executes.
     let (leader_move, cut) = session.post_execution_faults(request_id);
-    let forced = cluster.faults.forced(session.fault_site(), kind);
+    let forced = cluster.faults.injected_reply(session.fault_site(), kind);
     let stops = stopped_domain(&request);
     let handled = match forced {
         Some(forced) if !forced.execute => {
@@ -576,11 +578,11 @@ async fn process(
             handle(cluster, session, request_id, request)
         }
     };
-    if let Some(moved) = leader_move {
-        move_leader(cluster, session.fault_site(), moved, kind);
+    if let Some(handover) = leader_move {
+        move_leader(cluster, session.fault_site(), handover, kind);
     }
     if let Some(finish) = cut {
-        note_fault(
+        record_fault(
             cluster,
             session.fault_site(),
             FaultKind::Cut,
@@ -593,36 +595,39 @@ async fn process(
     let stops = stops.filter(|_| is_completed(&handled));
     if let (Some(domain), Some(cancelled)) = (stops, session.cancellation(request_id)) {
         tokio::select! {
-            () = cluster.stopped(&domain) => {}
+            () = cluster.wait_until_stopped(&domain) => {}
             () = cancelled.notified() => {}
         }
     }
     if let Answered::Now(mut answer) = handled {
-        if let Some(change) = cluster.faults.change(session.fault_site(), kind) {
+        if let Some(change) = cluster
+            .faults
+            .description_change(session.fault_site(), kind)
+        {
             change.apply(&mut answer.body);
         }
-        if let Some(hold) = begin_hold(cluster, session, request_id, When::After, kind) {
+        if let Some(hold) = begin_delay(cluster, session, request_id, When::After, kind) {
             hold.wait(cluster).await;
         }
         finish_request(cluster, session, request_id, kind, answer);
     }
 }
 
-/// The domain that a command stops. Its answer comes once the domain is stopped.
+/// Returns the domain that a command stops. The reply waits until it has stopped.
 fn stopped_domain(request: &ClientRequest) -> Option<String> {
     let ClientRequest::CommandRequest(request) = request else {
         return None;
     };
     let domain = request.domain.clone()?;
     let stops = matches!(
-        TransactionEffect::of(Some(&domain), &request.query),
+        TransactionEffect::classify(Some(&domain), &request.query),
         TransactionEffect::Operation(TransactionOperation::StopDomainOperation(_))
     );
     stops.then_some(domain)
 }
 
-fn is_completed(answered: &Answered<Answer>) -> bool {
-    let Answered::Now(answer) = answered else {
+fn is_completed(response: &Answered<Answer>) -> bool {
+    let Answered::Now(answer) = response else {
         return false;
     };
     matches!(
@@ -638,22 +643,22 @@ fn handle(
     request_id: u64,
     request: ClientRequest,
 ) -> Answered<Answer> {
-    if let Some(refusal) = in_transaction(cluster, session, &request) {
+    if let Some(refusal) = refuse_in_transaction(cluster, session, &request) {
         return Answered::Now(refusal.into());
     }
-    let answered = match request {
+    let response = match request {
         ClientRequest::SubmitBatchRequest(request) => {
-            let answered = cluster.submit_batch(session, request_id, &request);
-            return answered.map(|outcome| ReplyBody::SubmissionOutcome(outcome).into());
+            let response = cluster.submit_batch(session, request_id, &request);
+            return response.map(|outcome| ReplyBody::SubmissionOutcome(outcome).into());
         }
         ClientRequest::CloseIngestorRequest(request) => {
-            let answered = cluster.close_ingestor(session, request_id, request.producer);
-            return answered.map(|outcome| ReplyBody::CloseIngestorOutcome(outcome).into());
+            let response = cluster.close_ingestor(session, request_id, request.producer);
+            return response.map(|outcome| ReplyBody::CloseIngestorOutcome(outcome).into());
         }
         ClientRequest::ReadEmitterBatchRequest(request) => {
             match cluster.read_emitter(session, request_id, request.consumer) {
-                Ok(answered) => {
-                    return answered
+                Ok(response) => {
+                    return response
                         .map(|outcome| ReplyBody::ReadEmitterBatchOutcome(outcome).into())
                 }
                 Err(rejected) => Err(rejected),
@@ -685,7 +690,7 @@ fn handle(
         ClientRequest::SelectDomainRequest(request) => select(cluster, session, request.domain),
         ClientRequest::SubscribeRequest(request) => {
             cluster.subscribe(session, &request).map(|subscribed| {
-                Answer::opening(
+                Answer::with_lane(
                     ReplyBody::SubscribeOutcome(subscribed.outcome),
                     subscribed.opens,
                 )
@@ -697,7 +702,7 @@ fn handle(
         ClientRequest::AttachDomainClockRequest(request) => cluster
             .attach_clock(session, &request)
             .map(|(outcome, opens)| {
-                Answer::opening(ReplyBody::DomainClockAttachOutcome(outcome), opens)
+                Answer::with_lane(ReplyBody::DomainClockAttachOutcome(outcome), opens)
             }),
         ClientRequest::DetachDomainClockRequest(request) => cluster
             .detach_clock(session, &request)
@@ -705,7 +710,7 @@ fn handle(
         ClientRequest::OpenIngestorRequest(request) => cluster
             .open_ingestor(session, request_id, &request)
             .map(|(outcome, opens)| {
-                Answer::opening(ReplyBody::OpenIngestorOutcome(outcome), opens)
+                Answer::with_lane(ReplyBody::OpenIngestorOutcome(outcome), opens)
             }),
         ClientRequest::OpenEmitterRequest(request) => cluster
             .open_emitter(session, request_id, &request)
@@ -726,20 +731,20 @@ fn handle(
             ),
         )),
     };
-    Answered::Now(answered.unwrap_or_else(|rejected| {
+    Answered::Now(response.unwrap_or_else(|rejected| {
         let violation_kind = frame_names::rejection(&rejected.rejection);
-        cluster.counts.violation(violation_kind);
+        cluster.counts.count_violation(violation_kind);
         rejected.into()
     }))
 }
 
 /// Refuses requests that are not allowed during a transaction. Endpoint opens check separately.
-fn in_transaction(
+fn refuse_in_transaction(
     cluster: &Cluster,
     session: &Session,
     request: &ClientRequest,
 ) -> Option<ReplyBody> {
-    let forbidden = || cluster.forbids(session, frame_names::request_kind(request));
+    let forbidden = || cluster.transaction_refusal(session, frame_names::request_kind(request));
     Some(match request {
         ClientRequest::SubscribeRequest(_) => ReplyBody::SubscribeOutcome(SubscribeOutcome {
             message: forbidden()?,
@@ -785,7 +790,7 @@ fn select(cluster: &Cluster, session: &Session, domain: String) -> Result<Answer
     let selection = if let Some(snapshot) = cluster.snapshot(&domain) {
         session.selected.send_replace(Some(domain.clone()));
         after.push(ServerBody::DomainSnapshotObserved(snapshot));
-        after.push(ServerBody::ClusterObserved(cluster.observed()));
+        after.push(ServerBody::ClusterObserved(cluster.observe()));
         DomainSelection::DomainSelected(DomainSelected { domain })
     } else {
         DomainSelection::DomainNotFound(DomainNotFound { domain })

@@ -26,30 +26,30 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::cluster::Cluster;
 use crate::faults::CallFailure;
-use crate::transport::connection::{ConnectionCommand, ConnectionControl, Wire};
+use crate::transport::connection::{ConnectionCommand, ConnectionControl, Socket};
 use crate::transport::grpc::{self, Responder, Status};
 use crate::transport::limits;
 
 const SERVICE: &str = "/nervix.session.Session/";
-pub const EXCHANGE: &str = "Exchange";
+pub(crate) const EXCHANGE: &str = "Exchange";
 /// Large enough for a whole frame, so that a client can write one without blocking.
-const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 32 * 1024 * 1024;
+const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 /// The maximum HTTP/2 frame size.
-const HTTP_FRAME: u32 = 256 * 1024;
+const MAX_HTTP_FRAME_BYTES: u32 = 256 * 1024;
 const MAX_STREAMS: u32 = 256;
 /// The h2 send buffer per stream. It is small so that backpressure applies quickly.
-const SEND_BUFFER: usize = 64 * 1024;
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
 const MAX_HEADERS: u32 = 64 * 1024;
 const BACKLOG: u32 = 1024;
 /// The delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 /// How many times a connection is polled to flush it before it is cut.
-const SETTLE_ROUNDS: usize = 32;
+const FLUSH_POLLS: usize = 32;
 
 /// How a node's port handles connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Listening {
+pub(crate) enum ListenMode {
     /// Connections are served.
     Serve,
     /// Connections are accepted and closed at once.
@@ -60,7 +60,7 @@ pub enum Listening {
     Stopped,
 }
 
-type ListeningChange = (Listening, oneshot::Sender<io::Result<()>>);
+type ListenModeChange = (ListenMode, oneshot::Sender<io::Result<()>>);
 
 /// Open connections and their nodes, by connection id.
 #[derive(Default)]
@@ -70,23 +70,23 @@ struct Connections {
 }
 
 /// The listeners of all nodes.
-pub struct Server {
+pub(crate) struct Server {
     cluster: Arc<Cluster>,
     connections: Mutex<Connections>,
-    ports: Mutex<Vec<mpsc::UnboundedSender<ListeningChange>>>,
+    ports: Mutex<Vec<mpsc::UnboundedSender<ListenModeChange>>>,
     tls: Option<TlsAcceptor>,
 }
 
 /// A bound port that is not served yet.
-pub struct Bound {
+pub(crate) struct BoundPort {
     listener: TcpListener,
     pub address: SocketAddr,
 }
 
-pub fn bind(address: SocketAddr) -> io::Result<Bound> {
+pub(crate) fn bind(address: SocketAddr) -> io::Result<BoundPort> {
     let listener = reserve(address)?.listen(BACKLOG)?;
     let address = listener.local_addr()?;
-    Ok(Bound { listener, address })
+    Ok(BoundPort { listener, address })
 }
 
 fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
@@ -107,8 +107,8 @@ struct Port {
 }
 
 impl Port {
-    fn change(&mut self, listening: Listening) -> io::Result<()> {
-        if listening == Listening::Stopped {
+    fn change(&mut self, listening: ListenMode) -> io::Result<()> {
+        if listening == ListenMode::Stopped {
             drop(self.listener.take());
             self.reserved = Some(reserve(self.address)?);
         } else if self.listener.is_none() {
@@ -123,7 +123,7 @@ impl Port {
 }
 
 impl Server {
-    pub fn new(cluster: Arc<Cluster>, tls: Option<TlsAcceptor>) -> Arc<Self> {
+    pub(crate) fn new(cluster: Arc<Cluster>, tls: Option<TlsAcceptor>) -> Arc<Self> {
         Arc::new(Self {
             cluster,
             connections: Mutex::new(Connections::default()),
@@ -133,7 +133,7 @@ impl Server {
     }
 
     /// Serves the next node on this port.
-    pub fn serve(self: &Arc<Self>, bound: Bound) {
+    pub(crate) fn serve(self: &Arc<Self>, bound: BoundPort) {
         let (commands, received) = mpsc::unbounded_channel();
         let node = {
             let mut ports = self.ports.lock();
@@ -144,24 +144,25 @@ impl Server {
     }
 
     /// Changes a port's mode and waits for it to take effect.
-    pub async fn set_listening(&self, node: usize, listening: Listening) -> io::Result<()> {
+    pub(crate) async fn set_listening(&self, node: usize, listening: ListenMode) -> io::Result<()> {
         let Some(port) = self.ports.lock().get(node).cloned() else {
             return Err(io::Error::other("there is no such node"));
         };
         let (done, applied) = oneshot::channel();
-        let gone = |_| io::Error::other("the node's listener is gone");
-        port.send((listening, done)).map_err(|_| gone(()))?;
-        applied.await.map_err(|_| gone(()))?
+        let listener_error = |_| io::Error::other("the node's listener is gone");
+        port.send((listening, done))
+            .map_err(|_| listener_error(()))?;
+        applied.await.map_err(|_| listener_error(()))?
     }
 
     /// Closes all connections of a node and waits for them to end.
-    pub async fn close_connections(&self, node: usize) {
+    pub(crate) async fn close_connections(&self, node: usize) {
         let connections: Vec<ConnectionControl> = self
             .connections
             .lock()
             .open
             .values()
-            .filter(|(of, _)| *of == node)
+            .filter(|(owner, _)| *owner == node)
             .map(|(_, connection)| connection.clone())
             .collect();
         for connection in connections {
@@ -170,11 +171,11 @@ impl Server {
     }
 
     /// Stalls or resumes the existing connections of one node, or of all. New ones are unaffected.
-    pub fn silence(&self, node: Option<usize>, silent: bool) -> usize {
+    pub(crate) fn silence(&self, node: Option<usize>, silent: bool) -> usize {
         let connections = self.connections.lock();
         let mut count = 0;
-        for (of, connection) in connections.open.values() {
-            if node.is_none_or(|wanted| wanted == *of) {
+        for (owner, connection) in connections.open.values() {
+            if node.is_none_or(|target| target == *owner) {
                 connection.set_silent(silent);
                 count += 1;
             }
@@ -185,15 +186,15 @@ impl Server {
     async fn listen(
         self: Arc<Self>,
         node: usize,
-        bound: Bound,
-        mut changes: mpsc::UnboundedReceiver<ListeningChange>,
+        bound: BoundPort,
+        mut changes: mpsc::UnboundedReceiver<ListenModeChange>,
     ) {
         let mut port = Port {
             address: bound.address,
             listener: Some(bound.listener),
             reserved: None,
         };
-        let mut listening = Listening::Serve;
+        let mut listening = ListenMode::Serve;
         let mut stalled = Vec::new();
         loop {
             let accepted = tokio::select! {
@@ -215,11 +216,13 @@ impl Server {
                 continue;
             };
             match listening {
-                Listening::Serve => {
+                ListenMode::Serve => {
                     tokio::spawn(self.clone().connection(node, stream));
                 }
-                Listening::Stall => stalled.push(stream),
-                Listening::Refuse | Listening::Stopped => self.cluster.counts.connection_refused(),
+                ListenMode::Stall => stalled.push(stream),
+                ListenMode::Refuse | ListenMode::Stopped => {
+                    self.cluster.counts.connection_refused()
+                }
             }
         }
     }
@@ -252,7 +255,7 @@ impl Server {
         mut commands: mpsc::UnboundedReceiver<ConnectionCommand>,
     ) {
         let abort_on_close = Arc::new(AtomicBool::new(false));
-        let stream = Wire {
+        let stream = Socket {
             stream,
             abort_on_close: abort_on_close.clone(),
             silence: control.silence.clone(),
@@ -283,12 +286,12 @@ impl Server {
     ) {
         let mut builder = h2::server::Builder::new();
         builder
-            .initial_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_frame_size(HTTP_FRAME)
+            .initial_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(MAX_HTTP_FRAME_BYTES)
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(MAX_HEADERS)
-            .max_send_buffer_size(SEND_BUFFER);
+            .max_send_buffer_size(SEND_BUFFER_BYTES);
         let handshake = tokio::select! {
             handshake = builder.handshake::<_, Bytes>(stream) => handshake,
             // There is nothing to flush yet.
@@ -309,11 +312,11 @@ impl Server {
                     Some(Err(_)) | None => return,
                 },
             };
-            for (request, respond) in settle(&mut connection).await {
+            for (request, respond) in flush(&mut connection).await {
                 self.call(node, request, respond, &control);
             }
             match command {
-                ConnectionCommand::Settle(done) => {
+                ConnectionCommand::Flush(done) => {
                     let _ = done.send(());
                 }
                 ConnectionCommand::GoAway(code) => connection.abrupt_shutdown(Reason::from(code)),
@@ -350,7 +353,7 @@ impl Server {
                 }
                 Err(refusal) => refusal,
             },
-            Err(Refusal::NotGrpc(status)) => grpc::not_grpc(status),
+            Err(Refusal::NotGrpc(status)) => grpc::not_grpc_response(status),
             Err(Refusal::Status(status)) => status.response(),
         };
         // The client may already have reset the call.
@@ -365,14 +368,14 @@ impl Server {
         request: &Request<RecvStream>,
     ) -> Result<(Dialect, Response<()>), Response<()>> {
         let dialect = self.cluster.dialect(node);
-        let damage = self.cluster.faults.opening(node, method);
+        let damage = self.cluster.faults.limits_defect(node, method);
         if matches!(method, archive_calls::UPLOAD | archive_calls::RESTORE) {
             if let Some(refusal) = limits::refuse_offer(request.headers(), &dialect, damage) {
-                self.cluster.counts.call("LimitsRefused");
+                self.cluster.counts.count_call("LimitsRefused");
                 return Err(refusal);
             }
         }
-        let mut response = grpc::accepted();
+        let mut response = grpc::ok_response();
         limits::announce(response.headers_mut(), &dialect, damage);
         Ok((dialect, response))
     }
@@ -395,9 +398,9 @@ impl Server {
         if !header("content-type").is_some_and(|kind| kind.starts_with("application/grpc")) {
             return Err(Refusal::NotGrpc(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
-        let called = request.uri().path().strip_prefix(SERVICE);
+        let method_name = request.uri().path().strip_prefix(SERVICE);
         let mut methods = std::iter::once(EXCHANGE).chain(archive_calls::KINDS);
-        let Some(method) = methods.find(|method| called == Some(*method)) else {
+        let Some(method) = methods.find(|method| method_name == Some(*method)) else {
             return Err(Refusal::Status(Status::new(
                 grpc::UNIMPLEMENTED,
                 format!("this node does not serve {}", request.uri().path()),
@@ -413,7 +416,7 @@ impl Server {
         }
         match self
             .cluster
-            .authenticate(header("authorization").and_then(basic))
+            .authenticate(header("authorization").and_then(parse_basic_auth))
         {
             Some(user) if failure.is_none() => Ok((method, user)),
             _ => {
@@ -440,12 +443,12 @@ async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, Socket
 }
 
 /// Flushes a connection and returns the calls that arrived meanwhile.
-async fn settle<T: AsyncRead + AsyncWrite + Unpin>(
+async fn flush<T: AsyncRead + AsyncWrite + Unpin>(
     connection: &mut Connection<T, Bytes>,
 ) -> Vec<(Request<RecvStream>, SendResponse<Bytes>)> {
     let mut calls = Vec::new();
-    for _ in 0..SETTLE_ROUNDS {
-        let over = poll_fn(|context| {
+    for _ in 0..FLUSH_POLLS {
+        let is_closed = poll_fn(|context| {
             Poll::Ready(match connection.poll_accept(context) {
                 Poll::Ready(Some(Ok(call))) => {
                     calls.push(call);
@@ -456,7 +459,7 @@ async fn settle<T: AsyncRead + AsyncWrite + Unpin>(
             })
         })
         .await;
-        if over {
+        if is_closed {
             break;
         }
         tokio::task::yield_now().await;
@@ -465,7 +468,7 @@ async fn settle<T: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Parses a Basic authorization header into user and password.
-fn basic(header: &str) -> Option<(String, String)> {
+fn parse_basic_auth(header: &str) -> Option<(String, String)> {
     let (scheme, encoded) = header.split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
@@ -485,7 +488,7 @@ mod tests {
     // rule: T-4
     #[test]
     fn parses_basic_credentials() {
-        let read = |header: &str| basic(header);
+        let read = |header: &str| parse_basic_auth(header);
         assert_eq!(
             read("Basic ZGVmYXVsdDpzOmVjcmV0"),
             Some(("default".to_owned(), "s:ecret".to_owned()))

@@ -7,7 +7,7 @@ use nervix_wire::types::{
 use nervix_wire::{Dialect, ProtocolVersion};
 
 /// Builds a message, replacing values that the dialect lacks.
-pub fn message(mut body: ServerBody, dialect: &Dialect) -> ServerMessage {
+pub(crate) fn downgrade_message(mut body: ServerBody, dialect: &Dialect) -> ServerMessage {
     if dialect.protocol == ProtocolVersion::Nxsm {
         match &mut body {
             ServerBody::DomainsObserved(observed) => downgrade_domains(&mut observed.domains),
@@ -44,7 +44,7 @@ fn downgrade_reply(body: &mut ReplyBody) {
 }
 
 /// Whether a transaction may contain this operation. `nxel` excludes START and STOP.
-pub fn has_operation(protocol: ProtocolVersion, operation: &TransactionOperation) -> bool {
+pub(crate) fn has_operation(protocol: ProtocolVersion, operation: &TransactionOperation) -> bool {
     protocol == ProtocolVersion::Nxsm
         || !matches!(
             operation,
@@ -54,7 +54,10 @@ pub fn has_operation(protocol: ProtocolVersion, operation: &TransactionOperation
 }
 
 /// Downgrades an upload's disposition.
-pub fn upload(mut disposition: UploadDisposition, dialect: &Dialect) -> UploadDisposition {
+pub(crate) fn downgrade_upload(
+    mut disposition: UploadDisposition,
+    dialect: &Dialect,
+) -> UploadDisposition {
     if let (ProtocolVersion::Nxsm, UploadDisposition::UploadFailed(failed)) =
         (dialect.protocol, &mut disposition)
     {

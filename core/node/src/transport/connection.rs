@@ -15,22 +15,22 @@ use tokio::sync::{mpsc, oneshot};
 use crate::transport::grpc::{Responder, Status};
 use crate::transport::outbox::Finish;
 
-pub enum ConnectionCommand {
-    Settle(oneshot::Sender<()>),
+pub(crate) enum ConnectionCommand {
+    Flush(oneshot::Sender<()>),
     GoAway(u32),
     Close { abort: bool },
 }
 
 /// A handle for flushing, stalling or closing a connection.
 #[derive(Clone)]
-pub struct ConnectionControl {
+pub(crate) struct ConnectionControl {
     pub commands: mpsc::UnboundedSender<ConnectionCommand>,
     pub silence: Arc<Silence>,
 }
 
 /// A switch that stalls a connection in both directions.
 #[derive(Default)]
-pub struct Silence {
+pub(crate) struct Silence {
     holding: Mutex<Option<Vec<Waker>>>,
 }
 
@@ -46,7 +46,7 @@ impl Silence {
     }
 
     /// Returns whether I/O is stalled, and if so registers the waker.
-    fn holds(&self, context: &Context<'_>) -> bool {
+    fn poll_stalled(&self, context: &Context<'_>) -> bool {
         match self.holding.lock().as_mut() {
             Some(waiting) => {
                 if !waiting.iter().any(|waker| waker.will_wake(context.waker())) {
@@ -61,21 +61,21 @@ impl Silence {
 
 impl ConnectionControl {
     /// Flushes the connection, as far as flow control allows.
-    pub async fn settle(&self) {
+    pub(crate) async fn flush(&self) {
         let (done, settled) = oneshot::channel();
-        if self.commands.send(ConnectionCommand::Settle(done)).is_ok() {
+        if self.commands.send(ConnectionCommand::Flush(done)).is_ok() {
             let _ = settled.await;
         }
     }
 
     /// Sends GOAWAY and waits for the connection to close.
-    pub async fn go_away(&self, code: u32) {
+    pub(crate) async fn go_away(&self, code: u32) {
         let _ = self.commands.send(ConnectionCommand::GoAway(code));
         self.commands.closed().await;
     }
 
     /// Stalls or resumes I/O in both directions.
-    pub fn set_silent(&self, silent: bool) {
+    pub(crate) fn set_silent(&self, silent: bool) {
         if silent {
             self.silence.begin();
         } else {
@@ -84,18 +84,18 @@ impl ConnectionControl {
     }
 
     /// Closes the connection and waits for it to end. Dropping a stream earlier would reset it.
-    pub async fn close(&self, abort: bool) {
+    pub(crate) async fn close(&self, abort: bool) {
         let _ = self.commands.send(ConnectionCommand::Close { abort });
         self.commands.closed().await;
     }
 
     /// Ends a call.
-    pub async fn finish_call(&self, finish: &Finish, call: &mut Responder) {
+    pub(crate) async fn finish_call(&self, finish: &Finish, call: &mut Responder) {
         match finish {
             Finish::Status { code, message } => call.finish(&Status::new(*code, message.clone())),
             Finish::Reset(code) => {
                 // A reset discards what is not yet on the wire.
-                self.settle().await;
+                self.flush().await;
                 call.reset(Reason::from(*code));
             }
             Finish::GoAway(code) => self.go_away(*code).await,
@@ -105,13 +105,13 @@ impl ConnectionControl {
 }
 
 /// A socket that can be stalled, or made to reset the connection on drop.
-pub struct Wire {
+pub(crate) struct Socket {
     pub stream: TcpStream,
     pub abort_on_close: Arc<AtomicBool>,
     pub silence: Arc<Silence>,
 }
 
-impl Drop for Wire {
+impl Drop for Socket {
     fn drop(&mut self) {
         if self.abort_on_close.load(Ordering::Relaxed) {
             // If this fails, a normal close is good enough.
@@ -120,26 +120,26 @@ impl Drop for Wire {
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.silence.holds(context) {
+        if self.silence.poll_stalled(context) {
             return Poll::Pending;
         }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for Socket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.silence.holds(context) {
+        if self.silence.poll_stalled(context) {
             return Poll::Pending;
         }
         Pin::new(&mut self.stream).poll_write(context, bytes)
@@ -150,7 +150,7 @@ impl AsyncWrite for Wire {
         context: &mut Context<'_>,
         buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.silence.holds(context) {
+        if self.silence.poll_stalled(context) {
             return Poll::Pending;
         }
         Pin::new(&mut self.stream).poll_write_vectored(context, buffers)

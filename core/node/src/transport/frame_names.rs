@@ -4,9 +4,9 @@ use nervix_wire::types::{ClientRequest, ReplyBody, RequestRejection, ServerBody}
 
 macro_rules! names {
     ($function:ident, $all:ident, $type:ident { $($variant:ident $(($ignored:tt))?),+ $(,)? }) => {
-        pub const $all: &[&str] = &[$(stringify!($variant)),+];
+        pub(crate) const $all: &[&str] = &[$(stringify!($variant)),+];
 
-        pub fn $function(value: &$type) -> &'static str {
+        pub(crate) fn $function(value: &$type) -> &'static str {
             match value {
                 $($type::$variant $(($ignored))? => stringify!($variant),)+
             }
@@ -42,7 +42,7 @@ names!(unsolicited_kind, BODIES, ServerBody {
 });
 
 /// Returns a server frame's name. A reply is named after its body.
-pub fn body_kind(body: &ServerBody) -> &'static str {
+pub(crate) fn body_kind(body: &ServerBody) -> &'static str {
     match body {
         ServerBody::Reply(reply) => reply_kind(&reply.body),
         other => unsolicited_kind(other),
@@ -50,7 +50,7 @@ pub fn body_kind(body: &ServerBody) -> &'static str {
 }
 
 /// Returns the name of a rejection.
-pub fn rejection(value: &RequestRejection) -> &'static str {
+pub(crate) fn rejection(value: &RequestRejection) -> &'static str {
     match value {
         RequestRejection::InvalidRequest => "InvalidRequest",
         RequestRejection::UnsupportedRequest => "UnsupportedRequest",
@@ -63,25 +63,25 @@ pub fn rejection(value: &RequestRejection) -> &'static str {
 }
 
 /// A client frame that could not be decoded.
-pub const MALFORMED: &str = "Malformed";
+pub(crate) const MALFORMED: &str = "Malformed";
 /// Raw bytes injected as a server frame.
-pub const INJECTED: &str = "Injected";
+pub(crate) const INJECTED: &str = "Injected";
 
 /// Matches a frame kind against a filter. `Reply` matches any reply and `None` any frame, except
 /// for timer-driven frames, whose number is unpredictable.
-pub fn matches(wanted: Option<&str>, actual: &str) -> bool {
-    let timely = matches!(actual, "DomainClockTicked" | "RequestProgress");
+pub(crate) fn matches(wanted: Option<&str>, actual: &str) -> bool {
+    let is_periodic = matches!(actual, "DomainClockTicked" | "RequestProgress");
     match wanted {
-        None => !timely,
-        Some("Reply") => REPLIES.contains(&actual) && !timely,
+        None => !is_periodic,
+        Some("Reply") => REPLIES.contains(&actual) && !is_periodic,
         Some(wanted) => wanted == actual,
     }
 }
 
-pub fn is_request(kind: &str) -> bool {
+pub(crate) fn is_request(kind: &str) -> bool {
     REQUESTS.contains(&kind)
 }
 
-pub fn is_server_frame(kind: &str) -> bool {
+pub(crate) fn is_server_frame(kind: &str) -> bool {
     REPLIES.contains(&kind) || BODIES.contains(&kind) || kind == INJECTED
 }

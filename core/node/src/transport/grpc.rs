@@ -11,28 +11,28 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use nervix_wire::{Dialect, Frame};
 
 /// The compressed flag and the length before every message.
-const PREFIX: usize = 5;
+const PREFIX_BYTES: usize = 5;
 /// Messages up to this size share a write with their prefix.
-const JOINED_LIMIT: usize = 16 * 1024;
+const COALESCE_BYTES: usize = 16 * 1024;
 
-pub const OK: u16 = 0;
-pub const INVALID_ARGUMENT: u16 = 3;
-pub const FAILED_PRECONDITION: u16 = 9;
-pub const OUT_OF_RANGE: u16 = 11;
-pub const UNIMPLEMENTED: u16 = 12;
-pub const INTERNAL: u16 = 13;
-pub const UNAVAILABLE: u16 = 14;
-pub const UNAUTHENTICATED: u16 = 16;
+pub(crate) const OK: u16 = 0;
+pub(crate) const INVALID_ARGUMENT: u16 = 3;
+pub(crate) const FAILED_PRECONDITION: u16 = 9;
+pub(crate) const OUT_OF_RANGE: u16 = 11;
+pub(crate) const UNIMPLEMENTED: u16 = 12;
+pub(crate) const INTERNAL: u16 = 13;
+pub(crate) const UNAVAILABLE: u16 = 14;
+pub(crate) const UNAUTHENTICATED: u16 = 16;
 
 /// A grpc-status with its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub(crate) struct Status {
     pub code: u16,
     pub message: String,
 }
 
 impl Status {
-    pub fn new(code: u16, message: impl Into<String>) -> Self {
+    pub(crate) fn new(code: u16, message: impl Into<String>) -> Self {
         Self {
             code,
             message: message.into(),
@@ -51,7 +51,7 @@ impl Status {
     }
 
     /// Builds a trailers-only response.
-    pub fn response(&self) -> Response<()> {
+    pub(crate) fn response(&self) -> Response<()> {
         let mut response = Response::new(());
         *response.headers_mut() = self.headers();
         response
@@ -68,7 +68,7 @@ impl Status {
 }
 
 /// Builds the response headers of an accepted call.
-pub fn accepted() -> Response<()> {
+pub(crate) fn ok_response() -> Response<()> {
     let mut response = Response::new(());
     response
         .headers_mut()
@@ -77,7 +77,7 @@ pub fn accepted() -> Response<()> {
 }
 
 /// Builds the response to a request that is not gRPC.
-pub fn not_grpc(status: StatusCode) -> Response<()> {
+pub(crate) fn not_grpc_response(status: StatusCode) -> Response<()> {
     let mut response = Response::new(());
     *response.status_mut() = status;
     response
@@ -97,7 +97,7 @@ fn percent_encode(text: &str) -> String {
 
 /// How the client's side of a call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CallEnd {
+pub(crate) enum CallEnd {
     /// END_STREAM: the client half-closed.
     EndStream,
     /// RST_STREAM with this code.
@@ -107,7 +107,7 @@ pub enum CallEnd {
 }
 
 impl CallEnd {
-    pub fn from_error(error: &h2::Error) -> Self {
+    pub(crate) fn from_error(error: &h2::Error) -> Self {
         match error.reason() {
             Some(reason) if error.is_reset() => Self::Reset(u32::from(reason)),
             _ => Self::Lost(error.to_string()),
@@ -117,7 +117,7 @@ impl CallEnd {
 
 /// The result of reading from a call.
 #[derive(Debug)]
-pub enum Incoming {
+pub(crate) enum Incoming {
     Message(Frame),
     End(CallEnd),
     /// The client broke the framing; the call ends with this status.
@@ -125,14 +125,14 @@ pub enum Incoming {
 }
 
 /// Splits a request body into messages, copying each only once.
-pub struct MessageReader {
+pub(crate) struct MessageReader {
     body: RecvStream,
     assembly: Assembly,
     dialect: Dialect,
 }
 
 impl MessageReader {
-    pub fn new(body: RecvStream, dialect: Dialect) -> Self {
+    pub(crate) fn new(body: RecvStream, dialect: Dialect) -> Self {
         Self {
             body,
             assembly: Assembly::new(dialect.limits.frame),
@@ -140,7 +140,7 @@ impl MessageReader {
         }
     }
 
-    pub async fn next(&mut self) -> Incoming {
+    pub(crate) async fn next(&mut self) -> Incoming {
         loop {
             match self.assembly.take() {
                 Ok(Some(frame)) => return Incoming::Message(frame.in_dialect(self.dialect)),
@@ -194,8 +194,8 @@ impl Assembly {
         }
     }
 
-    fn prefix(&self) -> Option<[u8; PREFIX]> {
-        let mut prefix = [0; PREFIX];
+    fn prefix(&self) -> Option<[u8; PREFIX_BYTES]> {
+        let mut prefix = [0; PREFIX_BYTES];
         let mut bytes = self.chunks.iter().flat_map(|chunk| chunk.iter());
         for slot in &mut prefix {
             *slot = *bytes.next()?;
@@ -232,10 +232,10 @@ impl Assembly {
                 ),
             ));
         }
-        if self.buffered.saturating_sub(PREFIX) < length {
+        if self.buffered.saturating_sub(PREFIX_BYTES) < length {
             return Ok(None);
         }
-        let _ = self.split(PREFIX);
+        let _ = self.split(PREFIX_BYTES);
         let parts = self.split(length);
         Ok(Some(Frame::from_chunks(
             length,
@@ -264,19 +264,19 @@ impl Assembly {
 
 /// A message with its compression flag, which a fault may corrupt.
 #[derive(Debug, Clone)]
-pub struct Envelope {
+pub(crate) struct Envelope {
     pub flag: u8,
     pub frame: Bytes,
 }
 
 impl Envelope {
-    pub fn plain(frame: Bytes) -> Self {
+    pub(crate) fn plain(frame: Bytes) -> Self {
         Self { flag: 0, frame }
     }
 }
 
 /// The response side of a call.
-pub enum Responder {
+pub(crate) enum Responder {
     /// Headers are deferred until the first message, so an early failure is trailers-only.
     Waiting(SendResponse<Bytes>, Response<()>),
     Begun(SendStream<Bytes>),
@@ -285,8 +285,8 @@ pub enum Responder {
 impl Responder {
     fn begin(&mut self) -> Result<&mut SendStream<Bytes>, CallEnd> {
         if let Self::Waiting(respond, response) = self {
-            let begun = respond.send_response(std::mem::take(response), false);
-            *self = Self::Begun(begun.map_err(|error| CallEnd::from_error(&error))?);
+            let result = respond.send_response(std::mem::take(response), false);
+            *self = Self::Begun(result.map_err(|error| CallEnd::from_error(&error))?);
         }
         match self {
             Self::Begun(stream) => Ok(stream),
@@ -295,18 +295,18 @@ impl Responder {
     }
 
     /// Writes one message under flow control. Fails if the client ends the call first.
-    pub async fn send(&mut self, message: Envelope) -> Result<(), CallEnd> {
+    pub(crate) async fn send(&mut self, message: Envelope) -> Result<(), CallEnd> {
         send_message(self.begin()?, message).await
     }
 
-    pub fn finish(&mut self, status: &Status) {
+    pub(crate) fn finish(&mut self, status: &Status) {
         match self {
             Self::Waiting(respond, _) => drop(respond.send_response(status.response(), true)),
             Self::Begun(stream) => status.finish(stream),
         }
     }
 
-    pub fn reset(&mut self, reason: Reason) {
+    pub(crate) fn reset(&mut self, reason: Reason) {
         match self {
             Self::Waiting(respond, _) => respond.send_reset(reason),
             Self::Begun(stream) => stream.send_reset(reason),
@@ -314,7 +314,10 @@ impl Responder {
     }
 
     /// Polls for a reset by the client.
-    pub fn poll_reset(&mut self, context: &mut Context<'_>) -> Poll<Result<Reason, h2::Error>> {
+    pub(crate) fn poll_reset(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Reason, h2::Error>> {
         match self {
             Self::Waiting(respond, _) => respond.poll_reset(context),
             Self::Begun(stream) => stream.poll_reset(context),
@@ -324,8 +327,9 @@ impl Responder {
 
 async fn send_message(stream: &mut SendStream<Bytes>, message: Envelope) -> Result<(), CallEnd> {
     let length = u32::try_from(message.frame.len()).unwrap_or(u32::MAX);
-    let joined = message.frame.len() <= JOINED_LIMIT;
-    let mut head = BytesMut::with_capacity(PREFIX + if joined { message.frame.len() } else { 0 });
+    let joined = message.frame.len() <= COALESCE_BYTES;
+    let mut head =
+        BytesMut::with_capacity(PREFIX_BYTES + if joined { message.frame.len() } else { 0 });
     head.put_u8(message.flag);
     head.put_u32(length);
     if joined {

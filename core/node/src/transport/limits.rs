@@ -6,13 +6,13 @@ use nervix_wire::{Dialect, Limits, ProtocolVersion};
 use crate::transport::grpc::{self, Status};
 
 /// Marks a call that was refused only because of its limits, and had no effect.
-const CHANGED: HeaderName = HeaderName::from_static("nervix-session-bounds-changed");
+const LIMITS_CHANGED_HEADER: HeaderName = HeaderName::from_static("nervix-session-bounds-changed");
 /// The header that faults corrupt.
-const DEPTH: HeaderName = HeaderName::from_static("nervix-session-nesting-depth");
+const DEPTH_HEADER: HeaderName = HeaderName::from_static("nervix-session-nesting-depth");
 
 /// An injected defect in the announced limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Damage {
+pub(crate) enum LimitsDefect {
     /// Omit the limits in any protocol version.
     None,
     /// Announce the limits in any protocol version.
@@ -24,11 +24,11 @@ pub enum Damage {
     /// Announce valid limits that differ from the node's.
     Other,
     /// Send a limits refusal with a malformed marker.
-    Unclear,
+    MalformedMarker,
 }
 
-impl Damage {
-    pub const ALL: &'static [(&'static str, Self)] = &[
+impl LimitsDefect {
+    pub(crate) const ALL: &'static [(&'static str, Self)] = &[
         ("none", Self::None),
         ("all", Self::All),
         ("missing", Self::Missing),
@@ -36,15 +36,15 @@ impl Damage {
         ("malformed", Self::Malformed),
         ("inconsistent", Self::Inconsistent),
         ("other", Self::Other),
-        ("unclear", Self::Unclear),
+        ("unclear", Self::MalformedMarker),
     ];
 }
 
 /// Puts the limits of a dialect into the headers of a response.
-pub fn announce(headers: &mut HeaderMap, dialect: &Dialect, damage: Option<Damage>) {
+pub(crate) fn announce(headers: &mut HeaderMap, dialect: &Dialect, damage: Option<LimitsDefect>) {
     let silent = match damage {
         None => dialect.protocol == ProtocolVersion::Nxsm,
-        Some(damage) => damage == Damage::None,
+        Some(damage) => damage == LimitsDefect::None,
     };
     if silent {
         return;
@@ -53,28 +53,32 @@ pub fn announce(headers: &mut HeaderMap, dialect: &Dialect, damage: Option<Damag
         headers.insert(HeaderName::from_static(key), HeaderValue::from(value));
     }
     match damage {
-        None | Some(Damage::None | Damage::All) => {}
-        Some(Damage::Missing) => drop(headers.remove(DEPTH)),
-        Some(Damage::Repeated) => drop(headers.append(DEPTH, HeaderValue::from(64))),
-        Some(Damage::Malformed) => drop(headers.insert(DEPTH, HeaderValue::from_static("+64"))),
-        Some(Damage::Inconsistent) => drop(headers.insert(DEPTH, HeaderValue::from(129))),
-        Some(Damage::Other) => {
-            let other = if dialect.limits.depth == 65 { 66 } else { 65 };
-            headers.insert(DEPTH, HeaderValue::from(other));
+        None | Some(LimitsDefect::None | LimitsDefect::All) => {}
+        Some(LimitsDefect::Missing) => drop(headers.remove(DEPTH_HEADER)),
+        Some(LimitsDefect::Repeated) => drop(headers.append(DEPTH_HEADER, HeaderValue::from(64))),
+        Some(LimitsDefect::Malformed) => {
+            drop(headers.insert(DEPTH_HEADER, HeaderValue::from_static("+64")))
         }
-        Some(Damage::Unclear) => {
-            if headers.contains_key(CHANGED) {
-                headers.append(CHANGED, HeaderValue::from(1));
+        Some(LimitsDefect::Inconsistent) => {
+            drop(headers.insert(DEPTH_HEADER, HeaderValue::from(129)))
+        }
+        Some(LimitsDefect::Other) => {
+            let other = if dialect.limits.depth == 65 { 66 } else { 65 };
+            headers.insert(DEPTH_HEADER, HeaderValue::from(other));
+        }
+        Some(LimitsDefect::MalformedMarker) => {
+            if headers.contains_key(LIMITS_CHANGED_HEADER) {
+                headers.append(LIMITS_CHANGED_HEADER, HeaderValue::from(1));
             }
         }
     }
 }
 
 /// Refuses an archive call whose offered limits differ from the node's. `nxsm` offers none.
-pub fn refuse_offer(
+pub(crate) fn refuse_offer(
     offered: &HeaderMap,
     dialect: &Dialect,
-    damage: Option<Damage>,
+    damage: Option<LimitsDefect>,
 ) -> Option<Response<()>> {
     if dialect.protocol == ProtocolVersion::Nxsm {
         return None;
@@ -88,7 +92,9 @@ pub fn refuse_offer(
         Ok(Some(_)) => {
             let status = Status::new(grpc::FAILED_PRECONDITION, "this node has other limits");
             let mut response = status.response();
-            response.headers_mut().insert(CHANGED, HeaderValue::from(1));
+            response
+                .headers_mut()
+                .insert(LIMITS_CHANGED_HEADER, HeaderValue::from(1));
             announce(response.headers_mut(), dialect, damage);
             return Some(response);
         }
@@ -117,15 +123,19 @@ mod tests {
         for (protocol, damage, read) in [
             (ProtocolVersion::Nxsm, None, Some(None)),
             (ProtocolVersion::Nxel, None, Some(limits)),
-            (ProtocolVersion::Nxsm, Some(Damage::All), Some(limits)),
-            (ProtocolVersion::Nxel, Some(Damage::None), Some(None)),
-            (ProtocolVersion::Nxel, Some(Damage::Missing), None),
-            (ProtocolVersion::Nxel, Some(Damage::Repeated), None),
-            (ProtocolVersion::Nxel, Some(Damage::Malformed), None),
-            (ProtocolVersion::Nxsm, Some(Damage::Inconsistent), None),
+            (ProtocolVersion::Nxsm, Some(LimitsDefect::All), Some(limits)),
+            (ProtocolVersion::Nxel, Some(LimitsDefect::None), Some(None)),
+            (ProtocolVersion::Nxel, Some(LimitsDefect::Missing), None),
+            (ProtocolVersion::Nxel, Some(LimitsDefect::Repeated), None),
+            (ProtocolVersion::Nxel, Some(LimitsDefect::Malformed), None),
+            (
+                ProtocolVersion::Nxsm,
+                Some(LimitsDefect::Inconsistent),
+                None,
+            ),
         ] {
             let mut headers = HeaderMap::new();
-            announce(&mut headers, &Dialect::of(protocol), damage);
+            announce(&mut headers, &Dialect::new(protocol), damage);
             assert_eq!(announced(&headers).ok(), read, "{protocol:?} {damage:?}");
         }
     }
@@ -133,12 +143,12 @@ mod tests {
     // rule: F-10
     #[test]
     fn accepts_matching_offer() {
-        let nxel = Dialect::of(ProtocolVersion::Nxel);
+        let nxel = Dialect::new(ProtocolVersion::Nxel);
         let mut offer = HeaderMap::new();
         assert!(refuse_offer(&offer, &Dialect::default(), None).is_none());
         let status = |offer: &HeaderMap| {
             let refusal = refuse_offer(offer, &nxel, None)?;
-            let changed = refusal.headers().contains_key(CHANGED);
+            let changed = refusal.headers().contains_key(LIMITS_CHANGED_HEADER);
             assert_eq!(announced(refusal.headers()).unwrap().is_some(), changed);
             Some(
                 refusal.headers()["grpc-status"]
@@ -150,9 +160,9 @@ mod tests {
         assert_eq!(status(&offer), Some("3".to_owned()));
         announce(&mut offer, &nxel, None);
         assert_eq!(status(&offer), None);
-        announce(&mut offer, &nxel, Some(Damage::Other));
+        announce(&mut offer, &nxel, Some(LimitsDefect::Other));
         assert_eq!(status(&offer), Some("9".to_owned()));
-        announce(&mut offer, &nxel, Some(Damage::Malformed));
+        announce(&mut offer, &nxel, Some(LimitsDefect::Malformed));
         assert_eq!(status(&offer), Some("3".to_owned()));
     }
 }

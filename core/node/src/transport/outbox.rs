@@ -18,22 +18,22 @@ use crate::graph::DeliveryMode;
 use crate::transport::compat;
 
 /// The capacity of a subscription's lane.
-pub const LANE_FRAMES: usize = 16;
+pub(crate) const LANE_FRAMES: usize = 16;
 /// Reading from a session pauses at this many unsent replies.
-const REPLIES_LIMIT: usize = 256;
+const MAX_QUEUED_REPLIES: usize = 256;
 
 /// An outgoing frame.
 #[derive(Debug, Clone)]
-pub struct OutFrame {
+pub(crate) struct OutFrame {
     pub kind: &'static str,
     pub bytes: Bytes,
     /// The lane to open once this frame is written.
-    pub opens: Option<Opens>,
+    pub opens: Option<LaneId>,
 }
 
 /// A lane that a reply opens. Its events must not overtake the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Opens {
+pub(crate) enum LaneId {
     /// A subscription's generation.
     Subscription(u64),
     /// A domain's clock.
@@ -43,7 +43,7 @@ pub enum Opens {
 
 /// How the node ends a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Finish {
+pub(crate) enum Finish {
     Status { code: u16, message: String },
     Reset(u32),
     GoAway(u32),
@@ -51,7 +51,7 @@ pub enum Finish {
 }
 
 impl Finish {
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             Self::Status { code, message } if message.is_empty() => format!("status {code}"),
             Self::Status { code, message } => format!("status {code}: {message}"),
@@ -65,7 +65,7 @@ impl Finish {
 
 /// The writer's next action.
 #[derive(Debug)]
-pub enum Next {
+pub(crate) enum Next {
     Frame(OutFrame),
     Finish(Finish),
     /// The session has ended.
@@ -115,7 +115,7 @@ struct ProducerLane {
 
 /// Frames that are repeated at full speed whenever the outbox is otherwise empty.
 #[derive(Debug)]
-pub struct Flood {
+pub(crate) struct Flood {
     pub frames: Vec<OutFrame>,
     /// The last tick sent. Each round starts with the next one.
     pub tick: Option<DomainClockTicked>,
@@ -127,7 +127,7 @@ pub struct Flood {
 }
 
 impl Flood {
-    pub fn new(
+    pub(crate) fn new(
         frames: Vec<OutFrame>,
         tick: Option<DomainClockTicked>,
         rounds: Option<u64>,
@@ -151,7 +151,7 @@ impl Flood {
                 self.next = 0;
                 if let Some(tick) = &mut self.tick {
                     tick.tick_id = tick.tick_id.saturating_add(1);
-                    let frame = encoded(ServerBody::DomainClockTicked(tick.clone()), dialect);
+                    let frame = encode_frame(ServerBody::DomainClockTicked(tick.clone()), dialect);
                     self.count(self.frames.len());
                     return Some(frame);
                 }
@@ -241,7 +241,7 @@ enum Push {
 }
 
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     pub dialect: Dialect,
     state: Mutex<State>,
     writer: Notify,
@@ -250,7 +250,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    pub fn new(dialect: Dialect) -> Self {
+    pub(crate) fn new(dialect: Dialect) -> Self {
         Self {
             dialect,
             ..Self::default()
@@ -258,15 +258,15 @@ impl Outbox {
     }
 
     /// Encodes a message in the session's dialect.
-    pub fn frame(&self, body: ServerBody) -> OutFrame {
-        encoded(body, &self.dialect)
+    pub(crate) fn frame(&self, body: ServerBody) -> OutFrame {
+        encode_frame(body, &self.dialect)
     }
 
-    pub fn send_message(&self, body: ServerBody) {
+    pub(crate) fn send_message(&self, body: ServerBody) {
         self.send(self.frame(body));
     }
 
-    pub fn send(&self, frame: OutFrame) {
+    pub(crate) fn send(&self, frame: OutFrame) {
         let mut state = self.state.lock();
         if state.closed || state.finish.is_some() {
             return;
@@ -277,7 +277,7 @@ impl Outbox {
     }
 
     /// Starts or stops flooding. Returns the previous flood's `Flood::sent`.
-    pub fn flood(&self, flood: Option<Flood>) -> Option<Vec<u64>> {
+    pub(crate) fn flood(&self, flood: Option<Flood>) -> Option<Vec<u64>> {
         let mut state = self.state.lock();
         if state.closed || state.finish.is_some() {
             return None;
@@ -289,7 +289,7 @@ impl Outbox {
     }
 
     /// Creates a subscription lane, paused until the subscribe reply is written.
-    pub fn open_lane(&self, handle: SubscriptionHandle) {
+    pub(crate) fn open_lane(&self, handle: SubscriptionHandle) {
         self.state.lock().lanes.insert(
             handle.generation,
             Lane {
@@ -303,31 +303,31 @@ impl Outbox {
     }
 
     /// Creates a clock lane, paused until the attach reply is written.
-    pub fn open_clock(&self, domain: &str) {
+    pub(crate) fn open_clock(&self, domain: &str) {
         let lane = ClockLane::default();
         self.state.lock().clocks.insert(domain.to_owned(), lane);
     }
 
     /// Drops a clock lane and its unsent events.
-    pub fn close_clock(&self, domain: &str) {
+    pub(crate) fn close_clock(&self, domain: &str) {
         self.state.lock().clocks.remove(domain);
     }
 
     /// Queues a new clock state, superseding any unsent state and tick.
-    pub fn clock_changed(&self, domain: &str, clock: DomainClockObservation) {
+    pub(crate) fn clock_changed(&self, domain: &str, clock: DomainClockObservation) {
         self.with_clock(domain, |lane| {
             lane.state = Some(clock);
             lane.tick = None;
         });
     }
 
-    pub fn clock_ticked(&self, tick: DomainClockTicked) {
+    pub(crate) fn clock_ticked(&self, tick: DomainClockTicked) {
         let domain = tick.domain.clone();
         self.with_clock(&domain, |lane| lane.tick = Some(tick));
     }
 
     /// Queues a clock's final event.
-    pub fn clock_ended(&self, domain: &str, reason: DomainClockAttachmentEndReason) {
+    pub(crate) fn clock_ended(&self, domain: &str, reason: DomainClockAttachmentEndReason) {
         self.with_clock(domain, |lane| {
             lane.state = None;
             lane.tick = None;
@@ -349,17 +349,17 @@ impl Outbox {
     }
 
     /// Creates a producer lane, paused until the open reply is written.
-    pub fn open_producer(&self, producer: u64) {
+    pub(crate) fn open_producer(&self, producer: u64) {
         let lane = ProducerLane::default();
         self.state.lock().producers.insert(producer, lane);
     }
 
     /// Drops a producer lane and its unsent events.
-    pub fn close_producer(&self, producer: u64) {
+    pub(crate) fn close_producer(&self, producer: u64) {
         self.state.lock().producers.remove(&producer);
     }
 
-    pub fn admission_changed(&self, producer: u64, admission: ProducerAdmission) {
+    pub(crate) fn admission_changed(&self, producer: u64, admission: ProducerAdmission) {
         if let Some(lane) = self.state.lock().producers.get_mut(&producer) {
             lane.admission = Some(admission);
         }
@@ -367,7 +367,7 @@ impl Outbox {
     }
 
     /// Queues a producer's final event. Its outcomes must already have been passed to `send`.
-    pub fn producer_ended(&self, producer: u64, reason: ProducerEndReason, message: String) {
+    pub(crate) fn producer_ended(&self, producer: u64, reason: ProducerEndReason, message: String) {
         if let Some(lane) = self.state.lock().producers.get_mut(&producer) {
             lane.admission = None;
             lane.ended = Some((reason, message));
@@ -375,15 +375,15 @@ impl Outbox {
         self.writer.notify_one();
     }
 
-    pub fn resume_lane(&self, opened: &Opens) {
+    pub(crate) fn resume_lane(&self, opened: &LaneId) {
         let mut state = self.state.lock();
         let flowing = match opened {
-            Opens::Subscription(generation) => state
+            LaneId::Subscription(generation) => state
                 .lanes
                 .get_mut(generation)
                 .map(|lane| &mut lane.flowing),
-            Opens::Clock(domain) => state.clocks.get_mut(domain).map(|lane| &mut lane.flowing),
-            Opens::Producer(producer) => state
+            LaneId::Clock(domain) => state.clocks.get_mut(domain).map(|lane| &mut lane.flowing),
+            LaneId::Producer(producer) => state
                 .producers
                 .get_mut(producer)
                 .map(|lane| &mut lane.flowing),
@@ -396,13 +396,13 @@ impl Outbox {
     }
 
     /// Drops a lane and its frames, and wakes blocked publishers.
-    pub fn close_lane(&self, generation: u64) {
+    pub(crate) fn close_lane(&self, generation: u64) {
         self.state.lock().lanes.remove(&generation);
         self.room.notify_waiters();
     }
 
     /// Queues a subscription's final frame. The lane accepts no more rows.
-    pub fn end_lane(&self, generation: u64, reason: SubscriptionEndReason, message: String) {
+    pub(crate) fn end_lane(&self, generation: u64, reason: SubscriptionEndReason, message: String) {
         if let Some(lane) = self.state.lock().lanes.get_mut(&generation) {
             lane.ended = true;
             lane.items.push_back(LaneItem::Ended { reason, message });
@@ -433,7 +433,13 @@ impl Outbox {
     }
 
     /// Queues rows without waiting. Returns false if a BLOCKING lane is full.
-    pub fn offer(&self, generation: u64, mode: DeliveryMode, frame: &Bytes, rows: u64) -> bool {
+    pub(crate) fn offer(
+        &self,
+        generation: u64,
+        mode: DeliveryMode,
+        frame: &Bytes,
+        rows: u64,
+    ) -> bool {
         let drops = match mode {
             DeliveryMode::Blocking => None,
             DeliveryMode::Dropping => Some(rows),
@@ -443,7 +449,7 @@ impl Outbox {
 
     /// Queues rows. On a full lane, BLOCKING calls `waiting` once and waits, while DROPPING counts
     /// them as lost. Rows for an ended subscription are discarded.
-    pub async fn deliver<Guard>(
+    pub(crate) async fn deliver<Guard>(
         &self,
         generation: u64,
         mode: DeliveryMode,
@@ -470,7 +476,13 @@ impl Outbox {
         }
     }
 
-    pub fn skipped(&self, generation: u64, cause: RowsSkippedCause, rows: u64, message: String) {
+    pub(crate) fn report_skipped(
+        &self,
+        generation: u64,
+        cause: RowsSkippedCause,
+        rows: u64,
+        message: String,
+    ) {
         let mut state = self.state.lock();
         let Some(lane) = state.lanes.get_mut(&generation).filter(|lane| !lane.ended) else {
             return;
@@ -500,7 +512,7 @@ impl Outbox {
     }
 
     /// Ends the session, after the queued replies if `drain` is set.
-    pub fn finish(&self, finish: Finish, drain: bool) {
+    pub(crate) fn finish(&self, finish: Finish, drain: bool) {
         let mut state = self.state.lock();
         if state.closed
             || matches!(state.finish, Some((_, false)))
@@ -519,8 +531,8 @@ impl Outbox {
         self.ended.notify_waiters();
     }
 
-    /// How the node ends this session, if it does.
-    pub fn finishing(&self) -> Option<Finish> {
+    /// Returns how the session will end, if the node is ending it.
+    pub(crate) fn pending_finish(&self) -> Option<Finish> {
         self.state
             .lock()
             .finish
@@ -529,7 +541,7 @@ impl Outbox {
     }
 
     /// Closes the outbox after the client disconnects or the writer exits.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
         state.replies.clear();
@@ -541,24 +553,24 @@ impl Outbox {
     }
 
     /// Waits until the current write must be abandoned.
-    pub async fn abandoned(&self) {
+    pub(crate) async fn wait_abandoned(&self) {
         self.until_ended(|state| state.closed || matches!(state.finish, Some((_, false))))
             .await;
     }
 
     /// Waits until nothing more can be sent.
-    pub async fn closed(&self) {
+    pub(crate) async fn wait_closed(&self) {
         self.until_ended(|state| state.closed).await;
     }
 
     /// Waits until the writer has carried out `finish`.
-    pub async fn finished(&self) {
+    pub(crate) async fn wait_finished(&self) {
         self.until_ended(|state| state.closed && state.finish.is_some())
             .await;
     }
 
     /// Whether the session is ending, so that further requests are ignored.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         let state = self.state.lock();
         state.closed || state.finish.is_some()
     }
@@ -576,14 +588,17 @@ impl Outbox {
     }
 
     /// Waits until the reply queue is short enough to resume reading.
-    pub async fn wait_for_room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let room = self.room.notified();
             tokio::pin!(room);
             room.as_mut().enable();
             {
                 let state = self.state.lock();
-                if state.closed || state.finish.is_some() || state.replies.len() < REPLIES_LIMIT {
+                if state.closed
+                    || state.finish.is_some()
+                    || state.replies.len() < MAX_QUEUED_REPLIES
+                {
                     return;
                 }
             }
@@ -591,7 +606,7 @@ impl Outbox {
         }
     }
 
-    pub async fn next(&self) -> Next {
+    pub(crate) async fn next(&self) -> Next {
         loop {
             if let Some(next) = self.take() {
                 return next;
@@ -613,8 +628,8 @@ impl Outbox {
         if let Some((finish, _)) = &state.finish {
             return Some(Next::Finish(finish.clone()));
         }
-        if let Some(news) = state.take_producer().or_else(|| state.take_clock()) {
-            return Some(Next::Frame(self.frame(news)));
+        if let Some(event) = state.take_producer().or_else(|| state.take_clock()) {
+            return Some(Next::Frame(self.frame(event)));
         }
         let after = state.served_last;
         let waiting = state
@@ -673,9 +688,9 @@ impl Outbox {
 }
 
 /// Encodes a message that is known to fit one frame.
-fn encoded(body: ServerBody, dialect: &Dialect) -> OutFrame {
+fn encode_frame(body: ServerBody, dialect: &Dialect) -> OutFrame {
     let kind = crate::transport::frame_names::body_kind(&body);
-    let message = compat::message(body, dialect);
+    let message = compat::downgrade_message(body, dialect);
     let bytes = nervix_wire::encode_server_in(&message, dialect).unwrap_or_default();
     OutFrame {
         kind,
@@ -726,7 +741,7 @@ mod tests {
         outbox.clock_ticked(tick(1, 1));
         outbox.clock_ticked(tick(1, 2));
         assert!(drain_messages(&outbox).is_empty());
-        outbox.resume_lane(&Opens::Clock("d".to_owned()));
+        outbox.resume_lane(&LaneId::Clock("d".to_owned()));
         assert_eq!(
             drain_messages(&outbox),
             [
@@ -801,7 +816,7 @@ mod tests {
         outbox.admission_changed(7, ProducerAdmission::Open);
         outbox.producer_ended(7, ProducerEndReason::Relocated, String::new());
         assert!(drain_messages(&outbox).is_empty());
-        outbox.resume_lane(&Opens::Producer(7));
+        outbox.resume_lane(&LaneId::Producer(7));
         assert!(matches!(
             drain_messages(&outbox).as_slice(),
             [ServerBody::ProducerEnded(ended)] if ended.reason == ProducerEndReason::Relocated

@@ -10,7 +10,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::TlsAcceptor;
 
 /// Builds an HTTP/2-only acceptor. An error names the unusable file.
-pub fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, String> {
+pub(crate) fn acceptor(certificate: &Path, key: &Path) -> Result<TlsAcceptor, String> {
     let file_error =
         |file: &Path, reason: String| format!("{} cannot be used: {reason}", file.display());
     let chain = CertificateDer::pem_file_iter(certificate)

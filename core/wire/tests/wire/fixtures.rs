@@ -682,7 +682,7 @@ fn decodes_flatc_nxel_frames() {
     ];
     for (name, expected) in expected {
         let frame =
-            frame("nxel/server_message", name).in_dialect(Dialect::of(ProtocolVersion::Nxel));
+            frame("nxel/server_message", name).in_dialect(Dialect::new(ProtocolVersion::Nxel));
         assert_eq!(
             Message::decode("ServerMessage", &frame),
             Ok(expected),

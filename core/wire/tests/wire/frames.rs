@@ -246,7 +246,7 @@ fn apparent_size_limit() {
 
 // rule: F-3
 #[test]
-fn an_offset_outside_the_frame_is_refused() {
+fn rejects_out_of_bounds_offset() {
     let bytes = encode_server(&notice("hello".into())).unwrap();
     let mut changed = bytes.clone();
     changed[0..4].copy_from_slice(&u32::MAX.to_le_bytes());

@@ -18,7 +18,7 @@ fn read(bytes: &[u8]) {
 }
 
 fn read_in(protocol: ProtocolVersion, bytes: &[u8]) {
-    let frame = Frame::copy_from(bytes).in_dialect(Dialect::of(protocol));
+    let frame = Frame::copy_from(bytes).in_dialect(Dialect::new(protocol));
     for (root, _) in &SCHEMA.roots {
         if let Ok(message) = Message::decode(root, &frame) {
             // Re-encoding duplicates shared tables, which may exceed the limits.
@@ -71,7 +71,7 @@ fn schema() -> RowSchema {
 
 /// The protocol version that supports every type.
 fn newest() -> Dialect {
-    Dialect::of(ProtocolVersion::Nxel)
+    Dialect::new(ProtocolVersion::Nxel)
 }
 
 fn list(elements: Vec<CellValue>) -> CellValue {

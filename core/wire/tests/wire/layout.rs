@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 
 use super::walk::{Field, Kind, Rule, Table};
 
-pub struct Schema {
+pub(crate) struct Schema {
     pub tables: Vec<Table>,
     /// Every root and its identifier.
     pub roots: Vec<(&'static str, [u8; 4])>,
 }
 
-pub static SCHEMA: LazyLock<Schema> = LazyLock::new(read);
+pub(crate) static SCHEMA: LazyLock<Schema> = LazyLock::new(read);
 
 /// The declarations that a field's type may name, each with its kind and body.
 type Declared = HashMap<&'static str, (&'static str, &'static str)>;
@@ -71,12 +71,12 @@ fn table(declared: &Declared, name: &'static str, body: &'static str) -> Table {
         };
         let (name, kind) = code.split_once(':').unwrap();
         let words: Vec<&str> = kind.split_whitespace().collect();
-        let kind = kind_of(declared, words[0]);
+        let kind = field_kind(declared, words[0]);
         let mut rules: Vec<Rule> = comment
             .split(['{', '}'])
             .skip(1)
             .step_by(2)
-            .filter_map(|rule| rule_of(rule, &kind))
+            .filter_map(|rule| parse_rule(rule, &kind))
             .collect();
         if words.contains(&"(required)") {
             rules.push(Rule::Present);
@@ -93,7 +93,7 @@ fn table(declared: &Declared, name: &'static str, body: &'static str) -> Table {
     Table { name, fields }
 }
 
-fn kind_of(declared: &Declared, name: &'static str) -> Kind {
+fn field_kind(declared: &Declared, name: &'static str) -> Kind {
     if let Some(entries) = name.strip_prefix('[') {
         let entries = entries.trim_end_matches(']');
         return if declared.contains_key(entries) {
@@ -114,7 +114,7 @@ fn kind_of(declared: &Declared, name: &'static str) -> Kind {
     }
 }
 
-fn rule_of(rule: &str, kind: &Kind) -> Option<Rule> {
+fn parse_rule(rule: &str, kind: &Kind) -> Option<Rule> {
     Some(match rule {
         "present" => Rule::Present,
         "nonzero" => Rule::NonZero,

@@ -26,7 +26,7 @@ fn delivery(batch: &[u8], relay: &str, fingerprint: bool) -> ServerMessage {
     }
 }
 
-fn batch_of(message: ServerMessage) -> Bytes {
+fn extract_batch(message: ServerMessage) -> Bytes {
     match message.body {
         ServerBody::Reply(Reply {
             body:
@@ -56,7 +56,7 @@ fn delivery_batch_is_aligned() {
                 let pieces: Vec<&[u8]> = bytes.chunks(piece).collect();
                 let frame = Frame::received(bytes.len(), &pieces);
                 assert_eq!(frame.as_slice(), bytes);
-                let read = batch_of(decode_server(&frame).unwrap());
+                let read = extract_batch(decode_server(&frame).unwrap());
                 assert_eq!(read, batch);
                 assert!(aligned(&read), "{length} {relay} {piece}");
             }
@@ -82,7 +82,7 @@ fn reassembled_batch_is_aligned() {
             panic!("expected a part");
         };
         if let Some(message) = reassembler.push(9, &part).unwrap() {
-            let read = batch_of(message);
+            let read = extract_batch(message);
             assert_eq!(read, batch);
             assert!(aligned(&read));
             return;

@@ -5,42 +5,42 @@ use nervix_wire::{decode_server, encode_rows, Frame, RowsFrame};
 
 use super::samples::Sample;
 
-pub fn source_span(mut v: SourceSpan) -> SourceSpan {
+pub(crate) fn source_span(mut v: SourceSpan) -> SourceSpan {
     (v.start, v.end) = (v.start.min(v.end), v.start.max(v.end));
     v
 }
 
-pub fn operation_range(mut v: OperationRange) -> OperationRange {
+pub(crate) fn operation_range(mut v: OperationRange) -> OperationRange {
     v.first = v.first.clamp(1, v.last.max(1));
     v.last = v.last.max(1);
     v
 }
 
-pub fn paced_domain_clock(mut v: PacedDomainClock) -> PacedDomainClock {
+pub(crate) fn paced_domain_clock(mut v: PacedDomainClock) -> PacedDomainClock {
     if !(v.time_rate.is_finite() && v.time_rate > 0.0) {
         v.time_rate = f64::MIN_POSITIVE;
     }
     v
 }
 
-pub fn producer_opened(mut v: ProducerOpened) -> ProducerOpened {
+pub(crate) fn producer_opened(mut v: ProducerOpened) -> ProducerOpened {
     v.retry_max_backoff_nanos = v.retry_max_backoff_nanos.max(v.retry_backoff_nanos);
     v.max_batch_bytes = v.max_batch_bytes.min(v.granted_bytes);
     v
 }
 
-pub fn emitter_opened(mut v: EmitterOpened) -> EmitterOpened {
+pub(crate) fn emitter_opened(mut v: EmitterOpened) -> EmitterOpened {
     v.retry_max_backoff_nanos = v.retry_max_backoff_nanos.max(v.retry_backoff_nanos);
     v.max_batch_bytes = v.max_batch_bytes.min(v.granted_bytes);
     v
 }
 
-pub fn transaction_status(mut v: TransactionStatus) -> TransactionStatus {
+pub(crate) fn transaction_status(mut v: TransactionStatus) -> TransactionStatus {
     v.applied_operations = v.applied_operations.min(v.accepted_operations);
     v
 }
 
-pub fn backup_cut(v: BackupCut) -> BackupCut {
+pub(crate) fn backup_cut(v: BackupCut) -> BackupCut {
     if v.kind == BackupCutKind::Quiesced {
         let engaged = v.engaged_at.unwrap_or(-1);
         return BackupCut {
@@ -60,14 +60,14 @@ pub fn backup_cut(v: BackupCut) -> BackupCut {
     }
 }
 
-pub fn backup_archive_summary(mut v: BackupArchiveSummary) -> BackupArchiveSummary {
+pub(crate) fn backup_archive_summary(mut v: BackupArchiveSummary) -> BackupArchiveSummary {
     for (number, domain) in v.domains.iter_mut().enumerate() {
         domain.domain = format!("domain{number}");
     }
     v
 }
 
-pub fn restore_step_report(mut v: RestoreStepReport) -> RestoreStepReport {
+pub(crate) fn restore_step_report(mut v: RestoreStepReport) -> RestoreStepReport {
     v.domain = match v.kind {
         RestoreStepKind::Users => None,
         _ => Some(v.domain.unwrap_or_default()),
@@ -75,7 +75,7 @@ pub fn restore_step_report(mut v: RestoreStepReport) -> RestoreStepReport {
     v
 }
 
-pub fn restore_report(mut v: RestoreReport) -> RestoreReport {
+pub(crate) fn restore_report(mut v: RestoreReport) -> RestoreReport {
     if v.domains
         .iter()
         .any(|domain| domain.planned_models.is_some())
@@ -85,14 +85,14 @@ pub fn restore_report(mut v: RestoreReport) -> RestoreReport {
     v
 }
 
-pub fn resource_description(mut v: ResourceDescription) -> ResourceDescription {
+pub(crate) fn resource_description(mut v: ResourceDescription) -> ResourceDescription {
     for (number, version) in (1..).zip(&mut v.versions) {
         version.version = number;
     }
     v
 }
 
-pub fn quiesce_subgraph(mut v: QuiesceSubgraph) -> QuiesceSubgraph {
+pub(crate) fn quiesce_subgraph(mut v: QuiesceSubgraph) -> QuiesceSubgraph {
     for (number, node) in v.nodes.iter_mut().enumerate() {
         node.coverage.node.name = format!("node{number}");
     }
@@ -102,7 +102,7 @@ pub fn quiesce_subgraph(mut v: QuiesceSubgraph) -> QuiesceSubgraph {
     v
 }
 
-pub fn transaction_impact_report(mut v: TransactionImpactReport) -> TransactionImpactReport {
+pub(crate) fn transaction_impact_report(mut v: TransactionImpactReport) -> TransactionImpactReport {
     let (Some(operations), Some(steps)) = (&mut v.operations.0, &mut v.execution_steps.0) else {
         return v;
     };
@@ -133,7 +133,7 @@ fn scalar(scalar: ScalarType) -> FieldType {
     }
 }
 
-pub fn list_field_type_element(n: usize) -> FieldType {
+pub(crate) fn list_field_type_element(n: usize) -> FieldType {
     match n % 3 {
         0 => scalar(ScalarType::U8),
         1 => FieldType {
@@ -156,7 +156,7 @@ fn number(value: u8) -> Cell {
     }
 }
 
-pub fn list_cell_elements(n: usize) -> Vec<Cell> {
+pub(crate) fn list_cell_elements(n: usize) -> Vec<Cell> {
     match n % 4 {
         0 => vec![],
         1 => vec![number(0), number(255)],
@@ -174,7 +174,7 @@ pub fn list_cell_elements(n: usize) -> Vec<Cell> {
 }
 
 /// Rows with every kind of cell, in frames with and without a branch key.
-pub fn rows(n: usize) -> RowsFrame {
+pub(crate) fn rows(n: usize) -> RowsFrame {
     let protocol = super::samples::dialect();
     let handle = SubscriptionHandle::sample(n);
     let cells: Vec<CellValue> = CellValue::all().collect();

@@ -93,10 +93,10 @@ fn handle() -> SubscriptionHandle {
 
 /// The protocol version that supports every type.
 fn newest() -> Dialect {
-    Dialect::of(ProtocolVersion::Nxel)
+    Dialect::new(ProtocolVersion::Nxel)
 }
 
-fn frame_of(bytes: &[u8]) -> RowsFrame {
+fn decode_rows_frame(bytes: &[u8]) -> RowsFrame {
     match decode_server(&Frame::copy_from(bytes).in_dialect(newest()))
         .unwrap()
         .body
@@ -111,7 +111,7 @@ fn check(
     key: Option<&[CellValue]>,
     rows: &[Vec<CellValue>],
 ) -> Result<CheckedRows, Violation> {
-    let rows = frame_of(&encode_rows(&handle(), &newest(), key, rows).unwrap());
+    let rows = decode_rows_frame(&encode_rows(&handle(), &newest(), key, rows).unwrap());
     rows.check(Arc::new(schema.clone()))
 }
 
@@ -124,7 +124,8 @@ fn refusal(schema: &RowSchema, key: Option<&[CellValue]>, rows: &[Vec<CellValue>
 // rule: R-1
 #[test]
 fn generation_is_available_before_validation() {
-    let rows = frame_of(&encode_rows(&handle(), &newest(), None, &[vec![], vec![]]).unwrap());
+    let rows =
+        decode_rows_frame(&encode_rows(&handle(), &newest(), None, &[vec![], vec![]]).unwrap());
     assert_eq!(rows.subscription, handle());
     assert_eq!(rows.row_count(), 2);
 }
@@ -290,7 +291,7 @@ fn fixed_list_length_must_match() {
 
 // rule: R-2
 #[test]
-fn a_list_element_is_never_null_or_redacted() {
+fn list_element_is_never_null_or_redacted() {
     for absent in [CellValue::NullCell, CellValue::RedactedCell] {
         let flat = schema(&[nullable(field("a", list(scalar(ScalarType::U8))))]);
         let row = vec![list_cell(vec![u8_cell(1), absent.clone()])];
@@ -321,7 +322,7 @@ fn unknown_cell_tag_is_rejected() {
     let bytes = encode_rows(&handle(), &newest(), None, &[vec![u8_cell(1)]]).unwrap();
     for tag in [0, 19, 255] {
         let schema = schema(&[nullable(field("a", scalar(ScalarType::U8)))]);
-        let rows = frame_of(&with_cell_tag(&bytes, tag));
+        let rows = decode_rows_frame(&with_cell_tag(&bytes, tag));
         assert!(rows.to_values().is_err());
         assert_eq!(rows.check(Arc::new(schema)).unwrap_err().rule(), "F-4");
     }
@@ -333,7 +334,7 @@ fn float_value_is_required() {
     // A U8Cell that is zero holds nothing, and reads as an F32Cell without its value.
     let bytes = encode_rows(&handle(), &newest(), None, &[vec![u8_cell(0)]]).unwrap();
     for (tag, wanted) in [(11, ScalarType::F32), (12, ScalarType::F64)] {
-        let rows = frame_of(&with_cell_tag(&bytes, tag));
+        let rows = decode_rows_frame(&with_cell_tag(&bytes, tag));
         let schema = schema(&[field("a", scalar(wanted))]);
         assert_eq!(rows.check(Arc::new(schema)).unwrap_err().rule(), "F-4");
     }
@@ -422,7 +423,7 @@ fn empty_batch_is_rejected() {
 
 // rule: F-6
 #[test]
-fn rows_are_sent_within_the_limits_of_frames() {
+fn rows_respect_frame_limits() {
     let long = "x".repeat(nervix_wire::FRAME_LIMIT);
     assert_eq!(
         encode_rows(&handle(), &newest(), None, &[vec![string_cell(&long)]]),
@@ -436,7 +437,7 @@ fn rows_are_sent_within_the_limits_of_frames() {
         deep = list_cell(vec![deep]);
     }
     let bytes = encode_rows(&handle(), &newest(), None, &[vec![deep.clone()]]).unwrap();
-    assert!(frame_of(&bytes).to_values().is_ok());
+    assert!(decode_rows_frame(&bytes).to_values().is_ok());
     assert_eq!(
         encode_rows(&handle(), &newest(), None, &[vec![list_cell(vec![deep])]]),
         Err(EncodeError::TooDeep)
@@ -445,7 +446,7 @@ fn rows_are_sent_within_the_limits_of_frames() {
 
 // rule: F-3
 #[test]
-fn the_smallest_cells_stay_within_the_limits_of_a_reader() {
+fn smallest_cells_fit_reader_limits() {
     let fields = vec![nullable(field("a", scalar(ScalarType::Bool))); 200];
     for cell in [
         CellValue::NullCell,
@@ -453,7 +454,7 @@ fn the_smallest_cells_stay_within_the_limits_of_a_reader() {
         list_cell(vec![]),
     ] {
         let rows = vec![vec![cell; 200]; 256];
-        let frame = frame_of(&encode_rows(&handle(), &newest(), None, &rows).unwrap());
+        let frame = decode_rows_frame(&encode_rows(&handle(), &newest(), None, &rows).unwrap());
         assert_eq!(frame.row_count(), 256);
         if !matches!(rows[0][0], CellValue::ListCell(_)) {
             assert!(frame.check(Arc::new(schema(&fields))).is_ok());
@@ -474,8 +475,8 @@ fn received_rows_can_be_forwarded() {
     let message = decode_server(&Frame::copy_from(&bytes).in_dialect(newest())).unwrap();
     let again = encode_server_in(&message, &newest()).unwrap();
     assert_eq!(
-        frame_of(&again).to_values().unwrap(),
-        frame_of(&bytes).to_values().unwrap()
+        decode_rows_frame(&again).to_values().unwrap(),
+        decode_rows_frame(&bytes).to_values().unwrap()
     );
 }
 
@@ -501,17 +502,17 @@ fn any_field() -> impl Strategy<Value = RowField> {
 }
 
 /// A value of a type, drawn from a stream of numbers.
-fn value_of(field_type: &FieldType, next: &mut impl FnMut() -> u64) -> CellValue {
+fn random_value(field_type: &FieldType, next: &mut impl FnMut() -> u64) -> CellValue {
     let (element, count) = match &field_type.shape {
-        FieldTypeShape::ScalarFieldType(of) => return scalar_of(of.scalar, next()),
+        FieldTypeShape::ScalarFieldType(of) => return scalar_from_bits(of.scalar, next()),
         FieldTypeShape::ListFieldType(list) => (&list.element, next() % 4),
         FieldTypeShape::FixedListFieldType(list) => (&list.element, list.length.into()),
     };
-    list_cell((0..count).map(|_| value_of(element, next)).collect())
+    list_cell((0..count).map(|_| random_value(element, next)).collect())
 }
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_possible_wrap)]
-fn scalar_of(scalar: ScalarType, bits: u64) -> CellValue {
+fn scalar_from_bits(scalar: ScalarType, bits: u64) -> CellValue {
     // Small numbers, and zero above all, are left out or shared by encoders: make them common.
     let bits = if bits.is_multiple_of(5) { 0 } else { bits };
     match scalar {
@@ -545,7 +546,7 @@ fn scalar_of(scalar: ScalarType, bits: u64) -> CellValue {
     }
 }
 
-fn cells_of(fields: &[RowField], next: &mut impl FnMut() -> u64) -> Vec<CellValue> {
+fn random_cells(fields: &[RowField], next: &mut impl FnMut() -> u64) -> Vec<CellValue> {
     fields
         .iter()
         .map(|field| {
@@ -554,7 +555,7 @@ fn cells_of(fields: &[RowField], next: &mut impl FnMut() -> u64) -> Vec<CellValu
             } else if field.nullable && next().is_multiple_of(3) {
                 CellValue::NullCell
             } else {
-                value_of(&field.field_type, next)
+                random_value(&field.field_type, next)
             }
         })
         .collect()
@@ -582,7 +583,7 @@ proptest! {
 
     // rule
     #[test]
-    fn conforming_rows_are_accepted_and_read_back_exactly(
+    fn valid_rows_round_trip(
         fields in prop::collection::vec(any_field(), 0..5),
         key_fields in prop::option::of(prop::collection::vec(any_field(), 1..3)),
         count in 1usize..5,
@@ -595,8 +596,8 @@ proptest! {
                 .wrapping_add(1_442_695_040_888_963_407);
             state ^ (state >> 29)
         };
-        let rows: Vec<_> = (0..count).map(|_| cells_of(&fields, &mut next)).collect();
-        let key = key_fields.as_deref().map(|fields| cells_of(fields, &mut next));
+        let rows: Vec<_> = (0..count).map(|_| random_cells(&fields, &mut next)).collect();
+        let key = key_fields.as_deref().map(|fields| random_cells(fields, &mut next));
         let schema = match &key_fields {
             Some(key_fields) => branched(&fields, key_fields),
             None => schema(&fields),

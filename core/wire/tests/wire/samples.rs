@@ -17,12 +17,12 @@ thread_local! {
 }
 
 /// Selects the protocol version for this thread's samples.
-pub fn set_protocol(protocol: ProtocolVersion) {
+pub(crate) fn set_protocol(protocol: ProtocolVersion) {
     FORM.set(protocol);
 }
 
-pub fn dialect() -> Dialect {
-    Dialect::of(FORM.get())
+pub(crate) fn dialect() -> Dialect {
+    Dialect::new(FORM.get())
 }
 
 fn column() -> usize {
@@ -39,7 +39,7 @@ macro_rules! per_protocol {
     };
 }
 
-pub trait Sample: Sized {
+pub(crate) trait Sample: Sized {
     /// How many samples there are before they repeat.
     fn count() -> usize;
     fn sample(n: usize) -> Self;
@@ -151,7 +151,7 @@ impl<T: Sample> Sample for Option<T> {
 }
 
 /// Types that are encoded as their own table.
-pub trait InTable: Sample {}
+pub(crate) trait InTable: Sample {}
 
 impl<T: InTable> Sample for Vec<T> {
     fn count() -> usize {

@@ -26,7 +26,7 @@ fn large_reply(request_id: u64, len: usize) -> ServerMessage {
     )
 }
 
-fn part_of(frame: &[u8]) -> (u64, TransferPart) {
+fn decode_part(frame: &[u8]) -> (u64, TransferPart) {
     match decode_server(&Frame::copy_from(frame)).unwrap().body {
         ServerBody::Reply(Reply {
             request_id,
@@ -43,7 +43,7 @@ fn push_all(
     let mut whole = None;
     for frame in parts {
         assert_eq!(whole, None, "a reply before its last part");
-        let (request_id, part) = part_of(frame);
+        let (request_id, part) = decode_part(frame);
         whole = reassembler.push(request_id, &part)?;
     }
     Ok(whole)
@@ -100,7 +100,7 @@ proptest! {
 
 // rule: F-7
 #[test]
-fn a_part_for_another_request_is_refused() {
+fn rejects_part_of_other_request() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     reassembler.push(9, &part(10, 0, b"five!")).unwrap();
     let message = refused(reassembler.push(8, &part(10, 5, b"five!")));
@@ -109,7 +109,7 @@ fn a_part_for_another_request_is_refused() {
 
 // rule: F-7
 #[test]
-fn a_part_with_another_total_is_refused() {
+fn rejects_part_with_wrong_total() {
     let mut reassembler = Reassembler::new(9, nervix_wire::Dialect::default());
     reassembler.push(9, &part(10, 0, b"five!")).unwrap();
     assert!(refused(reassembler.push(9, &part(11, 5, b"five!"))).contains("different totals"));

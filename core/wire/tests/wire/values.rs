@@ -25,7 +25,7 @@ fn all_samples_round_trip() {
             for (number, message) in Message::samples(root).enumerate() {
                 let bytes = message.encode().unwrap();
                 assert_eq!(&bytes[4..8], identifier, "{root} {number}");
-                let frame = Frame::copy_from(&bytes).in_dialect(Dialect::of(protocol));
+                let frame = Frame::copy_from(&bytes).in_dialect(Dialect::new(protocol));
                 let decoded = Message::decode(root, &frame);
                 assert_eq!(
                     decoded.as_ref(),
@@ -132,7 +132,7 @@ fn absent_position_differs_from_zero() {
 
 // rule: F-5
 #[test]
-fn a_scalar_that_is_required_keeps_its_zero() {
+fn required_scalar_keeps_zero() {
     let info = DomainInfo {
         domain: "d".into(),
         status: DomainStatus::Stopped,
@@ -169,7 +169,7 @@ fn outcome(change: impl Fn(&mut CommandOutcome)) -> Result<ServerMessage, String
 
 // rule: F-4
 #[test]
-fn a_span_does_not_end_before_it_starts() {
+fn rejects_reversed_span() {
     let span = |start, end| {
         outcome(|outcome| {
             outcome.diagnostics = vec![Diagnostic {
@@ -205,7 +205,7 @@ fn applied_cannot_exceed_accepted() {
 
 // rule: F-4
 #[test]
-fn a_time_rate_is_positive_and_finite() {
+fn time_rate_is_positive_and_finite() {
     let clock = |time_rate| {
         server(ServerBody::DomainClockObserved(DomainClockObserved {
             domain: "d".into(),
@@ -229,7 +229,7 @@ fn a_time_rate_is_positive_and_finite() {
 
 // rule: F-4
 #[test]
-fn credit_and_backoff_limits_agree_with_each_other() {
+fn validates_credit_and_backoff() {
     let producer = |change: &dyn Fn(&mut ProducerOpened)| {
         let mut opened = ProducerOpened::sample(0);
         change(&mut opened);
@@ -256,7 +256,7 @@ fn credit_and_backoff_limits_agree_with_each_other() {
 
 // rule: F-4
 #[test]
-fn a_cut_has_times_and_counters_exactly_when_quiesced() {
+fn validates_backup_cut() {
     let cut = |kind, engaged_at, released_at, counter| {
         outcome(|outcome| {
             outcome.backup = Some(BackupArchiveSummary {
@@ -421,7 +421,7 @@ fn steps(report: &mut TransactionImpactReport) -> &mut Vec<ExecutionStepReport> 
 
 // rule: F-4
 #[test]
-fn operations_are_numbered_and_covered_by_their_steps() {
+fn validates_operation_numbers() {
     assert!(inspected(|_| ()).is_ok());
     assert!(inspected(|report| operations(report)[1].number = 5).is_err());
     assert!(inspected(|report| steps(report)[1].operations.first = 3).is_err());
@@ -438,7 +438,7 @@ fn operations_are_numbered_and_covered_by_their_steps() {
 
 // rule: F-4
 #[test]
-fn a_pause_names_each_coverage_and_boundary_once() {
+fn rejects_duplicates_in_pause() {
     let paused = |nodes: usize, gates: usize| {
         inspected(|report| {
             let scope = QuiesceSubgraph {

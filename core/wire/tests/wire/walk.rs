@@ -4,19 +4,19 @@ use std::collections::{HashMap, HashSet};
 
 use super::layout::SCHEMA;
 
-pub struct Table {
+pub(crate) struct Table {
     pub name: &'static str,
     pub fields: Vec<Field>,
 }
 
-pub struct Field {
+pub(crate) struct Field {
     pub name: &'static str,
     pub slot: u16,
     pub kind: Kind,
     pub rules: Vec<Rule>,
 }
 
-pub enum Kind {
+pub(crate) enum Kind {
     /// A scalar of this size in bytes.
     Scalar(usize),
     /// An enum with this many values.
@@ -30,7 +30,7 @@ pub enum Kind {
     Leaf,
 }
 
-pub enum Rule {
+pub(crate) enum Rule {
     Present,
     NonZero,
     NonEmpty,
@@ -41,14 +41,14 @@ pub enum Rule {
 
 /// A change that the decoder must reject.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Defect {
+pub(crate) struct Defect {
     pub table: &'static str,
     pub field: &'static str,
     pub label: &'static str,
 }
 
 /// A defect and how to cause it.
-pub struct Mutation {
+pub(crate) struct Mutation {
     pub defect: Defect,
     change: Change,
 }
@@ -61,7 +61,7 @@ enum Change {
 }
 
 impl Mutation {
-    pub fn apply(&self, frame: &[u8]) -> Vec<u8> {
+    pub(crate) fn apply(&self, frame: &[u8]) -> Vec<u8> {
         let mut changed = frame.to_vec();
         match &self.change {
             Change::Put(at, bytes) => {
@@ -87,20 +87,20 @@ fn vtable(bytes: &[u8], table: usize) -> usize {
     usize::try_from(table as i64 - i64::from(back)).unwrap()
 }
 
-pub fn u16_at(bytes: &[u8], at: usize) -> usize {
+pub(crate) fn u16_at(bytes: &[u8], at: usize) -> usize {
     u16::from_le_bytes(bytes[at..at + 2].try_into().unwrap()).into()
 }
 
-pub fn u32_at(bytes: &[u8], at: usize) -> usize {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
 }
 
-pub fn follow(bytes: &[u8], at: usize) -> usize {
+pub(crate) fn follow(bytes: &[u8], at: usize) -> usize {
     at + u32_at(bytes, at)
 }
 
 /// The offset of a slot's field, if present.
-pub fn slot(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
+pub(crate) fn slot(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
     let vtable = vtable(bytes, table);
     let slot = usize::from(slot);
     if slot + 2 > u16_at(bytes, vtable) || u16_at(bytes, vtable + slot) == 0 {
@@ -109,7 +109,7 @@ pub fn slot(bytes: &[u8], table: usize, slot: u16) -> Option<usize> {
     Some(table + u16_at(bytes, vtable + slot))
 }
 
-pub fn layout_of(name: &str) -> &'static Table {
+pub(crate) fn find_layout(name: &str) -> &'static Table {
     SCHEMA
         .tables
         .iter()
@@ -118,9 +118,9 @@ pub fn layout_of(name: &str) -> &'static Table {
 }
 
 /// Every mutation of a frame of the named root.
-pub fn mutations(bytes: &[u8], root: &str) -> Vec<Mutation> {
+pub(crate) fn mutations(bytes: &[u8], root: &str) -> Vec<Mutation> {
     let mut found = Vec::new();
-    visit(bytes, layout_of(root), follow(bytes, 0), &mut found);
+    visit(bytes, find_layout(root), follow(bytes, 0), &mut found);
     found
 }
 
@@ -179,14 +179,14 @@ fn visit(bytes: &[u8], table: &'static Table, at: usize, found: &mut Vec<Mutatio
                 change("no value", Change::Remove(at, field.slot + 2));
                 let value = slot(bytes, at, field.slot + 2).unwrap();
                 let member = members[usize::from(bytes[offset]) - 1];
-                visit(bytes, layout_of(member), follow(bytes, value), found);
+                visit(bytes, find_layout(member), follow(bytes, value), found);
             }
-            Kind::Table(name) => visit(bytes, layout_of(name), follow(bytes, offset), found),
+            Kind::Table(name) => visit(bytes, find_layout(name), follow(bytes, offset), found),
             Kind::Tables(name) => {
                 let vector = follow(bytes, offset);
                 for entry in 1..=u32_at(bytes, vector) {
                     let element = follow(bytes, vector + 4 * entry);
-                    visit(bytes, layout_of(name), element, found);
+                    visit(bytes, find_layout(name), element, found);
                 }
             }
             Kind::Scalar(_) | Kind::Scalars | Kind::Leaf => {}
@@ -202,10 +202,10 @@ fn size(kind: &Kind) -> usize {
 }
 
 /// Every defect that a frame of the named root can have, from the layout alone.
-pub fn possible_defects(root: &str) -> HashSet<Defect> {
+pub(crate) fn possible_defects(root: &str) -> HashSet<Defect> {
     let mut defects = HashSet::new();
     let mut seen = HashMap::new();
-    possible(layout_of(root), &mut seen, &mut defects);
+    possible(find_layout(root), &mut seen, &mut defects);
     defects
 }
 
@@ -239,10 +239,10 @@ fn possible(
                     "no value",
                 ]);
                 for member in members {
-                    possible(layout_of(member), seen, defects);
+                    possible(find_layout(member), seen, defects);
                 }
             }
-            Kind::Table(name) | Kind::Tables(name) => possible(layout_of(name), seen, defects),
+            Kind::Table(name) | Kind::Tables(name) => possible(find_layout(name), seen, defects),
             Kind::Scalar(_) | Kind::Scalars | Kind::Leaf => {}
         }
         defects.extend(labels.into_iter().map(|label| Defect {

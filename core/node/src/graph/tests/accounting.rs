@@ -217,7 +217,7 @@ impl Tracker {
     /// Every admitted row is settled, or in one place of the graph.
     fn check(&self) {
         let flow = self.run.world.domains["d"].flow.as_ref().unwrap();
-        let census = flow.census();
+        let census = flow.count_rows_by_stage();
         let settled = self.fates.len() as u64;
         assert_eq!(
             census.iter().sum::<u64>() + settled,
@@ -291,7 +291,7 @@ proptest! {
         book.check();
         prop_assert_eq!(book.fates.len() as u64, book.rows(true));
         let flow = book.run.world.domains["d"].flow.as_ref().unwrap();
-        prop_assert_eq!(flow.census().iter().sum::<u64>(), 0);
+        prop_assert_eq!(flow.count_rows_by_stage().iter().sum::<u64>(), 0);
         prop_assert_eq!(flow.ledger.pending(), 0);
     }
 }

@@ -167,19 +167,19 @@ fn full_blocking_subscription_applies_backpressure() {
     };
     run.submit(producer, "s", &ids(0..1));
     assert_eq!(rows_of(&run), 1);
-    run.world.set_reader_room(run.now, opened.id, false);
+    run.world.set_reader_has_capacity(run.now, opened.id, false);
     run.submit(producer, "s", &ids(1..2));
     assert_eq!(rows_of(&run), 1);
     let first = run.delivery(consumer);
     assert_eq!(delivered_ids(&run, &first), [0]);
     assert!(run.idle(consumer));
-    run.world.set_reader_room(run.now, opened.id, true);
+    run.world.set_reader_has_capacity(run.now, opened.id, true);
     run.gather();
     assert_eq!(rows_of(&run), 2);
     let second = run.delivery(consumer);
     assert_eq!(delivered_ids(&run, &second), [1]);
     // Deleting the subscription also releases the backpressure.
-    run.world.set_reader_room(run.now, opened.id, false);
+    run.world.set_reader_has_capacity(run.now, opened.id, false);
     run.submit(producer, "s", &ids(2..3));
     assert!(run.idle(consumer));
     run.world.unsubscribe(opened.id);

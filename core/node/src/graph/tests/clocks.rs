@@ -47,7 +47,7 @@ fn states(run: &mut Run) -> Vec<Option<DomainClockObservation>> {
 
 // rule: K-4, B-11
 #[test]
-fn logical_time_uses_double_arithmetic_except_at_rate_one() {
+fn logical_time_precision() {
     let clock_03 = clock(100, 0, 0.3);
     // Exactly 10 × 0.3 is below 3.
     assert_eq!(clock_03.logical_time_at(Now(10)), Some(3));

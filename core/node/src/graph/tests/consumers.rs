@@ -674,7 +674,7 @@ fn all_types_round_trip() {
             .unwrap()
             .fields;
         let schema = super::super::fields::arrow_schema(fields);
-        super::super::ipc::batch(fields, &schema, 10, &sent).unwrap()
+        super::super::ipc::read_batch(fields, &schema, 10, &sent).unwrap()
     };
     let mut at = 0;
     for members in [2, 1] {

@@ -10,10 +10,10 @@ use super::super::fields::{arrow_schema, wire_fields};
 use super::super::{ipc, json, ConsumerId, Effect, Opener, ProducerId, Tag};
 use super::*;
 
-pub const MS: i64 = 1_000_000;
-pub const SECOND: i64 = 1_000 * MS;
+pub(crate) const MS: i64 = 1_000_000;
+pub(crate) const SECOND: i64 = 1_000 * MS;
 
-pub const OPENER: Opener = Opener {
+pub(crate) const OPENER: Opener = Opener {
     session: 1,
     node: 1,
     in_transaction: false,
@@ -21,7 +21,7 @@ pub const OPENER: Opener = Opener {
     frame_bytes: 4 << 20,
 };
 
-pub struct Run {
+pub(crate) struct Run {
     pub world: World,
     pub now: Now,
     pub seen: Vec<Effect>,
@@ -29,7 +29,7 @@ pub struct Run {
 }
 
 /// Returns a short name for a disposition.
-pub fn outcome(disposition: &SubmissionDisposition) -> String {
+pub(crate) fn outcome(disposition: &SubmissionDisposition) -> String {
     match disposition {
         SubmissionDisposition::SubmissionCompleted => "Completed".to_string(),
         SubmissionDisposition::SubmissionNotAdmitted(it) => format!("{:?}", it.refusal),
@@ -39,27 +39,31 @@ pub fn outcome(disposition: &SubmissionDisposition) -> String {
 }
 
 /// The batch of a delivery, read as strictly as a submission is.
-pub fn decode_batch(run: &Run, schema: &str, received: &EmitterBatchReceived) -> RecordBatch {
+pub(crate) fn decode_batch(
+    run: &Run,
+    schema: &str,
+    received: &EmitterBatchReceived,
+) -> RecordBatch {
     let fields = &run.world.domains["d"]
         .catalog
         .schema(schema)
         .unwrap()
         .fields;
-    let batch = ipc::batch(fields, &arrow_schema(fields), 65_536, &received.batch).unwrap();
+    let batch = ipc::read_batch(fields, &arrow_schema(fields), 65_536, &received.batch).unwrap();
     assert_eq!(batch.num_rows(), received.members as usize);
     batch
 }
 
 impl Run {
     /// These statements in the unpaced domain `d`, then START.
-    pub fn new(statements: &[&str]) -> Self {
+    pub(crate) fn new(statements: &[&str]) -> Self {
         let mut run = Self::stopped("CREATE UNPACED DOMAIN d", statements);
         run.execute("START");
         run.seen.clear();
         run
     }
 
-    pub fn stopped(domain: &str, statements: &[&str]) -> Self {
+    pub(crate) fn stopped(domain: &str, statements: &[&str]) -> Self {
         let mut world = World::new();
         done(&mut world, domain);
         for statement in statements {
@@ -68,7 +72,7 @@ impl Run {
         Self::of(world)
     }
 
-    pub fn of(world: World) -> Self {
+    pub(crate) fn of(world: World) -> Self {
         Self {
             world,
             now: NOW,
@@ -77,7 +81,7 @@ impl Run {
         }
     }
 
-    pub fn execute(&mut self, query: &str) -> String {
+    pub(crate) fn execute(&mut self, query: &str) -> String {
         let result = self.world.execute(self.now, &cluster(), Some("d"), query);
         assert!(
             matches!(result.disposition, Disposition::Completed { .. }),
@@ -88,13 +92,13 @@ impl Run {
         result.message
     }
 
-    pub fn remove_domain(&mut self) {
+    pub(crate) fn remove_domain(&mut self) {
         self.world.remove_domain("d");
         self.seen.extend(self.world.take_effects());
     }
 
     /// Advances time, stopping at each deadline.
-    pub fn pass(&mut self, nanos: i64) {
+    pub(crate) fn pass(&mut self, nanos: i64) {
         let end = Now(self.now.0 + nanos);
         while let Some(due) = self.world.next_deadline(self.now).filter(|due| *due <= end) {
             assert!(due > self.now, "a deadline does not pass");
@@ -106,11 +110,11 @@ impl Run {
         self.gather();
     }
 
-    pub fn gather(&mut self) {
+    pub(crate) fn gather(&mut self) {
         self.seen.extend(self.world.take_effects());
     }
 
-    pub fn fields(&self, schema: &str) -> Vec<RowField> {
+    pub(crate) fn fields(&self, schema: &str) -> Vec<RowField> {
         wire_fields(
             &self.world.domains["d"]
                 .catalog
@@ -120,7 +124,12 @@ impl Run {
         )
     }
 
-    pub fn open_ingestor(&self, ingestor: &str, schema: &str, batches: u32) -> OpenIngestorRequest {
+    pub(crate) fn open_ingestor(
+        &self,
+        ingestor: &str,
+        schema: &str,
+        batches: u32,
+    ) -> OpenIngestorRequest {
         OpenIngestorRequest {
             domain: "d".to_string(),
             ingestor: ingestor.to_string(),
@@ -130,11 +139,11 @@ impl Run {
         }
     }
 
-    pub fn producer(&mut self, ingestor: &str, schema: &str, batches: u32) -> ProducerId {
+    pub(crate) fn producer(&mut self, ingestor: &str, schema: &str, batches: u32) -> ProducerId {
         self.opened_producer(ingestor, schema, batches).0
     }
 
-    pub fn opened_producer(
+    pub(crate) fn opened_producer(
         &mut self,
         ingestor: &str,
         schema: &str,
@@ -146,7 +155,12 @@ impl Run {
             .unwrap()
     }
 
-    pub fn open_emitter(&self, emitter: &str, schema: &str, batches: u32) -> OpenEmitterRequest {
+    pub(crate) fn open_emitter(
+        &self,
+        emitter: &str,
+        schema: &str,
+        batches: u32,
+    ) -> OpenEmitterRequest {
         OpenEmitterRequest {
             domain: "d".to_string(),
             emitter: emitter.to_string(),
@@ -156,11 +170,11 @@ impl Run {
         }
     }
 
-    pub fn consumer(&mut self, emitter: &str, schema: &str, batches: u32) -> ConsumerId {
+    pub(crate) fn consumer(&mut self, emitter: &str, schema: &str, batches: u32) -> ConsumerId {
         self.opened_consumer(emitter, schema, batches).0
     }
 
-    pub fn opened_consumer(
+    pub(crate) fn opened_consumer(
         &mut self,
         emitter: &str,
         schema: &str,
@@ -172,18 +186,18 @@ impl Run {
             .unwrap()
     }
 
-    pub fn stream(&self, schema: &str, rows: &str) -> Vec<u8> {
+    pub(crate) fn stream(&self, schema: &str, rows: &str) -> Vec<u8> {
         let fields = &self.world.domains["d"]
             .catalog
             .schema(schema)
             .unwrap()
             .fields;
         let rows = serde_json::from_str(rows).unwrap();
-        let batch = json::batch(fields, &arrow_schema(fields), &rows).unwrap();
-        ipc::stream(&batch).unwrap()
+        let batch = json::to_batch(fields, &arrow_schema(fields), &rows).unwrap();
+        ipc::write_stream(&batch).unwrap()
     }
 
-    pub fn submit_stream(&mut self, producer: ProducerId, stream: &[u8]) -> Tag {
+    pub(crate) fn submit_stream(&mut self, producer: ProducerId, stream: &[u8]) -> Tag {
         self.tags += 1;
         let tag = Tag(self.tags);
         self.world.submit(self.now, producer, tag, stream);
@@ -191,13 +205,13 @@ impl Run {
         tag
     }
 
-    pub fn submit(&mut self, producer: ProducerId, schema: &str, rows: &str) -> Tag {
+    pub(crate) fn submit(&mut self, producer: ProducerId, schema: &str, rows: &str) -> Tag {
         let stream = self.stream(schema, rows);
         self.submit_stream(producer, &stream)
     }
 
     /// Removes and returns a submission's recorded outcome.
-    pub fn take_outcome(&mut self, tag: Tag) -> Option<(String, String)> {
+    pub(crate) fn take_outcome(&mut self, tag: Tag) -> Option<(String, String)> {
         let has_tag =
             |effect: &Effect| matches!(effect, Effect::Submission { tag: of, .. } if *of == tag);
         let index = self.seen.iter().position(has_tag)?;
@@ -214,18 +228,18 @@ impl Run {
     }
 
     #[track_caller]
-    pub fn assert_outcome(&mut self, tag: Tag, expected: &str) {
+    pub(crate) fn assert_outcome(&mut self, tag: Tag, expected: &str) {
         let (outcome, message) = self.take_outcome(tag).expect("an outcome");
         assert_eq!(outcome, expected, "{message}");
         assert_eq!(message.is_empty(), outcome == "Completed");
     }
 
     #[track_caller]
-    pub fn assert_pending(&mut self, tag: Tag) {
+    pub(crate) fn assert_pending(&mut self, tag: Tag) {
         assert_eq!(self.take_outcome(tag), None);
     }
 
-    pub fn park(&mut self, consumer: ConsumerId) -> Tag {
+    pub(crate) fn park(&mut self, consumer: ConsumerId) -> Tag {
         self.tags += 1;
         let tag = Tag(self.tags);
         self.world.read(self.now, consumer, tag);
@@ -234,7 +248,7 @@ impl Run {
     }
 
     /// The answer to a read: None while it is parked, Some(None) when the consumer ended.
-    pub fn answer(&mut self, read: Tag) -> Option<Option<EmitterBatchReceived>> {
+    pub(crate) fn answer(&mut self, read: Tag) -> Option<Option<EmitterBatchReceived>> {
         let has_tag =
             |effect: &Effect| matches!(effect, Effect::Read { tag: of, .. } if *of == read);
         let index = self.seen.iter().position(has_tag)?;
@@ -245,7 +259,7 @@ impl Run {
     }
 
     #[track_caller]
-    pub fn delivery(&mut self, consumer: ConsumerId) -> EmitterBatchReceived {
+    pub(crate) fn delivery(&mut self, consumer: ConsumerId) -> EmitterBatchReceived {
         let read = self.park(consumer);
         self.answer(read)
             .expect("something to read")
@@ -253,13 +267,13 @@ impl Run {
     }
 
     /// Returns whether no delivery is available.
-    pub fn idle(&mut self, consumer: ConsumerId) -> bool {
+    pub(crate) fn idle(&mut self, consumer: ConsumerId) -> bool {
         let read = self.park(consumer);
         let nothing = self.answer(read).is_none();
         nothing && self.world.cancel_read(consumer, read)
     }
 
-    pub fn settle(
+    pub(crate) fn settle(
         &mut self,
         consumer: ConsumerId,
         received: &EmitterBatchReceived,
@@ -279,7 +293,7 @@ impl Run {
     }
 
     #[track_caller]
-    pub fn ack(&mut self, consumer: ConsumerId, received: &EmitterBatchReceived) {
+    pub(crate) fn ack(&mut self, consumer: ConsumerId, received: &EmitterBatchReceived) {
         assert_eq!(
             self.settle(consumer, received, EmitterBatchDecision::Ack, ""),
             EmitterSettlement::Confirmed
@@ -287,7 +301,7 @@ impl Run {
     }
 
     /// The lines of a description with these keys.
-    pub fn described(&mut self, query: &str, keys: &[&str]) -> Vec<String> {
+    pub(crate) fn described(&mut self, query: &str, keys: &[&str]) -> Vec<String> {
         let text = self.execute(query);
         keys.iter()
             .map(|key| {
@@ -301,13 +315,13 @@ impl Run {
 }
 
 /// Returns JSON rows with a single `id` column.
-pub fn ids(range: std::ops::Range<u64>) -> String {
+pub(crate) fn ids(range: std::ops::Range<u64>) -> String {
     let rows: Vec<String> = range.map(|id| format!("{{\"id\": {id}}}")).collect();
     format!("[{}]", rows.join(","))
 }
 
 /// The `id`s of a delivery of the schema `s`.
-pub fn delivered_ids(run: &Run, received: &EmitterBatchReceived) -> Vec<u64> {
+pub(crate) fn delivered_ids(run: &Run, received: &EmitterBatchReceived) -> Vec<u64> {
     use arrow_array::cast::AsArray;
     use arrow_array::types::UInt64Type;
     decode_batch(run, "s", received)
@@ -317,11 +331,11 @@ pub fn delivered_ids(run: &Run, received: &EmitterBatchReceived) -> Vec<u64> {
         .to_vec()
 }
 
-pub const SCHEMA: &str = "CREATE SCHEMA s (id U64)";
-pub const RELAY: &str = "CREATE RELAY r SCHEMA s UNBRANCHED";
+pub(crate) const SCHEMA: &str = "CREATE SCHEMA s (id U64)";
+pub(crate) const RELAY: &str = "CREATE RELAY r SCHEMA s UNBRANCHED";
 
 /// An ingestor `i` from `s` to `r` with the given window and end.
-pub fn ingestor(window: &str, tail: &str) -> String {
+pub(crate) fn ingestor(window: &str, tail: &str) -> String {
     format!(
         "CREATE CLIENT PRODUCER INGESTOR i FROM SCHEMA s MODE ACK {window} ACK TIMEOUT 60s \
          RETRY POLICY BACKOFF 100ms MAX 1s ON QUIESCE SUSPEND TIMESTAMP NOW TO r INHERIT ALL \
@@ -330,19 +344,19 @@ pub fn ingestor(window: &str, tail: &str) -> String {
 }
 
 /// An emitter `e` from `r` to `s` with the given window and batches.
-pub fn emitter(kind: &str, window: &str, tail: &str) -> String {
+pub(crate) fn emitter(kind: &str, window: &str, tail: &str) -> String {
     format!(
         "CREATE CLIENT CONSUMER EMITTER e FROM r {kind} TO SCHEMA s MODE ACK {window} ACK \
          TIMEOUT 10s RETRY POLICY BACKOFF 100ms MAX 1s INHERIT ALL {tail} ON GENERAL ERROR LOG"
     )
 }
 
-pub const IMMEDIATE_ROUTE: &str = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
-pub const BATCHES_OF_16: &str =
+pub(crate) const IMMEDIATE_ROUTE: &str = "UNBRANCHED FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
+pub(crate) const BATCHES_OF_16: &str =
     "BATCH MAX MESSAGES 16 MAX SIZE 1MiB FLUSH IMMEDIATE ON MESSAGE ERROR LOG";
 
 /// A minimal ingestor, relay and emitter.
-pub fn plain() -> Run {
+pub(crate) fn plain() -> Run {
     Run::new(&[
         SCHEMA,
         RELAY,

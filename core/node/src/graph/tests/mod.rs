@@ -39,7 +39,7 @@ const NOW: Now = Now(1_767_225_600_000_000_000);
 fn cluster() -> ClusterStatus {
     ClusterStatus {
         protocol: ProtocolVersion::Nxel,
-        finishes: false,
+        drains_on_stop: false,
         nodes: vec![NodeStatus {
             name: "node-1".to_string(),
             grpc_uri: "http://127.0.0.1:1".to_string(),
@@ -148,7 +148,7 @@ fn received(delivery: &Delivery, schema: &RowSchema) -> Vec<CheckedRows> {
         .frames
         .iter()
         .map(|payload| {
-            let dialect = Dialect::of(ProtocolVersion::Nxel);
+            let dialect = Dialect::new(ProtocolVersion::Nxel);
             let bytes = payload.encode(&handle, &dialect).unwrap();
             assert!(bytes.len() <= nervix_wire::FRAME_LIMIT);
             let message =

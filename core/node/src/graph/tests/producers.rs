@@ -586,7 +586,7 @@ fn failed_rows_follow_error_policy() {
 }
 
 #[test]
-fn an_unpaced_domain_admits_every_time() {
+fn unpaced_domain_admits_every_time() {
     let (mut run, rows, _) = start_flow("CREATE UNPACED DOMAIN d", IMMEDIATE_ROUTE);
     let producer = run.producer("i", "t", 4);
     let tag = run.submit(producer, "t", r#"{"id": 1, "at": -9223372036854775808}"#);
@@ -674,7 +674,7 @@ fn defective_batches_are_refused() {
         )]);
         let ids = UInt64Array::from_iter_values(0..65_537);
         let batch = RecordBatch::try_new(Arc::new(schema), vec![Arc::new(ids)]).unwrap();
-        super::super::ipc::stream(&batch).unwrap()
+        super::super::ipc::write_stream(&batch).unwrap()
     };
     let large = vec![0; (4 << 20) - 255];
     for (stream, expected) in [
@@ -799,7 +799,7 @@ fn null_fixed_list_padding_is_normalized() {
         )]);
         let batch =
             RecordBatch::try_new(Arc::new(schema), vec![Arc::new(grid) as ArrayRef]).unwrap();
-        super::super::ipc::stream(&batch).unwrap()
+        super::super::ipc::write_stream(&batch).unwrap()
     };
     let one = Some(1);
     let stream = grids(

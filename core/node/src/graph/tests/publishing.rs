@@ -450,7 +450,7 @@ fn only_canonical_streams_are_accepted() {
 
 // rule: P-3
 #[test]
-fn a_null_in_a_required_field_is_refused() {
+fn rejects_null_in_required_field() {
     let mut world = world(BRANCHED);
     // Arrow refuses to write this, so write the field as nullable and patch the flag.
     let mut nulls = columns();
@@ -503,7 +503,7 @@ fn ipc_writer_options_do_not_affect_rows() {
 
 // rule: F-3, R-2
 #[test]
-fn the_deepest_type_still_fits_into_frames() {
+fn deepest_type_fits_in_frame() {
     let deepest = 16;
     let mut world = world(&[
         &format!(

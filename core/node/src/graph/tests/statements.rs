@@ -103,7 +103,7 @@ fn show_create_round_trips() {
 }
 
 #[test]
-fn failures_have_the_messages_of_a_server() {
+fn error_messages_match_server() {
     let mut world = world(&[SCHEMA, "CREATE RELAY sales SCHEMA s UNBRANCHED"]);
     for (query, message) in [
         (
@@ -127,7 +127,7 @@ fn failures_have_the_messages_of_a_server() {
 }
 
 #[test]
-fn domains_are_listed_with_their_pace_status_and_generation() {
+fn lists_domain_details() {
     let mut world = World::new();
     let created = run(
         &mut world,

@@ -187,7 +187,7 @@ proptest! {
         prop_assert_eq!(row_lines(delivery_to(&published, opened.id), &opened.schema),
             expected.clone());
 
-        let batch = json_rows::batch(&fields, &arrow_schema(&fields), &objects).unwrap();
+        let batch = json_rows::to_batch(&fields, &arrow_schema(&fields), &objects).unwrap();
         let mut writer = StreamWriter::try_new(Vec::new(), &batch.schema()).unwrap();
         writer.write(&batch).unwrap();
         writer.finish().unwrap();

@@ -5,7 +5,7 @@ use nervix_wire::ProtocolVersion;
 use super::{Expected, Parsed, Parser};
 use crate::plexus::ast::{BinaryOp, Expr, ExprKind, Function, Name, Scalar, Source};
 use crate::plexus::lex::{is_reserved, Symbol, TokenKind};
-use crate::plexus::{absent, units, SyntaxError};
+use crate::plexus::{units, unsupported, SyntaxError};
 
 /// Deeper expressions are refused, since everything that walks one recurses.
 const MAX_DEPTH: usize = 96;
@@ -84,7 +84,7 @@ impl Parser<'_> {
             return Ok(self.take_operator(COMPARISONS));
         }
         let negated = self.take_keyword("NOT");
-        if self.take_new("NULL") {
+        if self.take_unsuggested("NULL") {
             return self.refuse(
                 "there is no IS NULL; write is_null(x) or NOT is_null(x)",
                 start,
@@ -159,11 +159,13 @@ impl Parser<'_> {
         let mut operand = self.primary()?;
         while self.take_keyword("AS") {
             let type_start = self.start();
-            let named = |to: &Scalar| {
+            let take_type = |to: &Scalar| {
                 self.take_keyword(to.keyword())
-                    || to.arrow_name().is_some_and(|name| self.take_new(name))
+                    || to
+                        .arrow_name()
+                        .is_some_and(|name| self.take_unsuggested(name))
             };
-            let Some(to) = Scalar::ALL.into_iter().find(named) else {
+            let Some(to) = Scalar::ALL.into_iter().find(take_type) else {
                 return self.unexpected();
             };
             if to == Scalar::Duration {
@@ -181,9 +183,9 @@ impl Parser<'_> {
     }
 
     fn primary(&mut self) -> Parsed<Expr> {
-        self.note(Expected::Expression);
-        self.note(Expected::Field);
-        self.refuse_absent(absent::EXPRESSIONS)?;
+        self.record_expected(Expected::Expression);
+        self.record_expected(Expected::Field);
+        self.refuse_unsupported(unsupported::EXPRESSIONS)?;
         self.refuse_sign("[", "list literals")?;
         let start = self.start();
         let kind = match self.token().map(|token| &token.kind) {
@@ -223,7 +225,7 @@ impl Parser<'_> {
         let mut nanos = Some(0_u64);
         while let Some((value, unit)) = self.quantity() {
             nanos =
-                nanos.and_then(|nanos| nanos.checked_add(units::part_of_duration(value, unit)?));
+                nanos.and_then(|nanos| nanos.checked_add(units::parse_duration_part(value, unit)?));
             self.at += 1;
         }
         let Some(nanos) = nanos.filter(|nanos| i64::try_from(*nanos).is_ok()) else {
@@ -236,11 +238,11 @@ impl Parser<'_> {
     }
 
     fn word_operand(&mut self) -> Parsed<ExprKind> {
-        if self.take_new("TRUE") {
+        if self.take_unsuggested("TRUE") {
             return Ok(ExprKind::Bool(true));
-        } else if self.take_new("FALSE") {
+        } else if self.take_unsuggested("FALSE") {
             return Ok(ExprKind::Bool(false));
-        } else if self.take_new("NULL") {
+        } else if self.take_unsuggested("NULL") {
             return Ok(ExprKind::Null);
         }
         let name = self.bare_field()?;
@@ -261,7 +263,7 @@ impl Parser<'_> {
                 function,
                 arguments: self.arguments()?,
             }),
-            None => self.refuse(absent::message(&format!("{name}()")), name.span.start),
+            None => self.refuse(unsupported::message(&format!("{name}()")), name.span.start),
         }
     }
 
@@ -273,7 +275,7 @@ impl Parser<'_> {
             "output" => Source::Output,
             "error" => Source::Error,
             "branch" | "metadata" | "relay_state" => {
-                return self.refuse(absent::message(&format!("`{scope}.`")), start);
+                return self.refuse(unsupported::message(&format!("`{scope}.`")), start);
             }
             _ => return self.refuse("unknown scope; use input, message, output or error", start),
         };
@@ -313,7 +315,7 @@ impl Parser<'_> {
 
     fn refuse_sign(&self, sign: &str, feature: &str) -> Parsed<()> {
         match self.token().filter(|token| self.source(token.span) == sign) {
-            Some(token) => Err(SyntaxError::new(absent::message(feature), token.span)),
+            Some(token) => Err(SyntaxError::new(unsupported::message(feature), token.span)),
             None => Ok(()),
         }
     }

@@ -1,12 +1,4 @@
 //! Wire-level tests of domain clocks. Time is frozen unless a test advances it.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use nervix_wire::types::{
     AttachDomainClockRequest, CancelRequest, CancellationStage, ClientRequest,
@@ -14,8 +6,10 @@ use nervix_wire::types::{
     DomainClockDetachDisposition, DomainClockObservation, DomainClockObservedState,
     DomainClockTicked, PacedDomainClock, ReplyBody, ServerBody,
 };
+use nervix_wire::ProtocolVersion;
 use serde_json::json;
-use support::{Node, Session};
+
+use crate::support::{Node, Session};
 
 const PERIOD: i64 = 100_000_000;
 /// 2030-01-01T00:00:00Z and 2031-01-01T00:00:00Z.
@@ -106,14 +100,13 @@ async fn step(node: &Node, by: &str) {
     node.post("clock", json!({"advance": by})).await;
 }
 
-async fn scenario() -> Node {
-    Node::start(&["--frozen-time", "--load", SCENARIO]).await
+async fn scenario(protocol: ProtocolVersion) -> Node {
+    Node::start(protocol, &["--frozen-time", "--load", SCENARIO]).await
 }
 
 // rule: K-1
-#[tokio::test]
-async fn attaches_at_most_once() {
-    let node = scenario().await;
+async fn attaches_at_most_once(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let missing = attached(session.ask(attach("nowhere")).await);
     assert!(
@@ -143,9 +136,8 @@ async fn attaches_at_most_once() {
 }
 
 // rule: K-2, K-3, K-4, K-5
-#[tokio::test]
-async fn follows_generations_and_reconnects() {
-    let node = scenario().await;
+async fn follows_generations_and_reconnects(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let first = follow(&mut session, "conformance").await;
     assert_eq!(first.generation, 1);
@@ -210,9 +202,8 @@ async fn follows_generations_and_reconnects() {
 }
 
 // rule: K-3
-#[tokio::test]
-async fn coalesces_ticks_for_slow_reader() {
-    let node = scenario().await;
+async fn coalesces_ticks_for_slow_reader(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     step(&node, "10s").await;
@@ -231,9 +222,8 @@ async fn coalesces_ticks_for_slow_reader() {
 }
 
 // rule: K-2
-#[tokio::test]
-async fn events_follow_attach_reply() {
-    let node = scenario().await;
+async fn events_follow_attach_reply(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post("delay", json!({"kind": "AttachDomainClockRequest"}))
         .await;
@@ -259,9 +249,8 @@ async fn events_follow_attach_reply() {
 }
 
 // rule: K-1, C-9
-#[tokio::test]
-async fn cancelled_attach_has_no_effect() {
-    let node = scenario().await;
+async fn cancelled_attach_has_no_effect(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for (when, stage) in [
         ("before", CancellationStage::BeforeAdmission),
@@ -292,9 +281,8 @@ async fn cancelled_attach_has_no_effect() {
 }
 
 // rule: K-2, K-4
-#[tokio::test]
-async fn attachment_ends_with_its_domain() {
-    let node = scenario().await;
+async fn attachment_ends_with_its_domain(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     node.execute(Some("conformance"), &["STOP;"]).await;
@@ -323,9 +311,8 @@ async fn attachment_ends_with_its_domain() {
 }
 
 // rule: K-4
-#[tokio::test]
-async fn reports_every_clock_state() {
-    let node = Node::start(&["--frozen-time"]).await;
+async fn reports_every_clock_state(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--frozen-time"]).await;
     node.execute(
         None,
         &[
@@ -366,9 +353,8 @@ async fn reports_every_clock_state() {
 }
 
 // rule: K-1, K-5
-#[tokio::test]
-async fn injected_attach_replies() {
-    let node = scenario().await;
+async fn injected_attach_replies(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "answer",
@@ -396,9 +382,8 @@ async fn injected_attach_replies() {
 }
 
 // rule: K-2, K-3
-#[tokio::test]
-async fn injected_clock_frames() {
-    let node = scenario().await;
+async fn injected_clock_frames(protocol: ProtocolVersion) {
+    let node = scenario(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "clock_frame",
@@ -433,9 +418,8 @@ async fn injected_clock_frames() {
 }
 
 // rule: K-3
-#[tokio::test]
-async fn ticks_in_real_time() {
-    let node = Node::start(&["--load", SCENARIO]).await;
+async fn ticks_in_real_time(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--load", SCENARIO]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     follow(&mut session, "conformance").await;
     let first = tick(&mut session).await;
@@ -444,13 +428,30 @@ async fn ticks_in_real_time() {
 }
 
 // rule: K-1
-#[tokio::test]
-async fn followers_serve_clocks() {
-    let node = Node::start(&["--frozen-time", "--nodes", "3", "--load", SCENARIO]).await;
+async fn followers_serve_clocks(protocol: ProtocolVersion) {
+    let node = Node::start(
+        protocol,
+        &["--frozen-time", "--nodes", "3", "--load", SCENARIO],
+    )
+    .await;
     let mut session = Session::open_ready(&node.address(2)).await;
     follow(&mut session, "conformance").await;
     tick(&mut session).await;
     node.post("leader", json!({"leader": "node-2"})).await;
     step(&node, "50ms").await;
     assert_eq!(tick(&mut session).await.tick_id, 2);
+}
+
+test_each_protocol! {
+    attaches_at_most_once,
+    follows_generations_and_reconnects,
+    coalesces_ticks_for_slow_reader,
+    events_follow_attach_reply,
+    cancelled_attach_has_no_effect,
+    attachment_ends_with_its_domain,
+    reports_every_clock_state,
+    injected_attach_replies,
+    injected_clock_frames,
+    ticks_in_real_time,
+    followers_serve_clocks,
 }

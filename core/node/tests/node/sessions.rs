@@ -1,12 +1,4 @@
 //! Wire-level tests of sessions, requests, execution records and redirects.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -17,8 +9,10 @@ use nervix_wire::types::{
     ExecutionReferenceConflictKind, Leadership, OutcomeOrigin, ReplyBody, RequestRejected,
     RequestRejection, SelectDomainRequest, ServerBody, SessionEndReason, SuggestRequest,
 };
+use nervix_wire::ProtocolVersion;
 use serde_json::{json, Value};
-use support::{call, command, reference, subscribe, CallEnd, Node, Session, TIMEOUT};
+
+use crate::support::{call, command, reference, subscribe, CallEnd, Node, Session, TIMEOUT};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -44,9 +38,8 @@ fn suggest(page_size: u16) -> ClientRequest {
 }
 
 // rule: T-1, C-4
-#[tokio::test]
-async fn opens_session_and_runs_command() {
-    let node = Node::start(&[]).await;
+async fn opens_session_and_runs_command(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open(&node.address(0)).await;
     let ServerBody::LeadershipObserved(observed) = session.frame().await.unwrap() else {
         panic!("not first")
@@ -71,9 +64,8 @@ async fn opens_session_and_runs_command() {
 }
 
 // rule: E-3, E-6, E-8
-#[tokio::test]
-async fn repeated_reference_recovers_conflicts_or_expires() {
-    let node = Node::start(&[]).await;
+async fn repeated_reference_recovers_conflicts_or_expires(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let first = command(None, "CREATE UNPACED DOMAIN d;");
     let mut session = Session::open_ready(&node.address(0)).await;
     let executed = session.command(first.clone()).await;
@@ -116,9 +108,8 @@ async fn repeated_reference_recovers_conflicts_or_expires() {
 }
 
 // rule: E-1, C-8
-#[tokio::test]
-async fn bad_references_are_rejected_before_any_effect() {
-    let node = Node::start(&[]).await;
+async fn bad_references_are_rejected_before_any_effect(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for bad in ["", "a b", "read-1"] {
         let request = CommandRequest {
@@ -142,9 +133,8 @@ async fn bad_references_are_rejected_before_any_effect() {
 }
 
 // rule: L-2
-#[tokio::test]
-async fn refuses_multiple_and_client_side_statements() {
-    let node = Node::start(&[]).await;
+async fn refuses_multiple_and_client_side_statements(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for (query, named) in [
         (
@@ -171,9 +161,8 @@ async fn refuses_multiple_and_client_side_statements() {
 }
 
 // rule: C-8
-#[tokio::test]
-async fn invalid_request_names_field_and_keeps_session() {
-    let node = Node::start(&[]).await;
+async fn invalid_request_names_field_and_keeps_session(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for page_size in [0, 101] {
         let rejected = rejection(session.ask(suggest(page_size)).await);
@@ -210,9 +199,8 @@ async fn invalid_request_names_field_and_keeps_session() {
     ));
 }
 
-#[tokio::test]
-async fn select_domain_sends_snapshot() {
-    let node = Node::start(&[]).await;
+async fn select_domain_sends_snapshot(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     node.post("execute", json!({"statement": "CREATE UNPACED DOMAIN d;"}))
         .await;
     let mut session = Session::open_ready(&node.address(0)).await;
@@ -250,9 +238,8 @@ async fn select_domain_sends_snapshot() {
 }
 
 // rule: C-5, C-6, C-8
-#[tokio::test]
-async fn requests_in_flight_are_limited_and_unique() {
-    let node = Node::start(&[]).await;
+async fn requests_in_flight_are_limited_and_unique(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "delay",
@@ -284,9 +271,8 @@ async fn requests_in_flight_are_limited_and_unique() {
 }
 
 // rule: C-9, C-10
-#[tokio::test]
-async fn cancel_reports_admission() {
-    let node = Node::start(&[]).await;
+async fn cancel_reports_admission(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for (when, stage, executed) in [
         ("before", CancellationStage::BeforeAdmission, false),
@@ -321,9 +307,8 @@ async fn cancel_reports_admission() {
 }
 
 // rule: D-1, D-2
-#[tokio::test]
-async fn followers_redirect_commands_and_serve_reads() {
-    let node = Node::start(&["--nodes", "3"]).await;
+async fn followers_redirect_commands_and_serve_reads(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--nodes", "3"]).await;
     assert_eq!(node.line["leader"], "node-1");
     let mut follower = Session::open(&node.address(1)).await;
     let ServerBody::LeadershipObserved(observed) = follower.frame().await.unwrap() else {
@@ -383,9 +368,8 @@ async fn followers_redirect_commands_and_serve_reads() {
 }
 
 // rule: T-4, T-5
-#[tokio::test]
-async fn credentials_are_required_where_a_password_is_set() {
-    let node = Node::start(&["--password", "secret"]).await;
+async fn password_requires_credentials(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--password", "secret"]).await;
     let address = node.address(0);
     let exchange = "/nervix.session.Session/Exchange";
     let right = "Basic ZGVmYXVsdDpzZWNyZXQ=";
@@ -417,9 +401,8 @@ async fn credentials_are_required_where_a_password_is_set() {
 }
 
 // rule: T-6, F-6
-#[tokio::test]
-async fn framing_errors_end_call_with_status() {
-    let node = Node::start(&[]).await;
+async fn framing_errors_end_call_with_status(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let address = node.address(0);
     let mut session = Session::open_ready(&address).await;
     session.send_raw(0, b"not a frame").await;
@@ -437,9 +420,8 @@ async fn framing_errors_end_call_with_status() {
 }
 
 // rule: X-7
-#[tokio::test]
-async fn distinguishes_session_ends() {
-    let node = Node::start(&[]).await;
+async fn distinguishes_session_ends(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let address = node.address(0);
     let mut session = Session::open_ready(&address).await;
     session.half_close();
@@ -464,9 +446,8 @@ fn terminate(process: &Child) {
 }
 
 // rule: C-4, D-6
-#[tokio::test]
-async fn sigterm_notifies_sessions() {
-    let mut node = Node::start(&[]).await;
+async fn sigterm_notifies_sessions(protocol: ProtocolVersion) {
+    let mut node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     terminate(&node.child);
     let ServerBody::SessionEnding(ending) = session.event().await else {
@@ -522,15 +503,13 @@ async fn exits_with_parent_despite_open_stdin() {
     assert_eq!(timeout(TIMEOUT, end).await.unwrap().unwrap(), 0);
 }
 
-#[tokio::test]
-async fn exits_with_parent() {
-    let mut node = Node::start(&[]).await;
+async fn exits_with_parent(protocol: ProtocolVersion) {
+    let mut node = Node::start(protocol, &[]).await;
     drop(node.child.stdin.take());
     assert!(node.wait_for_exit().await.success());
 }
 
-#[tokio::test]
-async fn loads_script_before_serving() {
+async fn loads_script_before_serving(protocol: ProtocolVersion) {
     let path = std::env::temp_dir().join(format!("{}.plexus", reference()));
     std::fs::write(
         &path,
@@ -539,7 +518,7 @@ async fn loads_script_before_serving() {
          CREATE RELAY r SCHEMA s UNBRANCHED; START;",
     )
     .unwrap();
-    let node = Node::start(&["--load", path.to_str().unwrap()]).await;
+    let node = Node::start(protocol, &["--load", path.to_str().unwrap()]).await;
     std::fs::remove_file(&path).unwrap();
     let mut session = Session::open_ready(&node.address(0)).await;
     let shown = session
@@ -553,9 +532,8 @@ async fn loads_script_before_serving() {
     };
 }
 
-#[tokio::test]
-async fn control_reports_invalid_body() {
-    let node = Node::start(&[]).await;
+async fn control_reports_invalid_body(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     for (action, body, complaint) in [
         ("nothing", json!({}), "no action"),
         ("publish", json!({"domain": "d"}), "`relay`"),
@@ -587,9 +565,8 @@ async fn control_reports_invalid_body() {
     assert!(matches!(answer["counts"], Value::Object(_)));
 }
 
-#[tokio::test]
-async fn unknown_field_prevents_action() {
-    let node = Node::start(&["--nodes", "3", "--frozen-time"])
+async fn unknown_field_prevents_action(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--nodes", "3", "--frozen-time"])
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
@@ -674,4 +651,24 @@ async fn unknown_field_prevents_action() {
     assert_eq!(list.domains.len(), 1);
     assert!(session.events.is_empty(), "{:?}", session.events);
     Session::open_ready(&node.address(0)).await;
+}
+
+test_each_protocol! {
+    opens_session_and_runs_command,
+    repeated_reference_recovers_conflicts_or_expires,
+    bad_references_are_rejected_before_any_effect,
+    refuses_multiple_and_client_side_statements,
+    invalid_request_names_field_and_keeps_session,
+    select_domain_sends_snapshot,
+    requests_in_flight_are_limited_and_unique,
+    cancel_reports_admission,
+    followers_redirect_commands_and_serve_reads,
+    password_requires_credentials,
+    framing_errors_end_call_with_status,
+    distinguishes_session_ends,
+    sigterm_notifies_sessions,
+    exits_with_parent,
+    loads_script_before_serving,
+    control_reports_invalid_body,
+    unknown_field_prevents_action,
 }

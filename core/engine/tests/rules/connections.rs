@@ -187,7 +187,7 @@ fn refused_credentials_on_reconnect_close_session() {
     harness.fails(reader, ErrorKind::Closed);
     harness.pass(300 * SEC);
     harness.opens_nothing();
-    assert_eq!(harness.engine.wakeup(), None);
+    assert_eq!(harness.engine.next_wakeup(), None);
 }
 
 // rule: T-6
@@ -728,7 +728,7 @@ fn idle_session_is_not_probed() {
     harness.pass(20 * REQUEST_TIMEOUT);
     harness.sends_nothing(conn);
     assert!(!harness.is_reset(conn));
-    assert_eq!(harness.engine.wakeup(), None);
+    assert_eq!(harness.engine.next_wakeup(), None);
 }
 
 // rule: D-2
@@ -781,7 +781,7 @@ fn connection_log_is_bounded() {
     harness.lose(conn);
     harness.open(Role::Producer, "orders");
     let conn = harness.reconnected();
-    let records = harness.engine.records();
+    let records = harness.engine.take_records();
     let logged: Vec<(&str, bool)> = records
         .iter()
         .map(|record| (&*record.message, record.notice))
@@ -794,7 +794,7 @@ fn connection_log_is_bounded() {
     for number in 0..1068 {
         harness.frame(conn, notice(&number.to_string()));
     }
-    let records = harness.engine.records();
+    let records = harness.engine.take_records();
     assert_eq!((records.len(), &*records[0].message), (1025, "44"));
     assert!(!records[1024].notice, "the last record reports the loss");
     assert_eq!(harness.engine.counts().records_dropped, 44);

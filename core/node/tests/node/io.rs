@@ -1,12 +1,4 @@
 //! End-to-end test of typed rows: submit, deliver, retry, reject, acknowledge and reconnect.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use std::sync::Arc;
 
@@ -25,13 +17,15 @@ use nervix_wire::types::{
     ProducerAdmission, ProducerRefusal, ProducerWindow, ReplyBody, RowField, ScalarType,
     SubmissionDisposition, SubmissionRefusal,
 };
+use nervix_wire::ProtocolVersion;
 use serde_json::json;
-use support::batches::{
+
+use crate::support::batches::{
     close_emitter, close_ingestor, consumer_disposition, field, fixed_list, list, nullable,
     open_emitter, open_ingestor, producer_disposition, read, read_back, scalar, sensitive, stream,
     MIB,
 };
-use support::{Node, Session};
+use crate::support::{Node, Session};
 
 const SCENARIO: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -94,7 +88,7 @@ fn element_field(data_type: &DataType) -> arrow_schema::FieldRef {
 
 /// Three rows with the extreme values of every type.
 fn columns() -> Vec<ArrayRef> {
-    let types: Vec<DataType> = support::batches::arrow_schema(&input_fields())
+    let types: Vec<DataType> = crate::support::batches::arrow_schema(&input_fields())
         .fields()
         .iter()
         .map(|field| field.data_type().clone())
@@ -273,7 +267,7 @@ fn check_delivery(delivery: &EmitterBatchReceived) {
     let batch = read_back(&delivery.batch);
     assert_eq!(
         batch.schema(),
-        support::batches::arrow_schema(&output_fields())
+        crate::support::batches::arrow_schema(&output_fields())
     );
     let submitted = columns();
     let expected = with_echo(&submitted[0], submitted.clone());
@@ -286,11 +280,14 @@ fn check_delivery(delivery: &EmitterBatchReceived) {
 }
 
 // rule: P-1, P-2, P-5, P-8, EC-1, EC-2, EC-3, EC-4, EC-5, EC-6
-#[tokio::test]
-async fn typed_rows_round_trip() {
-    let suffix = if support::NXEL { "plexus" } else { "nspl" };
+async fn typed_rows_round_trip(protocol: ProtocolVersion) {
+    let suffix = if protocol == ProtocolVersion::Nxel {
+        "plexus"
+    } else {
+        "nspl"
+    };
     let graph = format!("{SCENARIO}.{suffix}");
-    let node = Node::start(&["--nodes", "3", "--load", &graph]).await;
+    let node = Node::start(protocol, &["--nodes", "3", "--load", &graph]).await;
     let mut session = Session::open_ready(&node.address(1)).await;
 
     let body = session
@@ -469,4 +466,8 @@ async fn typed_rows_round_trip() {
     }
     let counts = node.counts().await;
     assert_eq!(counts["batches"]["forbidden_resends"], 0);
+}
+
+test_each_protocol! {
+    typed_rows_round_trip,
 }

@@ -16,7 +16,7 @@ pub enum Argument {
     Borrowed(Memory, Memory),
     Number(u64),
     Output(Memory),
-    PlaceOf(&'static [i32], Memory),
+    OutEnum(&'static [i32], Memory),
     Pending(Memory, Memory),
     /// Structures, and whether the schema is passed.
     Arrow(Pair, bool),
@@ -107,7 +107,7 @@ impl Harness<'_> {
         arguments: Arguments,
     ) -> bool {
         let complete = arguments.complete;
-        let owner = match arguments.given.first() {
+        let owner = match arguments.values.first() {
             Some(Argument::Handle(_, address)) => *address,
             _ => 0,
         };
@@ -120,11 +120,11 @@ impl Harness<'_> {
                 );
                 result == 0
             }
-            Returns::Truth => result != 0,
+            Returns::Bool => result != 0,
             Returns::OneOf(values) => {
                 let number = result as i32;
                 let known = values.contains(&number);
-                let of_nothing = matches!(arguments.given.first(), Some(Argument::Handle(_, 0)));
+                let of_nothing = matches!(arguments.values.first(), Some(Argument::Handle(_, 0)));
                 assert!(
                     if of_nothing { number == 0 } else { known },
                     "{} returns {number}",
@@ -156,12 +156,12 @@ impl Harness<'_> {
                 .for_each(|tracked| tracked.ends = true);
         }
         count_call(function, complete, complete && succeeded);
-        let fails = matches!(function.gives, Returns::Error | Returns::Truth) && !succeeded;
+        let fails = matches!(function.gives, Returns::Error | Returns::Bool) && !succeeded;
         let rows = arguments.number(function, "rows");
         let millis = arguments.number(function, "deadline_millis");
         let mut texts = Vec::new();
-        for ((name, _), given) in function.takes.iter().zip(arguments.given) {
-            match given {
+        for ((name, _), generators) in function.takes.iter().zip(arguments.values) {
+            match generators {
                 Argument::OutHandle(object, output) => {
                     assert!(
                         !fails || output.is_untouched(),
@@ -207,7 +207,7 @@ impl Harness<'_> {
                     }
                 }
                 Argument::Output(output) => self.written(function, name, &output, fails),
-                Argument::PlaceOf(values, output) => {
+                Argument::OutEnum(values, output) => {
                     self.written(function, name, &output, fails || owner == 0);
                     let known = values.contains(&(output.number() as u32 as i32));
                     assert!(
@@ -248,7 +248,7 @@ impl Harness<'_> {
             "{name} blocks a thread of a runtime"
         );
         if let ("nx_session_execute", [_, Argument::Handle(_, execution), ..]) =
-            (name, arguments.given.as_slice())
+            (name, arguments.values.as_slice())
         {
             assert!(
                 named || *execution == 0,

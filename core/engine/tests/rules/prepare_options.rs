@@ -397,7 +397,7 @@ fn sent_parameters_are_reported() {
     harness.begin(conn, "t");
     harness.append(conn, "t", 1);
     let (execution, _) = harness.prepare("COMMIT;");
-    let sent_cell = harness.engine.sent(execution).unwrap();
+    let sent_cell = harness.engine.sent_params(execution).unwrap();
     assert_eq!(sent_cell.get(), None);
     harness.call(Call::Execute(execution));
     let (_, commit) = harness.command(conn);
@@ -412,7 +412,7 @@ fn sent_parameters_are_reported() {
         ..PrepareOptions::default()
     };
     let execution = prepare(&mut harness, "STOP;", options).unwrap();
-    let sent_cell = harness.engine.sent(execution).unwrap();
+    let sent_cell = harness.engine.sent_params(execution).unwrap();
     assert_eq!(sent_cell.get().map(|sent| sent.position), Some(Some(4)));
 }
 

@@ -18,27 +18,27 @@ use nervix_wire::types::{
 
 use super::Session;
 
-pub const MIB: u64 = 1024 * 1024;
+pub(crate) const MIB: u64 = 1024 * 1024;
 
-pub fn scalar(scalar: ScalarType) -> FieldType {
+pub(crate) fn scalar(scalar: ScalarType) -> FieldType {
     FieldType {
         shape: FieldTypeShape::ScalarFieldType(ScalarFieldType { scalar }),
     }
 }
 
-pub fn list(element: FieldType) -> FieldType {
+pub(crate) fn list(element: FieldType) -> FieldType {
     FieldType {
         shape: FieldTypeShape::ListFieldType(Box::new(ListFieldType { element })),
     }
 }
 
-pub fn fixed_list(element: FieldType, length: u32) -> FieldType {
+pub(crate) fn fixed_list(element: FieldType, length: u32) -> FieldType {
     FieldType {
         shape: FieldTypeShape::FixedListFieldType(Box::new(FixedListFieldType { element, length })),
     }
 }
 
-pub fn field(name: &str, field_type: FieldType) -> RowField {
+pub(crate) fn field(name: &str, field_type: FieldType) -> RowField {
     RowField {
         name: name.to_owned(),
         field_type,
@@ -47,14 +47,14 @@ pub fn field(name: &str, field_type: FieldType) -> RowField {
     }
 }
 
-pub fn nullable(name: &str, field_type: FieldType) -> RowField {
+pub(crate) fn nullable(name: &str, field_type: FieldType) -> RowField {
     RowField {
         nullable: true,
         ..field(name, field_type)
     }
 }
 
-pub fn sensitive(name: &str, field_type: FieldType) -> RowField {
+pub(crate) fn sensitive(name: &str, field_type: FieldType) -> RowField {
     RowField {
         sensitive: true,
         ..field(name, field_type)
@@ -62,11 +62,11 @@ pub fn sensitive(name: &str, field_type: FieldType) -> RowField {
 }
 
 /// One U32 field `n`.
-pub fn numbers() -> Vec<RowField> {
+pub(crate) fn numbers() -> Vec<RowField> {
     vec![field("n", scalar(ScalarType::U32))]
 }
 
-pub fn arrow_type(field_type: &FieldType) -> DataType {
+pub(crate) fn arrow_type(field_type: &FieldType) -> DataType {
     let item = |element: &FieldType| Arc::new(Field::new("item", arrow_type(element), false));
     match &field_type.shape {
         FieldTypeShape::ScalarFieldType(scalar) => match scalar.scalar {
@@ -95,7 +95,7 @@ pub fn arrow_type(field_type: &FieldType) -> DataType {
     }
 }
 
-pub fn arrow_schema(fields: &[RowField]) -> Arc<Schema> {
+pub(crate) fn arrow_schema(fields: &[RowField]) -> Arc<Schema> {
     let fields: Vec<Field> = fields
         .iter()
         .map(|field| Field::new(&field.name, arrow_type(&field.field_type), field.nullable))
@@ -103,7 +103,7 @@ pub fn arrow_schema(fields: &[RowField]) -> Arc<Schema> {
     Arc::new(Schema::new(fields))
 }
 
-pub fn stream(fields: &[RowField], columns: Vec<ArrayRef>) -> Bytes {
+pub(crate) fn stream(fields: &[RowField], columns: Vec<ArrayRef>) -> Bytes {
     let schema = arrow_schema(fields);
     let batch = RecordBatch::try_new(schema.clone(), columns).unwrap();
     let mut writer = StreamWriter::try_new(Vec::new(), &schema).unwrap();
@@ -113,26 +113,26 @@ pub fn stream(fields: &[RowField], columns: Vec<ArrayRef>) -> Bytes {
 }
 
 /// A stream of rows of `numbers`.
-pub fn rows(values: impl IntoIterator<Item = u32>) -> Bytes {
+pub(crate) fn rows(values: impl IntoIterator<Item = u32>) -> Bytes {
     let column = UInt32Array::from_iter_values(values);
     stream(&numbers(), vec![Arc::new(column)])
 }
 
-pub fn read_back(stream: &[u8]) -> RecordBatch {
+pub(crate) fn read_back(stream: &[u8]) -> RecordBatch {
     let mut reader = StreamReader::try_new(stream, None).unwrap();
     let batch = reader.next().unwrap().unwrap();
     assert!(reader.next().is_none());
     batch
 }
 
-pub fn values(received: &EmitterBatchReceived) -> Vec<u32> {
+pub(crate) fn values(received: &EmitterBatchReceived) -> Vec<u32> {
     let batch = read_back(&received.batch);
     assert_eq!(batch.num_rows(), received.members as usize);
     let column = batch.column(0).as_any().downcast_ref::<UInt32Array>();
     column.unwrap().values().to_vec()
 }
 
-pub fn open_ingestor(
+pub(crate) fn open_ingestor(
     domain: &str,
     ingestor: &str,
     fields: Vec<RowField>,
@@ -148,7 +148,7 @@ pub fn open_ingestor(
     })
 }
 
-pub fn open_emitter(
+pub(crate) fn open_emitter(
     domain: &str,
     emitter: &str,
     fields: Vec<RowField>,
@@ -164,33 +164,33 @@ pub fn open_emitter(
     })
 }
 
-pub fn read(consumer: u64) -> ClientRequest {
+pub(crate) fn read(consumer: u64) -> ClientRequest {
     ClientRequest::ReadEmitterBatchRequest(ReadEmitterBatchRequest { consumer })
 }
 
-pub fn close_ingestor(producer: u64) -> ClientRequest {
+pub(crate) fn close_ingestor(producer: u64) -> ClientRequest {
     ClientRequest::CloseIngestorRequest(CloseIngestorRequest { producer })
 }
 
-pub fn close_emitter(consumer: u64) -> ClientRequest {
+pub(crate) fn close_emitter(consumer: u64) -> ClientRequest {
     ClientRequest::CloseEmitterRequest(CloseEmitterRequest { consumer })
 }
 
-pub fn producer_disposition(body: ReplyBody) -> OpenIngestorDisposition {
+pub(crate) fn producer_disposition(body: ReplyBody) -> OpenIngestorDisposition {
     match body {
         ReplyBody::OpenIngestorOutcome(outcome) => outcome.disposition,
         other => panic!("{other:?}"),
     }
 }
 
-pub fn consumer_disposition(body: ReplyBody) -> OpenEmitterDisposition {
+pub(crate) fn consumer_disposition(body: ReplyBody) -> OpenEmitterDisposition {
     match body {
         ReplyBody::OpenEmitterOutcome(outcome) => outcome.disposition,
         other => panic!("{other:?}"),
     }
 }
 
-pub fn received(body: ReplyBody) -> Option<EmitterBatchReceived> {
+pub(crate) fn received(body: ReplyBody) -> Option<EmitterBatchReceived> {
     match body {
         ReplyBody::ReadEmitterBatchOutcome(outcome) => match outcome.disposition {
             ReadEmitterDisposition::EmitterBatchReceived(received) => Some(received),
@@ -202,7 +202,7 @@ pub fn received(body: ReplyBody) -> Option<EmitterBatchReceived> {
 
 impl Session {
     /// Opens a producer and returns its identity and description.
-    pub async fn producer(&mut self, request: ClientRequest) -> (u64, ProducerOpened) {
+    pub(crate) async fn producer(&mut self, request: ClientRequest) -> (u64, ProducerOpened) {
         let id = self.send(request).await;
         match producer_disposition(self.reply_to(id).await) {
             OpenIngestorDisposition::ProducerOpened(opened) => (id, opened),
@@ -210,7 +210,7 @@ impl Session {
         }
     }
 
-    pub async fn consumer(&mut self, request: ClientRequest) -> (u64, EmitterOpened) {
+    pub(crate) async fn consumer(&mut self, request: ClientRequest) -> (u64, EmitterOpened) {
         let id = self.send(request).await;
         match consumer_disposition(self.reply_to(id).await) {
             OpenEmitterDisposition::EmitterOpened(opened) => (id, opened),
@@ -218,7 +218,7 @@ impl Session {
         }
     }
 
-    pub async fn submit(&mut self, producer: u64, batch: &Bytes) -> u64 {
+    pub(crate) async fn submit(&mut self, producer: u64, batch: &Bytes) -> u64 {
         self.send(ClientRequest::SubmitBatchRequest(SubmitBatchRequest {
             producer,
             batch: batch.clone(),
@@ -226,7 +226,7 @@ impl Session {
         .await
     }
 
-    pub async fn outcome(&mut self, submission: u64) -> SubmissionDisposition {
+    pub(crate) async fn outcome(&mut self, submission: u64) -> SubmissionDisposition {
         match self.reply_to(submission).await {
             ReplyBody::SubmissionOutcome(outcome) => outcome.disposition,
             other => panic!("{other:?}"),
@@ -234,11 +234,11 @@ impl Session {
     }
 
     /// Waits for a consumer's next batch.
-    pub async fn next(&mut self, consumer: u64) -> EmitterBatchReceived {
+    pub(crate) async fn next(&mut self, consumer: u64) -> EmitterBatchReceived {
         received(self.ask(read(consumer)).await).expect("the consumer ended")
     }
 
-    pub async fn settle(
+    pub(crate) async fn settle(
         &mut self,
         consumer: u64,
         reference: [u8; 16],
@@ -260,7 +260,7 @@ impl Session {
         }
     }
 
-    pub async fn ack(
+    pub(crate) async fn ack(
         &mut self,
         consumer: u64,
         received: &EmitterBatchReceived,

@@ -10,7 +10,7 @@ use nervix_wire::types::*;
 use crate::samples::Sample;
 
 /// One of the samples of a type.
-pub fn sample<T: Sample>(u: &mut Unstructured<'_>) -> Result<T> {
+pub(crate) fn sample<T: Sample>(u: &mut Unstructured<'_>) -> Result<T> {
     Ok(T::sample(u.choose_index(T::count())?))
 }
 

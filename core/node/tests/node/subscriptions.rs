@@ -1,12 +1,4 @@
 //! Wire-level tests of subscriptions.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use std::sync::Arc;
 
@@ -14,9 +6,10 @@ use nervix_wire::types::{
     ClientRequest, ReplyBody, ServerBody, SubscribeDisposition, SubscriptionEndReason,
     SubscriptionHandle, UnsubscribeDisposition, UnsubscribeRequest,
 };
-use nervix_wire::{CellRef, Part};
+use nervix_wire::{CellRef, Part, ProtocolVersion};
 use serde_json::json;
-use support::{subscribe, Node, Session};
+
+use crate::support::{subscribe, Node, Session};
 
 /// Frames of rows that a lane holds.
 const LANE_CAPACITY_FRAMES: usize = 16;
@@ -79,9 +72,8 @@ fn rows(numbers: std::ops::Range<u32>) -> serde_json::Value {
 }
 
 // rule: S-2, S-3, R-1
-#[tokio::test]
-async fn rows_follow_the_opening_reply_in_frames_of_at_most_256() {
-    let node = Node::start(&[]).await.with_relay().await;
+async fn rows_follow_reply_in_bounded_frames(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await.with_relay().await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     assert_eq!(
@@ -111,9 +103,8 @@ async fn rows_follow_the_opening_reply_in_frames_of_at_most_256() {
 }
 
 // rule: S-6
-#[tokio::test]
-async fn name_is_exclusive_until_deleted() {
-    let node = Node::start(&[]).await.with_relay().await;
+async fn name_is_exclusive_until_deleted(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await.with_relay().await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let first = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     assert!(failed(
@@ -138,9 +129,8 @@ async fn name_is_exclusive_until_deleted() {
 }
 
 // rule: S-1
-#[tokio::test]
-async fn invalid_statement_has_diagnostic() {
-    let node = Node::start(&[]).await.with_relay().await;
+async fn invalid_statement_has_diagnostic(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await.with_relay().await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for statement in [
         "CREATE SUBSCRIPTION x TO nothing;",
@@ -161,9 +151,8 @@ async fn invalid_statement_has_diagnostic() {
 }
 
 // rule: S-4
-#[tokio::test]
-async fn name_is_reusable_after_end() {
-    let node = Node::start(&[]).await.with_relay().await;
+async fn name_is_reusable_after_end(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await.with_relay().await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION x TO r;").await;
     for statement in [
@@ -196,9 +185,8 @@ async fn name_is_reusable_after_end() {
 }
 
 // rule: S-5
-#[tokio::test]
-async fn dropping_counts_lost_rows() {
-    let node = Node::start(&[]).await.with_relay().await;
+async fn dropping_counts_lost_rows(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await.with_relay().await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session
         .subscribe("CREATE SUBSCRIPTION x TO r DROPPING;")
@@ -226,9 +214,8 @@ async fn dropping_counts_lost_rows() {
 }
 
 // rule: S-9
-#[tokio::test]
-async fn blocking_applies_backpressure() {
-    let node = Arc::new(Node::start(&[]).await.with_relay().await);
+async fn blocking_applies_backpressure(protocol: ProtocolVersion) {
+    let node = Arc::new(Node::start(protocol, &[]).await.with_relay().await);
     let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session
         .subscribe("CREATE SUBSCRIPTION x TO r BLOCKING;")
@@ -252,9 +239,8 @@ async fn blocking_applies_backpressure() {
 }
 
 // rule: S-9
-#[tokio::test]
-async fn session_end_unblocks_relay() {
-    let node = Arc::new(Node::start(&[]).await.with_relay().await);
+async fn session_end_unblocks_relay(protocol: ProtocolVersion) {
+    let node = Arc::new(Node::start(protocol, &[]).await.with_relay().await);
     let mut session = Session::open_ready(&node.address(0)).await;
     session
         .subscribe("CREATE SUBSCRIPTION x TO r BLOCKING;")
@@ -277,9 +263,8 @@ async fn session_end_unblocks_relay() {
 }
 
 // rule: D-6
-#[tokio::test]
-async fn ended_session_leaks_no_subscriptions() {
-    let node = Node::start(&[]).await.with_relay().await;
+async fn ended_session_leaks_no_subscriptions(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await.with_relay().await;
     for round in 1..=100 {
         let cut = json!({
             "direction": "in",
@@ -298,4 +283,15 @@ async fn ended_session_leaks_no_subscriptions() {
         node.wait(json!({"session_over": round, "subscriptions": 0, "timeout_ms": 2000}))
             .await;
     }
+}
+
+test_each_protocol! {
+    rows_follow_reply_in_bounded_frames,
+    name_is_exclusive_until_deleted,
+    invalid_statement_has_diagnostic,
+    name_is_reusable_after_end,
+    dropping_counts_lost_rows,
+    blocking_applies_backpressure,
+    session_end_unblocks_relay,
+    ended_session_leaks_no_subscriptions,
 }

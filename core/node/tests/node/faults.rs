@@ -1,12 +1,4 @@
 //! Wire-level tests of fault injection.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use base64::Engine;
 use nervix_wire::types::{
@@ -14,18 +6,18 @@ use nervix_wire::types::{
     RequestRejection, ServerBody, ServerMessage, ServerNotice, SessionEndReason,
     UnknownOutcomeCause,
 };
-use nervix_wire::{decode_server, encode_server_in, Reassembler};
+use nervix_wire::{decode_server, encode_server_in, ProtocolVersion, Reassembler};
 use serde_json::json;
-use support::{call, command, CallEnd, Node, Session};
+
+use crate::support::{call, command, CallEnd, Node, Session};
 
 fn show() -> ClientRequest {
     ClientRequest::CommandRequest(command(None, "SHOW CLUSTER STATUS;"))
 }
 
 // rule: D-6
-#[tokio::test]
-async fn cut_modes() {
-    let node = Node::start(&[]).await;
+async fn cut_modes(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     for (body, expected_end) in [
         (json!({}), CallEnd::Lost),
         (json!({"how": "abort"}), CallEnd::Lost),
@@ -45,9 +37,8 @@ async fn cut_modes() {
 }
 
 // rule: D-6, E-3
-#[tokio::test]
-async fn cut_at_frame() {
-    let node = Node::start(&[]).await;
+async fn cut_at_frame(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     for (index, (direction, kind, when, how, answered, executed)) in [
         ("in", "CommandRequest", "before", "close", false, false),
         ("in", "CommandRequest", "after", "close", false, true),
@@ -94,9 +85,8 @@ async fn cut_at_frame() {
 }
 
 // rule: E-3, E-6
-#[tokio::test]
-async fn dropped_reply_is_recovered() {
-    let node = Node::start(&[]).await;
+async fn dropped_reply_is_recovered(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post("drop_reply", json!({})).await;
     let request = command(None, "CREATE UNPACED DOMAIN d;");
@@ -115,9 +105,8 @@ async fn dropped_reply_is_recovered() {
 }
 
 // rule: E-6
-#[tokio::test]
-async fn injected_disposition() {
-    let node = Node::start(&[]).await;
+async fn injected_disposition(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for (name, execute) in [("a", false), ("b", true)] {
         node.post(
@@ -166,9 +155,8 @@ async fn injected_disposition() {
 }
 
 // rule: C-8
-#[tokio::test]
-async fn injected_rejection() {
-    let node = Node::start(&[]).await;
+async fn injected_rejection(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "reject",
@@ -190,9 +178,8 @@ async fn injected_rejection() {
 }
 
 // rule: F-7
-#[tokio::test]
-async fn interleaved_transfer_parts() {
-    let node = Node::start(&[]).await;
+async fn interleaved_transfer_parts(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post("parts", json!({"bytes": 16, "notices": true}))
         .await;
@@ -232,9 +219,8 @@ async fn interleaved_transfer_parts() {
 }
 
 // rule: F-3, F-4
-#[tokio::test]
-async fn corrupted_frames() {
-    let node = Node::start(&[]).await;
+async fn corrupted_frames(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for defect in [
         "identifier",
@@ -265,9 +251,8 @@ async fn corrupted_frames() {
 }
 
 // rule: E-5
-#[tokio::test]
-async fn wrong_reference() {
-    let node = Node::start(&[]).await;
+async fn wrong_reference(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post("wrong_reference", json!({})).await;
     let request = command(None, "SHOW CLUSTER STATUS;");
@@ -276,14 +261,13 @@ async fn wrong_reference() {
 }
 
 // rule: C-3, F-3
-#[tokio::test]
-async fn raw_frames_and_notices_are_sent() {
-    let node = Node::start(&[]).await;
+async fn raw_frames_and_notices_are_sent(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let notice = ServerNotice {
         level: NoticeLevel::Warning,
         message: "soon".to_owned(),
-        kind: support::NXEL.then_some(NoticeKind::ControlPlane),
+        kind: (protocol == ProtocolVersion::Nxel).then_some(NoticeKind::ControlPlane),
         error: None,
     };
     let message = ServerMessage {
@@ -302,9 +286,8 @@ async fn raw_frames_and_notices_are_sent() {
 }
 
 // rule: D-6
-#[tokio::test]
-async fn sessions_are_ended_with_each_reason() {
-    let node = Node::start(&["--nodes", "3"]).await;
+async fn sessions_are_ended_with_each_reason(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--nodes", "3"]).await;
     for (body, expected) in [
         (
             json!({"reason": "ServerShuttingDown"}),
@@ -338,9 +321,8 @@ async fn sessions_are_ended_with_each_reason() {
 }
 
 // rule: D-3
-#[tokio::test]
-async fn nodes_stop_start_and_refuse_connections() {
-    let node = Node::start(&["--nodes", "3"]).await;
+async fn nodes_stop_start_and_refuse_connections(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--nodes", "3"]).await;
     let exchange = "/nervix.session.Session/Exchange";
     let mut on_leader = Session::open_ready(&node.address(0)).await;
     let mut follower = Session::open_ready(&node.address(1)).await;
@@ -375,9 +357,8 @@ async fn nodes_stop_start_and_refuse_connections() {
     Session::open_ready(&node.address(0)).await;
 }
 
-#[tokio::test]
-async fn clock_freezes_and_advances() {
-    let node = Node::start(&["--frozen-time"]).await;
+async fn clock_freezes_and_advances(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--frozen-time"]).await;
     let before = node.post("clock", json!({})).await;
     assert_eq!(before["frozen"], true);
     let after = node.post("clock", json!({"advance": "2s"})).await;
@@ -390,9 +371,8 @@ async fn clock_freezes_and_advances() {
 }
 
 // rule: C-4, T-8
-#[tokio::test]
-async fn silence_stalls_connection() {
-    let node = Node::start(&["--nodes", "3"]).await;
+async fn silence_stalls_connection(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--nodes", "3"]).await;
     let mut silent = Session::open_ready(&node.address(0)).await;
     let mut other = Session::open_ready(&node.address(1)).await;
     let done = node.post("silence", json!({"node": "node-1"})).await;
@@ -418,9 +398,8 @@ async fn silence_stalls_connection() {
 }
 
 // rule: C-5, P-7
-#[tokio::test]
-async fn counts_violations() {
-    let node = Node::start(&[]).await;
+async fn counts_violations(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "reject",
@@ -434,4 +413,21 @@ async fn counts_violations() {
         .await;
     let counts = node.counts().await;
     assert_eq!(counts["violations"], json!({"InvalidRequest": 1}));
+}
+
+test_each_protocol! {
+    cut_modes,
+    cut_at_frame,
+    dropped_reply_is_recovered,
+    injected_disposition,
+    injected_rejection,
+    interleaved_transfer_parts,
+    corrupted_frames,
+    wrong_reference,
+    raw_frames_and_notices_are_sent,
+    sessions_are_ended_with_each_reason,
+    nodes_stop_start_and_refuse_connections,
+    clock_freezes_and_advances,
+    silence_stalls_connection,
+    counts_violations,
 }

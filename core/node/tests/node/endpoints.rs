@@ -1,12 +1,4 @@
 //! Wire-level tests of producers and consumers: limits, credit, ordering, ends and faults.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use nervix_wire::types::{
     CancelRequest, ClientRequest, CloseIngestorDisposition, EmitterBatchDecision,
@@ -15,12 +7,14 @@ use nervix_wire::types::{
     ProducerEndReason, ProducerRefusal, ReplyBody, RequestRejection, ServerBody,
     SubmissionDisposition, SubmissionRefusal,
 };
+use nervix_wire::ProtocolVersion;
 use serde_json::{json, Value};
-use support::batches::{
+
+use crate::support::batches::{
     close_emitter, close_ingestor, consumer_disposition, numbers, open_emitter, open_ingestor,
     producer_disposition, read, received, rows, values, MIB,
 };
-use support::{Node, Session};
+use crate::support::{Node, Session};
 
 const KIB: u64 = 1024;
 
@@ -103,21 +97,23 @@ fn rejection(body: &ReplyBody) -> Option<RequestRejection> {
     }
 }
 
-async fn node() -> Node {
-    Node::start(&[]).await.with_endpoints("SEQUENTIAL").await
+async fn node(protocol: ProtocolVersion) -> Node {
+    Node::start(protocol, &[])
+        .await
+        .with_endpoints("SEQUENTIAL")
+        .await
 }
 
-async fn parallel_node() -> Node {
-    Node::start(&[])
+async fn parallel_node(protocol: ProtocolVersion) -> Node {
+    Node::start(protocol, &[])
         .await
         .with_endpoints("PARALLEL MAX 200")
         .await
 }
 
 // rule: P-1, EC-1
-#[tokio::test]
-async fn open_refusal_reasons() {
-    let node = node().await;
+async fn open_refusal_reasons(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let s = &mut session;
     let named = |domain, ingestor| open_ingestor(domain, ingestor, numbers(), 1, MIB);
@@ -176,9 +172,8 @@ async fn open_refusal_reasons() {
 }
 
 // rule: C-1, P-2
-#[tokio::test]
-async fn rejects_duplicate_identity() {
-    let node = node().await;
+async fn rejects_duplicate_identity(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     session.send_as(producer, ingestor(1, MIB)).await;
@@ -191,9 +186,8 @@ async fn rejects_duplicate_identity() {
 }
 
 // rule: P-1, P-4, EC-1
-#[tokio::test]
-async fn sessions_and_nodes_share_their_limits() {
-    let node = node().await;
+async fn sessions_and_nodes_share_their_limits(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut many = Session::open_ready(&node.address(0)).await;
     for _ in 0..32 {
         many.producer(ingestor(1, 1)).await;
@@ -245,9 +239,8 @@ async fn sessions_and_nodes_share_their_limits() {
 }
 
 // rule: P-4
-#[tokio::test]
-async fn batch_beyond_the_credit_ends_its_producer() {
-    let node = parallel_node().await;
+async fn batch_beyond_the_credit_ends_its_producer(protocol: ProtocolVersion) {
+    let node = parallel_node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let within = session.submit(producer, &rows([1])).await;
@@ -270,9 +263,8 @@ async fn batch_beyond_the_credit_ends_its_producer() {
 }
 
 // rule: P-3, P-5
-#[tokio::test]
-async fn invalid_batch_is_refused_and_frees_credit() {
-    let node = node().await;
+async fn invalid_batch_is_refused_and_frees_credit(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, opened) = session.producer(ingestor(1, MIB)).await;
     let good = rows([1]);
@@ -315,9 +307,8 @@ fn length_at(stream: &[u8], at: usize) -> usize {
 }
 
 // rule: P-6, P-8, EC-5
-#[tokio::test]
-async fn endpoints_end_with_their_models() {
-    let node = node().await;
+async fn endpoints_end_with_their_models(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -341,9 +332,8 @@ async fn endpoints_end_with_their_models() {
 }
 
 // rule: C-6, P-4
-#[tokio::test]
-async fn batches_do_not_count_as_requests_in_flight() {
-    let node = parallel_node().await;
+async fn batches_do_not_count_as_requests_in_flight(protocol: ProtocolVersion) {
+    let node = parallel_node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(100, MIB)).await;
     let mut submissions = Vec::new();
@@ -369,9 +359,8 @@ async fn batches_do_not_count_as_requests_in_flight() {
 }
 
 // rule: P-7
-#[tokio::test]
-async fn submitted_batch_cannot_be_cancelled() {
-    let node = node().await;
+async fn submitted_batch_cannot_be_cancelled(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -391,9 +380,8 @@ async fn submitted_batch_cannot_be_cancelled() {
 }
 
 // rule: P-8
-#[tokio::test]
-async fn close_waits_for_every_outcome() {
-    let node = parallel_node().await;
+async fn close_waits_for_every_outcome(protocol: ProtocolVersion) {
+    let node = parallel_node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(4, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -415,9 +403,8 @@ async fn close_waits_for_every_outcome() {
 }
 
 // rule: EC-2
-#[tokio::test]
-async fn one_pending_read_per_consumer() {
-    let node = node().await;
+async fn one_pending_read_per_consumer(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
     let parked = session.send(read(consumer)).await;
@@ -432,9 +419,8 @@ async fn one_pending_read_per_consumer() {
 }
 
 // rule: EC-3, EC-4, EC-6
-#[tokio::test]
-async fn settlement_checks_consumer_and_reference() {
-    let node = node().await;
+async fn settlement_checks_consumer_and_reference(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -502,9 +488,8 @@ async fn settlement_checks_consumer_and_reference() {
 }
 
 // rule: P-5, EC-5
-#[tokio::test]
-async fn unsettled_delivery_times_out() {
-    let node = Node::start(&["--frozen-time"])
+async fn unsettled_delivery_times_out(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--frozen-time"])
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
@@ -533,9 +518,8 @@ async fn unsettled_delivery_times_out() {
 }
 
 // rule: P-6, P-8, EC-5
-#[tokio::test]
-async fn stop_ends_endpoints_after_outcomes() {
-    let node = node().await;
+async fn stop_ends_endpoints_after_outcomes(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, first) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -562,9 +546,8 @@ async fn stop_ends_endpoints_after_outcomes() {
 }
 
 // rule: P-6
-#[tokio::test]
-async fn ingestor_is_suspended_and_resumed() {
-    let node = node().await;
+async fn ingestor_is_suspended_and_resumed(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let body = json!({"domain": "d", "ingestor": "i"});
@@ -590,9 +573,8 @@ async fn ingestor_is_suspended_and_resumed() {
 }
 
 // rule: P-6, P-8
-#[tokio::test]
-async fn producers_are_ended_for_each_reason() {
-    let node = node().await;
+async fn producers_are_ended_for_each_reason(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     for (name, reason) in [
         ("EndpointChanged", ProducerEndReason::EndpointChanged),
@@ -619,9 +601,8 @@ async fn producers_are_ended_for_each_reason() {
 }
 
 // rule: EC-3, EC-6
-#[tokio::test]
-async fn redelivers_after_consumer_ends() {
-    let node = node().await;
+async fn redelivers_after_consumer_ends(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -643,9 +624,8 @@ async fn redelivers_after_consumer_ends() {
 }
 
 // rule: P-6, P-8
-#[tokio::test]
-async fn delayed_outcome_delays_producer_end() {
-    let node = node().await;
+async fn delayed_outcome_delays_producer_end(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     node.post("delay", json!({"kind": "SubmitBatchRequest"}))
@@ -665,9 +645,8 @@ async fn delayed_outcome_delays_producer_end() {
 }
 
 // rule: P-5, EC-4, EC-6
-#[tokio::test]
-async fn dropped_replies_still_take_effect() {
-    let node = node().await;
+async fn dropped_replies_still_take_effect(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -724,9 +703,8 @@ const SUBMISSIONS: &[&str] = &[
 ];
 
 // rule: P-1, P-5, EC-1, EC-4
-#[tokio::test]
-async fn injected_endpoint_replies() {
-    let node = node().await;
+async fn injected_endpoint_replies(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -808,9 +786,8 @@ async fn injected_endpoint_replies() {
 }
 
 // rule: P-5
-#[tokio::test]
-async fn counts_resends_after_busy() {
-    let node = node().await;
+async fn counts_resends_after_busy(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -846,9 +823,8 @@ async fn counts_resends_after_busy() {
     assert_eq!(counts["batches"]["forbidden_resends"], 1);
 }
 
-#[tokio::test]
-async fn clear_removes_injected_replies() {
-    let node = node().await;
+async fn clear_removes_injected_replies(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (producer, _) = session.producer(ingestor(1, MIB)).await;
     let (consumer, _) = session.consumer(emitter(1, MIB)).await;
@@ -875,9 +851,8 @@ async fn clear_removes_injected_replies() {
 }
 
 // rule: P-8, EC-5
-#[tokio::test]
-async fn injected_description_changes() {
-    let node = node().await;
+async fn injected_description_changes(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let (_, producer) = session.producer(ingestor(2, MIB)).await;
     let (_, consumer) = session.consumer(emitter(2, MIB)).await;
@@ -914,9 +889,8 @@ async fn injected_description_changes() {
 }
 
 // rule: P-2, P-6
-#[tokio::test]
-async fn injected_producer_frames() {
-    let node = node().await;
+async fn injected_producer_frames(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     node.post(
         "producer_frame",
@@ -939,9 +913,8 @@ async fn injected_producer_frames() {
 }
 
 // rule: P-1, EC-1
-#[tokio::test]
-async fn endpoints_survive_leader_change() {
-    let node = Node::start(&["--nodes", "3"])
+async fn endpoints_survive_leader_change(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--nodes", "3"])
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
@@ -965,9 +938,8 @@ async fn endpoints_survive_leader_change() {
 }
 
 // rule: EC-6, P-8
-#[tokio::test]
-async fn session_end_releases_endpoints() {
-    let node = node().await;
+async fn session_end_releases_endpoints(protocol: ProtocolVersion) {
+    let node = node(protocol).await;
     let mut feeding = Session::open_ready(&node.address(0)).await;
     let (producer, _) = feeding.producer(ingestor(1, MIB)).await;
     feeding.submit(producer, &rows([3])).await;
@@ -996,9 +968,8 @@ async fn session_end_releases_endpoints() {
 }
 
 // rule: S-9, P-5
-#[tokio::test]
-async fn blocking_subscription_stalls_producers() {
-    let node = parallel_node().await;
+async fn blocking_subscription_stalls_producers(protocol: ProtocolVersion) {
+    let node = parallel_node(protocol).await;
     node.execute(Some("d"), &["STOP;", "DROP EMITTER e;", "START;"])
         .await;
     let mut reading = Session::open_ready(&node.address(0)).await;
@@ -1029,9 +1000,8 @@ async fn blocking_subscription_stalls_producers() {
 }
 
 // rule: P-1, EC-1, D-5
-#[tokio::test]
-async fn open_before_begin_stays_outside_transaction() {
-    let node = Node::start(&[])
+async fn open_before_begin_stays_outside_transaction(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[])
         .await
         .with_endpoints("PARALLEL MAX 8")
         .await;
@@ -1041,7 +1011,7 @@ async fn open_before_begin_stays_outside_transaction() {
             session.send(ingestor(1, MIB)).await,
             session.send(emitter(1, MIB)).await,
         ];
-        let begin = support::command(Some("d"), "BEGIN;");
+        let begin = crate::support::command(Some("d"), "BEGIN;");
         session.command(begin).await;
         for open in opens {
             let opened = match session.reply_to(open).await {
@@ -1060,8 +1030,38 @@ async fn open_before_begin_stays_outside_transaction() {
             assert!(opened);
         }
         session
-            .command(support::command(Some("d"), "REVERT;"))
+            .command(crate::support::command(Some("d"), "REVERT;"))
             .await;
     }
     assert_eq!(node.counts().await["forbidden_in_transaction"], json!({}));
+}
+
+test_each_protocol! {
+    open_refusal_reasons,
+    rejects_duplicate_identity,
+    sessions_and_nodes_share_their_limits,
+    batch_beyond_the_credit_ends_its_producer,
+    invalid_batch_is_refused_and_frees_credit,
+    endpoints_end_with_their_models,
+    batches_do_not_count_as_requests_in_flight,
+    submitted_batch_cannot_be_cancelled,
+    close_waits_for_every_outcome,
+    one_pending_read_per_consumer,
+    settlement_checks_consumer_and_reference,
+    unsettled_delivery_times_out,
+    stop_ends_endpoints_after_outcomes,
+    ingestor_is_suspended_and_resumed,
+    producers_are_ended_for_each_reason,
+    redelivers_after_consumer_ends,
+    delayed_outcome_delays_producer_end,
+    dropped_replies_still_take_effect,
+    injected_endpoint_replies,
+    counts_resends_after_busy,
+    clear_removes_injected_replies,
+    injected_description_changes,
+    injected_producer_frames,
+    endpoints_survive_leader_change,
+    session_end_releases_endpoints,
+    blocking_subscription_stalls_producers,
+    open_before_begin_stays_outside_transaction,
 }

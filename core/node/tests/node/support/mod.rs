@@ -1,18 +1,12 @@
 //! A node subprocess and a raw HTTP/2 client, independent of the real client and its bugs.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    dead_code
-)]
 
-pub mod archives;
-pub mod batches;
+pub(crate) mod archives;
+pub(crate) mod batches;
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
+use std::future::{poll_fn, Future};
 use std::io::{BufRead, BufReader};
+use std::pin::Pin;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -32,13 +26,18 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// The limit for every wait. Only a failing test reaches it.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether nodes serve `nxel`, which is the case when `nxel.rs` reruns the tests.
-pub const NXEL: bool = matches!(env!("CARGO_CRATE_NAME").as_bytes(), b"nxel");
-const PROTOCOL: &str = if NXEL { "nxel" } else { "nxsm" };
+/// Runs a test. It is boxed so that the runtime is compiled only once.
+pub(crate) fn block_on(test: Pin<Box<dyn Future<Output = ()>>>) {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(test);
+}
 
-pub struct Node {
+pub(crate) struct Node {
     pub child: Child,
     pub line: Value,
     /// Whether the control endpoint expects the `nxel` statement heads.
@@ -46,10 +45,15 @@ pub struct Node {
 }
 
 impl Node {
-    pub async fn start(arguments: &[&str]) -> Self {
+    pub(crate) async fn start(protocol: ProtocolVersion, arguments: &[&str]) -> Self {
+        let name = protocol.identifier().to_ascii_lowercase();
+        Self::spawn(&[&["--protocol", &name], arguments].concat()).await
+    }
+
+    /// Starts a node whose `arguments` include `--protocol`.
+    pub(crate) async fn spawn(arguments: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_nervix-loopback"))
             .args(["--listen", "127.0.0.1:0", "--exit-with-parent"])
-            .args(["--protocol", PROTOCOL])
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -63,12 +67,12 @@ impl Node {
             .iter()
             .skip_while(|argument| **argument != "--protocol")
             .nth(1);
-        let nxel = chosen.unwrap_or(&PROTOCOL).contains("nxel");
+        let nxel = chosen.unwrap().contains("nxel");
         Self { child, line, nxel }
     }
 
     /// Waits for the node to exit.
-    pub async fn wait_for_exit(&mut self) -> ExitStatus {
+    pub(crate) async fn wait_for_exit(&mut self) -> ExitStatus {
         let ended = async {
             loop {
                 if let Some(status) = self.child.try_wait().unwrap() {
@@ -80,18 +84,18 @@ impl Node {
         timeout(TIMEOUT, ended).await.unwrap()
     }
 
-    pub fn address(&self, node: usize) -> String {
+    pub(crate) fn address(&self, node: usize) -> String {
         let uri = self.line["nodes"][node]["uri"].as_str().unwrap();
         uri.strip_prefix("http://").unwrap().to_owned()
     }
 
-    pub async fn post(&self, action: &str, body: Value) -> Value {
+    pub(crate) async fn post(&self, action: &str, body: Value) -> Value {
         let (status, answer) = self.try_post(action, body).await;
         assert_eq!(status, 200, "{action}: {answer}");
         answer
     }
 
-    pub async fn try_post(&self, action: &str, body: Value) -> (u16, Value) {
+    pub(crate) async fn try_post(&self, action: &str, body: Value) -> (u16, Value) {
         let body = body.to_string();
         let head = format!(
             "POST /{action} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\
@@ -101,11 +105,11 @@ impl Node {
         self.http(&(head + &body)).await
     }
 
-    pub async fn counts(&self) -> Value {
+    pub(crate) async fn counts(&self) -> Value {
         self.get("counts").await
     }
 
-    pub async fn get(&self, path: &str) -> Value {
+    pub(crate) async fn get(&self, path: &str) -> Value {
         let (status, answer) = self
             .http(&format!(
                 "GET /{path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n"
@@ -136,7 +140,7 @@ impl Node {
 
     /// Like `with_relay`, plus a client ingestor `i` and a client emitter `e`. `window` is
     /// `PARALLEL MAX n` or `SEQUENTIAL`.
-    pub async fn with_endpoints(self, window: &str) -> Self {
+    pub(crate) async fn with_endpoints(self, window: &str) -> Self {
         let node = self.with_relay().await;
         let (source, sink) = if node.nxel {
             (
@@ -165,7 +169,7 @@ impl Node {
     }
 
     /// Returns the lines of a DESCRIBE.
-    pub async fn describe(&self, domain: &str, target: &str) -> Vec<String> {
+    pub(crate) async fn describe(&self, domain: &str, target: &str) -> Vec<String> {
         let statement = format!("DESCRIBE {target};");
         let answer = self
             .post("execute", json!({"domain": domain, "statement": statement}))
@@ -175,19 +179,19 @@ impl Node {
     }
 
     /// Runs statements through the control endpoint.
-    pub async fn execute(&self, domain: Option<&str>, statements: &[&str]) {
+    pub(crate) async fn execute(&self, domain: Option<&str>, statements: &[&str]) {
         for statement in statements {
             self.post("execute", json!({"domain": domain, "statement": statement}))
                 .await;
         }
     }
 
-    pub async fn wait(&self, conditions: Value) -> Value {
+    pub(crate) async fn wait(&self, conditions: Value) -> Value {
         self.post("wait", conditions).await
     }
 
     /// An unpaced domain `d` with a relay `r` of one U32 field `n`, started.
-    pub async fn with_relay(self) -> Self {
+    pub(crate) async fn with_relay(self) -> Self {
         for (domain, statement) in [
             (None, "CREATE UNPACED DOMAIN d;"),
             (Some("d"), "CREATE SCHEMA s (n U32);"),
@@ -210,14 +214,14 @@ impl Drop for Node {
 
 /// How a session ended, as its client saw it.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CallEnd {
+pub(crate) enum CallEnd {
     Status(u16),
     Reset(u32),
     GoAway(u32),
     Lost,
 }
 
-pub struct Session {
+pub(crate) struct Session {
     requests: SendStream<Bytes>,
     replies: Replies,
     /// The response headers.
@@ -246,7 +250,7 @@ impl Drop for Session {
     }
 }
 
-pub async fn call(
+pub(crate) async fn call(
     address: &str,
     path: &str,
     authorization: Option<&str>,
@@ -255,7 +259,7 @@ pub async fn call(
 }
 
 /// Starts a call, offering limits for an archive. Older servers ignore them.
-pub async fn call_with(
+pub(crate) async fn call_with(
     address: &str,
     path: &str,
     authorization: Option<&str>,
@@ -312,14 +316,14 @@ pub async fn call_with(
 }
 
 impl Session {
-    pub async fn open(address: &str) -> Self {
+    pub(crate) async fn open(address: &str) -> Self {
         call(address, "/nervix.session.Session/Exchange", None)
             .await
             .unwrap_or_else(|status| panic!("refused: {status:?}"))
     }
 
     /// Opens a session and reads the two frames every session begins with.
-    pub async fn open_ready(address: &str) -> Self {
+    pub(crate) async fn open_ready(address: &str) -> Self {
         let mut session = Self::open(address).await;
         assert!(matches!(
             session.frame().await,
@@ -354,14 +358,14 @@ impl Session {
     }
 
     /// The limits that the response announced.
-    pub fn limits(&self) -> Result<Option<Limits>, String> {
+    pub(crate) fn limits(&self) -> Result<Option<Limits>, String> {
         Limits::announced(|key| {
             let values = self.announced.get_all(key).iter();
             values.map(HeaderValue::as_bytes).collect()
         })
     }
 
-    pub async fn send_raw(&mut self, flag: u8, body: &[u8]) {
+    pub(crate) async fn send_raw(&mut self, flag: u8, body: &[u8]) {
         let mut message = BytesMut::new();
         message.put_u8(flag);
         message.put_u32(u32::try_from(body.len()).unwrap());
@@ -383,12 +387,12 @@ impl Session {
         }
     }
 
-    pub async fn send(&mut self, request: ClientRequest) -> u64 {
+    pub(crate) async fn send(&mut self, request: ClientRequest) -> u64 {
         self.next_id += 1;
         self.send_as(self.next_id, request).await
     }
 
-    pub async fn send_as(&mut self, request_id: u64, request: ClientRequest) -> u64 {
+    pub(crate) async fn send_as(&mut self, request_id: u64, request: ClientRequest) -> u64 {
         self.send_message(ClientMessage {
             request_id,
             request,
@@ -398,12 +402,12 @@ impl Session {
         request_id
     }
 
-    pub async fn send_message(&mut self, message: ClientMessage) {
+    pub(crate) async fn send_message(&mut self, message: ClientMessage) {
         let frame = encode_client_in(&message, &self.dialect).unwrap();
         self.send_raw(0, &frame).await;
     }
 
-    pub async fn raw_frame(&mut self) -> Result<Frame, CallEnd> {
+    pub(crate) async fn raw_frame(&mut self) -> Result<Frame, CallEnd> {
         timeout(TIMEOUT, self.raw_frame_unbounded())
             .await
             .expect("timed out waiting for a frame")
@@ -441,7 +445,7 @@ impl Session {
         }
     }
 
-    pub async fn frame(&mut self) -> Result<ServerBody, CallEnd> {
+    pub(crate) async fn frame(&mut self) -> Result<ServerBody, CallEnd> {
         let frame = self.raw_frame().await?;
         Ok(decode_server(&frame)
             .unwrap_or_else(|violation| panic!("{violation}"))
@@ -449,7 +453,7 @@ impl Session {
     }
 
     /// Returns the next frame that is not a reply.
-    pub async fn event(&mut self) -> ServerBody {
+    pub(crate) async fn event(&mut self) -> ServerBody {
         if let Some(event) = self.events.pop_front() {
             return event;
         }
@@ -460,7 +464,7 @@ impl Session {
     }
 
     /// Discards events until one matches. Replies are buffered.
-    pub async fn event_where<Found>(
+    pub(crate) async fn event_where<Found>(
         &mut self,
         mut select: impl FnMut(ServerBody) -> Option<Found>,
     ) -> Found {
@@ -482,7 +486,7 @@ impl Session {
     }
 
     /// Waits for the reply to a request, buffering other frames.
-    pub async fn reply_to(&mut self, request_id: u64) -> ReplyBody {
+    pub(crate) async fn reply_to(&mut self, request_id: u64) -> ReplyBody {
         if let Some(at) = self
             .replied
             .iter()
@@ -500,13 +504,13 @@ impl Session {
     }
 
     /// Whether the reply to this request is already buffered.
-    pub fn answered_meanwhile(&self, request_id: u64) -> bool {
+    pub(crate) fn answered_meanwhile(&self, request_id: u64) -> bool {
         self.replied
             .iter()
             .any(|reply| reply.request_id == request_id)
     }
 
-    pub async fn reply(&mut self) -> Reply {
+    pub(crate) async fn reply(&mut self) -> Reply {
         if let Some(reply) = self.replied.pop_front() {
             return reply;
         }
@@ -518,19 +522,19 @@ impl Session {
         }
     }
 
-    pub async fn ask(&mut self, request: ClientRequest) -> ReplyBody {
+    pub(crate) async fn ask(&mut self, request: ClientRequest) -> ReplyBody {
         let id = self.send(request).await;
         self.reply_to(id).await
     }
 
-    pub async fn command(&mut self, request: CommandRequest) -> CommandOutcome {
+    pub(crate) async fn command(&mut self, request: CommandRequest) -> CommandOutcome {
         match self.ask(ClientRequest::CommandRequest(request)).await {
             ReplyBody::CommandOutcome(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     }
 
-    pub async fn subscribe(&mut self, statement: &str) -> SubscriptionOpened {
+    pub(crate) async fn subscribe(&mut self, statement: &str) -> SubscriptionOpened {
         let request = subscribe(statement);
         match self.ask(request).await {
             ReplyBody::SubscribeOutcome(outcome) => match outcome.disposition {
@@ -541,7 +545,7 @@ impl Session {
         }
     }
 
-    pub async fn end(&mut self) -> CallEnd {
+    pub(crate) async fn end(&mut self) -> CallEnd {
         loop {
             if let Err(over) = self.raw_frame().await {
                 if over != CallEnd::Lost {
@@ -562,11 +566,11 @@ impl Session {
         }
     }
 
-    pub fn half_close(&mut self) {
+    pub(crate) fn half_close(&mut self) {
         self.requests.send_data(Bytes::new(), true).unwrap();
     }
 
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.requests.send_reset(h2::Reason::CANCEL);
     }
 }
@@ -579,7 +583,7 @@ fn over(error: &h2::Error) -> CallEnd {
     }
 }
 
-pub fn subscribe(statement: &str) -> ClientRequest {
+pub(crate) fn subscribe(statement: &str) -> ClientRequest {
     ClientRequest::SubscribeRequest(SubscribeRequest {
         domain: "d".to_owned(),
         statement: statement.to_owned(),
@@ -589,7 +593,7 @@ pub fn subscribe(statement: &str) -> ClientRequest {
 }
 
 /// A fresh UUIDv7.
-pub fn reference() -> String {
+pub(crate) fn reference() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let millis = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -603,7 +607,7 @@ pub fn reference() -> String {
     )
 }
 
-pub fn command(domain: Option<&str>, query: &str) -> CommandRequest {
+pub(crate) fn command(domain: Option<&str>, query: &str) -> CommandRequest {
     CommandRequest {
         query: query.to_owned(),
         domain: domain.map(str::to_owned),

@@ -1,12 +1,4 @@
 //! Wire-level tests of transactions: appends, previews, commits and attachment.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use nervix_wire::types::{
     AttachDisposition, AttachDomainClockRequest, AttachOutcome, AttachTransactionRequest,
@@ -18,20 +10,25 @@ use nervix_wire::types::{
     TransactionOperation, TransactionState, TransactionStatus, UnsubscribeDisposition,
     UnsubscribeRequest,
 };
+use nervix_wire::ProtocolVersion;
 use serde_json::{json, Value};
-use support::{command, subscribe, Node, Session};
 
-/// A statement that a transaction accepts in the current protocol version.
-const OPERATION: &str = if support::NXEL {
-    "CREATE RESOURCE z"
-} else {
-    "STOP"
-};
+use crate::support::{command, subscribe, Node, Session};
+
+/// A statement that a transaction accepts in this protocol version.
+fn allowed_operation(protocol: ProtocolVersion) -> &'static str {
+    if protocol == ProtocolVersion::Nxel {
+        "CREATE RESOURCE z"
+    } else {
+        "STOP"
+    }
+}
+
 const SCHEMA: &str = "CREATE SCHEMA t (n U8);";
 const RELAY: &str = "CREATE RELAY tr SCHEMA t UNBRANCHED;";
 
-async fn started() -> (Node, Session) {
-    let node = Node::start(&[]).await.with_relay().await;
+async fn started(protocol: ProtocolVersion) -> (Node, Session) {
+    let node = Node::start(protocol, &[]).await.with_relay().await;
     let session = Session::open_ready(&node.address(0)).await;
     (node, session)
 }
@@ -127,9 +124,8 @@ async fn only(node: &Node) -> Value {
 }
 
 // rule: X-1
-#[tokio::test]
-async fn begin_requires_domain_and_no_open_transaction() {
-    let (_node, mut session) = started().await;
+async fn begin_requires_domain_and_no_open_transaction(protocol: ProtocolVersion) {
+    let (_node, mut session) = started(protocol).await;
     for domain in [None, Some("nowhere")] {
         let outcome = session.command(command(domain, "BEGIN;")).await;
         assert!(failed(&outcome) && outcome.transaction.is_none());
@@ -141,9 +137,8 @@ async fn begin_requires_domain_and_no_open_transaction() {
 }
 
 // rule
-#[tokio::test]
-async fn commit_applies_appends_in_order() {
-    let (node, mut session) = started().await;
+async fn commit_applies_appends_in_order(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     let id = begin(&mut session).await;
     let first = append(&mut session, 0, SCHEMA).await;
     assert!(!exists(&node, "SCHEMA t").await);
@@ -174,9 +169,8 @@ async fn commit_applies_appends_in_order() {
 }
 
 // rule
-#[tokio::test]
-async fn refused_append_changes_nothing() {
-    let (node, mut session) = started().await;
+async fn refused_append_changes_nothing(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
     for (request, fragment) in [
@@ -216,9 +210,9 @@ async fn refused_append_changes_nothing() {
 }
 
 // rule: E-7, L-2
-#[tokio::test]
-async fn several_statements_are_reported_one_by_one() {
-    let (node, mut session) = started().await;
+async fn several_statements_are_reported_one_by_one(protocol: ProtocolVersion) {
+    let operation = allowed_operation(protocol);
+    let (node, mut session) = started(protocol).await;
     let query = format!("BEGIN; {SCHEMA} {RELAY}");
     let outcome = session.command(command(Some("d"), &query)).await;
     assert!(completed(&outcome), "{}", outcome.message);
@@ -227,7 +221,7 @@ async fn several_statements_are_reported_one_by_one() {
     assert_eq!(outcome.transaction_admission.unwrap().operation, 2);
 
     let relays = "CREATE RELAY x SCHEMA t UNBRANCHED; CREATE RELAY tr SCHEMA t UNBRANCHED;";
-    let query = format!("{relays} {OPERATION};");
+    let query = format!("{relays} {operation};");
     let outcome = session.command(at(2, &query)).await;
     assert!(failed(&outcome));
     let dispositions: Vec<_> = outcome
@@ -248,12 +242,12 @@ async fn several_statements_are_reported_one_by_one() {
     assert_eq!(status(&outcome).accepted_operations, 3);
 
     for query in [
-        format!("SHOW TRANSACTIONS; {OPERATION};"),
-        format!("{OPERATION}; DESCRIBE TRANSACTION;"),
+        format!("SHOW TRANSACTIONS; {operation};"),
+        format!("{operation}; DESCRIBE TRANSACTION;"),
     ] {
         assert!(failed(&session.command(at(3, &query)).await));
     }
-    let commit = at(3, &format!("{OPERATION}; COMMIT;"));
+    let commit = at(3, &format!("{operation}; COMMIT;"));
     let outcome = session.command(commit).await;
     assert!(completed(&outcome), "{}", outcome.message);
     assert_eq!(
@@ -266,9 +260,8 @@ async fn several_statements_are_reported_one_by_one() {
 }
 
 // rule: X-4
-#[tokio::test]
-async fn stale_preview_leaves_transaction_open() {
-    let (node, mut session) = started().await;
+async fn stale_preview_leaves_transaction_open(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     begin(&mut session).await;
     let old = append(&mut session, 0, SCHEMA).await;
     let old = old.transaction_admission.unwrap().preview;
@@ -289,9 +282,8 @@ async fn stale_preview_leaves_transaction_open() {
 }
 
 // rule: X-3, N-2
-#[tokio::test]
-async fn failed_commit_names_operation() {
-    let (node, mut session) = started().await;
+async fn failed_commit_names_operation(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
     append(&mut session, 1, "CREATE RELAY x SCHEMA s UNBRANCHED;").await;
@@ -314,9 +306,8 @@ async fn failed_commit_names_operation() {
 }
 
 // rule: X-7
-#[tokio::test]
-async fn reverts_on_request_or_clean_close() {
-    let (node, mut session) = started().await;
+async fn reverts_on_request_or_clean_close(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
     let outcome = session.command(at(1, "REVERT;")).await;
@@ -352,9 +343,8 @@ async fn reverts_on_request_or_clean_close() {
 }
 
 // rule: X-8
-#[tokio::test]
-async fn transaction_expires_unless_it_is_renewed() {
-    let node = Node::start(&["--frozen-time", "--transaction-idle", "10m"])
+async fn transaction_expires_unless_it_is_renewed(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--frozen-time", "--transaction-idle", "10m"])
         .await
         .with_relay()
         .await;
@@ -383,9 +373,8 @@ async fn transaction_expires_unless_it_is_renewed() {
 }
 
 // rule
-#[tokio::test]
-async fn transaction_survives_session_loss() {
-    let (node, mut session) = started().await;
+async fn transaction_survives_session_loss(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     let started = command(Some("d"), "BEGIN;");
     let id = status(&session.command(started.clone()).await).transaction_id;
     let first = at(0, SCHEMA);
@@ -432,9 +421,8 @@ async fn transaction_survives_session_loss() {
 }
 
 // rule: X-6
-#[tokio::test]
-async fn takeover_is_reported_once() {
-    let (node, mut session) = started().await;
+async fn takeover_is_reported_once(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     let id = begin(&mut session).await;
     let mut other = Session::open_ready(&node.address(0)).await;
     attached(&mut other, &id).await;
@@ -459,27 +447,29 @@ async fn takeover_is_reported_once() {
 }
 
 // rule: X-6
-#[tokio::test]
-async fn attach_refusal_reasons() {
-    let node = Node::start(&[
-        "--user",
-        "ann",
-        "--password",
-        "a",
-        "--user",
-        "bob",
-        "--password",
-        "b",
-    ])
+async fn attach_refusal_reasons(protocol: ProtocolVersion) {
+    let node = Node::start(
+        protocol,
+        &[
+            "--user",
+            "ann",
+            "--password",
+            "a",
+            "--user",
+            "bob",
+            "--password",
+            "b",
+        ],
+    )
     .await
     .with_relay()
     .await;
     let path = "/nervix.session.Session/Exchange";
     // ann:a and bob:b
-    let mut ann = support::call(&node.address(0), path, Some("Basic YW5uOmE="))
+    let mut ann = crate::support::call(&node.address(0), path, Some("Basic YW5uOmE="))
         .await
         .unwrap_or_else(|status| panic!("{status:?}"));
-    let mut bob = support::call(&node.address(0), path, Some("Basic Ym9iOmI="))
+    let mut bob = crate::support::call(&node.address(0), path, Some("Basic Ym9iOmI="))
         .await
         .unwrap_or_else(|status| panic!("{status:?}"));
     let id = begin(&mut ann).await;
@@ -508,9 +498,11 @@ async fn attach_refusal_reasons() {
 }
 
 // rule: X-6, D-1
-#[tokio::test]
-async fn leader_change_detaches_transaction() {
-    let node = Node::start(&["--nodes", "3"]).await.with_relay().await;
+async fn leader_change_detaches_transaction(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--nodes", "3"])
+        .await
+        .with_relay()
+        .await;
     let mut first = Session::open_ready(&node.address(0)).await;
     let id = begin(&mut first).await;
     append(&mut first, 0, SCHEMA).await;
@@ -547,9 +539,8 @@ async fn leader_change_detaches_transaction() {
 }
 
 // rule: X-6
-#[tokio::test]
-async fn detached_is_reported_until_attach() {
-    let (node, mut session) = started().await;
+async fn detached_is_reported_until_attach(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     let id = begin(&mut session).await;
     node.post("transaction", json!({"action": "detach"})).await;
     for _ in 0..2 {
@@ -571,9 +562,8 @@ async fn detached_is_reported_until_attach() {
 }
 
 // rule: L-3, P-1, EC-1
-#[tokio::test]
-async fn refuses_and_counts_forbidden_requests() {
-    let node = Node::start(&[])
+async fn refuses_and_counts_forbidden_requests(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &[])
         .await
         .with_endpoints("PARALLEL MAX 4")
         .await;
@@ -632,7 +622,7 @@ async fn refuses_and_counts_forbidden_requests() {
         ingestor: "i".to_owned(),
         expected_fields: vec![RowField {
             name: "n".to_owned(),
-            field_type: support::batches::scalar(ScalarType::U32),
+            field_type: crate::support::batches::scalar(ScalarType::U32),
             nullable: false,
             sensitive: false,
         }],
@@ -665,9 +655,9 @@ async fn refuses_and_counts_forbidden_requests() {
 }
 
 // rule: X-4
-#[tokio::test]
-async fn inspection_lists_operations() {
-    let (_node, mut session) = started().await;
+async fn inspection_lists_operations(protocol: ProtocolVersion) {
+    let operation = allowed_operation(protocol);
+    let (_node, mut session) = started(protocol).await;
     assert!(matches!(
         inspect(&mut session, None, None).await,
         InspectionDisposition::InspectionRejected(it)
@@ -675,7 +665,7 @@ async fn inspection_lists_operations() {
     ));
     let id = begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
-    let outcome = append(&mut session, 1, &format!("{OPERATION};")).await;
+    let outcome = append(&mut session, 1, &format!("{operation};")).await;
     let preview = outcome.transaction_admission.unwrap().preview;
     let InspectionDisposition::TransactionInspected(inspected) =
         inspect(&mut session, Some(&id), Some(2)).await
@@ -731,9 +721,8 @@ async fn inspection_lists_operations() {
 }
 
 // rule: X-5, E-6
-#[tokio::test]
-async fn recovers_unknown_commit() {
-    let (node, mut session) = started().await;
+async fn recovers_unknown_commit(protocol: ProtocolVersion) {
+    let (node, mut session) = started(protocol).await;
     begin(&mut session).await;
     append(&mut session, 0, SCHEMA).await;
     let unknown =
@@ -752,4 +741,23 @@ async fn recovers_unknown_commit() {
         status(&outcome).state,
         TransactionState::TransactionCommitted
     );
+}
+
+test_each_protocol! {
+    begin_requires_domain_and_no_open_transaction,
+    commit_applies_appends_in_order,
+    refused_append_changes_nothing,
+    several_statements_are_reported_one_by_one,
+    stale_preview_leaves_transaction_open,
+    failed_commit_names_operation,
+    reverts_on_request_or_clean_close,
+    transaction_expires_unless_it_is_renewed,
+    transaction_survives_session_loss,
+    takeover_is_reported_once,
+    attach_refusal_reasons,
+    leader_change_detaches_transaction,
+    detached_is_reported_until_attach,
+    refuses_and_counts_forbidden_requests,
+    inspection_lists_operations,
+    recovers_unknown_commit,
 }

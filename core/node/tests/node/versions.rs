@@ -1,12 +1,4 @@
 //! Wire-level tests of the differences between protocol versions.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use nervix_wire::types::{
     BackupDownloadPart, ClientMessage, ClientRequest, CommandDisposition, DomainStatus, ErrorClass,
@@ -16,10 +8,10 @@ use nervix_wire::types::{
 };
 use nervix_wire::{decode_state_rows, Frame, Limits, ProtocolVersion};
 use serde_json::json;
-use support::archives::{begin, download, tar, upload, upload_start};
-use support::{call_with, command, subscribe, CallEnd, Node, Session};
 
-const NXEL_ARGS: [&str; 2] = ["--protocol", "nxel"];
+use crate::support::archives::{begin, download, tar, upload, upload_start};
+use crate::support::{call_with, command, subscribe, CallEnd, Node, Session};
+
 const UPLOAD: &str = "/nervix.session.Session/UploadResource";
 
 fn completed(disposition: &CommandDisposition) -> bool {
@@ -30,7 +22,7 @@ fn completed(disposition: &CommandDisposition) -> bool {
 #[tokio::test]
 async fn node_announces_limits_before_its_first_frame() {
     for (protocol, limits) in [("nxsm", None), ("nxel", Some(Limits::default()))] {
-        let node = Node::start(&["--protocol", protocol]).await;
+        let node = Node::spawn(&["--protocol", protocol]).await;
         let mut session = Session::open(&node.address(0)).await;
         assert_eq!(session.limits(), Ok(limits));
         let first = session.raw_frame().await.unwrap();
@@ -41,7 +33,10 @@ async fn node_announces_limits_before_its_first_frame() {
 // rule: F-6, F-7, F-10
 #[tokio::test]
 async fn session_keeps_initial_limits() {
-    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
+    let node = Node::start(ProtocolVersion::Nxel, &[])
+        .await
+        .with_relay()
+        .await;
     let mut before = Session::open_ready(&node.address(0)).await;
     let limits = json!({"node": "node-1", "frame": 1024, "transfer": 100_000, "string": 50_000});
     node.post("limits", limits).await;
@@ -91,7 +86,7 @@ async fn session_keeps_initial_limits() {
 // rule: F-10
 #[tokio::test]
 async fn injected_limit_defects() {
-    let node = Node::start(&NXEL_ARGS).await;
+    let node = Node::start(ProtocolVersion::Nxel, &[]).await;
     for damage in ["missing", "repeated", "malformed", "inconsistent"] {
         node.post("opening", json!({"limits": damage})).await;
         assert!(Session::open(&node.address(0)).await.limits().is_err());
@@ -100,7 +95,7 @@ async fn injected_limit_defects() {
     let mut session = Session::open(&node.address(0)).await;
     assert_eq!(session.limits(), Ok(None));
     assert_eq!(&session.raw_frame().await.unwrap()[4..8], b"NXEL");
-    let older = Node::start(&["--protocol", "nxsm"]).await;
+    let older = Node::start(ProtocolVersion::Nxsm, &[]).await;
     older.post("opening", json!({"limits": "all"})).await;
     let mut session = Session::open(&older.address(0)).await;
     assert_eq!(session.limits(), Ok(Some(Limits::default())));
@@ -110,7 +105,10 @@ async fn injected_limit_defects() {
 // rule: F-10
 #[tokio::test]
 async fn refuses_archive_with_different_limits() {
-    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
+    let node = Node::start(ProtocolVersion::Nxel, &[])
+        .await
+        .with_relay()
+        .await;
     node.execute(Some("d"), &["CREATE RESOURCE x;"]).await;
     let address = node.address(0);
     let mut silent = call_with(&address, UPLOAD, None, None).await.unwrap();
@@ -148,7 +146,7 @@ async fn identity_conflict_depends_on_version() {
         ("nxsm", UploadFailure::InstallationFailed),
         ("nxel", UploadFailure::IdentityConflict),
     ] {
-        let node = Node::start(&["--protocol", protocol])
+        let node = Node::spawn(&["--protocol", protocol])
             .await
             .with_relay()
             .await;
@@ -179,7 +177,10 @@ async fn refusal(session: &mut Session, request: ClientRequest) -> SubscriptionR
 // rule: S-1, S-7
 #[tokio::test]
 async fn subscription_refusal_reasons() {
-    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
+    let node = Node::start(ProtocolVersion::Nxel, &[])
+        .await
+        .with_relay()
+        .await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let opened = session.subscribe("CREATE SUBSCRIPTION s TO r;").await;
     let expecting = |schema| {
@@ -239,7 +240,7 @@ async fn subscription_refusal_reasons() {
 // rule: C-12
 #[tokio::test]
 async fn slow_request_reports_progress() {
-    let node = Node::start(&NXEL_ARGS).await;
+    let node = Node::start(ProtocolVersion::Nxel, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let asking = |request_id, interval| ClientMessage {
         request_id,
@@ -276,7 +277,7 @@ async fn status(session: &mut Session) -> DomainStatus {
 
 #[tokio::test]
 async fn stop_drains_batches_in_flight() {
-    let node = Node::start(&NXEL_ARGS)
+    let node = Node::start(ProtocolVersion::Nxel, &[])
         .await
         .with_endpoints("SEQUENTIAL")
         .await;
@@ -308,7 +309,10 @@ async fn stop_drains_batches_in_flight() {
 // rule: X-2
 #[tokio::test]
 async fn domains_are_stopped_outside_of_transactions() {
-    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
+    let node = Node::start(ProtocolVersion::Nxel, &[])
+        .await
+        .with_relay()
+        .await;
     let mut session = Session::open_ready(&node.address(0)).await;
     session.command(command(Some("d"), "BEGIN;")).await;
     let mut stop = command(Some("d"), "STOP;");
@@ -320,7 +324,7 @@ async fn domains_are_stopped_outside_of_transactions() {
 
 #[tokio::test]
 async fn show_create_uses_session_version() {
-    let node = Node::start(&["--nodes", "3", "--protocol", "nxsm,nxel,nxsm"]).await;
+    let node = Node::spawn(&["--nodes", "3", "--protocol", "nxsm,nxel,nxsm"]).await;
     let node = node.with_relay().await;
     node.execute(Some("d"), &["CREATE PARAMETRIZER b SCHEMA s TTL 10m;"])
         .await;
@@ -341,7 +345,10 @@ async fn show_create_uses_session_version() {
 // rule: B-17
 #[tokio::test]
 async fn failed_rows_emit_notice() {
-    let node = Node::start(&NXEL_ARGS).await.with_relay().await;
+    let node = Node::start(ProtocolVersion::Nxel, &[])
+        .await
+        .with_relay()
+        .await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let emitter = "CREATE CLIENT CONSUMER EMITTER e FROM r TO SCHEMA s
         MODE ACK SEQUENTIAL ACK TIMEOUT 60s
@@ -375,7 +382,7 @@ async fn failed_rows_emit_notice() {
 // rule: D-2
 #[tokio::test]
 async fn restart_changes_protocol() {
-    let node = Node::start(&["--protocol", "nxsm"])
+    let node = Node::start(ProtocolVersion::Nxsm, &[])
         .await
         .with_relay()
         .await;
@@ -391,7 +398,7 @@ async fn restart_changes_protocol() {
 // rule: A-5
 #[tokio::test]
 async fn download_redirects_to_holder() {
-    let node = Node::start(&["--nodes", "3", "--protocol", "nxel"]).await;
+    let node = Node::spawn(&["--nodes", "3", "--protocol", "nxel"]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let backup = command(None, "BACKUP CLUSTER TO 'all';");
     let reference = backup.execution_reference.clone();
@@ -430,7 +437,7 @@ fn page(result: StateInspectionResult) -> StateInspectionPage {
 
 #[tokio::test]
 async fn materialized_state_is_paged() {
-    let node = Node::start(&NXEL_ARGS).await;
+    let node = Node::start(ProtocolVersion::Nxel, &[]).await;
     node.execute(None, &["CREATE DOMAIN d;"]).await;
     let statements = [
         "CREATE SCHEMA k (desk STRING);",
@@ -512,7 +519,7 @@ async fn materialized_state_is_paged() {
 
 #[tokio::test]
 async fn nxsm_refuses_newer_types() {
-    let node = Node::start(&["--protocol", "nxsm"])
+    let node = Node::start(ProtocolVersion::Nxsm, &[])
         .await
         .with_relay()
         .await;

@@ -1,7 +1,7 @@
 //! The parts of Plexus that the loopback node does not support, by their first words.
 
 /// Whole statements, looked up where a statement begins.
-pub const STATEMENTS: &[&str] = &[
+pub(crate) const STATEMENTS: &[&str] = &[
     "ALTER BRANCH",
     "ALTER CLIENT",
     "ALTER CLUSTER",
@@ -26,7 +26,7 @@ pub const STATEMENTS: &[&str] = &[
 ];
 
 /// Kinds of models. Completion offers them, as a server does.
-pub const MODELS: &[&str] = &[
+pub(crate) const MODELS: &[&str] = &[
     "CLIENT",
     "CODEC",
     "CORRELATOR",
@@ -49,8 +49,8 @@ pub const MODELS: &[&str] = &[
     "WIRE JSON SCHEMA",
 ];
 
-/// Other words, looked up with `MODELS` at a word that does not fit. Names may be any of them.
-pub const PARTS: &[&str] = &[
+/// Other keywords, checked with `MODELS` only after a syntax error, because they are valid names.
+pub(crate) const PARTS: &[&str] = &[
     "LOOKUP",
     "USER",
     // Sources and sinks.
@@ -80,7 +80,7 @@ pub const PARTS: &[&str] = &[
 ];
 
 /// Expressions, looked up where an operand begins.
-pub const EXPRESSIONS: &[&str] = &[
+pub(crate) const EXPRESSIONS: &[&str] = &[
     "CASE",
     "IF",
     "JSON_EXISTS",
@@ -91,6 +91,6 @@ pub const EXPRESSIONS: &[&str] = &[
 ];
 
 /// Returns the message that refuses an unsupported feature.
-pub fn message(feature: &str) -> String {
+pub(crate) fn message(feature: &str) -> String {
     format!("the loopback node does not support {feature}; try this on a Nervix server")
 }

@@ -15,7 +15,7 @@ use super::{call, command, reference, CallEnd, Node, Session};
 const BLOCK: usize = 512;
 
 /// Builds a tar entry: a header and its content.
-pub fn entry(name: &str, kind: u8, content: &[u8]) -> Vec<u8> {
+pub(crate) fn entry(name: &str, kind: u8, content: &[u8]) -> Vec<u8> {
     let mut header = vec![0; BLOCK];
     header[..name.len()].copy_from_slice(name.as_bytes());
     header[100..107].copy_from_slice(b"0000644");
@@ -31,20 +31,20 @@ pub fn entry(name: &str, kind: u8, content: &[u8]) -> Vec<u8> {
 }
 
 /// A tar of regular files.
-pub fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
+pub(crate) fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
     let entries = files
         .iter()
         .map(|(name, content)| entry(name, b'0', content));
     finish_tar(entries.collect())
 }
 
-pub fn finish_tar(entries: Vec<Vec<u8>>) -> Vec<u8> {
+pub(crate) fn finish_tar(entries: Vec<Vec<u8>>) -> Vec<u8> {
     let mut tar = entries.concat();
     tar.resize(tar.len() + 2 * BLOCK, 0);
     tar
 }
 
-pub fn upload_start(identity: &str, archive: &[u8]) -> UploadStart {
+pub(crate) fn upload_start(identity: &str, archive: &[u8]) -> UploadStart {
     UploadStart {
         request_id: 7,
         domain: "d".to_owned(),
@@ -54,7 +54,7 @@ pub fn upload_start(identity: &str, archive: &[u8]) -> UploadStart {
     }
 }
 
-pub async fn begin(address: &str, method: &str) -> Session {
+pub(crate) async fn begin(address: &str, method: &str) -> Session {
     begin_as(address, method, None).await
 }
 
@@ -66,13 +66,13 @@ async fn begin_as(address: &str, method: &str, credentials: Option<&str>) -> Ses
 }
 
 impl Session {
-    pub async fn send_upload(&mut self, part: UploadPart) {
+    pub(crate) async fn send_upload(&mut self, part: UploadPart) {
         let frame = encode_upload(&UploadMessage { part }).unwrap();
         self.send_raw(0, &frame).await;
     }
 
     /// Sends an archive in frames of 1,000 bytes.
-    pub async fn send_upload_chunks(&mut self, archive: &[u8]) {
+    pub(crate) async fn send_upload_chunks(&mut self, archive: &[u8]) {
         for chunk in archive.chunks(1000) {
             let bytes = chunk.to_vec().into();
             self.send_upload(UploadPart::UploadChunk(UploadChunk { bytes }))
@@ -80,24 +80,24 @@ impl Session {
         }
     }
 
-    pub async fn send_restore(&mut self, part: RestorePart) {
+    pub(crate) async fn send_restore(&mut self, part: RestorePart) {
         let frame = encode_restore(&RestoreMessage { part }).unwrap();
         self.send_raw(0, &frame).await;
     }
 
-    pub async fn restore_reply(&mut self) -> Result<RestoreReply, CallEnd> {
+    pub(crate) async fn restore_reply(&mut self) -> Result<RestoreReply, CallEnd> {
         let frame = self.raw_frame().await?;
         Ok(decode_restore_reply(&frame).unwrap())
     }
 
-    pub async fn upload_reply(&mut self) -> Result<UploadReply, CallEnd> {
+    pub(crate) async fn upload_reply(&mut self) -> Result<UploadReply, CallEnd> {
         let frame = self.raw_frame().await?;
         Ok(decode_upload_reply(&frame).unwrap())
     }
 }
 
 /// Uploads an archive and returns the reply.
-pub async fn upload(
+pub(crate) async fn upload(
     address: &str,
     start: &UploadStart,
     archive: &[u8],
@@ -111,11 +111,11 @@ pub async fn upload(
 }
 
 /// Every frame of a download, and how the call ended.
-pub async fn download(address: &str, reference: &str) -> (Vec<BackupDownloadPart>, CallEnd) {
+pub(crate) async fn download(address: &str, reference: &str) -> (Vec<BackupDownloadPart>, CallEnd) {
     download_as(address, reference, None).await
 }
 
-pub async fn download_as(
+pub(crate) async fn download_as(
     address: &str,
     reference: &str,
     credentials: Option<&str>,
@@ -137,7 +137,7 @@ pub async fn download_as(
 }
 
 /// Concatenates the chunks of a download.
-pub fn joined(parts: &[BackupDownloadPart]) -> Vec<u8> {
+pub(crate) fn joined(parts: &[BackupDownloadPart]) -> Vec<u8> {
     let chunks = parts.iter().filter_map(|part| match part {
         BackupDownloadPart::BackupArchiveChunk(chunk) => Some(&chunk.bytes[..]),
         _ => None,
@@ -145,7 +145,7 @@ pub fn joined(parts: &[BackupDownloadPart]) -> Vec<u8> {
     chunks.collect::<Vec<_>>().concat()
 }
 
-pub fn restore_start(statement: &str, archive: &[u8]) -> RestoreStart {
+pub(crate) fn restore_start(statement: &str, archive: &[u8]) -> RestoreStart {
     RestoreStart {
         request_id: 7,
         execution_reference: reference(),
@@ -157,7 +157,7 @@ pub fn restore_start(statement: &str, archive: &[u8]) -> RestoreStart {
     }
 }
 
-pub async fn restore(
+pub(crate) async fn restore(
     address: &str,
     start: &RestoreStart,
     archive: &[u8],
@@ -165,7 +165,7 @@ pub async fn restore(
     restore_as(address, start, archive, None).await
 }
 
-pub async fn restore_as(
+pub(crate) async fn restore_as(
     address: &str,
     start: &RestoreStart,
     archive: &[u8],
@@ -184,7 +184,11 @@ pub async fn restore_as(
 }
 
 /// Runs one command in a new session.
-pub async fn command_as(node: &Node, credentials: Option<&str>, query: &str) -> CommandOutcome {
+pub(crate) async fn command_as(
+    node: &Node,
+    credentials: Option<&str>,
+    query: &str,
+) -> CommandOutcome {
     let mut session = begin_as(&node.address(0), "Exchange", credentials).await;
     session.command(command(None, query)).await
 }

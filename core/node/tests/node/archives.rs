@@ -1,12 +1,4 @@
 //! Wire-level tests of uploads, backups and restores.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use nervix_wire::types::{
     BackupArchiveStart, BackupArchiveSummary, BackupCutKind, BackupDownloadFailure,
@@ -16,16 +8,18 @@ use nervix_wire::types::{
     RestoreReport, RestoreStart, RestoreStepKind, RestoreStepOutcome, RestoreUploadFailure,
     UploadDisposition, UploadFailed, UploadFailure, UploadPart, UploadReply, UploadStart,
 };
+use nervix_wire::ProtocolVersion;
 use serde_json::json;
-use support::archives::{
+
+use crate::support::archives::{
     begin, command_as, download, download_as, entry, finish_tar, joined, restore, restore_as,
     restore_start, tar, upload, upload_start,
 };
-use support::{call, command, CallEnd, Node, Session};
+use crate::support::{call, command, CallEnd, Node, Session};
 
 /// A node whose domain `d` declares the resource `x`.
-async fn with_resource(arguments: &[&str]) -> Node {
-    let node = Node::start(arguments).await;
+async fn with_resource(protocol: ProtocolVersion, arguments: &[&str]) -> Node {
+    let node = Node::start(protocol, arguments).await;
     node.execute(None, &["CREATE UNPACED DOMAIN d;"]).await;
     node.execute(Some("d"), &["CREATE RESOURCE x;"]).await;
     node
@@ -46,9 +40,8 @@ fn failed(reply: &UploadReply) -> &UploadFailed {
 }
 
 // rule: U-1, U-3
-#[tokio::test]
-async fn upload_creates_next_version() {
-    let node = with_resource(&[]).await;
+async fn upload_creates_next_version(protocol: ProtocolVersion) {
+    let node = with_resource(protocol, &[]).await;
     let address = node.address(0);
     let long = format!("{}/file", "n".repeat(150));
     let archive = finish_tar(vec![
@@ -96,9 +89,8 @@ async fn upload_creates_next_version() {
 }
 
 // rule: U-2, U-4, U-5
-#[tokio::test]
-async fn upload_identity_is_bound_to_archive() {
-    let node = with_resource(&[]).await;
+async fn upload_identity_is_bound_to_archive(protocol: ProtocolVersion) {
+    let node = with_resource(protocol, &[]).await;
     let address = node.address(0);
     let archive = tar(&[("a", b"1")]);
     let start = upload_start("upload", &archive);
@@ -110,7 +102,7 @@ async fn upload_identity_is_bound_to_archive() {
         .await
         .unwrap();
     let other = failed(&other);
-    let expected = match support::NXEL {
+    let expected = match protocol == ProtocolVersion::Nxel {
         true => UploadFailure::IdentityConflict,
         false => UploadFailure::InstallationFailed,
     };
@@ -119,9 +111,8 @@ async fn upload_identity_is_bound_to_archive() {
 }
 
 // rule: U-1, U-4
-#[tokio::test]
-async fn invalid_upload_installs_nothing() {
-    let node = with_resource(&[]).await;
+async fn invalid_upload_installs_nothing(protocol: ProtocolVersion) {
+    let node = with_resource(protocol, &[]).await;
     let address = node.address(0);
     let archive = tar(&[("a", b"1")]);
     let start = upload_start("upload", &archive);
@@ -163,9 +154,8 @@ async fn invalid_upload_installs_nothing() {
 }
 
 // rule: U-4
-#[tokio::test]
-async fn follower_redirects_upload_at_start() {
-    let node = with_resource(&["--nodes", "3"]).await;
+async fn follower_redirects_upload_at_start(protocol: ProtocolVersion) {
+    let node = with_resource(protocol, &["--nodes", "3"]).await;
     let mut call = begin(&node.address(1), "UploadResource").await;
     let start = upload_start("upload", &[0; 1024]);
     call.send_upload(UploadPart::UploadStart(start)).await;
@@ -178,9 +168,8 @@ async fn follower_redirects_upload_at_start() {
 }
 
 // rule: T-4
-#[tokio::test]
-async fn every_call_needs_credentials() {
-    let node = Node::start(&["--password", "secret"]).await;
+async fn every_call_needs_credentials(protocol: ProtocolVersion) {
+    let node = Node::start(protocol, &["--password", "secret"]).await;
     for method in ["UploadResource", "DownloadBackup", "RestoreBackup"] {
         let path = format!("/nervix.session.Session/{method}");
         let mut refused = call(&node.address(0), &path, None).await.unwrap();
@@ -189,9 +178,8 @@ async fn every_call_needs_credentials() {
 }
 
 // rule: U-3, U-4, U-5
-#[tokio::test]
-async fn injected_upload_faults() {
-    let node = with_resource(&[]).await;
+async fn injected_upload_faults(protocol: ProtocolVersion) {
+    let node = with_resource(protocol, &[]).await;
     let address = node.address(0);
     let archive = tar(&[("a", b"1")]);
     let mut identities = (1..).map(|number| format!("upload-{number}"));
@@ -248,8 +236,8 @@ async fn injected_upload_faults() {
 // ---- backups
 
 /// A cluster with one running domain `d`: a relay, and one version of the resource `x`.
-async fn with_content(arguments: &[&str]) -> Node {
-    let node = Node::start(arguments).await.with_relay().await;
+async fn with_content(protocol: ProtocolVersion, arguments: &[&str]) -> Node {
+    let node = Node::start(protocol, arguments).await.with_relay().await;
     node.execute(Some("d"), &["CREATE RESOURCE x;"]).await;
     let archive = tar(&[("a", b"1")]);
     let start = upload_start("upload", &archive);
@@ -284,9 +272,8 @@ async fn fetch_archive(node: &Node, statement: &str) -> Vec<u8> {
 }
 
 // rule
-#[tokio::test]
-async fn backup_downloads_once_and_matches_summary() {
-    let node = with_content(&["--frozen-time"]).await;
+async fn backup_downloads_once_and_matches_summary(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &["--frozen-time"]).await;
     node.execute(None, &["CREATE UNPACED DOMAIN c;"]).await;
     let (reference, summary) = back_up(&node, "BACKUP CLUSTER TO 'all';").await;
     assert_eq!(summary.users, Some(0));
@@ -329,9 +316,8 @@ async fn backup_downloads_once_and_matches_summary() {
 }
 
 // rule: A-1
-#[tokio::test]
-async fn backup_uses_requested_cut() {
-    let node = with_content(&[]).await;
+async fn backup_uses_requested_cut(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &[]).await;
     for (clause, kind, resources, sections) in [
         ("", BackupCutKind::Quiesced, BackupResources::Included, 2),
         (
@@ -371,9 +357,8 @@ async fn backup_uses_requested_cut() {
 }
 
 // rule: A-8, E-3
-#[tokio::test]
-async fn backup_retry_may_change_file_but_not_scope() {
-    let node = with_content(&[]).await;
+async fn backup_retry_may_change_file_but_not_scope(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &[]).await;
     let mut session = Session::open_ready(&node.address(0)).await;
     let first = command(Some("d"), "BACKUP DOMAIN d TO 'a';");
     let original = completed(session.command(first.clone()).await);
@@ -398,21 +383,20 @@ async fn backup_retry_may_change_file_but_not_scope() {
 }
 
 // rule: A-5
-#[tokio::test]
-async fn archive_is_retained_for_owner_until_expiry() {
-    let node = with_content(&["--nodes", "3", "--frozen-time"]).await;
+async fn archive_is_retained_for_owner_until_expiry(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &["--nodes", "3", "--frozen-time"]).await;
     let (reference, _) = back_up(&node, "BACKUP CLUSTER TO 'all';").await;
     let (followed, _) = download(&node.address(1), &reference).await;
     assert!(match followed.as_slice() {
-        [BackupDownloadPart::BackupArchiveHolder(_)] => support::NXEL,
-        [BackupDownloadPart::LeaderRedirect(_)] => !support::NXEL,
+        [BackupDownloadPart::BackupArchiveHolder(_)] => protocol == ProtocolVersion::Nxel,
+        [BackupDownloadPart::LeaderRedirect(_)] => protocol == ProtocolVersion::Nxsm,
         _ => false,
     });
     let address = node.address(0);
     // ann:
     let other = download_as(&address, &reference, Some("Basic YW5uOg==")).await;
     assert_eq!(failure(&other.0), BackupDownloadFailure::NotOwner);
-    let (never, _) = download(&address, &support::reference()).await;
+    let (never, _) = download(&address, &crate::support::reference()).await;
     assert_eq!(failure(&never), BackupDownloadFailure::NotRetained);
     let (malformed, _) = download(&address, "no reference").await;
     assert_eq!(failure(&malformed), BackupDownloadFailure::InvalidRequest);
@@ -422,9 +406,8 @@ async fn archive_is_retained_for_owner_until_expiry() {
 }
 
 // rule
-#[tokio::test]
-async fn injected_download_faults() {
-    let node = with_content(&[]).await;
+async fn injected_download_faults(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &[]).await;
     let address = node.address(0);
     let (reference, summary) = back_up(&node, "BACKUP CLUSTER TO 'all';").await;
     let arm = |mut fault: serde_json::Value| {
@@ -478,12 +461,11 @@ fn steps(report: &RestoreReport) -> Vec<(RestoreStepKind, RestoreStepOutcome)> {
 }
 
 // rule: RP-1, RP-3, RP-4
-#[tokio::test]
-async fn restore_resumes_generation() {
-    let from = with_content(&[]).await;
+async fn restore_resumes_generation(protocol: ProtocolVersion) {
+    let from = with_content(protocol, &[]).await;
     from.execute(Some("d"), &["STOP;", "START;"]).await;
     let archive = fetch_archive(&from, "BACKUP CLUSTER TO 'all';").await;
-    let node = Node::start(&[]).await;
+    let node = Node::start(protocol, &[]).await;
     let address = node.address(0);
 
     let planned = restore_start("RESTORE CLUSTER FROM 'all' RESUME DRY RUN;", &archive);
@@ -530,9 +512,8 @@ async fn restore_resumes_generation() {
 }
 
 // rule: RP-2, RP-4, RP-5
-#[tokio::test]
-async fn restore_is_recovered_at_start() {
-    let node = with_content(&[]).await;
+async fn restore_is_recovered_at_start(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &[]).await;
     let address = node.address(0);
     let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
     let start = restore_start("RESTORE DOMAIN d AS e FROM 'd';", &archive);
@@ -565,9 +546,8 @@ async fn restore_is_recovered_at_start() {
 }
 
 // rule: RP-1, RP-4
-#[tokio::test]
-async fn invalid_restore_changes_nothing() {
-    let node = with_content(&[]).await;
+async fn invalid_restore_changes_nothing(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &[]).await;
     let address = node.address(0);
     let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
     let statement = "RESTORE DOMAIN d AS e FROM $$it's$$;";
@@ -622,9 +602,8 @@ async fn invalid_restore_changes_nothing() {
 }
 
 // rule: RP-4
-#[tokio::test]
-async fn failed_restore_keeps_only_applied_steps() {
-    let node = with_content(&[]).await;
+async fn failed_restore_keeps_only_applied_steps(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &[]).await;
     let address = node.address(0);
     let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
 
@@ -663,19 +642,18 @@ async fn failed_restore_keeps_only_applied_steps() {
 }
 
 // rule: RP-4
-#[tokio::test]
-async fn restore_handles_existing_users() {
+async fn restore_handles_existing_users(protocol: ProtocolVersion) {
     let accounts = ["--password", "a", "--user", "ann", "--password", "b"];
     // default:a
     let default = Some("Basic ZGVmYXVsdDph");
-    let from = Node::start(&accounts).await;
+    let from = Node::start(protocol, &accounts).await;
     let archive = {
         let outcome = command_as(&from, default, "BACKUP CLUSTER TO 'all';").await;
         assert_eq!(outcome.backup.unwrap().users, Some(2));
         let reference = outcome.execution_reference;
         joined(&download_as(&from.address(0), &reference, default).await.0)
     };
-    let node = Node::start(&["--password", "a"]).await;
+    let node = Node::start(protocol, &["--password", "a"]).await;
     for (clause, expected) in [
         ("", None),
         (" ON EXISTING USER SKIP", Some((1, 1, 0))),
@@ -699,9 +677,8 @@ async fn restore_handles_existing_users() {
 }
 
 // rule: RP-3, RP-4, RP-5
-#[tokio::test]
-async fn injected_restore_faults() {
-    let node = with_content(&[]).await;
+async fn injected_restore_faults(protocol: ProtocolVersion) {
+    let node = with_content(protocol, &[]).await;
     let address = node.address(0);
     let archive = fetch_archive(&node, "BACKUP DOMAIN d TO 'd';").await;
     let start = restore_start("RESTORE DOMAIN d AS e FROM 'd';", &archive);
@@ -728,4 +705,24 @@ async fn injected_restore_faults() {
     let again = restored(restore(&address, &start, &archive).await.unwrap());
     assert_ne!(again.execution_reference, start.execution_reference);
     assert_eq!(completed(again).origin, OutcomeOrigin::Recovered);
+}
+
+test_each_protocol! {
+    upload_creates_next_version,
+    upload_identity_is_bound_to_archive,
+    invalid_upload_installs_nothing,
+    follower_redirects_upload_at_start,
+    every_call_needs_credentials,
+    injected_upload_faults,
+    backup_downloads_once_and_matches_summary,
+    backup_uses_requested_cut,
+    backup_retry_may_change_file_but_not_scope,
+    archive_is_retained_for_owner_until_expiry,
+    injected_download_faults,
+    restore_resumes_generation,
+    restore_is_recovered_at_start,
+    invalid_restore_changes_nothing,
+    failed_restore_keeps_only_applied_steps,
+    restore_handles_existing_users,
+    injected_restore_faults,
 }
