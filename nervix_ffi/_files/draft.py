@@ -20,7 +20,7 @@ from nervix_ffi.errors import DataError
 
 @dataclass
 class _Column:
-    """What is known about a column from the rows scanned so far."""
+    """The properties of a column, inferred from the rows scanned so far."""
 
     name: str
     field_name: str

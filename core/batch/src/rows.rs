@@ -58,7 +58,7 @@ impl Batch {
     /// Concatenates events, which must share a schema.
     ///
     /// # Errors
-    /// As [`Batch::of_rows`]. Also fails if `events` is empty.
+    /// As [`Batch::from_rows`]. Also fails if `events` is empty.
     pub fn from_events(events: &[&CheckedRows]) -> Result<Self, Refusal> {
         let first = events
             .first()
