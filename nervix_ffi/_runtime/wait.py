@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from nervix_ffi._native.handle import SLICES, Call, Handle
 from nervix_ffi._native.library import lib
 from nervix_ffi._native.marshal import Out, check
-from nervix_ffi._runtime import adapter as _adapter
+from nervix_ffi._runtime.adapter import calls
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
@@ -26,7 +26,7 @@ def milliseconds(seconds: float) -> int:
 
 def _token(deadline: Deadline) -> CData:
     if not SLICES:
-        return _adapter.new_token(deadline)
+        return calls.new_token(deadline)
     out = Out("nx_cancel", lib.nx_cancel_free)
     check(lib.nxx_cancel_in_slices(SLICE_MS, milliseconds(deadline.remaining()), out.address))
     return out.take()
@@ -46,12 +46,12 @@ def wait(
         function: The C function.
         deadline: The deadline and the cancel token.
         *arguments: The other arguments, with TOKEN in place of the native token.
-        between: Called after each slice while the call is pending.
+        between: Called after each slice while the call is pending. Another library has no slices.
     """
     call = Call(handle, function, deadline, arguments, _token(deadline))
     try:
         if not SLICES:
-            _adapter.run(call.poll, call.stop, deadline, between)
+            calls.run(call.poll, call.stop, deadline)
             return
         while not call.poll():
             if between is not None:

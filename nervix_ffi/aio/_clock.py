@@ -11,7 +11,7 @@ from nervix_ffi._data.values import from_datetime, to_datetime
 from nervix_ffi._enum import enum_or_int
 from nervix_ffi._native.deadline import CancelToken, Deadline
 from nervix_ffi._native.handle import TOKEN, Handle
-from nervix_ffi._native.library import ffi, lib, library
+from nervix_ffi._native.library import ffi, lib
 from nervix_ffi._native.marshal import NULL, Out, call_with_outputs, check, encode
 from nervix_ffi._results.clock_events import (
     PACING,
@@ -29,6 +29,7 @@ from nervix_ffi.errors import ClosedError, CommandFailed, Error, InvalidArgument
 
 if TYPE_CHECKING:
     from nervix_ffi._ffi import CData
+    from nervix_ffi.aio._execution import Execution
     from nervix_ffi.aio._session import Session
 
 
@@ -221,12 +222,11 @@ class Clock(Stream[ClockEvent]):
 
     _closed_message = "the clock is no longer attached; attach it again"
 
-    def __init__(self, session: Session, domain: str, pointer: CData) -> None:
+    def __init__(self, session: Session, domain: str, pointer: CData, detach: Execution) -> None:
         self._session = session
         self._pointer = pointer
         self._events = Source("nx_clock_event", lib.nx_clock_event_release)
-        # Prepared now, because another library can only address the selected domain.
-        self._detach = session._prepare("DETACH DOMAIN CLOCK;", domain)
+        self._detach = detach
         self.domain = domain
 
     def __repr__(self) -> str:
@@ -307,7 +307,7 @@ class Clock(Stream[ClockEvent]):
 
     def _detach_later(self) -> None:
         """Detach in the background, unless another Clock follows the same domain."""
-        if library().bundled and self._is_attached():
+        if self._is_attached():
             lib.nxx_execution_abandon(self._detach._pointer)
 
     async def _wait(self, deadline: Deadline) -> ClockEvent | None:

@@ -59,8 +59,10 @@ async def run_statements(
         for statement in statements:
             domain = None if statement.selects else domain
             execution = session._prepare(statement.text, domain, line=statement.line)
-            if statement.kind in BOUNDARIES:
-                begun = execution if statement.kind == "BEGIN" else None
+            if statement.kind == "BEGIN":
+                begun = begun or execution
+            elif statement.kind in BOUNDARIES:
+                begun = None
             with naming_file(statement.file):
                 outcomes.append(await execution.run(cancel=cancel))
             if on_outcome is not None:
@@ -68,6 +70,8 @@ async def run_statements(
     except BaseException as error:
         if isinstance(error, CommandFailed):
             error.preceding = _list_effects(statements, outcomes)
+            if error.execution is begun:  # It was refused, so any transaction is the caller's.
+                begun = None
         if begun is not None:
             try:
                 with suppress(Error):

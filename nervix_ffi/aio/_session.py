@@ -57,6 +57,7 @@ from nervix_ffi.errors import (
     Error,
     InvalidArgumentError,
     RejectedError,
+    UnsupportedError,
 )
 
 if TYPE_CHECKING:
@@ -172,7 +173,7 @@ class Session:
         self._settings = settings
         self._notices = self._handle.log.notices if self._handle.log else deque[Notice]()
         self._last_status: dict[str, Any] = {"counts": {}}
-        #: The extra sessions that ``_for_domain`` opened.
+        #: The extra sessions that ``_prepare_for_domain`` opened.
         self._siblings: dict[str, Session] = {}
         self._events = Source("nx_event", lib.nx_event_release)
         self._clock_events = Source("nx_clock_event", lib.nx_clock_event_release)
@@ -279,10 +280,10 @@ class Session:
         return None
 
     def _status(self) -> dict[str, Any]:
+        require("nxx_session_status", "the connection status")
         log = self._handle.log
         if self.closed:
             return self._last_status | {"connection": "closed"}
-        require("nxx_session_status", "the connection status")
         self._handle.read_log()
         out = Out("nxx_text", lib.nxx_text_free)
         check(lib.nxx_session_status(self._handle.pointer, out.address))
@@ -297,13 +298,18 @@ class Session:
             self._settings if domain is None else replace(self._settings, domain=domain), deadline
         )
 
-    async def _for_domain(self, domain: str, deadline: Deadline) -> Session:
-        """Return a session that can address a domain. Another library needs it to be selected."""
-        if library().bundled or domain == self.domain:
-            return self
+    async def _prepare_for_domain(
+        self, query: str, domain: str, deadline: Deadline
+    ) -> tuple[Session, Execution]:
+        """Prepare a command on this session, or on a sibling if it cannot address the domain."""
+        with suppress(UnsupportedError):  # Another library only addresses the selected domain.
+            return self, self._prepare(query, domain)
         if domain not in self._siblings:
             self._siblings.setdefault(domain, await self._open_sibling(deadline, domain))
-        return self._siblings[domain]
+        sibling = self._siblings[domain]
+        if self.closed:  # It was closed while the sibling connected.
+            await sibling.close()
+        return sibling, sibling._prepare(query, domain)
 
     # Commands
 
@@ -744,7 +750,8 @@ class Session:
         """
         name, deadline = self._resolve_domain(domain), Deadline(timeout, cancel)
         data = encode(name, "the domain")
-        owner = await self._for_domain(name, deadline)
+        # Prepared now, because use() may select another domain before the clock is closed.
+        owner, detach = await self._prepare_for_domain("DETACH DOMAIN CLOCK;", name, deadline)
         out = Out("nxx_clock", lib.nxx_clock_free)
         try:
             await wait(
@@ -755,7 +762,7 @@ class Session:
                 del out
                 lib.nxx_execution_abandon(self._prepare("ATTACH DOMAIN CLOCK;", name)._pointer)
             raise
-        return Clock(owner, name, out.take())
+        return Clock(owner, name, out.take(), detach)
 
     def domain_clock(self, domain: str | None = None) -> ClockReading | None:
         """Read a domain's clock without waiting (Client manual, B-11).
@@ -917,13 +924,8 @@ class Session:
 
     async def _show(self, target: str, domain: str, deadline: Deadline) -> str:
         """Return the reply to SHOW CREATE."""
-        session = await self._for_domain(domain, deadline)
-        outcome = await session.execute(
-            f"SHOW CREATE {target};",
-            domain=domain,
-            timeout=deadline.remaining(),
-            cancel=deadline.cancel,
-        )
+        _, show = await self._prepare_for_domain(f"SHOW CREATE {target};", domain, deadline)
+        outcome = await show.run(timeout=deadline.remaining(), cancel=deadline.cancel)
         return outcome.message
 
     async def relay_state(

@@ -22,6 +22,7 @@ from rich.text import Text
 from nervix_ffi import CommandFailed, Error, Execution, Outcome, Session
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.lexer import identifier, redact, tokenize
+from nervix_ffi._native.marshal import require
 from nervix_ffi._results.snapshot import keywords_for
 from nervix_ffi.cli._common import UNKNOWN, exit_status, open_session
 from nervix_ffi.cli._graph import render_tree
@@ -293,6 +294,7 @@ def _keys() -> KeyBindings:
 
 def shell(connect_options: dict[str, Any]) -> None:
     """Connect and run the shell."""
+    require("nxx_session_status", "the interactive shell")
     with open_session(connect_options, needs_domain=False) as session:
         out.print(
             Text(

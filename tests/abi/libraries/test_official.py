@@ -23,6 +23,11 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
     outcome = execution.run()
     node.control("publish", domain="shop", relay="sales", rows=ROWS)
     event = session.next_event()
+    session.use("simulation")
+    begin_elsewhere = session.prepare("BEGIN;")
+    session.use("shop")
+    closed = nervix.connect(node.uri)
+    closed.close()
     for call in (
         session.transaction,
         session.stats,
@@ -30,6 +35,10 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
         session.next_notice,
         session.domains,
         lambda: nervix.connect(node.uri, keepalive_interval=5),
+        lambda: nervix.connect(node.uri, retry_timeout=86_401),
+        lambda: closed.server,
+        lambda: session.list_names("resource"),
+        begin_elsewhere.run,
         event.to_arrow,
         lambda: session.server,
         lambda: session.connection_state,
@@ -56,7 +65,7 @@ def test_session_extensions_are_refused(nervix: Any, node: LoopbackNode, session
 
 
 def test_deadline_beyond_the_limit(nervix: Any, session: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(nervix._adapter, "MAX_DEADLINE_S", -1)
+    monkeypatch.setattr(nervix._adapter.calls, "MAX_DEADLINE_S", -1)
     with pytest.raises(nervix.DeadlineError):
         BackgroundCall(lambda: session.next_event(timeout=0.01)).result()
 
@@ -71,10 +80,10 @@ def test_reads_outlast_an_outage(
         node.control("publish", domain="shop", relay="sales", rows=ROWS)
         for read in (session.next_event, session.next_clock_event, lambda: ledger.next().ack()):
             outages.value = 3
-            monkeypatch.setattr(nervix._adapter, "MIN_OUTAGE_S", 3600)
+            monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 3600)
             with pytest.raises(nervix.ConnectError):
                 read()
-            monkeypatch.setattr(nervix._adapter, "MIN_OUTAGE_S", 0)
+            monkeypatch.setattr(nervix._adapter.calls, "MIN_OUTAGE_S", 0)
             read()
             assert outages.value == 0
 

@@ -91,6 +91,24 @@ def test_scripts(nervix: Any, session: Any) -> None:
     assert (session.domain, session.list_names("schema")) == ("simulation", ["one", "two"])
 
 
+def test_script_reverts_only_its_own_transaction(nervix: Any, session: Any) -> None:
+    with pytest.raises(nervix.CommandFailed):
+        session.run_script("BEGIN; CREATE SCHEMA reverted (n I64); BEGIN;")
+    session.execute("BEGIN;")
+    session.execute("CREATE SCHEMA kept (n I64);")
+    with pytest.raises(nervix.CommandFailed):
+        session.run_script("BEGIN; COMMIT;")
+    session.execute("COMMIT;")
+    assert session.list_names("schema") == ["kept", "sale"]
+
+
+def test_explicit_domain_during_use(session: Any) -> None:
+    uses = BackgroundCall(lambda: [session.use(name) for name in ["shop", "simulation"] * 30])
+    for _ in range(5):
+        session.open_producer("till", domain="shop").close()
+    uses.result()
+
+
 def test_rows_follow_use(nervix: Any, node: LoopbackNode) -> None:
     with nervix.connect(node.uri) as session:
         assert session.domain is None
@@ -192,6 +210,48 @@ def test_clock_events(nervix: Any, session: Any) -> None:
     assert (list(clock), session.domain_clock("shop")) == ([], None)
     with pytest.raises(nervix.RejectedError):
         session.attach_clock("missing")
+
+
+def test_session_reader_leaves_events_to_clock(nervix: Any, session: Any) -> None:
+    cancel = nervix.CancelToken()
+    read = BackgroundCall(lambda: session.next_clock_event(cancel=cancel))
+    with session.attach_clock() as clock:
+        session.execute("STOP;")
+        assert clock.next(timeout=TIMEOUT_S).state.name == "STOPPED"
+        cancel.trigger()
+        with pytest.raises(nervix.CancelledError):
+            read.result()
+        session.execute("START;")
+        assert clock.next(timeout=TIMEOUT_S).generation == 2
+
+
+def test_exception_detaches_clock(nervix: Any, session: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(nervix._adapter.sessions, "DETACH_TIMEOUT_S", TIMEOUT_S)
+    with suppress(KeyError), session.attach_clock() as clock:
+        raise KeyError
+    assert BackgroundCall(lambda: list(clock)).result() == []
+
+
+def test_interrupted_detach_ends_clock(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    clock, cancel = session.attach_clock(), nervix.CancelToken()
+    node.control("delay", kind="DetachDomainClockRequest", when="after")
+    detach = BackgroundCall(lambda: session.execute("DETACH DOMAIN CLOCK;", cancel=cancel))
+    wait(node, held=1)
+    cancel.trigger()
+    with pytest.raises(nervix.CancelledError):
+        detach.result()
+    node.control("release")
+    assert BackgroundCall(lambda: list(clock)).result() == []
+
+
+def test_sleep_waits_during_outage(nervix: Any, node: LoopbackNode, session: Any) -> None:
+    session.execute("ATTACH DOMAIN CLOCK;")
+    reading = session.domain_clock()
+    node.control("accept", mode="refuse")
+    node.control("cut")
+    first(iter(session.next_clock_event, None), nervix.ClockGap)
+    with pytest.raises(nervix.DeadlineError):
+        reading.sleep_until(reading.logical_time_at(), timeout=0.05)
 
 
 def test_sleep_until(nervix: Any, node: LoopbackNode, session: Any) -> None:

@@ -1,0 +1,23 @@
+"""Everything that differs when another library owns the sessions.
+
+The rest of the package calls ``lib`` as if it were the bundled library. Importing this package
+routes each function of ``lib`` to one of four places:
+
+* batches, and extensions that need no session: the bundled library;
+* the other ``nx_`` functions: the selected library;
+* the functions in ``routing.REPLACEMENTS``: the modules of this package;
+* the remaining extensions: UnsupportedError.
+
+A function that does not run in the selected library raises its error instead of returning it, so
+no pointer ever reaches a library that did not create it.
+"""
+
+from nervix_ffi._native.library import library
+
+# Importing a module registers its replacements.
+from nervix_ffi._runtime.adapter import batches, calls, clocks, connect, details, routing, sessions
+
+__all__ = ["batches", "calls", "clocks", "connect", "details", "sessions"]
+
+if not library().bundled:
+    routing.install()

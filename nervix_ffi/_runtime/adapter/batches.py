@@ -1,0 +1,59 @@
+"""Batches, which cross between the two libraries as Arrow IPC."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+from nervix_ffi._data.schema import batch_schema, read_schema
+from nervix_ffi._native.library import (
+    bundled,
+    official,
+)
+from nervix_ffi._native.marshal import (
+    Out,
+    call_with_outputs,
+    check,
+)
+from nervix_ffi._runtime.adapter.routing import replacement
+from nervix_ffi.errors import (
+    InvalidArgumentError,
+)
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+_bundled_schema = lru_cache(maxsize=64)(batch_schema)
+
+
+@replacement
+def nx_producer_submit(producer: CData, batch: CData, token: CData, submission: CData) -> Any:
+    # nx_producer_submit_ipc would leave these two checks to the server.
+    expected = Out("nx_schema", official.nx_schema_free)
+    actual = Out("nx_schema", bundled.nx_schema_free)
+    check(official.nx_producer_schema(producer, expected.address))
+    check(bundled.nx_batch_schema(batch, actual.address))
+    if read_schema(actual.pointer, bundled).fields != read_schema(expected.pointer).fields:
+        raise InvalidArgumentError("the batch has another schema; build it with producer.batch()")
+    _, _, max_rows, _ = call_with_outputs(
+        official.nx_producer_grant, producer, out="uint32_t uint64_t uint32_t uint64_t"
+    )
+    rows = bundled.nx_batch_row_count(batch)
+    if rows > max_rows:
+        raise InvalidArgumentError(
+            f"the batch has {rows} rows, and the limit is {max_rows}; split it, or use load()"
+        )
+    stream = call_with_outputs(bundled.nx_batch_ipc, batch, out="uint8_t* size_t")
+    return official.nx_producer_submit_ipc(producer, *stream, token, submission)
+
+
+@replacement
+def nx_delivery_batch(delivery: CData, out: CData) -> CData:
+    batch = Out("nx_batch", official.nx_batch_release)
+    schema = Out("nx_schema", official.nx_schema_free)
+    # This also checks the stream against the consumer's schema and the delivery's row count.
+    check(official.nx_delivery_batch(delivery, batch.address))
+    check(official.nx_batch_schema(batch.pointer, schema.address))
+    stream, length = call_with_outputs(official.nx_delivery_ipc, delivery, out="uint8_t* size_t")
+    native = _bundled_schema(read_schema(schema.pointer))._native
+    return bundled.nxx_batch_from_ipc(native, stream, length, out)

@@ -1,0 +1,213 @@
+"""Tokens, Ctrl-C and outages, for a library whose calls block until their token ends them."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from queue import SimpleQueue
+from typing import TYPE_CHECKING
+
+from nervix_ffi._native.deadline import POLL_INTERVAL_S, Deadline
+from nervix_ffi._native.library import (
+    ffi,
+    official,
+)
+from nervix_ffi._native.log import logger
+from nervix_ffi._native.marshal import (
+    NULL,
+    Out,
+    check,
+    read_error,
+)
+from nervix_ffi._platform import register_at_fork
+from nervix_ffi._runtime.adapter.routing import replacement
+from nervix_ffi.enums import ErrorKind
+from nervix_ffi.errors import (
+    CancelledError,
+    DeadlineError,
+)
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+#: The official library refuses a longer deadline.
+MAX_DEADLINE_S = 86_400
+
+#: A read that fails with CONNECT sooner than this was refused, rather than out of retries.
+MIN_OUTAGE_S = 1.0
+
+
+def address_of(pointer: CData) -> int:
+    """Return a dictionary key that does not keep the native object alive."""
+    return int(ffi.cast("uintptr_t", pointer))
+
+
+@dataclass
+class _Token:
+    """The state of a cancel token, which the C interface does not expose."""
+
+    expires_at: float
+    triggered: bool = False
+
+
+_tokens: dict[int, _Token] = {}
+
+
+def check_token(token: CData) -> float:
+    """Raise if the call must end. Otherwise return the seconds until the next check."""
+    state = _tokens[address_of(token)]
+    if state.triggered:
+        raise CancelledError("the call was cancelled")
+    remaining = state.expires_at - time.monotonic()
+    if remaining <= 0:
+        raise DeadlineError("the call timed out")
+    return min(remaining, POLL_INTERVAL_S)
+
+
+def new_token(deadline: Deadline) -> CData:
+    """Create the token for one call. ``run`` enforces a deadline that the library refuses."""
+    out, seconds = Out("nx_cancel", _free_token), deadline.remaining()
+    if seconds > MAX_DEADLINE_S:
+        out.address[0] = official.nx_cancel_new()
+    else:
+        check(official.nx_cancel_with_deadline(math.ceil(seconds * 1000), out.address))
+    _tokens[address_of(out.pointer)] = _Token(deadline.expires_at)
+    return out.take()
+
+
+def _free_token(token: CData) -> None:
+    _tokens.pop(address_of(token), None)
+    official.nx_cancel_free(token)
+
+
+@replacement
+def nx_cancel_trigger(token: CData) -> None:
+    _tokens[address_of(token)].triggered = True
+    official.nx_cancel_trigger(token)
+
+
+class _Job:
+    """A call on a worker thread. It uses plain locks, which KeyboardInterrupt cannot corrupt."""
+
+    def __init__(self, call: Callable[[], object]) -> None:
+        self.call = call
+        #: At most one. Popping it avoids a reference cycle through its traceback.
+        self.errors: list[BaseException] = []
+        self.done = False
+        #: Taken by the worker to start the call, or by the caller to prevent that.
+        self.claim = threading.Lock()
+        self.wakeup = threading.Lock()
+        self.wakeup.acquire()
+
+    def wait(self) -> bool:
+        """Wait briefly, and return whether the call has ended."""
+        return self.done or self.wakeup.acquire(timeout=POLL_INTERVAL_S)
+
+
+#: The queues of idle workers. ThreadPoolExecutor would refuse calls from atexit handlers.
+_idle_workers: list[SimpleQueue[_Job]] = []
+register_at_fork(after_in_child=_idle_workers.clear)
+
+
+def _work(jobs: SimpleQueue[_Job]) -> None:
+    while True:
+        job = jobs.get()
+        try:
+            if job.claim.acquire(blocking=False):
+                job.call()
+        except BaseException as error:
+            job.errors.append(error)
+        del job.call
+        _idle_workers.append(jobs)
+        job.done = True
+        job.wakeup.release()
+
+
+def _take_worker() -> SimpleQueue[_Job] | None:
+    """Return a worker's queue, or None if the interpreter is exiting and may not run it."""
+    if not threading.main_thread().is_alive():
+        return None
+    try:
+        return _idle_workers.pop()
+    except IndexError:
+        jobs: SimpleQueue[_Job] = SimpleQueue()
+        threading.Thread(target=_work, args=(jobs,), name="nervix-call", daemon=True).start()
+        return jobs
+
+
+def run(call: Callable[[], object], cancel: Callable[[], object], deadline: Deadline) -> None:
+    """Make a blocking call, on a worker if this thread must watch for signals or the deadline."""
+    # The margin covers the time since new_token() checked the same deadline.
+    long_deadline = MAX_DEADLINE_S / 2 < deadline.remaining() < math.inf
+    handles_signals = threading.current_thread() is threading.main_thread()
+    jobs = _take_worker() if handles_signals or long_deadline else None
+    if jobs is None:
+        call()
+        return
+    job, expired = _Job(call), False
+    try:
+        jobs.put(job)
+        while not job.wait():
+            if long_deadline and deadline.remaining() == 0:
+                expired = True
+                cancel()
+    except BaseException:
+        # Let the call return first, so that the caller can keep a result that just arrived.
+        if not job.claim.acquire(blocking=False):
+            cancel()
+            while not job.wait():
+                pass
+        job.errors.clear()
+        raise
+    if job.errors and expired and isinstance(job.errors[0], CancelledError):
+        raise DeadlineError("the call timed out") from job.errors.pop()
+    if job.errors:
+        raise job.errors.pop()
+
+
+def read_through_outages(read: Callable[..., CData], *arguments: object) -> CData:
+    """Keep waiting when the official library gives up after its retry timeout."""
+    while True:
+        started = time.monotonic()
+        error = read(*arguments)
+        if (
+            error == NULL
+            or official.nx_error_kind_of(error) != ErrorKind.CONNECT
+            or time.monotonic() - started < MIN_OUTAGE_S
+        ):
+            return error
+        logger.warning("still reconnecting: %s", read_error(ffi.gc(error, official.nx_error_free)))
+
+
+@replacement
+def nx_session_next_event(*arguments: object) -> CData:
+    return read_through_outages(official.nx_session_next_event, *arguments)
+
+
+@replacement
+def nx_consumer_next(*arguments: object) -> CData:
+    return read_through_outages(official.nx_consumer_next, *arguments)
+
+
+def _close(close: Callable[..., CData], endpoint: CData, token: CData) -> CData:
+    """Start closing even if the token has already expired, as the bundled library does."""
+    error = close(endpoint, token)
+    ended_by_token = (ErrorKind.CANCELLED, ErrorKind.DEADLINE)
+    if error != NULL and official.nx_error_kind_of(error) in ended_by_token:
+        fresh = Out("nx_cancel", official.nx_cancel_free)
+        check(official.nx_cancel_with_deadline(round(POLL_INTERVAL_S * 1000), fresh.address))
+        official.nx_error_free(close(endpoint, fresh.pointer))
+    return error
+
+
+@replacement
+def nx_producer_close(producer: CData, token: CData) -> CData:
+    return _close(official.nx_producer_close, producer, token)
+
+
+@replacement
+def nx_consumer_close(consumer: CData, token: CData) -> CData:
+    return _close(official.nx_consumer_close, consumer, token)

@@ -1,0 +1,127 @@
+"""Per-domain clocks and sleeping in domain time, on top of the session's clock events."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING
+
+from nervix_ffi._native.library import (
+    ffi,
+    official,
+)
+from nervix_ffi._native.marshal import (
+    NULL,
+    Out,
+    call_with_outputs,
+)
+from nervix_ffi._results.clock_events import PACING
+from nervix_ffi._runtime.adapter.calls import (
+    address_of,
+    check_token,
+)
+from nervix_ffi._runtime.adapter.clock_events import Attachment
+from nervix_ffi._runtime.adapter.routing import replacement
+from nervix_ffi._runtime.adapter.sessions import (
+    nx_execution_free,
+    nx_session_execute,
+    nxx_session_prepare_in,
+    session_state,
+)
+from nervix_ffi.enums import ClockState
+from nervix_ffi.errors import (
+    RejectedError,
+)
+
+if TYPE_CHECKING:
+    from nervix_ffi._ffi import CData
+
+#: The session (not owned) and the attachment of each nxx_clock, which is only a key here.
+_clock_readers: dict[int, tuple[CData, Attachment]] = {}
+_clock_keys = count(1)
+
+
+@replacement
+def nxx_session_clock(
+    session: CData, domain: bytes, length: int, token: CData, out: CData
+) -> CData:
+    clocks = session_state(session).clocks
+    if clocks.read(domain) is None:
+        query, attach = b"ATTACH DOMAIN CLOCK;", Out("nx_execution", nx_execution_free)
+        outcome = Out("nx_outcome", official.nx_outcome_free)
+        nxx_session_prepare_in(
+            session, domain, length, NULL, 0, query, len(query), token, attach.address
+        )
+        nx_session_execute(session, attach.pointer, token, outcome.address)
+        if clocks.read(domain) is None:  # A refusal as already attached is a success.
+            (message,) = call_with_outputs(official.nx_outcome_message, outcome.pointer, out="text")
+            raise RejectedError(f"the clock of {domain.decode()} was not attached: {message}")
+    with clocks.changed:
+        key, attachment = next(_clock_keys), clocks.attachment(domain)
+        attachment.readers.add(key)
+        _clock_readers[key] = ffi.cast("nx_session *", address_of(session)), attachment
+        out[0] = ffi.cast("nxx_clock *", key)
+        clocks.start()
+    return NULL
+
+
+def _next_event(session: CData, attachment: Attachment | None, token: CData, out: CData) -> CData:
+    event = session_state(session).clocks.next(attachment, token)
+    if event is not None:
+        out[0] = official.nx_clock_event_retain(event)
+    return NULL
+
+
+@replacement
+def nxx_clock_next(clock: CData, token: CData, out: CData) -> CData:
+    session, attachment = _clock_readers[address_of(clock)]
+    return _next_event(session, attachment, token, out)
+
+
+@replacement
+def nxx_clock_free(clock: CData) -> None:
+    _, attachment = _clock_readers.pop(address_of(clock))
+    attachment.readers.discard(address_of(clock))
+
+
+@replacement
+def nx_session_next_clock_event(session: CData, token: CData, out: CData) -> CData:
+    return _next_event(session, None, token, out)
+
+
+def _clock_identity(clock: CData | None) -> object:
+    """Return what must stay equal for a sleep to remain valid."""
+    if clock is None:
+        return None
+    state = official.nx_domain_clock_state(clock)
+    paced = state == ClockState.PACED
+    pacing = call_with_outputs(official.nx_domain_clock_paced, clock, out=PACING) if paced else None
+    return official.nx_domain_clock_generation(clock), state, pacing
+
+
+@replacement
+def nxx_session_sleep_until(
+    session: CData, planned: CData, target: int, token: CData, reached: CData
+) -> CData:
+    clocks, identity = session_state(session).clocks, _clock_identity(planned)
+    (domain,) = call_with_outputs(official.nx_domain_clock_domain, planned, out="bytes")
+    duration_until = partial(
+        call_with_outputs, official.nx_domain_clock_wall_duration_until, planned
+    )
+    with clocks.changed:
+        attachment = clocks.attachment(domain)
+        interruptions = attachment.interruptions
+        while (
+            attachment.interruptions == interruptions
+            and _clock_identity(clocks.read(domain)) == identity
+        ):
+            seconds = check_token(token)
+            if not attachment.interrupted:
+                (remaining_ns,) = duration_until(time.time_ns(), target, out="uint64_t")
+                if remaining_ns == 0:
+                    reached[0] = True
+                    break
+                seconds = min(seconds, remaining_ns / 1e9)
+            clocks.wait(seconds)
+    return NULL
