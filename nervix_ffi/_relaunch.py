@@ -17,6 +17,8 @@ def relaunch_with_library(path: str | None) -> None:
     Raises:
         ImportError: The library cannot be loaded.
     """
+    if path == "":  # Probably an unset shell variable. It would select the bundled library.
+        raise ImportError("--library is empty; pass the path of a client library")
     if path is None or os.environ.get("NERVIX_CLIENT_LIBRARY") == path:
         return
     environment = {**os.environ, "NERVIX_CLIENT_LIBRARY": path}

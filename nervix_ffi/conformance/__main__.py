@@ -24,6 +24,7 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import closing
 
 from nervix_ffi import Error
 from nervix_ffi._platform import use_utf8_pipes
@@ -49,7 +50,6 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--protocol",
         choices=("nxel", "nxsm"),
-        default="nxel",
         help="the protocol version of the loopback node (default: nxel)",
     )
     return parser
@@ -57,16 +57,23 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return its exit status."""
-    options = build_parser().parse_args(arguments)
+    parser = build_parser()
+    options = parser.parse_args(arguments)
+    if options.protocol and not options.node:
+        parser.error("--protocol needs --node")
     try:
         relaunch_with_library(options.library)
         if options.node:
-            report = run_scenario(options.probe, options.protocol)
+            report = run_scenario(options.probe, options.protocol or "nxel")
         else:
             report = PROBES[options.probe](Settings.from_environment(os.environ))
-        for line in report:
-            print(line, flush=True)
-    except (ProbeFailed, Error, LoopbackError, ImportError) as error:
+        with closing(report):
+            for line in report:
+                print(line, flush=True)
+    except KeyboardInterrupt:
+        print("probe failed: interrupted", file=sys.stderr)
+        return 1
+    except (ProbeFailed, Error, LoopbackError, ImportError, OSError) as error:
         print("probe failed:", *str(error).split(), file=sys.stderr)
         return 1
     return 0

@@ -68,7 +68,7 @@ def expect_cancelled(wait: Callable[..., object]) -> None:
     token = nervix_ffi.CancelToken()
     timer = threading.Timer(SHORT_WAIT_SECONDS, token.trigger)
     timer.start()
-    expect_error(nervix_ffi.CancelledError, wait, cancel=token)
+    expect_error(nervix_ffi.CancelledError, wait, timeout=TIMEOUT_SECONDS, cancel=token)
     timer.join()
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 
-from nervix_ffi import ClockChanged, ClockGap, ClockReading, ClockTick, Pacing, Session
+from nervix_ffi import CancelToken, ClockChanged, ClockGap, ClockReading, ClockTick, Pacing, Session
 from nervix_ffi.conformance._checks import (
     TIMEOUT_SECONDS,
     ProbeFailed,
@@ -72,8 +72,9 @@ def _report_projection(clock: ClockReading, pacing: Pacing) -> str:
 
 def _next_state(session: Session) -> str:
     """Report the next paced state, skipping the ticks of the previous one."""
+    deadline = CancelToken(TIMEOUT_SECONDS)  # Ticks would renew a timeout for ever.
     while True:
-        event = session.next_clock_event(timeout=TIMEOUT_SECONDS)
+        event = session.next_clock_event(cancel=deadline)
         if isinstance(event, ClockChanged) and event.pacing is not None:
             return f"STATE {_format_clock(event, event.pacing)}"
         check(
@@ -99,8 +100,9 @@ def _next_tick(session: Session) -> str:
 
 
 def _next_interruption(session: Session) -> str:
+    deadline = CancelToken(TIMEOUT_SECONDS)  # Ticks would renew a timeout for ever.
     while True:
-        event = session.next_clock_event(timeout=TIMEOUT_SECONDS)
+        event = session.next_clock_event(cancel=deadline)
         if isinstance(event, ClockGap):
             return f"INTERRUPTED domain={event.domain}"
         check(isinstance(event, ClockTick), f"expected an interruption, got {event!r}")

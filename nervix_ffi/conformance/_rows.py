@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import threading
+from itertools import pairwise
 
 from nervix_ffi import CancelledError, CancelToken, Rows, Schema, Session
 from nervix_ffi.conformance._checks import (
@@ -41,6 +42,7 @@ def probe_rows(settings: Settings) -> Report:
 
         events: list[Rows] = []
         yield from _report_rows(session, schema, int(settings["ROWS"]), events)
+        _check_copies(events)
         _check_frames(events)
         _check_cancellation(session)
         yield "CHECKS ok"
@@ -82,6 +84,18 @@ def _report_rows(session: Session, schema: Schema, expected: int, events: list[R
     check(received == expected, f"expected {expected} rows, got {received}")
 
 
+def _check_copies(events: list[Rows]) -> None:
+    """Check that each copied STRING or BYTES value occurs in the borrowed frame."""
+    for event in events:
+        frame = bytes(event.frame)
+        for field in event.schema.fields:
+            if field.type in (Type.STRING, Type.BYTES):
+                column = event.column(field.name)
+                for start, end in pairwise(column.offsets[0]):
+                    value = bytes(column.values[start:end])
+                    check(value in frame, f"a copy of {field.name} differs from the frame")
+
+
 def _check_frames(events: list[Rows]) -> None:
     """Check that borrowed frames stay valid after another thread releases their events."""
     views = [event.frame for event in events]
@@ -101,5 +115,5 @@ def _check_cancellation(session: Session) -> None:
     token = CancelToken()
     token.trigger()
     execution = session.prepare("SHOW CLUSTER STATUS;")
-    error = expect_error(CancelledError, execution.run, cancel=token)
+    error = expect_error(CancelledError, execution.run, timeout=TIMEOUT_SECONDS, cancel=token)
     check(error.reference == execution.reference, "a cancelled command lacks its reference")

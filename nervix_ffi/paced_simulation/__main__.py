@@ -8,7 +8,7 @@ that did not complete. The report goes to standard output.
 exit status:
   0  every submitted reading completed
   1  the driver failed, or outcomes were outstanding at the deadline
-  2  the options, server, credentials, graph or domain are unusable
+  2  the options, files, server, credentials, graph or domain are unusable
   3  a reading did not complete
 """
 
@@ -20,13 +20,15 @@ import itertools
 import logging
 import re
 import sys
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
 from nervix_ffi import Error
 from nervix_ffi._platform import use_utf8_pipes
 from nervix_ffi._relaunch import relaunch_with_library
-from nervix_ffi.paced_simulation._simulation import SetupError, Simulation
+from nervix_ffi.paced_simulation._records import SetupError
+from nervix_ffi.paced_simulation._simulation import NEVER, Interval, Simulation
 from nervix_ffi.testing import LoopbackNode
 
 GRAPH = Path(__file__).with_name("paced_simulation.plexus")
@@ -35,16 +37,19 @@ LEDGER, EFFECTS = "paced-simulation-ledger.jsonl", "paced-simulation-effects.jso
 UNIT_SECONDS = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 UNIT_BYTES = {"": 1, "bytes": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
 
+#: The limit for counts and sizes, some of which reach the library as 32-bit integers.
+MAX_NUMBER = 2**32 - 1
+
 #: The graph's ingestor for each value of ``--timestamps``.
 INGESTORS = {"at": "simulated_readings", "now": "live_readings"}
 
 
 def parse_duration(text: str) -> float:
-    """Parse a duration such as ``250ms`` into seconds."""
+    """Parse a duration such as ``250ms`` into seconds, capped at what a lock can wait."""
     match = re.fullmatch(r"(\d+(?:\.\d+)?)(ns|us|ms|s|m|h)", text)
     if match is None:
         raise argparse.ArgumentTypeError(f"expected a duration such as 250ms or 5s, got {text!r}")
-    return float(match[1]) * UNIT_SECONDS[match[2]]
+    return min(float(match[1]) * UNIT_SECONDS[match[2]], threading.TIMEOUT_MAX / 2)
 
 
 def parse_size(text: str) -> int:
@@ -52,23 +57,25 @@ def parse_size(text: str) -> int:
     match = re.fullmatch(r"(\d+)(|bytes|KiB|MiB|GiB)", text)
     if match is None:
         raise argparse.ArgumentTypeError(f"expected a size such as 4096 or 1MiB, got {text!r}")
-    return int(match[1]) * UNIT_BYTES[match[2]]
+    return at_least(1)(str(int(match[1]) * UNIT_BYTES[match[2]]))
 
 
 def at_least(minimum: int) -> Callable[[str], int]:
-    """Return a parser for integers that are not below ``minimum``."""
+    """Return a parser for integers from ``minimum`` to ``MAX_NUMBER``."""
 
     def parse(text: str) -> int:
-        if not text.isdecimal() or int(text) < minimum:
-            raise argparse.ArgumentTypeError(f"expected an integer >= {minimum}, got {text!r}")
+        if not text.isdecimal() or not minimum <= int(text) <= MAX_NUMBER:
+            raise argparse.ArgumentTypeError(f"expected {minimum} to {MAX_NUMBER}, got {text!r}")
         return int(text)
 
     return parse
 
 
-def parse_count_or_duration(text: str) -> int | float:
-    """Parse a positive count into an int, or a duration into a float of seconds."""
-    return int(text) if text.isdecimal() and int(text) > 0 else parse_duration(text)
+def parse_interval(text: str) -> Interval:
+    """Parse a positive count, or a duration."""
+    if text.isdecimal():
+        return Interval(count=at_least(1)(text))
+    return Interval(seconds=parse_duration(text))
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -89,9 +96,16 @@ def build_parser() -> argparse.ArgumentParser:
     def flag(name: str, text: str) -> None:
         parser.add_argument(name, action="store_true", help=text)
 
-    flag("--node", "run on a new loopback node, with files in a new paced-simulation-run-N folder")
+    target = parser.add_mutually_exclusive_group()
+    target.add_argument(
+        "--node",
+        action="store_true",
+        help="run on a new loopback node, with files in a new paced-simulation-run-N folder",
+    )
+    target.add_argument(
+        "--server", default="http://127.0.0.1:47391", help="URL of a node (default: %(default)s)"
+    )
     option("--library", "path of the client library to use")
-    option("--server", "URL of a node", "http://127.0.0.1:47391")
     option("--username", "user name (default: $NERVIX_USERNAME)")
     option("--password", "password (default: $NERVIX_PASSWORD)")
     option("--domain", "domain of the graph", "paced_simulation")
@@ -113,7 +127,7 @@ def build_parser() -> argparse.ArgumentParser:
     option(
         "--consumer-leave-after",
         "close the last consumer after this number of deliveries or this duration",
-        parse=parse_count_or_duration,
+        parse=parse_interval,
     )
     option("--processing-time", "time spent on each delivery", "0s", parse_duration)
     option("--credit-batches", "batch credit of the producer and each consumer", "8", at_least(1))
@@ -121,13 +135,14 @@ def build_parser() -> argparse.ArgumentParser:
     option(
         "--inspect-every",
         "describe the endpoints at this interval, in ticks or as a duration",
-        parse=parse_count_or_duration,
+        parse=parse_interval,
     )
     option("--ledger", f"file of submitted readings (default: {LEDGER})", parse=Path)
     option("--effects", f"file of applied effects (default: {EFFECTS})", parse=Path)
     flag("--replay", "first resubmit the ledger's incomplete readings")
     flag("--follow-generations", "after a STOP, continue with the next START")
     option("--deadline", "time to wait for credit, outcomes or the clock", "10m", parse_duration)
+    parser.set_defaults(consumer_leave_after=NEVER, inspect_every=NEVER)
     return parser
 
 

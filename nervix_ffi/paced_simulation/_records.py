@@ -6,15 +6,20 @@ import json
 import os
 import re
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from nervix_ffi import from_datetime, to_datetime
 
 RFC3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?Z")
+
+
+class SetupError(Exception):
+    """The domain or the files cannot be used for this run."""
 
 
 def format_duration(nanoseconds: int) -> str:
@@ -71,23 +76,37 @@ class Reading:
         }
 
 
-class JsonLinesFile:
+class JsonLinesFile(ABC):
     """A crash-safe, append-only file. Opening it discards an incomplete last line."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, first_key: str) -> None:
         self._lock = threading.RLock()
-        path.parent.mkdir(parents=True, exist_ok=True)
-        data = path.read_bytes() if path.exists() else b""
-        complete_length = data.rfind(b"\n") + 1
         try:
-            self._records: list[dict[str, Any]] = [
-                json.loads(line) for line in data[:complete_length].splitlines()
-            ]
-        except ValueError as error:
-            raise ValueError(f"{path} contains invalid JSON: {error}") from error
-        self._file = path.open("ab")
-        if complete_length < len(data):
-            self._file.truncate(complete_length)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            data = path.read_bytes() if path.exists() else b""
+            self._file = path.open("ab")
+        except OSError as error:
+            raise SetupError(f"cannot open {path}: {error.strerror}") from error
+        *lines, incomplete = data.split(b"\n")
+        start = f'{{"{first_key}"'.encode()
+        # Without a valid line, only its start shows that the file is ours to truncate.
+        if not lines and not start.startswith(incomplete[: len(start)]):
+            self._refuse(path, 1)
+        for number, line in enumerate(lines, 1):
+            try:
+                self._load(json.loads(line))
+            except (ValueError, KeyError, TypeError):
+                self._refuse(path, number)
+        if incomplete:
+            self._file.truncate(len(data) - len(incomplete))
+
+    @abstractmethod
+    def _load(self, record: dict[str, Any]) -> None:
+        """Take note of a record from an earlier run."""
+
+    def _refuse(self, path: Path, line: int) -> NoReturn:
+        self.close()
+        raise SetupError(f"{path}, line {line}: not a valid record; check --ledger and --effects")
 
     def _append(self, records: Iterable[dict[str, Any]]) -> None:
         """Append records and sync them to disk."""
@@ -105,22 +124,21 @@ class Ledger(JsonLinesFile):
     """The submitted readings and their outcomes."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path)
         self._readings: dict[str, Reading] = {}
-        completed: set[str] = set()
-        for line in self._records:
-            match line:
-                case {"record": "reading", **fields}:
-                    reading = Reading(
-                        **{**fields, "occurred_at": parse_time(fields["occurred_at"])}
-                    )
-                    self._readings[reading.reading_id] = reading
-                case {"record": "outcome", "outcome": "completed", "reading_ids": names}:
-                    completed.update(names)
+        self._completed: set[str] = set()
+        super().__init__(path, "record")
         #: The incomplete readings of earlier runs, in submission order.
         self.incomplete = [
-            reading for name, reading in self._readings.items() if name not in completed
+            reading for name, reading in self._readings.items() if name not in self._completed
         ]
+
+    def _load(self, record: dict[str, Any]) -> None:
+        if record["record"] == "reading":
+            values = {field.name: record[field.name] for field in fields(Reading)}
+            values["occurred_at"] = parse_time(values["occurred_at"])
+            self._readings[record["reading_id"]] = Reading(**values)
+        elif record["record"] == "outcome" and record["outcome"] == "completed":
+            self._completed.update(record["reading_ids"])
 
     def record_generation(self, generation: int) -> None:
         self._append([{"record": "generation", "generation": generation}])
@@ -151,9 +169,12 @@ class Effects(JsonLinesFile):
     """The effect of each reading, applied at most once."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path)
         #: The kind and the reading of each effect.
-        self.applied = {(record["kind"], record["reading_id"]) for record in self._records}
+        self.applied: set[tuple[str, str]] = set()
+        super().__init__(path, "kind")
+
+    def _load(self, record: dict[str, Any]) -> None:
+        self.applied.add((record["kind"], record["reading_id"]))
 
     def apply(self, records: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
         """Write the effects that are not stored yet, and return them."""

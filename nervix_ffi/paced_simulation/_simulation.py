@@ -7,6 +7,8 @@ on one session. Every domain time comes from the library's clock.
 from __future__ import annotations
 
 import argparse
+import math
+import re
 import signal
 import sys
 import threading
@@ -14,9 +16,9 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import groupby
-from typing import Any
+from typing import Any, TypeVar
 
 import nervix_ffi
 from nervix_ffi import Pacing
@@ -24,16 +26,28 @@ from nervix_ffi.enums import (
     ClockEventKind,
     ClockState,
     OpenRefusal,
-    ProcessingFailure,
     ReopenReason,
 )
 from nervix_ffi.paced_simulation._records import (
     Effects,
     Ledger,
     Reading,
+    SetupError,
     format_duration,
     format_time,
 )
+from nervix_ffi.paced_simulation._report import (
+    EMITTER_KEYS,
+    INGESTOR_KEYS,
+    SUMMARY,
+    format_credit,
+    format_description,
+    format_enum,
+    report,
+    report_clock,
+)
+
+T = TypeVar("T")
 
 #: The fields expected of each kind of effect. The server refuses an emitter with other fields.
 FIELDS = {
@@ -50,26 +64,15 @@ TIMEOUT_SECONDS = 30.0
 #: The pause between attempts to open an unavailable endpoint.
 RETRY_SECONDS = 0.2
 
+#: How often a sleep checks whether the connection is lost.
+SLEEP_SLICE_SECONDS = 1.0
+
+#: The default credit of one consumer, and the server's default limit for all of a session.
+CONSUMER_CREDIT_BYTES = 8 * 2**20
+SESSION_CREDIT_BYTES = 32 * 2**20
+
 #: After these, an endpoint can only be reopened at the next START.
 GENERATION_REASONS = (ReopenReason.DOMAIN_STOPPED, ReopenReason.GENERATION_CHANGED)
-
-#: The counters of the summary line, in order.
-SUMMARY = (
-    "readings completed not_admitted processing_failed outcome_unknown effects rejection_notices "
-    "duplicates generations ticks_observed inspections credit_waits peak_outstanding_bytes "
-    "consumers_joined consumers_left"
-)
-
-#: The keys of the INSPECT lines, in order.
-INGESTOR_KEYS = (
-    "source schema owner status admission producers outstanding_batches outstanding_bytes "
-    "admitted_batches"
-)
-EMITTER_KEYS = "consumers retained_batches"
-
-
-class SetupError(Exception):
-    """The domain or the files cannot be used for this run."""
 
 
 class CreditTimeout(Exception):
@@ -80,45 +83,6 @@ class GenerationEnded(Exception):
     """The generation has ended. The argument is the reason."""
 
 
-def format_enum(value: Any) -> str:
-    """Spell an enum member as the report and the ledger require."""
-    if value is ProcessingFailure.ACK_TIMED_OUT:
-        return "ack_timeout"
-    return str(getattr(value, "name", value)).lower()
-
-
-def report(line: str) -> None:
-    """Write a line in one call, so that threads do not interleave."""
-    sys.stdout.write(line + "\n")
-    sys.stdout.flush()
-
-
-def report_clock(clock: nervix_ffi.ClockReading | nervix_ffi.ClockChanged) -> None:
-    line = f"CLOCK generation={clock.generation} state={format_enum(clock.state)}"
-    if clock.pacing is not None:
-        pacing = clock.pacing
-        line += (
-            f" period={format_duration(pacing.period)} skew={format_duration(pacing.skew)}"
-            f" origin={format_time(pacing.logical_origin)}"
-            f" anchor={format_time(pacing.utc_anchor)}"
-            f" rate={str(pacing.time_rate).removesuffix('.0')}"
-        )
-    report(line)
-
-
-def format_credit(endpoint: nervix_ffi.Producer | nervix_ffi.Consumer) -> str:
-    grant = endpoint.grant
-    return f"generation={endpoint.generation} batches={grant.batches} bytes={grant.bytes}"
-
-
-def format_description(description: str, keys: str) -> str:
-    """Format selected ``key: value`` lines of a DESCRIBE reply, ignoring all other lines."""
-    pairs = (line.partition(": ") for line in description.splitlines())
-    values = {key.replace(" ", "_"): value.partition(" ")[0] for key, _, value in pairs}
-    values.setdefault("source", values.get("from", "unknown"))
-    return " ".join(f"{key}={values.get(key, 'unknown')}" for key in keys.split())
-
-
 def read_pacing(clock: nervix_ffi.ClockReading) -> tuple[Pacing, tuple[int, int]]:
     """Return a paced clock's parameters and its current admission window."""
     window = clock.admission_window()
@@ -127,9 +91,19 @@ def read_pacing(clock: nervix_ffi.ClockReading) -> tuple[Pacing, tuple[int, int]
     return clock.pacing, window
 
 
-def progress(limit: float, number: int, start: float) -> float:
-    """Measure progress in the unit of ``limit``: a count for an int, seconds for a float."""
-    return number if isinstance(limit, int) else time.monotonic() - start
+@dataclass(frozen=True)
+class Interval:
+    """An option that is either a number of occurrences or a duration."""
+
+    count: float = math.inf
+    seconds: float = math.inf
+
+    def has_passed(self, count: int, start: float, times: int = 1) -> bool:
+        """Return whether it fits ``times`` into ``count``, or into the time since ``start``."""
+        return count >= self.count * times or time.monotonic() - start >= self.seconds * times
+
+
+NEVER = Interval()
 
 
 class Simulation:
@@ -137,10 +111,14 @@ class Simulation:
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
+        #: The limit for a request, which must outlast an outage that --deadline tolerates.
+        self.request_timeout = max(options.deadline, TIMEOUT_SECONDS)
         self.start = time.monotonic()
         self.counts: Counter[str] = Counter()
         self.planned = 0
         self.generation = 0
+        #: Whether the clock has reported a gap, and no state since.
+        self.clock_interrupted = False
         #: The generation in which each consumer was opened, or 0 until then.
         self.consumers: dict[str, int] = {}
         #: The bytes of each submission whose outcome is awaited.
@@ -165,11 +143,12 @@ class Simulation:
                 domain=options.domain,
                 username=options.username,
                 password=options.password,
+                timeout=TIMEOUT_SECONDS,
             ) as self.session,
         ):
-            server = self.session.server if "@" in options.server else options.server  # No secrets.
+            server = re.sub(r"//.*@", "//", options.server)  # Omit the credentials of a URL.
             report(f"CONNECTED server={server} domain={options.domain}")
-            self.clock = self.session.attach_clock()
+            self.clock = self.session.attach_clock(timeout=TIMEOUT_SECONDS)
             clock = self._await_first_clock()
             consumers = self._start_consumers()
             # A KeyboardInterrupt could arrive between submitting a batch and reporting it.
@@ -186,9 +165,14 @@ class Simulation:
                 report("STOPPING reason=clock_unavailable")
                 self._finish(consumers, options.deadline)
                 raise
+            except nervix_ffi.Error:
+                # A reading without a recorded outcome would be replayed.
+                if self.counts["generations"]:
+                    self._finish(consumers, options.deadline)
+                raise
             return self._finish(consumers, options.deadline)
 
-    # ---- thread coordination
+    # Thread coordination
 
     def _start(self, work: Callable[..., object], *arguments: object) -> threading.Thread:
         """Call ``work`` in a thread. An exception there ends the run."""
@@ -227,27 +211,25 @@ class Simulation:
             self.counts.update(numbers)
             self.changed.notify_all()
 
-    def _open(self, call: Callable[[], Any], unavailable: str) -> Any:
+    def _open(self, call: Callable[[], T], unavailable: str) -> T:
         """Open an endpoint, retrying while it is unavailable or a START is awaited."""
-        deadline, reported = time.monotonic() + TIMEOUT_SECONDS, False
+        start, reported = time.monotonic(), False
         while True:
             try:
                 return call()
-            except nervix_ffi.RejectedError as refused:
-                if refused.refusal == OpenRefusal.DOMAIN_STOPPED and self.counts["generations"]:
-                    if not self.options.follow_generations:
-                        raise GenerationEnded("domain_stopped") from refused
-                elif (
-                    refused.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE
-                    or time.monotonic() > deadline
-                ):
+            except nervix_ffi.RejectedError as error:
+                waited = time.monotonic() - start
+                if error.refusal == OpenRefusal.DOMAIN_STOPPED and self.counts["generations"]:
+                    if not self.options.follow_generations or waited > self.request_timeout:
+                        raise GenerationEnded("domain_stopped") from error
+                elif error.refusal != OpenRefusal.ENDPOINT_UNAVAILABLE or waited > TIMEOUT_SECONDS:
                     raise
             if not reported:
                 report(unavailable)
                 reported = True
             time.sleep(RETRY_SECONDS)
 
-    # ---- the clock
+    # The clock
 
     def _await_first_clock(self) -> nervix_ffi.ClockReading:
         """Start following the domain's clock, and return it once it is installed."""
@@ -264,33 +246,36 @@ class Simulation:
         return installed
 
     def _await_installed(self, timeout: float) -> nervix_ffi.ClockReading | None:
-        """Read the clock, waiting while it is uninstalled. Return None if the domain is gone."""
+        """Read the clock, waiting while it is unavailable. Return None if the domain is gone."""
         clock = None
 
         def installed() -> bool:
             nonlocal clock
             clock = self.session.domain_clock()
-            return clock is None or clock.state != ClockState.UNINSTALLED
+            if clock is None:
+                return True
+            return clock.state != ClockState.UNINSTALLED and not self.clock_interrupted
 
         if not self._wait(installed, timeout):
-            raise SetupError(f"the domain's clock was not installed within {timeout:g} seconds")
+            raise SetupError(f"the domain's clock was unavailable for {timeout:g} seconds")
         return clock
 
     def _follow_clock(self) -> None:
         for event in self.clock:
-            if isinstance(event, nervix_ffi.ClockChanged):
-                report_clock(event)
-            elif (
-                isinstance(event, nervix_ffi.ClockGap) and event.kind == ClockEventKind.INTERRUPTED
-            ):
-                report(f"INTERRUPTED clock domain={event.domain}")
-            elif isinstance(event, nervix_ffi.ClockGap):
-                report(f"CLOCK {format_enum(event.kind)}")
-            elif isinstance(event, nervix_ffi.ClockEnded):
-                report("CLOCK ended")
+            match event:
+                case nervix_ffi.ClockChanged():
+                    self.clock_interrupted = False
+                    report_clock(event)
+                case nervix_ffi.ClockGap(kind=ClockEventKind.INTERRUPTED):
+                    self.clock_interrupted = True
+                    report(f"INTERRUPTED clock domain={event.domain}")
+                case nervix_ffi.ClockGap():
+                    report(f"CLOCK {format_enum(event.kind)}")
+                case nervix_ffi.ClockEnded():
+                    report("CLOCK ended")
             self._count(ticks_observed=int(isinstance(event, nervix_ffi.ClockTick)))
 
-    # ---- consumers
+    # Consumers
 
     def _start_consumers(self) -> list[threading.Thread]:
         options = self.options
@@ -299,10 +284,10 @@ class Simulation:
             ["rejections"] if options.consumer_delay else ["rejections", *names], 0
         )
         threads = [
-            self._start(self._consume, "rejections", "rejection", options.rejections, 0.0, None)
+            self._start(self._consume, "rejections", "rejection", options.rejections, 0.0, NEVER)
         ]
         for name in names:
-            leave_after = options.consumer_leave_after if name == names[-1] else None
+            leave_after = options.consumer_leave_after if name == names[-1] else NEVER
             threads.append(
                 self._start(
                     self._consume,
@@ -316,7 +301,7 @@ class Simulation:
         return threads
 
     def _consume(
-        self, name: str, kind: str, emitter: str, delay: float, leave_after: float | None
+        self, name: str, kind: str, emitter: str, delay: float, leave_after: Interval
     ) -> None:
         """Run a consumer, reopening it as needed. ``kind`` is a key of ``FIELDS``."""
         if delay:
@@ -325,11 +310,14 @@ class Simulation:
             )
             self._sleep(delay)
         consumer, opened, taken, start = None, "opened", 0, time.monotonic()
-        while leave_after is None or progress(leave_after, taken, start) < leave_after:
+        while not leave_after.has_passed(taken, start):
             try:
                 if consumer is None:
                     consumer = self._open_consumer(name, kind, emitter, opened)
-                delivery = consumer.next(cancel=self.stop_consumers)
+                remaining = max(0.0, start + leave_after.seconds - time.monotonic())
+                delivery = consumer.next(timeout=remaining, cancel=self.stop_consumers)
+            except nervix_ffi.DeadlineError:
+                continue
             except nervix_ffi.InterruptedReadError:
                 report(f"INTERRUPTED consumer={name}")
             except nervix_ffi.ReopenRequiredError as error:
@@ -360,10 +348,14 @@ class Simulation:
     def _open_consumer(
         self, name: str, kind: str, emitter: str, opened: str
     ) -> nervix_ffi.Consumer:
-        credit = self.options.credit_batches
-        consumer: nervix_ffi.Consumer = self._open(
+        share = SESSION_CREDIT_BYTES // (self.options.consumers + 1)  # One more reads rejections.
+        consumer = self._open(
             lambda: self.session.open_consumer(
-                emitter, FIELDS[kind], credit_batches=credit, cancel=self.stop_consumers
+                emitter,
+                FIELDS[kind],
+                credit_batches=self.options.credit_batches,
+                credit_bytes=min(share, CONSUMER_CREDIT_BYTES),
+                cancel=self.stop_consumers,
             ),
             f"CONSUMER unavailable consumer={name} emitter={emitter}",
         )
@@ -403,7 +395,7 @@ class Simulation:
             report(" ".join(["REJECTED", *shown]))
         self._count(duplicates=duplicates, rejection_notices=len(applied))
 
-    # ---- the producer
+    # The producer
 
     def _submit_readings(self, clock: nervix_ffi.ClockReading | None) -> None:
         """Submit readings, following the domain into new generations if requested."""
@@ -414,27 +406,38 @@ class Simulation:
                 if self.options.replay:
                     self.options.replay = False
                     self._replay(clock)
-                return self._plan(clock)
+                self._plan(clock)
+                return
             except GenerationEnded as ended:
                 after = ended
             clock = self._next_clock() if self.options.follow_generations else None
-        return report(f"STOPPING reason={after}")
+        report(f"STOPPING reason={after}")
 
     def _next_clock(self) -> nervix_ffi.ClockReading | None:
         """Wait for the next START. Return None at the deadline, or if the domain is gone."""
+        clock = None
 
         def started() -> bool:
+            nonlocal clock
             clock = self.session.domain_clock()
             return clock is None or (
                 clock.pacing is not None and clock.generation != self.generation
             )
 
-        return self.session.domain_clock() if self._wait(started, self.options.deadline) else None
+        return clock if self._wait(started, self.options.deadline) else None
 
     def _begin(self, generation: int, after: GenerationEnded | None) -> None:
         """Open the producer after the consumers, since readings complete only once acknowledged."""
         self.generation = generation
-        self._wait(lambda: all(opened >= generation for opened in self.consumers.values()))
+
+        def consumers_opened() -> bool:
+            return all(opened >= generation for opened in self.consumers.values())
+
+        deadline = time.monotonic() + self.request_timeout
+        while not self._wait(consumers_opened, SLEEP_SLICE_SECONDS):
+            self._reread_clock()  # The generation may end before they open.
+            if time.monotonic() > deadline:
+                raise nervix_ffi.DeadlineError("the consumers did not open within the deadline")
         self._open_producer(f"after={after}" if after else "")
         grant = self.producer.grant
         report(
@@ -452,6 +455,7 @@ class Simulation:
                 options.ingestor,
                 credit_batches=options.credit_batches,
                 credit_bytes=options.credit_bytes,
+                timeout=self.request_timeout,
                 cancel=self.cancel,
             ),
             f"PRODUCER unavailable ingestor={options.ingestor}",
@@ -489,10 +493,14 @@ class Simulation:
 
     def _plan(self, clock: nervix_ffi.ClockReading) -> None:
         """Submit new readings at each upcoming tick center."""
-        pacing, window = read_pacing(clock)
-        center = window[1] + pacing.period
+        pacing, (_, latest) = read_pacing(clock)
+        center = latest + pacing.period
         while self.planned < self.options.ticks:
-            if clock.sleep_until(center, cancel=self.cancel):
+            try:
+                reached = clock.sleep_until(center, timeout=SLEEP_SLICE_SECONDS, cancel=self.cancel)
+            except nervix_ffi.DeadlineError:
+                reached = False
+            if reached:
                 self.planned += 1
                 self._tick(clock, center)
                 center += pacing.period
@@ -510,7 +518,8 @@ class Simulation:
 
     def _tick(self, clock: nervix_ffi.ClockReading, center: int) -> None:
         """Submit the readings of one tick."""
-        options, (pacing, window) = self.options, read_pacing(clock)
+        options = self.options
+        pacing, (earliest, latest) = read_pacing(clock)
         tick = (center - pacing.logical_origin) // pacing.period
         readings = [
             Reading(
@@ -529,22 +538,27 @@ class Simulation:
         ]
         if options.invalid_every and self.planned % options.invalid_every == 0:
             readings[0] = replace(
-                readings[0], occurred_at=window[0] - pacing.skew - 1, stamp="before_window"
+                readings[0], occurred_at=earliest - pacing.skew - 1, stamp="before_window"
             )
         report(
             f"SUBMIT tick={tick} occurred_at={format_time(center)} "
-            f"window={format_time(window[0])}..{format_time(window[1])}"
+            f"window={format_time(earliest)}..{format_time(latest)}"
         )
         self._submit(clock, tick, readings, center)
-        every = options.inspect_every
-        if every and progress(every, self.planned, self.start) >= every * (
-            self.counts["inspections"] + 1
+        due = self.counts["inspections"] + 1
+        if options.inspect_every.has_passed(self.planned, self.start, times=due):
+            self._inspect()
+
+    def _inspect(self) -> None:
+        """Report the server's view of the ingestor and the emitter."""
+        ingestor, emitter = self.options.ingestor, self.options.emitter
+        for label, query, keys in (
+            (ingestor, f"DESCRIBE INGESTOR {ingestor};", INGESTOR_KEYS),
+            (f"emitter={emitter}", f"DESCRIBE EMITTER {emitter};", EMITTER_KEYS),
         ):
-            ingestor = self.session.execute(f"DESCRIBE INGESTOR {options.ingestor};").message
-            emitter = self.session.execute(f"DESCRIBE EMITTER {options.emitter};").message
-            report(f"INSPECT {options.ingestor} {format_description(ingestor, INGESTOR_KEYS)}")
-            report(f"INSPECT emitter={options.emitter} {format_description(emitter, EMITTER_KEYS)}")
-            self._count(inspections=1)
+            reply = self.session.execute(query, timeout=self.request_timeout, cancel=self.cancel)
+            report(f"INSPECT {label} {format_description(reply.message, keys)}")
+        self._count(inspections=1)
 
     def _submit(
         self,
@@ -564,17 +578,20 @@ class Simulation:
                 batch = self.producer.batch([reading.row() for reading in readings])
                 size = len(batch.ipc)
                 self._await_credit(size)
-                if center is not None and center < read_pacing(clock)[1][0]:
+                _, (earliest, _) = read_pacing(clock)
+                if center is not None and center < earliest:
                     report(f"SKIPPED tick={tick} reason=behind_admission_window")
                     return
                 self.ledger.record_readings(readings)
                 try:
-                    submission = self.producer.submit(batch, cancel=self.cancel)
+                    submission = self.producer.submit(
+                        batch, timeout=self.request_timeout, cancel=self.cancel
+                    )
                 except nervix_ffi.ReopenRequiredError as error:
                     if error.reason in GENERATION_REASONS:
                         raise GenerationEnded(format_enum(error.reason)) from error
                     self._open_producer(f"reason={format_enum(error.reason)}")
-        except (CreditTimeout, GenerationEnded, nervix_ffi.CancelledError):
+        except (CreditTimeout, GenerationEnded, nervix_ffi.Error):
             self._count(readings=len(readings))
             self._record_outcome(tick, readings, "not_admitted", "not_sent")
             raise
@@ -635,7 +652,7 @@ class Simulation:
         report(" ".join([f"OUTCOME tick={tick} readings={len(readings)} {result}", *causes]))
         self._count(**{result: len(readings)})
 
-    # ---- shutdown
+    # Shutdown
 
     def _finish(self, consumers: list[threading.Thread], timeout: float) -> int:
         """Await outcomes and notices, print the summary, and return the exit status."""
@@ -653,10 +670,12 @@ class Simulation:
             with suppress(nervix_ffi.Error):
                 self.producer.close(timeout=0 if outstanding else TIMEOUT_SECONDS)
         self._cancel(self.stop_consumers)
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         for thread in consumers:
-            thread.join(TIMEOUT_SECONDS)
-        with suppress(nervix_ffi.Error):
-            self.clock.close()
+            thread.join(deadline - time.monotonic())
+        if not self.clock_interrupted:
+            with suppress(nervix_ffi.Error):
+                self.clock.close(timeout=TIMEOUT_SECONDS)
         report(" ".join(["SUMMARY", *(f"{name}={self.counts[name]}" for name in SUMMARY.split())]))
         if outstanding or missing:
             overdue = f"{outstanding} outcomes" if outstanding else f"{len(missing)} notices"

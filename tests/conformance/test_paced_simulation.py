@@ -21,7 +21,8 @@ from hypothesis import strategies as st
 
 from nervix_ffi.paced_simulation import _records
 from nervix_ffi.paced_simulation.__main__ import GRAPH, build_parser, choose_files
-from nervix_ffi.paced_simulation._simulation import INGESTOR_KEYS, SetupError, format_description
+from nervix_ffi.paced_simulation._records import SetupError
+from nervix_ffi.paced_simulation._report import INGESTOR_KEYS, format_description
 from nervix_ffi.testing import LoopbackNode
 
 DOMAIN = "paced_simulation"
@@ -565,20 +566,58 @@ def test_unsafe_choice_of_files_is_refused(options: str) -> None:
         choose_files(build_parser().parse_args(options.split()))
 
 
-def test_refused_file_is_not_truncated(tmp_path: Path) -> None:
-    (path := tmp_path / "notes").write_bytes(b"first\nlast")
-    with pytest.raises(ValueError, match=path.name) as caught:
-        _records.Ledger(path)
-    assert isinstance(caught.value.__cause__, json.JSONDecodeError)
-    assert path.read_bytes() == b"first\nlast"
+@pytest.mark.parametrize(
+    "options", ["--node --server x", "--credit-batches 4294967296", "--credit-bytes 99999999999GiB"]
+)
+def test_parser_refuses(options: str) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        build_parser().parse_args(options.split())
 
 
-def test_report_omits_the_password_of_a_url(tmp_path: Path) -> None:
+@pytest.mark.parametrize("store", [_records.Ledger, _records.Effects])
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"first\nlast",
+        b"one line",
+        b'{"a": 1}',
+        b'{"a": 1}\n{',
+        b"[1]\n2",
+        b'{"record":"reading"}\n{',
+    ],
+)
+def test_foreign_file_is_not_changed(tmp_path: Path, store: type, content: bytes) -> None:
+    (path := tmp_path / "notes").write_bytes(content)
+    for unusable in (path, tmp_path):
+        with pytest.raises(SetupError):
+            store(unusable)
+    assert path.read_bytes() == content
+
+
+def test_report_omits_the_password_of_a_url(
+    tmp_path: Path, imitations: dict[int, Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("NERVIX_CLIENT_LIBRARY", str(imitations[3]))
     with LoopbackNode(load=GRAPH, password="sesame") as node:
-        url = node.uri.replace("http://", "nervix://default:sesame@")
+        host = node.uri.removeprefix("http://")
+        url = f"nervix://default:sesame@{host}"
         driver = Driver(tmp_path, "--ticks", "0", "--server", url, node=node)
         assert driver.finish() == (0, "")
-        assert driver.lines[0] == f"CONNECTED server={node.uri} domain={DOMAIN}"
+        assert driver.lines[0] == f"CONNECTED server=nervix://{host} domain={DOMAIN}"
+
+
+def test_idle_consumers_then_lost_server(tmp_path: Path) -> None:
+    options = "--consumers", "8", "--consumer-leave-after", "200ms", "--deadline", "10ms"
+    with LoopbackNode(load=graph().replace("PERIOD 100ms", "PERIOD 24h")) as node:
+        driver = Driver(tmp_path, *options, node=node)
+        for _ in driver.read():
+            if driver.starting("READY") and driver.starting("CONSUMER left"):
+                break
+        node.control("accept", mode="refuse")
+        node.control("cut")
+        assert driver.finish()[0] == 2
+    assert driver.starting("STOPPING") == ["STOPPING reason=clock_unavailable"]
+    assert driver.starting("SUMMARY readings=0 ")
 
 
 def test_runs_on_new_nodes_share_no_files(tmp_path: Path) -> None:

@@ -94,11 +94,8 @@ def _system_certificates() -> bytes:
 
 @replacement
 def nx_session_connect(*arguments: Any) -> CData:
-    with_options = (
-        *arguments[:-2],
-        NULL,
-        *arguments[-2:],
-    )  # They precede the token and the result.
+    with_options = list(arguments)
+    with_options.insert(-2, NULL)  # The options precede the token and the result.
     return nxx_session_connect(*with_options)
 
 

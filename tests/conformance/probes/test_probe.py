@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from nervix_ffi.conformance import _scenarios
+from nervix_ffi import DeadlineError
+from nervix_ffi.conformance import _clock, _scenarios
 from nervix_ffi.conformance.__main__ import main
 from nervix_ffi.conformance._checks import Settings
 from nervix_ffi.conformance._scenarios import DOMAIN, PROBES, SETTINGS, drive_scenario
@@ -112,6 +113,20 @@ def test_server_from_environment(monkeypatch: pytest.MonkeyPatch, capsys: Captur
         (line,) = capsys.readouterr().err.splitlines()
         assert line.startswith("probe failed: ")
         assert "xyzzy" not in line
+
+
+def test_empty_library_is_not_the_bundled_one(capsys: Capture) -> None:
+    assert main(["--node", "--library", ""]) == 1
+    assert capsys.readouterr().out == ""
+
+
+def test_clock_probe_ends_without_a_harness(monkeypatch: pytest.MonkeyPatch) -> None:
+    with start_node("clock") as node:
+        report = PROBES["clock"](Settings(SETTINGS, GRPC_URI=node.uri))
+        assert any(line.startswith("TICK") for line in report)
+        monkeypatch.setattr(_clock, "TIMEOUT_SECONDS", 0.5)
+        with pytest.raises(DeadlineError):
+            next(report)
 
 
 def test_missing_setting_is_named(capsys: Capture) -> None:
