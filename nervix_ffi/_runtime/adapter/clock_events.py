@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 from nervix_ffi._native.library import (
@@ -59,7 +60,8 @@ class ClockEvents:
         self._error: Error | None = None
         #: Whether a thread is reading the library's stream.
         self._reading = False
-        self._stop_token = ffi.gc(official.nx_cancel_new(), official.nx_cancel_free)
+        #: The token of the background thread, once it has started.
+        self._token: CData | None = None
         #: Guards this object and its attachments, and is notified when they change.
         self.changed = threading.Condition()
 
@@ -93,12 +95,15 @@ class ClockEvents:
         """Start the background thread, unless the stream has a reader."""
         with self.changed:
             if not self._reading:
-                threading.Thread(target=self._follow, name="nervix-clocks", daemon=True).start()
+                self._token = ffi.gc(official.nx_cancel_new(), official.nx_cancel_free)
+                follow = partial(self._follow, self._token)
+                threading.Thread(target=follow, name="nervix-clocks", daemon=True).start()
                 self._reading = True
 
     def stop(self) -> None:
         """End the background thread."""
-        official.nx_cancel_trigger(self._stop_token)
+        if self._token is not None:
+            official.nx_cancel_trigger(self._token)
 
     def wait(self, seconds: float) -> None:
         """Wait for an event. The caller holds ``changed``."""
@@ -134,10 +139,10 @@ class ClockEvents:
                 return self._events.pop((attachment, kind))
         return None
 
-    def _follow(self) -> None:
+    def _follow(self, token: CData) -> None:
         try:
             while True:
-                self._receive(self._stop_token)
+                self._receive(token)
         except Error as error:
             # The traceback would keep the session alive.
             self._stop_reading(error.with_traceback(None))
@@ -158,8 +163,9 @@ class ClockEvents:
     def _store(self, event: CData) -> None:
         (domain,) = call_with_outputs(official.nx_clock_event_domain, event, out="bytes")
         kind = official.nx_clock_event_kind_of(event)
-        if kind == ClockEventKind.TICK and self.read(domain) is None:
-            return  # It was detached meanwhile.
+        detached = domain not in self._attachments and self.read(domain) is None
+        if detached and kind == ClockEventKind.TICK:
+            return
         attachment = self.attachment(domain)
         if kind == ClockEventKind.ENDED:
             self._attachments.pop(domain).ended = True
