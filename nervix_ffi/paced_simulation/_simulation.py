@@ -343,7 +343,8 @@ class Simulation:
                 del self.consumers[name]
                 self._count(consumers_left=1)
         if consumer is not None:
-            consumer.close()
+            with suppress(nervix_ffi.Error):  # A lost connection closes it too.
+                consumer.close(timeout=TIMEOUT_SECONDS)
 
     def _open_consumer(
         self, name: str, kind: str, emitter: str, opened: str
