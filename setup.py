@@ -36,8 +36,21 @@ def require(program: str, description: str) -> str:
 
 def build_core(cargo: str) -> list[Path]:
     """Build the library and the node, and return their paths."""
-    command = [cargo, "build", "--profile", CARGO_PROFILE, "--locked"]
-    command += ["-p", "nervix-client-ffi", "-p", "nervix-loopback"]
+    library, node = ["-p", "nervix-client-ffi"], ["-p", "nervix-loopback"]
+    if CARGO_PROFILE == "dist":
+        # Cargo skips link-time optimisation for a library that is also built as an rlib.
+        files = run_cargo(cargo, "rustc", *library, "--crate-type=cdylib")
+        files += run_cargo(cargo, "build", *node)
+    else:
+        files = run_cargo(cargo, "build", *library, *node)
+    if len(files) != 2:
+        sys.exit(f"error: expected a library and a program from cargo, got {files}.")
+    return files
+
+
+def run_cargo(cargo: str, *arguments: str) -> list[Path]:
+    """Run a cargo build command, and return the paths of our shared libraries and programs."""
+    command = [cargo, *arguments, "--profile", CARGO_PROFILE, "--locked"]
     command += ["--message-format=json-render-diagnostics"]
     result = subprocess.run(command, cwd=ROOT / "core", stdout=subprocess.PIPE, check=False)
     if result.returncode != 0:
@@ -51,8 +64,6 @@ def build_core(cargo: str) -> list[Path]:
                 for name in message["filenames"]
                 if name == message["executable"] or name.endswith((".so", ".dylib", ".dll"))
             ]
-    if len(files) != 2:
-        sys.exit(f"error: expected a library and a program from cargo, got {files}.")
     return files
 
 

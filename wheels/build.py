@@ -29,13 +29,16 @@ from targets import (
 CARGO_TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "core" / "target")).resolve()
 
 
-def build_core(target: Target, profile: str, output: Path) -> None:
+def build_core(target: Target, output: Path) -> None:
     """Compile the library and the node, and copy them to ``output``."""
     path = [str(Path(sys.executable).parent), os.environ["PATH"]]
     environment = {"CARGO_ZIGBUILD_ZIG_PATH": ZIG, "CARGO_TARGET_DIR": str(CARGO_TARGET_DIR)}
     glibc = ".2.17" if target in (LINUX, ARM) else ""
-    command = ["cargo-zigbuild", "zigbuild", "--locked", f"--target={target.rust_triple}{glibc}"]
-    command += [f"--profile={profile}", "-p", "nervix-client-ffi", "-p", "nervix-loopback"]
+    command = ["cargo-zigbuild", "rustc", "--locked", "--profile=dist"]
+    command.append(f"--target={target.rust_triple}{glibc}")
+    # Cargo skips link-time optimisation for a library that is also built as an rlib.
+    library = ["-p", "nervix-client-ffi", "--crate-type=cdylib"]
+    node = ["-p", "nervix-loopback", "--bin=nervix-loopback"]
     if target != LINUX:
         path.insert(0, str(find_toolchain("rust") / "bin"))
         # conda-forge has no prebuilt standard library for some targets.
@@ -49,14 +52,15 @@ def build_core(target: Target, profile: str, output: Path) -> None:
         environment["MACOSX_DEPLOYMENT_TARGET"] = "11.0"
         environment["CARGO_ENCODED_RUSTFLAGS"] = f"-Lframework={ROOT / 'wheels' / 'frameworks'}"
     elif target == WINDOWS:
+        # Zig does not receive rustc's export list.
         exports = CARGO_TARGET_DIR / "exports.def"
         exports.parent.mkdir(parents=True, exist_ok=True)
         exports.write_text("\n".join(["EXPORTS", *EXPORTS, ""]))
-        environment["NERVIX_EXPORTS"] = str(exports)
+        library += ["--", f"-Clink-arg={exports}"]
     environment["PATH"] = os.pathsep.join(path)
-    subprocess.run(command, cwd=ROOT / "core", env=os.environ | environment, check=True)
-    for name in (target.library, target.node):
-        shutil.copy2(CARGO_TARGET_DIR / target.rust_triple / profile / name, output)
+    for name, crate in ((target.library, library), (target.node, node)):
+        subprocess.run(command + crate, cwd=ROOT / "core", env=os.environ | environment, check=True)
+        shutil.copy2(CARGO_TARGET_DIR / target.rust_triple / "dist" / name, output)
 
 
 def build_extension(target: Target, output: Path) -> None:
@@ -83,13 +87,9 @@ def main() -> None:
     """Build the binaries, then pack them with the Python files of a fresh sdist."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--target", choices=TARGETS, default=LINUX.name)
-    parser.add_argument(
-        "--profile", choices=("dist", "release"), default="dist", help="release compiles faster"
-    )
-    options = parser.parse_args()
-    target = TARGETS[options.target]
+    target = TARGETS[parser.parse_args().target]
     with tempfile.TemporaryDirectory() as binaries:
-        build_core(target, options.profile, Path(binaries))
+        build_core(target, Path(binaries))
         build_extension(target, Path(binaries))
         environment = {"NERVIX_PREBUILT": binaries, "NERVIX_PLATFORM_TAG": target.wheel_tag}
         subprocess.run(

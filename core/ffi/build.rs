@@ -6,13 +6,7 @@ fn main() {
         Ok("macos") => println!(
             "cargo:rustc-cdylib-link-arg=-Wl,-install_name,@rpath/libnervix_client_ffi.dylib"
         ),
-        // Zig does not receive rustc's export list, so wheels/build.py provides one.
-        Ok("windows") => {
-            println!("cargo:rerun-if-env-changed=NERVIX_EXPORTS");
-            if let Ok(file) = std::env::var("NERVIX_EXPORTS") {
-                println!("cargo:rustc-cdylib-link-arg={file}");
-            }
-        }
+        Ok("windows") => {}
         _ => println!("cargo:rustc-cdylib-link-arg=-Wl,-soname,libnervix_client_ffi.so"),
     }
 }
