@@ -48,9 +48,9 @@ def build_core(cargo: str) -> list[Path]:
     return files
 
 
-def run_cargo(cargo: str, *arguments: str) -> list[Path]:
+def run_cargo(cargo: str, verb: str, *arguments: str) -> list[Path]:
     """Run a cargo build command, and return the paths of our shared libraries and programs."""
-    command = [cargo, *arguments, "--profile", CARGO_PROFILE, "--locked"]
+    command = [cargo, verb, "--profile", CARGO_PROFILE, "--locked", *arguments]
     command += ["--message-format=json-render-diagnostics"]
     result = subprocess.run(command, cwd=ROOT / "core", stdout=subprocess.PIPE, check=False)
     if result.returncode != 0:

@@ -43,15 +43,19 @@ PROGRAMS = [
 #: The tests of the installed package. The others need development tools or the source tree.
 PORTABLE_TESTS = [
     "tests/test_platform.py",
-    "tests/integration/files",
+    "tests/unit",
     "tests/integration",
-    "tests/integration/verdicts",
+    "tests/cli",
+    "tests/conformance/probes",
+    "tests/conformance/test_paced_simulation.py",
+    "tests/conformance/test_server.py",
+    "tests/faults/hostile/test_tls.py",
 ]
 
 #: The part of the ``test`` extra that the portable tests need.
 TEST_PACKAGES = (
-    "duckdb flatbuffers hypothesis pandas polars pydantic pytest pytest-timeout trustme "
-    "vega-datasets"
+    "duckdb flatbuffers griffe hypothesis pandas pexpect polars pydantic pyte pytest "
+    "pytest-timeout trustme vega-datasets"
 )
 
 
@@ -161,20 +165,11 @@ def run_under_wine(wheel: Path, folder: Path) -> None:
     run("wine", "winecfg", "-v", "win10", **wine)
     dll = TOOLCHAINS / "wine" / "drive_c" / "windows" / "system32" / "bcryptprimitives.dll"
     if not dll.exists():
-        run(
-            ZIG,
-            "cc",
-            "-shared",
-            "-O2",
-            "-target",
-            WINDOWS.zig_triple,
-            "wheels/wine_random.c",
-            "-o",
-            dll,
-        )
+        source = "wheels/wine_random.c"
+        run(ZIG, "cc", "-shared", "-O2", "-target", WINDOWS.zig_triple, source, "-o", dll)
     # A copy of the tests, so that they import the installed package instead of the source tree.
     shutil.copytree(ROOT / "tests", folder / "tests")
-    for name in ("docs", "examples"):
+    for name in ("docs", "examples", "include"):
         shutil.copytree(ROOT / name, folder / name)
     for name in ("build_ffi.py", "pyproject.toml"):
         shutil.copy(ROOT / name, folder)

@@ -193,12 +193,15 @@ class Simulation:
             token.trigger()
             self.changed.notify_all()
 
-    def _wait(self, ready: Callable[[], bool], timeout: float | None = None) -> bool:
+    def _wait(self, ready: Callable[[], bool], timeout: float) -> bool:
         """Wait for a condition and return its value. Raises on Ctrl-C or a thread's error."""
+        deadline = time.monotonic() + timeout
         with self.changed:
-            self.changed.wait_for(
-                lambda: self.thread_error or self.cancel.triggered or ready(), timeout
-            )
+            while not (self.thread_error or self.cancel.triggered or ready()):
+                if (remaining := deadline - time.monotonic()) <= 0:
+                    break
+                # On Windows, Ctrl-C does not interrupt a wait for a lock.
+                self.changed.wait(min(remaining, SLEEP_SLICE_SECONDS))
             if self.thread_error is not None:
                 raise self.thread_error
             if self.cancel.triggered:

@@ -26,7 +26,7 @@ def node() -> Iterator[LoopbackNode]:
 @pytest.fixture
 def environment(node: LoopbackNode, tmp_path: Path) -> dict[str, str]:
     """Point the command at the node and an empty home directory."""
-    return {"NERVIX_SERVER": node.uri, "HOME": str(tmp_path)}
+    return {"NERVIX_SERVER": node.uri, "HOME": str(tmp_path), "USERPROFILE": str(tmp_path)}
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def started(
             process = subprocess.Popen(
                 [sys.executable, "-m", "nervix_ffi.cli", *map(str, arguments)],
                 **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE),
-                text=True,
+                encoding="utf-8",
                 env={**os.environ, "PYTHONPATH": str(root), **environment, **extra},
             )
             running.enter_context(process)

@@ -7,6 +7,7 @@ import random
 import re
 import signal
 import stat
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -87,7 +88,6 @@ def no_temp_files(folder: Path, path: Path) -> bool:
 # ---- backups
 
 
-@pytest.mark.unix
 @pytest.mark.rule("A-1", "A-3", "A-4", "B-8")
 def test_backup_replaces_file_atomically(session: nervix_ffi.Session, target: Path) -> None:
     seen: list[tuple[int, int]] = []
@@ -95,7 +95,8 @@ def test_backup_replaces_file_atomically(session: nervix_ffi.Session, target: Pa
     report = outcome.backup
     assert report is not None
     assert target.stat().st_size == report.total_bytes == seen[-1][0] == seen[-1][1]
-    assert stat.S_IMODE(target.stat().st_mode) == 0o600
+    if sys.platform != "win32":  # There, it inherits the folder's permissions.
+        assert stat.S_IMODE(target.stat().st_mode) == 0o600
     assert no_temp_files(target.parent, target)
     assert len(report.digest) == 64
     assert report.retained_until > report.captured_at
@@ -250,7 +251,6 @@ def test_large_archive_survives_cuts_and_leader_change(
 
 
 @pytest.mark.blocking_only
-@pytest.mark.unix
 @pytest.mark.rule("A-4", "A-6", "C-10", "N-9")
 def test_download_is_recoverable_after_ctrl_c(
     node: LoopbackNode, session: nervix_ffi.Session, target: Path
@@ -259,7 +259,7 @@ def test_download_is_recoverable_after_ctrl_c(
 
     def interrupt() -> None:
         wait(node, held=1)
-        os.kill(os.getpid(), signal.SIGINT)
+        signal.raise_signal(signal.SIGINT)
 
     sending = BackgroundCall(interrupt)
     with pytest.raises(KeyboardInterrupt) as caught:

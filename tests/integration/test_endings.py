@@ -82,8 +82,9 @@ def test_abrupt_exit(node: LoopbackNode) -> None:
 
 @pytest.mark.blocking_only
 @pytest.mark.unix
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGSEGV])
-def test_fatal_signal(node: LoopbackNode, number: signal.Signals) -> None:
+@pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM", "SIGSEGV"])
+def test_fatal_signal(node: LoopbackNode, name: str) -> None:
+    number = signal.Signals[name]
     process = start_python(CONNECT, node.uri, "wait")
     expect_line(process, "OPEN")
     process.send_signal(number)

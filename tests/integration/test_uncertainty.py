@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 from collections.abc import Callable
@@ -231,7 +230,6 @@ def test_uncertain_command_is_reported_and_recovered(
 
 
 @pytest.mark.blocking_only
-@pytest.mark.unix
 @pytest.mark.rule("B-1", "C-10", "E-3", "N-3")
 def test_ctrl_c_leaves_outcome_unknown(node: LoopbackNode) -> None:
     with connect(node) as session:
@@ -240,7 +238,7 @@ def test_ctrl_c_leaves_outcome_unknown(node: LoopbackNode) -> None:
 
         def interrupt() -> None:
             wait(node, held=1)
-            os.kill(os.getpid(), signal.SIGINT)
+            signal.raise_signal(signal.SIGINT)
 
         interrupting = BackgroundCall(interrupt)
         with pytest.raises(KeyboardInterrupt) as caught:

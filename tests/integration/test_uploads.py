@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -139,14 +138,13 @@ def test_stalled_upload_is_uncertain(node: LoopbackNode, tree: Path) -> None:
 
 
 @pytest.mark.blocking_only
-@pytest.mark.unix
 @pytest.mark.rule("U-1", "C-10")
 def test_ctrl_c_ends_an_upload(node: LoopbackNode, session: nervix_ffi.Session, tree: Path) -> None:
     node.control("call", kind="UploadResource", hold=True, frames=2)
 
     def interrupt() -> None:
         wait(node, held=1)
-        os.kill(os.getpid(), signal.SIGINT)
+        signal.raise_signal(signal.SIGINT)
 
     sending = BackgroundCall(interrupt)
     with pytest.raises(KeyboardInterrupt):

@@ -198,6 +198,7 @@ def test_rows_left_at_the_end_of_the_loop_warn(node, caplog):
     assert [record.pending for record in caplog.records if hasattr(record, "pending")] == [1]
 
 
+@pytest.mark.unix
 def test_forked_child_cannot_write(session):
     with session.open_producer("quick") as producer, producer.writer(linger=NEVER) as writer:
         writer.write({"id": 1})

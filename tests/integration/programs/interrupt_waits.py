@@ -20,7 +20,7 @@ def interrupted(wait_until_blocked, call):
     def send():
         wait_until_blocked()
         sent.append(time.monotonic())
-        os.kill(os.getpid(), signal.SIGINT)
+        signal.raise_signal(signal.SIGINT)
 
     thread = threading.Thread(target=send)
     try:

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import signal
 import sys
 
 import nervix_ffi
@@ -17,7 +16,7 @@ real = JournalFile.atomically
 
 def die(where):
     if where == crash_at and steps >= number:
-        os.kill(os.getpid(), signal.SIGKILL)
+        os.kill(os.getpid(), 9)  # SIGKILL, or TerminateProcess on Windows.
 
 
 def atomically(self, function):

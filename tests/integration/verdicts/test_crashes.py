@@ -39,7 +39,6 @@ def read_records(path: Path) -> dict[str, tuple[str, str, int, str | None]]:
     return {batch_id: tuple(values) for batch_id, *values in rows}
 
 
-@pytest.mark.unix
 @pytest.mark.parametrize("place", ["before", "after"])
 def test_crash_at_every_step(node: LoopbackNode, tmp_path: Path, place: str) -> None:
     for number in range(1, 100):
