@@ -9,10 +9,10 @@ from typing import Any
 
 import click
 
-from nervix_ffi import Outcome, Plan
+from nervix_ffi import InvalidArgumentError, Outcome, Plan
 from nervix_ffi._native.deadline import Deadline
 from nervix_ffi._native.lexer import redact
-from nervix_ffi._plexus.statements import Statement, split_script
+from nervix_ffi._plexus.statements import BOUNDARIES, Statement, split_script
 from nervix_ffi._sync.script import run_statements
 from nervix_ffi.cli._common import FAILED, as_json, fail, open_session, with_connection
 from nervix_ffi.cli._output import (
@@ -36,18 +36,29 @@ def _read(files: tuple[Any, ...]) -> list[Statement]:
     return [each for file in files for each in split_script(file.read(), file.name)]
 
 
+def _require_commit(statements: list[Statement]) -> None:
+    """Refuse a transaction that would still be open, and so be lost, when the program exits."""
+    boundaries = [statement for statement in statements if statement.kind in BOUNDARIES]
+    if boundaries and boundaries[-1].kind == "BEGIN":
+        raise InvalidArgumentError(
+            f"{boundaries[-1]}: the transaction is never finished; add COMMIT or REVERT"
+        )
+
+
 def run_script(
     connect_options: dict[str, Any], script: str, json: bool, reference: str | None = None
 ) -> None:
     """Run statements, or resume one by its reference, printing each outcome as it arrives."""
     report = _print_outcome if json else show_outcome
-    if reference is not None and len(split_script(script)) != 1:
+    statements = split_script(script)
+    _require_commit(statements)
+    if reference is not None and len(statements) != 1:
         raise click.UsageError("--reference needs exactly the statement that was interrupted.")
     with open_session(connect_options, needs_domain=False) as session, resumable(session):
         if reference is None:
             session.run_script(script + "\n", on_outcome=report)
         else:
-            report(prepare(session, split_script(script)[0].text, reference).run())
+            report(prepare(session, statements[0].text, reference).run())
 
 
 def _print_outcome(outcome: Outcome) -> None:
@@ -65,6 +76,7 @@ def run(connect_options: dict[str, Any], files: tuple[Any, ...], json: bool) -> 
     Earlier statements stay in effect. To preview the changes, use plan and apply.
     """
     statements = _read(files)
+    _require_commit(statements)
     with open_session(connect_options, needs_domain=False) as session, resumable(session):
         run_statements(session, statements, None, None, _print_outcome if json else show_outcome)
 

@@ -76,3 +76,16 @@ def test_piped_backup_fills_a_new_cluster(tmp_path: Path, monkeypatch: pytest.Mo
             result = invoke(new, "restore", "--cluster", str(file), *options.split())
             assert result.exit_code == status, result.output
         assert new.domain == "d"
+
+
+@pytest.mark.parametrize("from_file", [False, True])
+@pytest.mark.parametrize("prefix", ["", "BEGIN; REVERT; "])
+def test_unfinished_transaction_is_refused(
+    node: LoopbackNode, tmp_path: Path, prefix: str, from_file: bool
+) -> None:
+    script, path = f"{prefix}BEGIN; CREATE SCHEMA lost (n I64);", tmp_path / "open.plexus"
+    path.write_text(script)
+    result = invoke(node, "run", str(path)) if from_file else invoke(node, "-c", script)
+    assert result.exit_code != 0
+    assert "COMMIT" in result.output
+    assert "CommandRequest" not in node.counts()["frames"]["in"]
