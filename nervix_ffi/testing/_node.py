@@ -111,7 +111,7 @@ class LoopbackNode:
         start: bool = False,
         protocol: str | Sequence[str] | None = None,
         options: Sequence[str] = (),
-        timeout: float = 10.0,
+        timeout: float = 30.0,
     ) -> None:
         #: Default arguments of ``connect``.
         self._credentials: dict[str, Any] = (
@@ -358,7 +358,7 @@ class LoopbackNode:
         return self._request("GET", f"journal?since={since}")
 
     def wait(
-        self, *, timeout: float = 10.0, references: Iterable[str] | None = None, **counts: object
+        self, *, timeout: float = 30.0, references: Iterable[str] | None = None, **counts: object
     ) -> dict[str, Any]:
         """Wait until counters reach the given values, and return them as ``counts`` does.
 

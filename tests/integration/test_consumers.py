@@ -553,9 +553,13 @@ def test_graph_change_ends_consumer(
 ) -> None:
     reading = BackgroundCall(lambda: next_delivery(receiver))
     wait(node, parked_reads=1)
+    # The reason depends on the graph at the time of the reopen, so it must wait for the change.
+    node.control("delay", kind="OpenEmitterRequest", when="before")
     execute(node, *statements)
     with pytest.raises(nervix_ffi.InterruptedReadError):
         reading.result()
+    wait(node, held=1)
+    node.control("release")
     with pytest.raises(nervix_ffi.ReopenRequiredError) as caught:
         next_delivery(receiver)
     assert caught.value.reason is reason

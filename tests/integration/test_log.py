@@ -25,7 +25,11 @@ def test_disconnect_and_reconnect_are_logged(
         publish(node, 1)
         assert readings.next(timeout=TIMEOUT_S).rows()
         session.execute("SHOW CLUSTER STATUS;", timeout=TIMEOUT_S)
-    connected, lost, gap, reconnected, reopened = caplog.records[:5]
+    # A gap is logged when it is read, which can be before or after the reconnect.
+    (gap,) = [record for record in caplog.records if record.module == "events"]
+    connected, lost, reconnected, reopened, *_ = (
+        record for record in caplog.records if record is not gap
+    )
     for record, level in ((connected, "INFO"), (lost, "WARNING"), (reconnected, "WARNING")):
         assert record.levelname == level
         assert node.uri in record.getMessage()
