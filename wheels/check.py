@@ -44,6 +44,8 @@ PROGRAMS = [
 PORTABLE_TESTS = [
     "tests/test_platform.py",
     "tests/unit",
+    "--ignore=tests/unit/test_builder.py",
+    "--ignore=tests/unit/test_public_api.py",
     "tests/integration",
     "tests/cli",
     "tests/conformance/probes",
@@ -54,7 +56,7 @@ PORTABLE_TESTS = [
 
 #: The part of the ``test`` extra that the portable tests need.
 TEST_PACKAGES = (
-    "duckdb flatbuffers griffe hypothesis pandas pexpect polars pydantic pyte pytest "
+    "duckdb flatbuffers hypothesis pandas pexpect polars pydantic pyte pytest "
     "pytest-timeout trustme vega-datasets"
 )
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 import build_ffi
 
 
@@ -13,6 +15,7 @@ def test_stub_is_current(root: Path) -> None:
     assert stub == build_ffi.stub_text(), "run `python build_ffi.py --stub > nervix_ffi/_ffi.pyi`"
 
 
+@pytest.mark.unix
 def test_extension_does_not_link_client_library(root: Path) -> None:
     import nervix_ffi._ffi
 

@@ -103,7 +103,7 @@ def test_third_party_numbers() -> None:
 def test_numpy_and_pandas_scalars() -> None:
     assert column("n BOOL OPTIONAL", np.True_, np.False_, pd.NA) == [True, False, None]
     assert column("n VEC<BOOL>", [np.True_, False]) == [[True, False]]
-    assert column("n DATETIME OPTIONAL", pd.NaT, np.datetime64("NaT"), None) == [None, None, None]
+    assert column("n DATETIME OPTIONAL", pd.NaT, np.datetime64("NaT", "ns"), None) == [None] * 3
     now = 1_700_000_000_123_456_789
     instants = [np.datetime64(now, "ns"), np.datetime64(-1, "us"), np.datetime64("1970-01-02")]
     assert column("n DATETIME", *instants, cast=True) == [now, -1000, 86_400 * 10**9]

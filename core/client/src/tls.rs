@@ -35,7 +35,7 @@ impl CaCertificates {
     /// Loads the certificates of a PEM file as the only trust roots, skipping other content. Fails
     /// with `InvalidArgument` if there are none or one is unusable.
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let file: Arc<str> = Arc::from(format!("{:?}", path.to_string_lossy()));
+        let file: Arc<str> = Arc::from(format!("\"{}\"", path.display()));
         let invalid = |reason: String| {
             let message = format!("the CA file {file} {reason}");
             Error::new(ErrorKind::InvalidArgument, message)
