@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import signal
+import stat
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -69,6 +71,13 @@ else:
     def replace_process(command: list[str], environment: Mapping[str, str]) -> NoReturn:
         """Run a command in place of this process."""
         os.execve(command[0], command, environment)
+
+
+def is_broken_pipe(error: Exception) -> bool:
+    """Return whether a write failed because its reader has exited. Windows reports EINVAL."""
+    if os.name == "nt" and isinstance(error, OSError) and error.errno == errno.EINVAL:
+        return error.filename is None and stat.S_ISFIFO(os.fstat(1).st_mode)
+    return isinstance(error, BrokenPipeError)
 
 
 def use_utf8_pipes() -> None:

@@ -16,6 +16,7 @@ import pytest
 from nervix_ffi import aio
 from nervix_ffi._platform import try_lock
 from nervix_ffi.testing import SHOP_GRAPH, LoopbackNode
+from tests.support.programs import start_python
 
 ROWS = [{"item": "Stühle 世界", "cents": 4200}]
 
@@ -93,6 +94,16 @@ def test_command_line_uses_utf8(node: LoopbackNode, folder: Path) -> None:
     nervix("load", "till", folder / "sales.csv")
     delivery = Path(nervix("consume", "ledger", "-n", "1", "-o", folder).strip())
     assert "Stühle 世界" in delivery.read_text(encoding="utf-8")
+
+
+def test_closed_pipe_ends_command_quietly(node: LoopbackNode) -> None:
+    with start_python(
+        "-m", "nervix_ffi.cli", "-s", node.uri, "-d", "shop", "watch", "sales"
+    ) as watcher:
+        watcher.stdout.close()
+        node.wait(subscriptions=1, timeout=120)
+        node.publish("sales", ROWS)
+        assert (watcher.stderr.read(), watcher.wait()) == ("", 1)
 
 
 def test_lock_lasts_until_file_is_closed(folder: Path) -> None:

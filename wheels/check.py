@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -32,6 +33,13 @@ MAX_WHEEL_BYTES = 15_000_000
 OLDEST_GLIBC = [2, 17]
 OLDEST_MACOS = [11, 0, 0]
 OLDEST_WINDOWS = 10
+
+#: Zig ignores the export list on macOS, and LTO cannot hide these. They cannot clash with another
+#: library's, because macOS binds each import to one library.
+MACOS_INTERNALS = re.compile(
+    r"__mh_dylib_header|___dso_handle|_rust_eh_personality|\w+EMPTY_PANIC\w+"
+    r"|_blake3_(compress_in_place_portable|hash_many_neon)"
+)
 
 #: The programs that must run on every platform, as arguments for Python.
 PROGRAMS = [
@@ -87,7 +95,7 @@ def inspect_binary(binary: lief.Binary, target: Target) -> set[str]:
     if target == MACOS:
         assert list(binary.build_version.minos) <= OLDEST_MACOS
         assert binary.has_code_signature, "arm64 Macs only load signed code"
-        return {name.removeprefix("_") for name in exports} - {"_mh_dylib_header", "__dso_handle"}
+        return {name.removeprefix("_") for name in exports if not MACOS_INTERNALS.fullmatch(name)}
     if target == WINDOWS:
         assert binary.optional_header.major_subsystem_version <= OLDEST_WINDOWS
         assert not any(name.startswith("lib") for name in binary.libraries), "needs MinGW's DLLs"

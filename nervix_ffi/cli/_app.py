@@ -5,6 +5,7 @@ Commands are imported on demand, which keeps ``nervix --help`` fast.
 
 from __future__ import annotations
 
+import errno
 import signal
 import sys
 from importlib import import_module
@@ -13,6 +14,7 @@ from typing import Any
 import click
 
 from nervix_ffi import errors
+from nervix_ffi._platform import is_broken_pipe
 from nervix_ffi.cli._common import (
     FAILED,
     INTERRUPTED,
@@ -103,9 +105,9 @@ class Commands(click.Group):
             fail(f"interrupted{_describe_uncertainty(error)}", INTERRUPTED)
         except errors.Error as error:
             fail(f"{error}{_describe_uncertainty(error)}", exit_status(error))
-        except BrokenPipeError:
-            raise
         except (OSError, ImportError, ValueError) as error:
+            if is_broken_pipe(error):  # click exits quietly on EPIPE.
+                raise BrokenPipeError(errno.EPIPE, "broken pipe") from error
             fail(str(error), FAILED)
 
 

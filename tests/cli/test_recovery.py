@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import signal
 import threading
@@ -49,7 +50,9 @@ def test_printed_command_recovers_the_outcome(graph: str | None, script: str) ->
         lost = invoke(node, "-c", script)
         assert lost.exit_code == INTERRUPTED, lost.output
         node.control("clear")
-        hint = lost.stderr_bytes.decode().partition("  nervix ")[2].partition(";'\n")[0] + ";'"
+        # Unlike main(), CliRunner leaves the platform's newline translation on.
+        printed = lost.stderr_bytes.decode().replace(os.linesep, "\n")
+        hint = printed.partition("  nervix ")[2].partition(";'\n")[0] + ";'"
         resumed = invoke(node, *shlex.split(hint))
         assert resumed.exit_code == 0, resumed.output
         assert invoke(node, "-c", script).exit_code == 1, "it already exists"

@@ -175,7 +175,7 @@ def test_redelivery_replaces_file(
     output, errors = taker.communicate(timeout=60)
     assert taker.returncode == 0
     assert "redeliver" in errors
-    files = output.split()
+    files = output.splitlines()
     assert len(files) == 3
     assert {Path(file) for file in files} == set((tmp_path / "ledger").iterdir()), (
         "no temporary files remain"

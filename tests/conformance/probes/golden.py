@@ -12,11 +12,12 @@ import os
 import re
 import struct
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 
 SCENARIOS = Path(__file__).resolve().parent / "scenarios"
-PACKAGED = SCENARIOS.parents[3] / "nervix_ffi" / "conformance" / "scenarios"
+PACKAGED = Path(find_spec("nervix_ffi").origin).parent / "conformance" / "scenarios"
 
 INTEGERS = {"U8", "I8", "U16", "I16", "U32", "I32", "U64", "I64"}
 

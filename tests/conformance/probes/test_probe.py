@@ -94,8 +94,11 @@ def test_unusable_library_is_one_line() -> None:
 def test_unexpected_report_fails(
     old: str, new: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    scenarios = shutil.copytree(_scenarios.SCENARIOS, tmp_path / "scenarios")
-    (scenarios / "rows.report").write_text(golden.expected_report("rows").replace(old, new))
+    # The default, copy2, calls a function that Wine 8 lacks.
+    scenarios = shutil.copytree(_scenarios.SCENARIOS, tmp_path / "copy", copy_function=shutil.copy)
+    (scenarios / "rows.report").write_text(
+        golden.expected_report("rows").replace(old, new), "utf-8"
+    )
     monkeypatch.setattr(_scenarios, "SCENARIOS", scenarios)
     assert main(["--node"]) == 1
     assert capsys.readouterr().err.startswith("probe failed: line ")
