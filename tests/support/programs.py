@@ -22,7 +22,7 @@ def start_python(
     return subprocess.Popen(
         [sys.executable, "-u", "-W", "error", "-X", "faulthandler", *arguments],
         cwd=cwd,
-        env={**os.environ, "PYTHONPATH": str(ROOT), **environment},
+        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTHONIOENCODING": "utf-8", **environment},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
