@@ -83,6 +83,8 @@ def inspect(wheel: Path, target: Target, folder: Path) -> None:
         for name in (target.library, target.node, target.extension)
     }
     assert "PyInit__ffi" in exports[target.extension]
+    if target == ARM:  # blake3 exports this Rust function for its own NEON code.
+        exports[target.library].discard("blake3_compress_in_place_portable")
     difference = exports[target.library] ^ set(EXPORTS)
     assert not difference, f"exports differ from the headers: {sorted(difference)[:20]}"
 
