@@ -78,7 +78,7 @@ class InputFile:
                 if compression == "gzip":
                     stream = stack.enter_context(gzip.GzipFile(fileobj=stream, mode="rb"))
                 elif compression:
-                    stream = import_pyarrow().CompressedInputStream(_Borrowed(stream), compression)
+                    stream = import_pyarrow().CompressedInputStream(StreamView(stream), compression)
                 yield stream
             except Exception as error:
                 if not _is_corruption(error):
@@ -116,17 +116,21 @@ def _blocking(stream: Any) -> Iterator[None]:
         os.set_blocking(raw.fileno(), False)
 
 
-class _Borrowed(io.RawIOBase):
+class StreamView(io.RawIOBase):
     """A view of a stream that pyarrow can close without closing the caller's stream."""
 
     def __init__(self, stream: Any) -> None:
         self._stream = stream
+        self.read_past_end = False
 
     def readable(self) -> bool:
         return True
 
     def read(self, size: int = -1) -> bytes:
-        return bytes(self._stream.read(size))
+        data = bytes(self._stream.read(size))
+        if size and not data:
+            self.read_past_end = True
+        return data
 
 
 def _is_corruption(error: Exception) -> bool:

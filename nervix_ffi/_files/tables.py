@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from nervix_ffi._data.arrow import empty_batch, import_pyarrow, is_arrow
 from nervix_ffi._files.parquet import ParquetReader, read_parquet_dataset
-from nervix_ffi._files.paths import InputFile
+from nervix_ffi._files.paths import InputFile, StreamView
 from nervix_ffi.errors import DataError
 
 if TYPE_CHECKING:
@@ -65,7 +65,18 @@ def _import_table(source: Any) -> Any:
         return [pyarrow.record_batch(source)]
     except pyarrow.ArrowInvalid as error:
         reason = f"the {type(source).__name__} is not a table with standard Arrow column types"
-        raise DataError(reason) from error
+        raise DataError(reason, column=_find_nonstandard_column(source)) from error
+
+
+def _find_nonstandard_column(source: Any) -> str | None:
+    """Return the first polars column whose type Arrow lacks, such as Int128."""
+    if _is_instance(source, "polars", "DataFrame"):
+        for column in source.head(1):
+            try:
+                column.to_arrow()
+            except import_pyarrow().ArrowInvalid:
+                return str(column.name)
+    return None
 
 
 def _read_dataset(dataset: Any) -> Iterator[RecordBatch]:
@@ -127,9 +138,15 @@ def _read_ipc_file(stream: Any) -> Iterator[RecordBatch]:
 
 
 def _read_ipc_stream(stream: Any) -> Iterator[RecordBatch]:
-    reader = import_pyarrow().ipc.open_stream(stream)
+    view = StreamView(stream)
+    reader = import_pyarrow().ipc.open_stream(view)
     yield empty_batch(reader.schema)
     yield from reader
+    if view.read_past_end:  # pyarrow stops at the marker, but also accepts its absence.
+        raise EOFError(
+            "the Arrow stream has no end-of-stream marker, so it may be truncated; "
+            "if it is complete, load the reader that pyarrow.ipc.open_stream returns"
+        )
     if stream.read(1):
         raise EOFError("more data follows the end of the Arrow stream")
 

@@ -20,6 +20,10 @@ MAX_ROW_BYTES = 64 << 20
 #: The rows that decide between delimiters if the header contains several.
 DELIMITER_SAMPLE_ROWS = 100
 
+#: The first line that Excel accepts as a declaration of the delimiter.
+_SEP_LINE = re.compile(rb'("?)sep=(?P<delimiter>[^"\r\n\x80-\xff])\1(\r\n?|\n|\Z)', re.IGNORECASE)
+_SEP_LINE_BYTES = len(b'"sep=;"\r\n')
+
 _BYTE_ORDER_MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
@@ -69,8 +73,10 @@ class TextReader:
         for pattern, description in _BINARY_FORMATS.items():
             if re.match(pattern, self._buffer[:16].tobytes()):
                 raise DataError(f"the file is {description}", file=file.name)
-        if file.format != "jsonl" and not options.get("delimiter"):
-            self._options["delimiter"] = "\t" if file.format == "tsv" else self._find_delimiter()
+        if file.format != "jsonl":
+            declared = self._read_sep_line() or ("\t" if file.format == "tsv" else None)
+            delimiter = options.get("delimiter") or declared or self._find_delimiter()
+            self._options["delimiter"] = delimiter
 
     def parse(self, function: Callable[[memoryview, CoreOptions], T], **options: object) -> T:
         """Apply a core function to the unread text, without consuming it."""
@@ -124,6 +130,21 @@ class TextReader:
             return self._decoder.decode(data, final=not data).encode("utf-8", "surrogatepass")
         except UnicodeError:
             raise self.error("the encoding needs a byte order, as in utf-16-le") from None
+
+    def _read_sep_line(self) -> str | None:
+        """Consume a first line such as ``sep=;``, and return its delimiter."""
+        while (
+            self._options["partial"]
+            and len(self._buffer) < _SEP_LINE_BYTES
+            and ord("\n") not in self._buffer
+        ):
+            self._fill()
+        line = _SEP_LINE.match(self._buffer[:_SEP_LINE_BYTES].tobytes())
+        if line is None:
+            return None
+        self._buffer = self._buffer[line.end() :]
+        self._line += 1
+        return line["delimiter"].decode()
 
     def _sample(self, delimiter: str, rows: int) -> Report | None:
         """Parse the header and up to ``rows`` rows. Return None if they are malformed."""

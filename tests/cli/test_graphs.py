@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from nervix_ffi import connect
 from nervix_ffi.testing import LoopbackNode
 from tests.cli.support import Nervix
 from tests.support.programs import program, run_python
@@ -25,6 +26,20 @@ def change(tmp_path: Path) -> Path:
     path = tmp_path / "change.plexus"
     path.write_text(CHANGE)
     return path
+
+
+def test_a_file_loads_into_its_drafted_graph(nervix: Nervix, tmp_path: Path) -> None:
+    path = tmp_path / "2024 Sales.csv"
+    path.write_text("Zip Code,Price\n01067,4200\n")
+    drafted = nervix("draft", "--rename", "Price=cents", path)
+    assert drafted.returncode == 0
+    with (
+        LoopbackNode(load=drafted.stdout) as node,
+        connect(node.uri, domain="trial") as session,
+        session.open_producer("rows_2024_sales_in") as producer,
+    ):
+        assert str(producer.schema) == "zip_code STRING OPTIONAL, cents I64 OPTIONAL"
+        assert producer.load(path, rename={"Price": "cents"}).rows == 1
 
 
 def test_plan_then_apply(nervix: Nervix, change: Path) -> None:

@@ -60,14 +60,13 @@ impl ArrowArrayStream {
         Err(invalid(format!("the stream cannot be read: {reason}")))
     }
 
-    fn schema(&mut self) -> FfiResult<DataType> {
+    fn schema(&mut self) -> FfiResult<FFI_ArrowSchema> {
         let mut schema = FFI_ArrowSchema::empty();
         let call = self.get_schema.ok_or_else(released_error)?;
         // SAFETY: the stream follows the C stream interface, and `schema` is writable.
         let code = unsafe { call(self, &mut schema) };
         self.check_status(code)?;
-        DataType::try_from(&schema)
-            .map_err(|error| invalid(format!("the schema of the stream cannot be read: {error}")))
+        Ok(schema)
     }
 
     /// Returns the next array, or `None` at the end of the stream.
@@ -87,8 +86,10 @@ impl ArrowArrayStream {
         Ok(Some(array))
     }
 
-    fn columns(&mut self) -> FfiResult<Fields> {
-        match self.schema()? {
+    fn columns(schema: &FFI_ArrowSchema) -> FfiResult<Fields> {
+        let unreadable =
+            |error| invalid(format!("the schema of the stream cannot be read: {error}"));
+        match DataType::try_from(schema).map_err(unreadable)? {
             DataType::Struct(fields) => Ok(fields),
             other => Err(invalid(format!(
                 "the data is one column of {other}: pass a table of columns"
@@ -107,15 +108,20 @@ impl ArrowArrayStream {
         schema: &Arc<RowSchema>,
         options: &Options,
     ) -> FfiResult<Result<Batch, DataError>> {
-        let columns = self.columns()?;
-        Ok(match Conversion::new(schema, &columns, options) {
+        let given = self.schema()?;
+        let columns = Self::columns(&given)?;
+        let conversion = Conversion::new(schema, &columns, options).and_then(|conversion| {
+            conversion.check_pandas_index(|| given.metadata().ok()?.get("pandas").cloned())?;
+            Ok(conversion)
+        });
+        Ok(match conversion {
             Ok(conversion) => conversion.batch(&self.chunks(&columns)?),
             Err(error) => Err(error),
         })
     }
 
     fn text(&mut self, options: &Options) -> FfiResult<String> {
-        let (columns, mut text) = (self.columns()?, String::new());
+        let (columns, mut text) = (Self::columns(&self.schema()?)?, String::new());
         for chunk in self.chunks(&columns)? {
             write_text(&columns, &chunk, options, &mut text)
                 .map_err(|error| invalid(error.reason))?;

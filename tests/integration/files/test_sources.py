@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import io
+import json
 import os
 import tempfile
 import threading
@@ -12,6 +13,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+import pandas as pd
 import polars as pl
 import pyarrow as pa
 import pyarrow.dataset as ds
@@ -71,6 +73,8 @@ def lake(tmp_path: Path) -> Path:
         ("csv", b'n;s\n1;"open\n2;b\n', 0, 2, "s"),
         ("csv", b"n\ts\n1\n2\tb\n", 0, 2, "s"),
         ("csv", b"n;s,\n1;a\n2\n", 1, 3, "s,"),
+        ("csv", b"sep=|\r\nn|s\r\n1|a\r\nx|b", 1, 4, "n"),
+        ("csv", '"SEP=;"\r\nn;s\r\n1;a\r\nx;b'.encode("utf-16"), 1, 4, "n"),
         ("csv", b"PK\x03\x04\xff", None, None, None),
         ("csv.gz", b"", None, None, None),
     ],
@@ -102,12 +106,14 @@ def test_errors_carry_their_position(
         (b'n;"s,"\n1;2,50', {}, ["2,50"]),
         (b"n,s\n1," + b"x" * 5000, {}, ["x" * 5000]),
         (gzip.compress(b"n\ts\n1\ta\n") + gzip.compress(b"1\tb"), {}, ["a", "b"]),
+        (b"\xef\xbb\xbfsep=;\nn;s,\n1;2,5", {}, ["2,5"]),
+        (b"sep=;\nn|s\n1|a", {"delimiter": "|"}, ["a"]),
         (b"", {}, []),
         (b"n,s;\n", {}, []),
         (b"n;\n1\n", {}, [None]),
         (b"P*M\x18\0\0\0\0" + pa.compress(b"n,s\n1,a", "zstd", asbytes=True), {}, ["a"]),
     ],
-    ids=range(10),
+    ids=range(12),
 )
 def test_csv_dialects(content: bytes, options: Any, values: list[Any]) -> None:
     assert [
@@ -201,10 +207,56 @@ def test_undecodable_partitions_and_bare_columns_are_refused(lake: Path) -> None
         refusal(source, FIELDS)
 
 
-@pytest.mark.parametrize("spelling", ["item name", "item_name"])
-def test_a_misspelled_rename_does_not_drop_its_column(spelling: str) -> None:
-    table = pa.table({"n": [1], "Item Name": ["lamp"]})
-    assert refusal(table, FIELDS, rename={spelling: "s"}, ignore_extra=True).column == "Item Name"
+@pytest.mark.parametrize(
+    ("row", "spelling", "refused"),
+    [
+        ({"n": 1, "Item Name": "lamp"}, "item name", True),
+        ({"n": 1, "Item Name": "lamp"}, "item_name", True),
+        ({"Item Name": "lamp"}, "Item Nmae", True),
+        ({"Item Name": "lamp"}, None, True),
+        ({"Item Name": "other", "item name": "lamp"}, "item name", False),
+    ],
+)
+def test_ignore_extra_does_not_hide_wrong_names(
+    tmp_path: Path, row: dict[str, Any], spelling: str | None, refused: bool
+) -> None:
+    (tmp_path / "a.jsonl").write_text(json.dumps(row))
+    pl.DataFrame([row]).write_csv(tmp_path / "a.csv")
+    fields = "n I64 OPTIONAL, s STRING OPTIONAL"
+    options = {"rename": spelling and {spelling: "s"}, "ignore_extra": True}
+    for source in ([row], pa.Table.from_pylist([row]), *tmp_path.iterdir()):
+        if refused:
+            assert refusal(source, fields, **options).column == "Item Name"
+        else:
+            assert read(source, fields, **options) == [{"n": None, "s": "lamp"}]
+
+
+def test_a_pandas_index_in_metadata_does_not_become_nulls(tmp_path: Path) -> None:
+    frame = pd.DataFrame({"n": [2, 1]}, pd.RangeIndex(7, 9, name="ID"))
+    table, fields = pa.Table.from_pandas(frame), "n I64, id I64 OPTIONAL"
+    pq.write_table(table[1:], tmp_path / "a.parquet")
+    dataset = ds.dataset(tmp_path)
+    for source in (table, table.sort_by("n"), dataset, dataset.scanner(), tmp_path):
+        assert refusal(source, fields).column == "ID"
+        assert refusal(source, FIELDS, rename={"ID": "s"}).column == "ID"
+        assert read(source, FIELDS), "no field needs the index"
+    with pytest.raises(DataError):
+        Batch.from_data(Schema(fields), table)
+    for source in (frame, pa.Table.from_pandas(frame, preserve_index=True)):
+        assert read(source, fields) == [{"n": 2, "id": 7}, {"n": 1, "id": 8}]
+
+
+@pytest.mark.parametrize("max_rows", [2, 30, 100])
+def test_invalid_utf8_in_parquet_has_a_row(tmp_path: Path, max_rows: int) -> None:
+    strings = pa.array([b"a", None] * 20 + [b"\xff"]).view(pa.string())
+    pq.write_table(pa.table({"s": strings}), tmp_path / "a.parquet")
+    error = refusal(tmp_path, "s STRING OPTIONAL", max_rows=max_rows)
+    assert (error.row, error.column) == (40, "s")
+
+
+def test_a_polars_type_that_arrow_lacks_has_a_column() -> None:
+    frame = pl.DataFrame({"s": ["a"], "n": pl.Series([1], dtype=pl.Int128)})
+    assert refusal(frame, FIELDS).column == refusal(frame.lazy(), FIELDS).column == "n"
 
 
 def test_a_damaged_parquet_page_header_loses_no_rows(tmp_path: Path) -> None:
@@ -218,12 +270,21 @@ def test_a_damaged_parquet_page_header_loses_no_rows(tmp_path: Path) -> None:
     refusal(ds.dataset(path), FIELDS)
 
 
-def test_arrow_streams(tmp_path: Path) -> None:
-    path, table = tmp_path / "a.arrows", pa.Table.from_pylist(ROWS)
-    with pa.ipc.new_stream(str(path), table.schema) as writer:
+@pytest.mark.parametrize("legacy", [False, True])
+def test_arrow_streams(tmp_path: Path, legacy: bool) -> None:
+    path, table, sink = tmp_path / "a.arrows", pa.Table.from_pylist(ROWS), io.BytesIO()
+    options = pa.ipc.IpcWriteOptions(use_legacy_format=legacy)
+    with pa.ipc.new_stream(sink, table.schema, options=options) as writer:
         writer.write(table)
-    assert read(path, FIELDS) == ROWS
-    refusal(io.BytesIO(path.read_bytes() * 2), FIELDS, format="arrow")
+        unfinished = sink.getvalue()
+    content = sink.getvalue()
+    for data in (content, gzip.compress(content), pa.compress(content, "zstd", asbytes=True)):
+        path.write_bytes(data)
+        assert read(path, FIELDS) == ROWS
+    for data in (content * 2, *(content[:end] for end in range(0, len(content), 4))):
+        path.write_bytes(data)
+        assert refusal(path, FIELDS).file == str(path)
+    assert read(pa.ipc.open_stream(unfinished), FIELDS) == ROWS
 
 
 @pytest.mark.parametrize("name", ["csv.gz", "csv.zst", "parquet", "arrow"])

@@ -75,6 +75,34 @@ impl<'a> Conversion<'a> {
         })
     }
 
+    /// Refuses to fill a field with nulls if pandas stored its values as a range in the metadata.
+    ///
+    /// The range cannot be trusted, because sorting or filtering a table keeps its metadata.
+    /// `metadata` returns the schema's `pandas` entry, and is called only if a column is missing.
+    ///
+    /// # Errors
+    /// The name of such an index.
+    pub fn check_pandas_index(
+        &self,
+        metadata: impl FnOnce() -> Option<String>,
+    ) -> Result<(), DataError> {
+        if !self.positions.contains(&None) {
+            return Ok(());
+        }
+        let Some(name) = metadata().as_deref().and_then(range_index_name) else {
+            return Ok(());
+        };
+        let field = Matcher::new(&self.schema.fields, self.options).field(&name);
+        match field.and_then(|index| self.positions.get(index).zip(self.defaults.get(index))) {
+            Some((None, Value::Null)) => {
+                let reason = "this pandas index is stored only as metadata; pass the DataFrame \
+                              or its original file, or convert it with preserve_index=True";
+                Err(DataError::in_column(&name, reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Joins `chunks`, which have the schema given to [`Conversion::new`], into one batch.
     ///
     /// # Errors
@@ -112,15 +140,19 @@ impl<'a> Conversion<'a> {
                 && data_type(&field.field_type)? == DataType::Utf8;
             let mut builder = ColumnBuilder::new(field, self.options);
             for chunk in chunks {
-                let array = position
-                    .map(|position| validated(chunk, position, &field.name))
-                    .transpose()?;
+                let first = builder.len();
+                let array = position.map(|position| {
+                    validated(chunk, position, &field.name).map_err(|error| DataError {
+                        row: invalid_utf8_row(chunk, position).map(|row| first + row),
+                        ..error
+                    })
+                });
+                let array = array.transpose()?;
                 let read = match &array {
                     Some(array) if spell_uuids => uuid_strings(array),
                     Some(array) => reader(array),
                     None => Box::new(|_| default.clone()),
                 };
-                let first = builder.len();
                 for row in 0..chunk.len() {
                     builder
                         .push(&read(row))
@@ -130,6 +162,15 @@ impl<'a> Conversion<'a> {
             columns.push(builder.finish()?);
         }
         Ok(Batch::copy_from(Arc::clone(self.schema), rows, &columns)?)
+    }
+}
+
+fn range_index_name(pandas_metadata: &str) -> Option<String> {
+    let metadata: serde_json::Value = serde_json::from_str(pandas_metadata).ok()?;
+    match metadata.pointer("/index_columns/0/name")? {
+        serde_json::Value::Null => None,
+        serde_json::Value::String(name) => Some(name.clone()),
+        other => Some(other.to_string()),
     }
 }
 
@@ -160,6 +201,28 @@ fn validated(chunk: &ArrayData, position: usize, name: &str) -> Result<ArrayRef,
     let child = child(chunk, position).filter(|child| child.validate_full().is_ok());
     let child = child.ok_or_else(|| DataError::in_column(name, MALFORMED))?;
     Ok(make_array(child.clone()).slice(chunk.offset(), chunk.len()))
+}
+
+/// The first row of a string column that is not UTF-8, if the column is otherwise well-formed.
+fn invalid_utf8_row(chunk: &ArrayData, position: usize) -> Option<usize> {
+    let strings = child(chunk, position)?;
+    let binary = match strings.data_type() {
+        DataType::Utf8 => DataType::Binary,
+        DataType::LargeUtf8 => DataType::LargeBinary,
+        DataType::Utf8View => DataType::BinaryView,
+        _ => return None,
+    };
+    let bytes = strings
+        .clone()
+        .into_builder()
+        .data_type(binary)
+        .build()
+        .ok()?;
+    let bytes = make_array(bytes).slice(chunk.offset(), chunk.len());
+    let read = reader(&bytes);
+    (0..chunk.len()).find(
+        |row| matches!(&read(*row), Value::Bytes(value) if std::str::from_utf8(value).is_err()),
+    )
 }
 
 /// A column that needs no work per value beyond scaling. [`Batch::copy_from`] validates it.

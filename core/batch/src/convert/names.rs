@@ -64,6 +64,15 @@ pub(super) fn collision(field: &str) -> DataError {
     )
 }
 
+/// What a key of a row matches.
+#[derive(Clone, Copy)]
+pub(super) enum KeyMatch {
+    Field(usize),
+    Ignored,
+    /// No field, but it resembles a renamed key. It is ignored only in rows that have that key.
+    NearRename,
+}
+
 pub(super) struct Matcher<'a> {
     fields: &'a [RowField],
     options: &'a Options,
@@ -105,7 +114,11 @@ impl<'a> Matcher<'a> {
     }
 
     /// Refuses to drop a column that an unused rename was evidently meant for.
-    fn check_missed_rename(&self, extra: &str, columns: &[&str]) -> Result<(), DataError> {
+    pub(super) fn check_missed_rename(
+        &self,
+        extra: &str,
+        columns: &[&str],
+    ) -> Result<(), DataError> {
         let is_missed = |old: &String| {
             !columns.contains(&old.as_str())
                 && (old.eq_ignore_ascii_case(extra.trim()) || *old == field_name(extra))
@@ -117,19 +130,38 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
-    /// The field for a key of a row, or `None` if the key is ignored.
-    pub(super) fn key(&self, key: &str) -> Result<Option<usize>, DataError> {
-        match self.find(renamed(key, self.options), 0) {
-            None => self.check_extra(key).map(|()| None),
-            found => Ok(found),
+    /// The error for a header or row in which no name, starting with `first`, has a field.
+    pub(super) fn no_match(&self, first: &str) -> DataError {
+        let fields = self.field_list();
+        let reason = format!("no column matches a field ({fields}); check the header or keys");
+        // If a file has no header, these names are its first row's values.
+        match self.fields.iter().any(|field| field.sensitive) {
+            true => DataError::new(reason),
+            false => DataError::in_column(first, reason),
         }
+    }
+
+    /// The field that a column of this name loads into.
+    pub(super) fn field(&self, column: &str) -> Option<usize> {
+        self.find(renamed(column, self.options), 0)
+    }
+
+    pub(super) fn key(&self, key: &str) -> Result<KeyMatch, DataError> {
+        if let Some(index) = self.field(key) {
+            return Ok(KeyMatch::Field(index));
+        }
+        self.check_extra(key)?;
+        Ok(match self.check_missed_rename(key, &[]) {
+            Ok(()) => KeyMatch::Ignored,
+            Err(_) => KeyMatch::NearRename,
+        })
     }
 
     /// For each field, its value in rows that lack it: that of a partition, or null.
     pub(super) fn defaults(&self) -> Result<Vec<Value<'a>>, DataError> {
         let mut defaults = vec![Value::Null; self.fields.len()];
         for (name, text, required) in &self.options.partitions {
-            let found = self.find(renamed(name, self.options), 0);
+            let found = self.field(name);
             match found.and_then(|index| defaults.get_mut(index)) {
                 Some(value) => {
                     *value = text
@@ -157,13 +189,7 @@ impl<'a> Matcher<'a> {
             }
         }
         if let Some(first) = extra.first().filter(|_| extra.len() == columns.len()) {
-            let fields = self.field_list();
-            let reason = format!("no column matches a field ({fields}); check the header");
-            // If a file has no header, these names are its first row's values.
-            return Err(match self.fields.iter().any(|field| field.sensitive) {
-                true => DataError::new(reason),
-                false => DataError::in_column(first, reason),
-            });
+            return Err(self.no_match(first));
         }
         for name in extra {
             self.check_missed_rename(name, columns)?;

@@ -10,7 +10,7 @@ use nervix_wire::types::RowSchema;
 use super::column::ColumnBuilder;
 use super::csv::{Cell, Splitter};
 use super::infer::{Inference, InferredColumn};
-use super::names::{collision, Matcher};
+use super::names::{collision, KeyMatch, Matcher};
 use super::options::Format;
 use super::value::Value;
 use super::{json, DataError, Options};
@@ -220,7 +220,7 @@ struct BatchSink<'a> {
     /// The CSV column of each field.
     positions: Vec<Option<usize>>,
     /// The field of each JSON key seen so far.
-    keys: HashMap<String, Option<usize>>,
+    keys: HashMap<String, KeyMatch>,
 }
 
 impl RowSink for BatchSink<'_> {
@@ -242,15 +242,26 @@ impl RowSink for BatchSink<'_> {
     }
 
     fn object(&mut self, entries: &[(Cow<'_, str>, &str)], row: usize) -> Result<(), DataError> {
+        let mut matched = false;
         for (key, text) in entries {
-            let index = match self.keys.get(&**key) {
-                Some(index) => *index,
+            let found = match self.keys.get(&**key) {
+                Some(found) => *found,
                 None => *self
                     .keys
                     .entry(key.to_string())
                     .or_insert(self.matcher.key(key)?),
             };
-            match index.and_then(|index| self.columns.get_mut(index)) {
+            let index = match found {
+                KeyMatch::Field(index) => index,
+                KeyMatch::Ignored => continue,
+                KeyMatch::NearRename => {
+                    let keys: Vec<&str> = entries.iter().map(|(key, _)| &**key).collect();
+                    self.matcher.check_missed_rename(key, &keys)?;
+                    continue;
+                }
+            };
+            matched = true;
+            match self.columns.get_mut(index) {
                 Some(column) if column.len() > row => return Err(collision(&column.field.name)),
                 Some(column) if self.format == Format::Rows => {
                     column.push_host(&json::host_value(text, 0))?
@@ -258,6 +269,9 @@ impl RowSink for BatchSink<'_> {
                 Some(column) => column.push(&json::file_value(text))?,
                 None => {}
             }
+        }
+        if let Some((first, _)) = entries.first().filter(|_| !matched) {
+            return Err(self.matcher.no_match(first));
         }
         for (column, default) in self.columns.iter_mut().zip(&self.defaults) {
             if column.len() == row {
